@@ -23,7 +23,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         if let Some((title, path)) = link {
             let text =
                 format!(r#"include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/{path}.md"))"#);
-            writeln!(pages, "Page {{ path: {path:?}, title: {title:?}, text: {text} }},")?;
+            writeln!(pages, "ManualPage {{ path: {path:?}, title: {title:?}, text: {text} }},")?;
         }
     }
     Ok(fs::write(PathBuf::from(env::var("OUT_DIR")?).join("manual.rs"), format!("&[{pages}]"))?)

@@ -8,14 +8,14 @@ use model::{
     process::attempt::FailureClass,
     resource::{credential::Strategy, target::Target},
     time::{Span, Time},
-    usage::{Action, Coverage, Right},
+    usage::{AccessAction, AccessRight, UsageCoverage},
 };
 use provider_sdk::{
     Login, LoginActivity, Material, NodeSettings, Probe, Provider, Requirements, RetireRequest,
 };
 use secrecy::SecretString;
 use serde_json::json;
-use workers::{RealTools, Tools as _};
+use workers::{RealTools, StepTools as _};
 
 use super::exam::{Examined, assert_covered};
 
@@ -65,7 +65,10 @@ async fn what_stands_in_the_way_is_named_with_what_mends_it() {
     assert_eq!(usage(used.plus(Span::minutes(30))).await, LoginActivity::Idle);
     // moto has no report of services.
     let last = iam.inspector().access_stats(&first.principal).await.unwrap();
-    assert_eq!((last.coverage, last.used), (Coverage::Partial, vec![(Right::new(Action::Other, "sts"), 1)]));
+    assert_eq!(
+        (last.coverage, last.used),
+        (UsageCoverage::Partial, vec![(AccessRight::new(AccessAction::Other, "sts"), 1)])
+    );
     assert!(last.gap.contains("iam:GenerateServiceLastAccessedDetails"), "{}", last.gap);
     let ending = RetireRequest { login: &first, survivor: Some(&second) };
     for _ in 0..2 {

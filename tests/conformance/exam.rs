@@ -7,8 +7,8 @@ use model::resource::{
     credential::Strategy,
     target::{SecretPolicy, Target},
 };
-use provider_conformance::{Application, ConformanceSuite, Finding, Outage, Verdict};
-use provider_sdk::{InstallRequest, Login, Material, NodeSettings, Probe, Rights};
+use provider_conformance::{CheckReport, CheckVerdict, ConformanceSuite, ServerOutage, TestApplication};
+use provider_sdk::{InstallRequest, Login, Material, NodeSettings, Probe, RightsByName};
 use secrecy::SecretString;
 use workers::RealTools;
 
@@ -25,10 +25,10 @@ pub struct Examined<'a> {
     pub strategy: Strategy,
     /// What break-glass lends.
     pub role: Option<&'a str>,
-    pub application: Option<&'a dyn Application>,
+    pub application: Option<&'a dyn TestApplication>,
     pub node: NodeSettings,
     /// A server that can be taken away.
-    pub outage: Option<&'a dyn Outage>,
+    pub outage: Option<&'a dyn ServerOutage>,
 }
 
 impl Examined<'_> {
@@ -61,20 +61,22 @@ impl Examined<'_> {
     }
 
     /// A login is seen with its session and rights, which no new password changes, and it is closed by somebody who lacks its password.
-    async fn watch_and_close(&self, exam: &ConformanceSuite<'_>, rights_before: &Rights) {
+    async fn watch_and_close(&self, exam: &ConformanceSuite<'_>, rights_before: &RightsByName) {
         let provider = exam.tools.provider(&exam.target, exam.access.as_ref()).unwrap();
         let user = self.strategy.usernames()[0];
-        let random = |name: &str| Login::new(name, exam.tools.password(&exam.target.secrets));
+        let random = |name: &str| Login::new(name, exam.tools.generate_password(&exam.target.secrets));
         let login = random(user);
-        provider.install(&InstallRequest::first(&login)).await.unwrap();
-        eventually("the login to work", exam.within, async || provider.probe(&login).await == Probe::Live)
-            .await;
+        provider.install(&InstallRequest::initial(&login)).await.unwrap();
+        eventually("the login to work", exam.step_timeout, async || {
+            provider.probe(&login).await == Probe::Live
+        })
+        .await;
         if let Some(application) = self.application.filter(|_| TELLING.contains(&self.kind)) {
             let mut open =
-                eventually("a session", exam.within, async || application.open(&login).await).await;
+                eventually("a session", exam.step_timeout, async || application.open(&login).await).await;
             // A pooler connects to the server at the first query.
             assert!(open.is_alive().await);
-            eventually("the session to show", exam.within, async || {
+            eventually("the session to show", exam.step_timeout, async || {
                 provider
                     .inspector()
                     .list_sessions()
@@ -89,14 +91,14 @@ impl Examined<'_> {
             assert_eq!(&self.rights(exam).await, rights_before);
         }
         provider.accounts().close_user(&random(user)).await.unwrap();
-        eventually("its refusal", exam.within, async || {
+        eventually("its refusal", exam.step_timeout, async || {
             matches!(provider.probe(&login).await, Probe::Refused(_))
         })
         .await;
         provider.accounts().close_user(&random(&self.params["admin_user"])).await.unwrap_err();
     }
 
-    async fn rights(&self, exam: &ConformanceSuite<'_>) -> Rights {
+    async fn rights(&self, exam: &ConformanceSuite<'_>) -> RightsByName {
         let names = self.strategy.usernames().into_iter().chain(self.role).map(str::to_owned).collect();
         exam.tools
             .provider(&exam.target, exam.access.as_ref())
@@ -108,16 +110,16 @@ impl Examined<'_> {
     }
 
     /// Runs the examination, and fails with everything that was found when one check fails.
-    pub async fn pass(&self) -> Vec<Finding> {
+    pub async fn pass(&self) -> Vec<CheckReport> {
         self.pass_with(self.password.map(|password| SecretString::from(password).into())).await
     }
 
     /// The same for a kind that is opened by more than a password.
-    pub async fn pass_with(&self, access: Option<Material>) -> Vec<Finding> {
-        let kind = provider_sdk::target::kind(self.kind).unwrap();
+    pub async fn pass_with(&self, access: Option<Material>) -> Vec<CheckReport> {
+        let kind = provider_sdk::target::find_target_kind(self.kind).unwrap();
         let target = self.target();
         assert_eq!(kind.check(&target), Ok(()));
-        assert_eq!(kind.supports(&target, &self.strategy), Ok(()));
+        assert_eq!(kind.check_strategy(&target, &self.strategy), Ok(()));
         let exam = ConformanceSuite {
             target,
             access,
@@ -125,12 +127,12 @@ impl Examined<'_> {
             tools: Arc::new(RealTools { node: self.node.clone() }),
             application: self.application,
             outage: self.outage,
-            within: Duration::from_secs(30),
+            step_timeout: Duration::from_secs(30),
         };
         self.find_accounts(&exam).await;
         let rights = self.rights(&exam).await;
         let found = exam.run(&mut |finding| println!("{finding:?}")).await;
-        let failed = |finding: &Finding| matches!(finding.verdict, Verdict::Failed(_));
+        let failed = |finding: &CheckReport| matches!(finding.verdict, CheckVerdict::Failed(_));
         assert!(!found.iter().any(failed), "{found:#?}");
         if TELLING.contains(&self.kind) || self.kind == "ldap" {
             self.watch_and_close(&exam, &rights).await;
@@ -140,13 +142,13 @@ impl Examined<'_> {
 }
 
 /// Holds README's table of coverage against what was found. `server` is what it was found on, with its version.
-pub fn assert_covered(kind: &str, server: &str, found: &[Finding]) {
+pub fn assert_covered(kind: &str, server: &str, found: &[CheckReport]) {
     let held = |check: &str| {
         let finding = found.iter().find(|finding| finding.check.contains(check)).unwrap();
         match &finding.verdict {
-            Verdict::Passed(said) if said.contains("not checked") => "not seen",
-            Verdict::Passed(_) => "yes",
-            Verdict::Failed(_) | Verdict::Skipped(_) => "no",
+            CheckVerdict::Passed(said) if said.contains("not checked") => "not seen",
+            CheckVerdict::Passed(_) => "yes",
+            CheckVerdict::Failed(_) | CheckVerdict::Skipped(_) => "no",
         }
     };
     // The program of the guide makes the accounts that it is asked for.

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use async_trait::async_trait;
 use harness::{DirectoryServer, Samba, Slapd};
 use model::{resource::credential::Strategy, time::Span};
-use provider_conformance::{BoxError, Outage};
+use provider_conformance::{BoxError, ServerOutage};
 use provider_sdk::{
     InstallRequest, IssueSeverity, Login, LoginActivity, Material, NodeSettings, Probe, Provider,
     Requirements, RetireRequest, target,
@@ -153,7 +153,10 @@ async fn a_password_is_removed_alone_and_only_where_it_was_looked_at_a_login_is_
 
     directory.preflight(Requirements::rotation(&overlapping())).await.unwrap();
     for login in [&old, &new, &new] {
-        directory.install(&InstallRequest { overlaps: true, ..InstallRequest::first(login) }).await.unwrap();
+        directory
+            .install(&InstallRequest { overlaps: true, ..InstallRequest::initial(login) })
+            .await
+            .unwrap();
     }
     let by_dn = Login::new("UID=orders, ou=people,dc=example,dc=com", old.material.clone());
     directory.retire(&RetireRequest { login: &by_dn, survivor: Some(&new) }).await.unwrap();
@@ -224,7 +227,7 @@ pub async fn openldap_with_policies() {
 struct Replica(Mutex<Slapd>);
 
 #[async_trait(?Send)]
-impl Outage for Replica {
+impl ServerOutage for Replica {
     async fn begin(&self) -> Result<(), BoxError> {
         self.0.lock().await.stop().await;
         Ok(())
@@ -338,7 +341,7 @@ async fn a_password_that_somebody_else_stored_ends_alone() {
     assert_eq!(directory.probe(&old).await, Probe::Live);
 
     directory.preflight(Requirements::rotation(&overlapping())).await.unwrap();
-    directory.install(&InstallRequest { overlaps: true, ..InstallRequest::first(&new) }).await.unwrap();
+    directory.install(&InstallRequest { overlaps: true, ..InstallRequest::initial(&new) }).await.unwrap();
     for _ in 0..2 {
         directory.retire(&RetireRequest { login: &old, survivor: Some(&new) }).await.unwrap();
         assert!(matches!(directory.probe(&old).await, Probe::Refused(_)));
@@ -376,7 +379,7 @@ async fn a_rotated_entry_does_not_have_to_change_its_password() {
     );
     let login = |password: &str| Login::new("orders", SecretString::from(password));
     let [old, new] = ["known to somebody", "the newer password"].map(login);
-    let add = InstallRequest { overlaps: true, ..InstallRequest::first(&new) };
+    let add = InstallRequest { overlaps: true, ..InstallRequest::initial(&new) };
 
     let directory = provider(&examined(&server, overlapping()));
     assert_eq!(said_before(&examined(&server, overlapping()), Span::days(1)).await, [""; 0]);
@@ -408,7 +411,7 @@ async fn a_must_change_mark_is_cleared(examined: &Examined<'_>, current: &str) {
         found.iter().any(|it| it.severity == IssueSeverity::LockedOut && it.message.contains("must change")),
         "{found:?}"
     );
-    directory.install(&InstallRequest::first(&new)).await.unwrap();
+    directory.install(&InstallRequest::initial(&new)).await.unwrap();
     assert_eq!(directory.probe(&new).await, Probe::Live);
 }
 
@@ -423,7 +426,7 @@ async fn a_locked_account_is_not_taken_for_an_ended_login() {
     }
     assert!(matches!(directory.probe(&old).await, Probe::Admitted(_)), "it is right");
     assert!(matches!(directory.probe(&login("wrong")).await, Probe::Refused(_)));
-    directory.install(&InstallRequest::first(&new)).await.unwrap();
+    directory.install(&InstallRequest::initial(&new)).await.unwrap();
     directory.verify(&new).await.unwrap();
 }
 

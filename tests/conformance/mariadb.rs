@@ -8,7 +8,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use harness::{MySql, eventually, mysql::Client};
 use model::{process::attempt::FailureClass, resource::credential::Strategy, time::Time};
-use provider_conformance::{Application, BoxError, Session};
+use provider_conformance::{ApplicationSession, BoxError, TestApplication};
 use provider_sdk::{
     ClosedSessions, InstallRequest, IssueSeverity, Login, LoginActivity, Material, NodeSettings,
     PreflightIssue, Probe, Provider, Requirements, RetireRequest, TemporaryUser, target,
@@ -35,15 +35,15 @@ pub struct App<'a>(pub &'a MySql);
 struct Open(Client);
 
 #[async_trait]
-impl Application for App<'_> {
-    async fn open(&self, login: &Login) -> Result<Box<dyn Session>, BoxError> {
+impl TestApplication for App<'_> {
+    async fn open(&self, login: &Login) -> Result<Box<dyn ApplicationSession>, BoxError> {
         let client = self.0.open(&login.principal, login.password()).await?;
         Ok(Box::new(Open(client)))
     }
 }
 
 #[async_trait]
-impl Session for Open {
+impl ApplicationSession for Open {
     async fn is_alive(&mut self) -> bool {
         self.0.ask("SELECT 1").await.is_ok()
     }
@@ -137,7 +137,7 @@ async fn a_full_mariadb_is_rotated_and_its_old_sessions_are_cut() {
     let application = App(&server);
     let provider = connect(&examined(&server, overlapping(), &application));
     let (old, new) = (login("app", "the old password"), login("app", "the new password"));
-    provider.install(&InstallRequest::first(&old)).await.unwrap();
+    provider.install(&InstallRequest::initial(&old)).await.unwrap();
     let mut sessions = Vec::new();
     while let Ok(client) = server.open("app", old.password()).await {
         sessions.push(client);
@@ -145,7 +145,7 @@ async fn a_full_mariadb_is_rotated_and_its_old_sessions_are_cut() {
     assert!(sessions.len() > 5, "{}", sessions.len());
 
     // One connection is left for administrators: it may take a moment until the last one is gone.
-    eventually("the new password", WITHIN, async || provider.install(&InstallRequest::first(&new)).await)
+    eventually("the new password", WITHIN, async || provider.install(&InstallRequest::initial(&new)).await)
         .await;
     let probe = provider.probe(&new).await;
     assert!(matches!(probe, Probe::Unknown(_)), "a full server says nothing of a password: {probe:?}");
@@ -176,7 +176,7 @@ async fn a_password_against_the_policy_of_mariadb_changes_nothing_and_is_not_tol
 
     provider.preflight(Requirements::rotation(&in_turn())).await.unwrap();
     let weak = login("app_a", "OnlyLettersAnd1Digit");
-    let fault = provider.install(&InstallRequest::first(&weak)).await.unwrap_err();
+    let fault = provider.install(&InstallRequest::initial(&weak)).await.unwrap_err();
     assert!(
         fault.message.contains("simple_password_check") && !fault.message.contains(weak.password()),
         "{fault}"
@@ -184,7 +184,7 @@ async fn a_password_against_the_policy_of_mariadb_changes_nothing_and_is_not_tol
     assert!(matches!(provider.probe(&weak).await, Probe::Refused(_)));
 
     let strong = login("app_a", r"Letters'and\1Digit");
-    provider.install(&InstallRequest::first(&strong)).await.unwrap();
+    provider.install(&InstallRequest::initial(&strong)).await.unwrap();
     provider.verify(&strong).await.unwrap();
     provider.retire(&RetireRequest { login: &strong, survivor: None }).await.unwrap();
     assert!(matches!(provider.probe(&strong).await, Probe::Refused(_)));
@@ -210,7 +210,7 @@ async fn a_login_ends_at_replicas_that_nobody_declared() {
     assert_eq!(provider.inspector().hidden_sessions().await.unwrap(), None);
 
     let (old, new) = (login("app", "the old password"), login("app", "the new password"));
-    provider.install(&InstallRequest::first(&old)).await.unwrap();
+    provider.install(&InstallRequest::initial(&old)).await.unwrap();
     let verified = provider.verify(&old).await.unwrap();
     assert!(
         verified.places.iter().any(|(place, probe)| *place == there && *probe == Probe::Live),
@@ -218,7 +218,7 @@ async fn a_login_ends_at_replicas_that_nobody_declared() {
     );
     let mut session = replica.open("app", old.password()).await.unwrap();
     replica.run("STOP SLAVE SQL_THREAD").await;
-    provider.install(&InstallRequest::first(&new)).await.unwrap();
+    provider.install(&InstallRequest::initial(&new)).await.unwrap();
     let at_replica = async || {
         let places = provider.verify(&new).await.unwrap().places;
         places.into_iter().find(|(place, _)| *place == there).unwrap().1
@@ -266,7 +266,7 @@ async fn accounts_of_one_name_get_and_lose_a_password_together_and_keep_their_pl
     let strategy = Strategy::SingleUser { username: "far".into() };
     provider.preflight(Requirements::rotation(&strategy)).await.unwrap();
     provider
-        .install(&InstallRequest { current: Some(&leaked), ..InstallRequest::first(&new) })
+        .install(&InstallRequest { current: Some(&leaked), ..InstallRequest::initial(&new) })
         .await
         .unwrap();
     provider.verify(&new).await.unwrap();
@@ -279,7 +279,7 @@ async fn accounts_of_one_name_get_and_lose_a_password_together_and_keep_their_pl
     provider.retire(&RetireRequest { login: &new, survivor: None }).await.unwrap();
     assert!(matches!(provider.probe(&new).await, Probe::Refused(_)));
     let last = login("far", "the last one");
-    provider.install(&InstallRequest::first(&last)).await.unwrap();
+    provider.install(&InstallRequest::initial(&last)).await.unwrap();
     let seen = provider.probe_everywhere(&last).await;
     assert!(matches!(&seen[..], [(_, Probe::Live), (_, Probe::Admitted(_))]), "opened together: {seen:?}");
     let plugins =
@@ -306,7 +306,7 @@ async fn sessions_are_cut_by_the_procedure_of_amazon_rds() {
         )
         .await;
     provider.preflight(Requirements::rotation(&strategy)).await.unwrap();
-    provider.install(&InstallRequest::first(&old)).await.unwrap();
+    provider.install(&InstallRequest::initial(&old)).await.unwrap();
     let mut session = server.open("app", old.password()).await.unwrap();
     let ending = RetireRequest { login: &old, survivor: None };
     provider.retire(&ending).await.unwrap();
@@ -321,7 +321,7 @@ async fn who_still_uses_a_login_is_seen_however_short_the_sessions() {
     let application = App(&server);
     let provider = connect(&examined(&server, overlapping(), &application));
     let old = login("app", "the old password");
-    provider.install(&InstallRequest::first(&old)).await.unwrap();
+    provider.install(&InstallRequest::initial(&old)).await.unwrap();
     let long_ago = async || provider.inspector().logins_since(&old, Time(0)).await.unwrap();
     assert_eq!(long_ago().await, LoginActivity::Idle);
     let _idle = server.open("app", old.password()).await.unwrap();
@@ -357,7 +357,7 @@ async fn a_user_that_needs_tls_is_rotated_over_tls_alone() {
     let provider = connect(&examined);
     let new = login("app", "the new password");
     provider.preflight(Requirements::rotation(&overlapping())).await.unwrap();
-    provider.install(&InstallRequest::first(&new)).await.unwrap();
+    provider.install(&InstallRequest::initial(&new)).await.unwrap();
     provider.verify(&new).await.unwrap();
     examined.params.insert("ca_file", other.certificate().display().to_string());
     let fault = connect(&examined).preflight(Requirements::rotation(&overlapping())).await.unwrap_err();
@@ -387,7 +387,7 @@ async fn a_user_that_needs_a_certificate_is_rotated_by_showing_one() {
     let provider = target::connect(&examined.target(), Some(&access), &NodeSettings::default()).unwrap();
     let new = login("app", "the new password");
     provider.preflight(Requirements::rotation(&strategy)).await.unwrap();
-    provider.install(&InstallRequest::first(&new)).await.unwrap();
+    provider.install(&InstallRequest::initial(&new)).await.unwrap();
     provider.verify(&new).await.unwrap();
 }
 

@@ -49,9 +49,9 @@ async fn old_passwords_end_whatever_the_history(server: &MySql) {
     let provider = connect(&examined(server, overlapping(), &application));
     let [first, second, third] =
         ["the first one", "the second one", "the third one"].map(|it| login("app", it));
-    provider.install(&InstallRequest::first(&first)).await.unwrap();
+    provider.install(&InstallRequest::initial(&first)).await.unwrap();
     provider
-        .install(&InstallRequest { current: Some(&first), ..InstallRequest::first(&second) })
+        .install(&InstallRequest { current: Some(&first), ..InstallRequest::initial(&second) })
         .await
         .unwrap();
     assert!(is_live(&*provider, &first).await && is_live(&*provider, &second).await);
@@ -60,7 +60,7 @@ async fn old_passwords_end_whatever_the_history(server: &MySql) {
 
     // Taken back: the survivor is the older of two, and the history knows it.
     provider
-        .install(&InstallRequest { current: Some(&second), ..InstallRequest::first(&third) })
+        .install(&InstallRequest { current: Some(&second), ..InstallRequest::initial(&third) })
         .await
         .unwrap();
     provider.retire(&RetireRequest { login: &third, survivor: Some(&second) }).await.unwrap();
@@ -79,7 +79,7 @@ async fn the_password_in_use_stays_though_it_is_the_older_one(server: &MySql) {
     let (current, new) = (login("two", "in use"), login("two", "the new one"));
     for _ in 0..2 {
         provider
-            .install(&InstallRequest { current: Some(&current), ..InstallRequest::first(&new) })
+            .install(&InstallRequest { current: Some(&current), ..InstallRequest::initial(&new) })
             .await
             .unwrap();
         assert!(is_live(&*provider, &current).await && is_live(&*provider, &new).await);
@@ -93,7 +93,7 @@ async fn users_without_a_password_take_turns(server: &MySql) {
     let provider = connect(&examined(server, strategy.clone(), &application));
     provider.preflight(Requirements::rotation(&strategy)).await.unwrap();
     let new = login("a", "the first one");
-    provider.install(&InstallRequest::first(&new)).await.unwrap();
+    provider.install(&InstallRequest::initial(&new)).await.unwrap();
     provider.verify(&new).await.unwrap();
 }
 
@@ -112,7 +112,7 @@ async fn accounts_for_other_hosts_are_ended_too(server: &MySql) {
     provider.retire(&RetireRequest { login: &leaked, survivor: None }).await.unwrap();
     let seen = provider.probe_everywhere(&leaked).await;
     assert!(seen.len() == 2 && seen.iter().all(|(_, probe)| matches!(probe, Probe::Refused(_))), "{seen:?}");
-    provider.install(&InstallRequest::first(&new)).await.unwrap();
+    provider.install(&InstallRequest::initial(&new)).await.unwrap();
     let seen = provider.probe_everywhere(&new).await;
     assert!(matches!(&seen[..], [(_, Probe::Live), (_, Probe::Admitted(_))]), "opened together: {seen:?}");
     let own = "SELECT account_locked FROM mysql.user WHERE Host = '10.1.%'";
@@ -168,7 +168,7 @@ async fn a_limit_of_refused_logins_is_told(server: &MySql) {
     assert!(matches!(blocked, Probe::Unknown(_)), "whatever the password: {blocked:?}");
     let again = login("app", "opens it again");
     provider
-        .install(&InstallRequest { needed_until: Time(0), ..InstallRequest::first(&again) })
+        .install(&InstallRequest { needed_until: Time(0), ..InstallRequest::initial(&again) })
         .await
         .unwrap();
     assert!(is_live(&*provider, &again).await);

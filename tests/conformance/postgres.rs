@@ -9,7 +9,7 @@ use std::net::SocketAddr;
 use async_trait::async_trait;
 use harness::{PgBouncer, Postgres, port, postgres::connect};
 use model::resource::credential::Strategy;
-use provider_conformance::{Application, BoxError, Outage, Session};
+use provider_conformance::{ApplicationSession, BoxError, ServerOutage, TestApplication};
 use provider_sdk::{Login, NodeSettings};
 use tokio::sync::Mutex;
 use tokio_postgres::Client;
@@ -26,8 +26,8 @@ struct App(SocketAddr);
 struct Open(Client);
 
 #[async_trait]
-impl Application for App {
-    async fn open(&self, login: &Login) -> Result<Box<dyn Session>, BoxError> {
+impl TestApplication for App {
+    async fn open(&self, login: &Login) -> Result<Box<dyn ApplicationSession>, BoxError> {
         let client = connect(self.0, &login.principal, login.password(), "postgres").await;
         let client = client.map_err(|error| error.to_string())?;
         // A pooler gives a session its server at the first query. Without one there is nothing to cut.
@@ -37,13 +37,13 @@ impl Application for App {
 }
 
 #[async_trait]
-impl Session for Open {
+impl ApplicationSession for Open {
     async fn is_alive(&mut self) -> bool {
         self.0.batch_execute("SELECT 1").await.is_ok()
     }
 }
 
-fn examined<'a>(server: &Postgres, application: &'a dyn Application) -> Examined<'a> {
+fn examined<'a>(server: &Postgres, application: &'a dyn TestApplication) -> Examined<'a> {
     Examined {
         kind: "postgres",
         params: [
@@ -86,7 +86,7 @@ pub async fn with_a_standby_and_a_pooler() {
 struct Standby(Mutex<Postgres>);
 
 #[async_trait(?Send)]
-impl Outage for Standby {
+impl ServerOutage for Standby {
     async fn begin(&self) -> Result<(), BoxError> {
         self.0.lock().await.stop().await;
         Ok(())

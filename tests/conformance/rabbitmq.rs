@@ -11,9 +11,9 @@ use harness::{
 use model::{
     resource::credential::Strategy,
     time::Time,
-    usage::{Action, Coverage, Right},
+    usage::{AccessAction, AccessRight, UsageCoverage},
 };
-use provider_conformance::{Application, BoxError, Session};
+use provider_conformance::{ApplicationSession, BoxError, TestApplication};
 use provider_sdk::{
     InstallRequest, IssueSeverity, Login, LoginActivity, NodeSettings, Probe, Provider, Requirements, target,
 };
@@ -52,7 +52,7 @@ fn definitions() -> Value {
     })
 }
 
-fn examined<'a>(broker: &RabbitMq, tls: bool, application: Option<&'a dyn Application>) -> Examined<'a> {
+fn examined<'a>(broker: &RabbitMq, tls: bool, application: Option<&'a dyn TestApplication>) -> Examined<'a> {
     Examined {
         kind: "rabbitmq",
         params: [
@@ -95,12 +95,15 @@ async fn rabbitmq_keeps_every_promise_of_a_target() {
 
 async fn messages_are_counted_while_their_channel_is_open(broker: &RabbitMq) {
     let server = provider(&examined(broker, false, None));
-    let granted = [Right::new(Action::Read, ".* in /"), Right::new(Action::Write, "^shop in /")];
+    let granted = [
+        AccessRight::new(AccessAction::Read, ".* in /"),
+        AccessRight::new(AccessAction::Write, "^shop in /"),
+    ];
     assert_eq!(server.inspector().granted_rights("shop_b").await.unwrap(), granted.into());
-    assert_eq!(server.inspector().access_stats("shop_a").await.unwrap().coverage, Coverage::Unmeasured);
+    assert_eq!(server.inspector().access_stats("shop_a").await.unwrap().coverage, UsageCoverage::Unmeasured);
 
     let login = Login::new("shop_a", SecretString::from("a password of 24 letters"));
-    server.install(&InstallRequest::first(&login)).await.unwrap();
+    server.install(&InstallRequest::initial(&login)).await.unwrap();
     let stream = TcpStream::connect(("127.0.0.1", broker.amqp(false))).await.unwrap();
     let mut stream = log_in(stream, &login).await.unwrap();
     // On channel 1: `channel.open`, `basic.publish` to the default exchange, and the header of an empty message.
@@ -111,7 +114,8 @@ async fn messages_are_counted_while_their_channel_is_open(broker: &RabbitMq) {
     }
     eventually("the message in the statistics", Duration::from_secs(60), async || {
         let usage = server.inspector().access_stats("shop_a").await.unwrap();
-        usage.coverage == Coverage::Partial && usage.used == [(Right::new(Action::Write, ".* in /"), 1)]
+        usage.coverage == UsageCoverage::Partial
+            && usage.used == [(AccessRight::new(AccessAction::Write, ".* in /"), 1)]
     })
     .await;
 }
@@ -144,7 +148,7 @@ async fn users_that_differ_are_named_with_the_commands_that_mend_it_and_a_restar
     examined.params.insert("admin_user", "revolve".into());
 
     let login = Login::new("orders_a", SecretString::from("a password of 24 letters"));
-    server.install(&InstallRequest::first(&login)).await.unwrap();
+    server.install(&InstallRequest::initial(&login)).await.unwrap();
     assert_eq!(server.probe(&login).await, Probe::Live);
     broker.stop().await;
     assert!(matches!(server.probe(&login).await, Probe::Unknown(_)));
@@ -188,8 +192,8 @@ struct App(u16);
 struct Open(JoinHandle<()>);
 
 #[async_trait]
-impl Application for App {
-    async fn open(&self, login: &Login) -> Result<Box<dyn Session>, BoxError> {
+impl TestApplication for App {
+    async fn open(&self, login: &Login) -> Result<Box<dyn ApplicationSession>, BoxError> {
         let stream = TcpStream::connect(("127.0.0.1", self.0)).await.map_err(|error| error.to_string())?;
         let mut stream = log_in(stream, login).await?;
         // As every client does, it answers `close` with `close-ok`.
@@ -206,7 +210,7 @@ impl Application for App {
 }
 
 #[async_trait]
-impl Session for Open {
+impl ApplicationSession for Open {
     async fn is_alive(&mut self) -> bool {
         !self.0.is_finished()
     }

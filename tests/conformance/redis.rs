@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use async_trait::async_trait;
 use harness::{Redis, redis::Connection};
 use model::{process::attempt::FailureClass, resource::credential::Strategy, time::Time};
-use provider_conformance::{Application, BoxError, Session};
+use provider_conformance::{ApplicationSession, BoxError, TestApplication};
 use provider_sdk::{
     InstallRequest, IssueSeverity, Login, LoginActivity, Material, NodeSettings, PreflightIssue, Probe,
     Provider, Requirements, RetireRequest, target,
@@ -24,15 +24,15 @@ pub struct App<'a>(pub &'a Redis);
 struct Open(Connection);
 
 #[async_trait]
-impl Application for App<'_> {
-    async fn open(&self, login: &Login) -> Result<Box<dyn Session>, BoxError> {
+impl TestApplication for App<'_> {
+    async fn open(&self, login: &Login) -> Result<Box<dyn ApplicationSession>, BoxError> {
         let connection = self.0.open(&login.principal, login.password()).await?;
         Ok(Box::new(Open(connection)))
     }
 }
 
 #[async_trait]
-impl Session for Open {
+impl ApplicationSession for Open {
     async fn is_alive(&mut self) -> bool {
         // A member of a cluster may send it to another one.
         self.0.ask("SET app:key 1").await.map_or_else(|said| said.starts_with("-MOVED"), |_| true)
@@ -110,7 +110,7 @@ async fn a_rotation_outlives_a_restart_of_redis() {
     let provider = connect(&examined(&server, overlapping(), &application));
     let (old, new) = (login("the_old_password"), login("the_new_password"));
     for login in [&old, &new] {
-        provider.install(&InstallRequest::first(login)).await.unwrap();
+        provider.install(&InstallRequest::initial(login)).await.unwrap();
     }
     server.restart().await;
     assert_eq!((provider.probe(&old).await, provider.probe(&new).await), (Probe::Live, Probe::Live));
@@ -152,10 +152,10 @@ async fn redis_is_spoken_to_over_tls_when_its_certificate_is_trusted() {
     examined.params.insert("ca_file", server.certificate().display().to_string());
     let new = login("the_new_password");
     let provider = connect(&examined);
-    provider.install(&InstallRequest::first(&new)).await.unwrap();
+    provider.install(&InstallRequest::initial(&new)).await.unwrap();
     provider.verify(&new).await.unwrap();
     examined.params.insert("ca_file", other.certificate().display().to_string());
-    let fault = connect(&examined).install(&InstallRequest::first(&new)).await.unwrap_err();
+    let fault = connect(&examined).install(&InstallRequest::initial(&new)).await.unwrap_err();
     assert_eq!(fault.class, FailureClass::Permanent, "{fault}");
     checks::tls_modes(&examined, &SecretString::from("administrator").into(), &server.certificate()).await;
 }
@@ -179,7 +179,7 @@ async fn the_second_user_of_redis_is_created_and_repaired_unless_it_is_in_use() 
         "{fault}"
     );
     managed.preflight(in_use(&first)).await.unwrap();
-    managed.install(&InstallRequest::first(&second)).await.unwrap();
+    managed.install(&InstallRequest::initial(&second)).await.unwrap();
     server.open("two", second.password()).await.unwrap().ask("SET app:key 1").await.unwrap();
 
     server.run("ACL SETUSER two ~more:*").await;
@@ -217,7 +217,10 @@ async fn every_password_in_use_stays_until_the_overlap_ends() {
     let application = App(&server);
     let provider = connect(&examined(&server, overlapping(), &application));
     let [used, other, new] = ["the_password_in_use", "another_password", "the_new_password"].map(login);
-    provider.install(&InstallRequest { current: Some(&used), ..InstallRequest::first(&new) }).await.unwrap();
+    provider
+        .install(&InstallRequest { current: Some(&used), ..InstallRequest::initial(&new) })
+        .await
+        .unwrap();
     for login in [&used, &other, &new] {
         assert_eq!(provider.probe(login).await, Probe::Live);
     }
@@ -267,7 +270,7 @@ async fn redis_without_its_command_for_settings_is_rotated() {
     );
     assert!(found[0].message.contains("lost when it restarts"), "{found:?}");
     let new = login("the_new_password");
-    provider.install(&InstallRequest::first(&new)).await.unwrap();
+    provider.install(&InstallRequest::initial(&new)).await.unwrap();
     provider.verify(&new).await.unwrap();
 }
 

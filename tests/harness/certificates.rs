@@ -13,8 +13,8 @@ use std::{
 use provider_sdk::Material;
 use rustls::{pki_types::ServerName, version::TLS13};
 use tls::{
-    Authority, CertificateInfo, CertificateWithKey, Clock, Connections, Kind, Leaf, Own, RevocationList,
-    Trust, client_config, facts,
+    Authority, AuthorityKind, CertificateClock, CertificateInfo, CertificateResolver, CertificateSpec,
+    CertificateWithKey, ConnectionTracker, RevocationList, TrustStore, client_config, parse_certificate,
 };
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
@@ -58,28 +58,31 @@ impl Authorities {
 
     fn under(root: &RootKey) -> Self {
         let derive = |purpose, kind| Authority::derive(&root.derive(purpose), kind).expect("an authority");
-        Self { peer: derive("peer-tls", Kind::Peer), client: derive("client-tls", Kind::Client) }
+        Self {
+            peer: derive("peer-tls", AuthorityKind::Peer),
+            client: derive("client-tls", AuthorityKind::Client),
+        }
     }
 
     /// The authority of a port.
     #[must_use]
-    pub const fn at(&self, kind: Kind) -> &Authority {
+    pub const fn at(&self, kind: AuthorityKind) -> &Authority {
         match kind {
-            Kind::Peer => &self.peer,
-            Kind::Client => &self.client,
+            AuthorityKind::Peer => &self.peer,
+            AuthorityKind::Client => &self.client,
         }
     }
 
     /// A certificate of a node, as it would issue itself.
     #[must_use]
     pub fn node(&self, id: u64) -> CertificateWithKey {
-        self.issue(Kind::Peer, &format!("node-{id}.peer.revolve"), now)
+        self.issue(AuthorityKind::Peer, &format!("node-{id}.peer.revolve"), now)
     }
 
     /// A certificate of a client.
     #[must_use]
     pub fn client(&self, name: &str) -> CertificateWithKey {
-        self.issue(Kind::Client, name, now)
+        self.issue(AuthorityKind::Client, name, now)
     }
 
     /// The same, issued at another time; each is good for a day.
@@ -90,13 +93,18 @@ impl Authorities {
     #[must_use]
     pub fn issue(
         &self,
-        kind: Kind,
+        kind: AuthorityKind,
         name: &str,
         at: impl Fn() -> Duration + Send + Sync + 'static,
     ) -> CertificateWithKey {
-        let leaf =
-            Leaf { name: name.into(), hosts: vec![name.into()], serves: true, calls: true, lifetime: DAY };
-        self.at(kind).issue(&leaf, &Clock::new(at)).expect("a certificate")
+        let leaf = CertificateSpec {
+            name: name.into(),
+            hosts: vec![name.into()],
+            server_auth: true,
+            client_auth: true,
+            lifetime: DAY,
+        };
+        self.at(kind).issue(&leaf, &CertificateClock::new(at)).expect("a certificate")
     }
 
     /// Writes `ca.pem`, and a client's certificate as `NAME.pem` and `NAME.key`, into a folder.
@@ -124,7 +132,7 @@ impl Authorities {
     /// When nothing is heard for long.
     pub async fn call(
         &self,
-        kind: Kind,
+        kind: AuthorityKind,
         address: SocketAddr,
         name: &str,
         own: &CertificateWithKey,
@@ -139,7 +147,7 @@ impl Authorities {
     /// # Panics
     ///
     /// When it is not taken.
-    pub async fn hold(&self, kind: Kind, address: SocketAddr, name: &str, own: &CertificateWithKey) {
+    pub async fn hold(&self, kind: AuthorityKind, address: SocketAddr, name: &str, own: &CertificateWithKey) {
         let mut stream = self.open(kind, address, name, own).await.expect("the connection is taken");
         let mut heard = [0; 1_024];
         // An error is an end as well.
@@ -148,29 +156,30 @@ impl Authorities {
 
     async fn try_call(
         &self,
-        kind: Kind,
+        kind: AuthorityKind,
         address: SocketAddr,
         name: &str,
         own: &CertificateWithKey,
     ) -> Result<CertificateInfo, String> {
         let stream = self.open(kind, address, name, own).await?;
         let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first).cloned();
-        facts(&certificate.expect("the certificate of the server")).map_err(|error| error.to_string())
+        parse_certificate(&certificate.expect("the certificate of the server"))
+            .map_err(|error| error.to_string())
     }
 
     async fn open(
         &self,
-        kind: Kind,
+        kind: AuthorityKind,
         address: SocketAddr,
         name: &str,
         own: &CertificateWithKey,
     ) -> Result<TlsStream<TcpStream>, String> {
         let told = |error: std::io::Error| error.to_string();
-        let own = Own::new(own.certified().expect("a pair")).expect("a certificate");
-        let trust =
-            Trust::new(std::slice::from_ref(self.at(kind)), RevocationList::default()).expect("an authority");
-        let config =
-            client_config(own, trust, &Clock::new(now), &[&TLS13], &["h2"]).expect("a configuration");
+        let own = CertificateResolver::new(own.to_certified_key().expect("a pair")).expect("a certificate");
+        let trust = TrustStore::new(std::slice::from_ref(self.at(kind)), RevocationList::default())
+            .expect("an authority");
+        let config = client_config(own, trust, &CertificateClock::new(now), &[&TLS13], &["h2"])
+            .expect("a configuration");
         let name = ServerName::try_from(name.to_owned()).expect("a name");
         let stream = TcpStream::connect(address).await.map_err(told)?;
         let mut stream = TlsConnector::from(Arc::new(config)).connect(name, stream).await.map_err(told)?;
@@ -259,11 +268,13 @@ pub fn now() -> Duration {
 ///
 /// When the certificate cannot be used.
 #[must_use]
-pub fn connector(authorities: &Authorities, node: u64, own: &CertificateWithKey) -> tls::Connector {
-    let own = Own::new(own.certified().expect("a pair")).expect("a certificate");
-    let trust = Trust::new(std::slice::from_ref(authorities.at(Kind::Peer)), RevocationList::default())
-        .expect("an authority");
-    let config = client_config(own, trust, &Clock::new(now), &[&TLS13], &["h2"]).expect("a configuration");
+pub fn connector(authorities: &Authorities, node: u64, own: &CertificateWithKey) -> tls::TrackedTlsConnector {
+    let own = CertificateResolver::new(own.to_certified_key().expect("a pair")).expect("a certificate");
+    let trust =
+        TrustStore::new(std::slice::from_ref(authorities.at(AuthorityKind::Peer)), RevocationList::default())
+            .expect("an authority");
+    let config =
+        client_config(own, trust, &CertificateClock::new(now), &[&TLS13], &["h2"]).expect("a configuration");
     let name = ServerName::try_from(format!("node-{node}.peer.revolve")).expect("a name");
-    tls::Connector::new(Arc::new(config), name, Connections::default(), WITHIN)
+    tls::TrackedTlsConnector::new(Arc::new(config), name, ConnectionTracker::default(), WITHIN)
 }

@@ -15,7 +15,7 @@ use client::{Client, Options, v1};
 use nix::sys::signal::Signal;
 use secrecy::SecretString;
 use tempfile::TempDir;
-use tls::Kind;
+use tls::AuthorityKind;
 
 use crate::{
     Child,
@@ -146,7 +146,7 @@ impl Cluster {
             let authorities = Authorities::of(folder.path());
             let admin = authorities.client("admin");
             let write = |name, text: &str| private(&folder.path().join(name), text);
-            let own = authorities.at(Kind::Client).pem();
+            let own = authorities.at(AuthorityKind::Client).pem();
             write("ca.pem", setup.ca.as_deref().unwrap_or(own));
             write("admin.pem", &admin.pem);
             write("admin.key", &admin.key_pem);

@@ -6,13 +6,13 @@ use client::v1::{RenewTokenRequest, RenewTokenResponse};
 
 use crate::{AgentError, Connector, certificates, clock};
 
-const RENEWED_EVERY: Duration = Duration::from_secs(3600);
+const MAX_TOKEN_CHECK_INTERVAL: Duration = Duration::from_secs(3600);
 const MIN_TOKEN_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const TOKEN_RETRY_DELAY: Duration = Duration::from_secs(60);
 
 /// Renews the token and the client certificate, and updates the trusted CAs. Runs until dropped.
-pub async fn keep_access(connector: &impl Connector, state: &Path) {
-    tokio::join!(certificates::keep_current(connector, state), renew_token(connector));
+pub async fn maintain_cluster_access(connector: &impl Connector, state: &Path) {
+    tokio::join!(certificates::run_renewal_loop(connector, state), renew_token(connector));
 }
 
 /// Renews the token in the last third of its lifetime. Runs until dropped.
@@ -39,6 +39,6 @@ async fn renew_token(connector: &impl Connector) {
                 TOKEN_RETRY_DELAY
             }
         };
-        tokio::time::sleep(wait.clamp(MIN_TOKEN_CHECK_INTERVAL, RENEWED_EVERY)).await;
+        tokio::time::sleep(wait.clamp(MIN_TOKEN_CHECK_INTERVAL, MAX_TOKEN_CHECK_INTERVAL)).await;
     }
 }

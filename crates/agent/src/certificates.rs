@@ -17,20 +17,21 @@ use rustls::pki_types::{CertificateDer, pem::PemObject as _};
 use secrecy::ExposeSecret as _;
 use sha2::{Digest as _, Sha256};
 
-use crate::{
-    AgentError, Connector, clock,
-    write::{self, Access},
-};
+use crate::AgentError;
+use crate::Connector;
+use crate::clock;
+use crate::secret_file;
+use crate::secret_file::FileAccess;
 
 /// Operators wait twice this long between distributing a new root key and activating it.
-const CHECK_EVERY: Duration = Duration::from_secs(30);
+const CHECK_INTERVAL: Duration = Duration::from_secs(30);
 /// Minimum time between renewals, in case the local clock is wrong.
-const RENEWAL_PAUSE: Duration = Duration::from_secs(3_600);
+const MIN_RENEWAL_INTERVAL: Duration = Duration::from_secs(3_600);
 const PEM_END: &str = "-----END CERTIFICATE-----";
 
 /// Periodically updates the trusted CAs and renews the certificate. Never returns.
-pub async fn keep_current(connector: &impl Connector, state: &Path) {
-    if connector.client_certificate_file().is_some_and(|path| write::check(path).is_err()) {
+pub async fn run_renewal_loop(connector: &impl Connector, state: &Path) {
+    if connector.client_certificate_file().is_some_and(|path| secret_file::check_writable(path).is_err()) {
         tracing::warn!(
             "the certificate file is read-only: renewals go to `{}`, which must outlive restarts",
             state.display()
@@ -39,7 +40,7 @@ pub async fn keep_current(connector: &impl Connector, state: &Path) {
     let mut last_renewal: Option<tokio::time::Instant> = None;
     loop {
         // The follower already logs an unreachable cluster, and older nodes do not support this call.
-        let is_replaced = follow_authorities(connector, state).await.unwrap_or_else(|error| {
+        let is_replaced = update_trusted_cas(connector, state).await.unwrap_or_else(|error| {
             if matches!(error, AgentError::Client(_)) {
                 tracing::debug!("failed to fetch the certificate authorities: {error}");
             } else {
@@ -47,18 +48,18 @@ pub async fn keep_current(connector: &impl Connector, state: &Path) {
             }
             false
         });
-        if is_replaced || last_renewal.is_none_or(|at| at.elapsed() >= RENEWAL_PAUSE) {
+        if is_replaced || last_renewal.is_none_or(|at| at.elapsed() >= MIN_RENEWAL_INTERVAL) {
             last_renewal = Some(tokio::time::Instant::now());
             if let Err(error) = renew_if_due(connector, state, is_replaced).await {
                 tracing::warn!("failed to renew the client certificate: {error}");
             }
         }
-        tokio::time::sleep(CHECK_EVERY).await;
+        tokio::time::sleep(CHECK_INTERVAL).await;
     }
 }
 
 /// Updates the trusted CAs. Returns whether the CA that issued the agent's certificate is being replaced.
-async fn follow_authorities(connector: &impl Connector, state: &Path) -> Result<bool, AgentError> {
+async fn update_trusted_cas(connector: &impl Connector, state: &Path) -> Result<bool, AgentError> {
     let (Some(trusted), Some(path)) = (connector.ca()?, connector.ca_file()) else { return Ok(false) };
     let response = connector.connect()?.get_authorities(GetAuthoritiesRequest {}).await?;
     let listed_path = state.join("authorities.pem");
@@ -66,19 +67,23 @@ async fn follow_authorities(connector: &impl Connector, state: &Path) -> Result<
         Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
         read => read.map_err(unreadable(&listed_path))?,
     };
-    let (trusted, previous) = (certificates(&trusted), certificates(&previous));
+    let (trusted, previous) = (split_pem_blocks(&trusted), split_pem_blocks(&previous));
     // Keep CAs that the cluster never listed, because the operator added them.
-    let desired = &(&trusted - &previous) | &certificates(&response.ca_pem);
+    let desired = &(&trusted - &previous) | &split_pem_blocks(&response.ca_pem);
     if desired != trusted {
         let text: String = desired.into_iter().flat_map(|block| [block, "\n"]).collect();
-        write::put(&replacement_of(path, state).map_err(unreadable(path))?, &text, Access::default())?;
+        secret_file::write_if_changed(
+            &replacement_of(path, state).map_err(unreadable(path))?,
+            &text,
+            FileAccess::default(),
+        )?;
         tracing::info!("the certificate authorities of the cluster have changed");
     }
-    write::put(&listed_path, &response.ca_pem, Access::default())?;
+    secret_file::write_if_changed(&listed_path, &response.ca_pem, FileAccess::default())?;
     Ok(response.must_renew)
 }
 
-fn certificates(text: &str) -> BTreeSet<&str> {
+fn split_pem_blocks(text: &str) -> BTreeSet<&str> {
     text.split_inclusive(PEM_END).filter_map(|part| part.get(part.find("-----BEGIN")?..)).collect()
 }
 
@@ -88,10 +93,10 @@ async fn renew_if_due(connector: &impl Connector, state: &Path, is_replaced: boo
     else {
         return Ok(());
     };
-    let info = facts_of(&certificate_and_key.certificate)?;
+    let info = parse_certificate_info(&certificate_and_key.certificate)?;
     let remaining = info.not_after.saturating_sub(Duration::from_millis(clock::now_ms()));
     if is_replaced || remaining <= info.not_after.saturating_sub(info.not_before) / 3 {
-        let path = if write::check(path).is_ok() {
+        let path = if secret_file::check_writable(path).is_ok() {
             path.to_owned()
         } else {
             replacement_of(path, state).map_err(unreadable(path))?
@@ -115,16 +120,20 @@ pub async fn renew_into(
     let request_pem = build_csr().map_err(|error| AgentError::SigningRequest { error })?;
     let request = RenewCertificateRequest { request_pem };
     // Check that the certificate can be saved before requesting it.
-    write::check(path)?;
+    secret_file::check_writable(path)?;
     let response = connector.connect()?.renew_certificate(request).await?;
     let mode = fs::metadata(path).map_or(0o600, |metadata| metadata.permissions().mode() & 0o777);
-    write::put(path, &response.certificate_pem, Access { mode, ..Access::default() })?;
+    secret_file::write_if_changed(
+        path,
+        &response.certificate_pem,
+        FileAccess { mode, ..FileAccess::default() },
+    )?;
     Ok(response.expires_ms)
 }
 
 /// Reads the first certificate of a PEM text.
-pub fn facts_of(text: &str) -> Result<tls::CertificateInfo, AgentError> {
-    let read = || tls::facts(&CertificateDer::from_pem_slice(text.as_bytes()).ok()?).ok();
+pub fn parse_certificate_info(text: &str) -> Result<tls::CertificateInfo, AgentError> {
+    let read = || tls::parse_certificate(&CertificateDer::from_pem_slice(text.as_bytes()).ok()?).ok();
     read().ok_or(AgentError::InvalidCertificate)
 }
 

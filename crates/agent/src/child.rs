@@ -21,10 +21,10 @@ use tokio::{
 use super::process_group::{self, ProcessGroup};
 use crate::{AgentError, SupervisorError};
 
-/// Default of [`Program::kill_after`].
-const KILL_AFTER: Duration = Duration::from_secs(30);
+/// Default of [`ProgramSpec::kill_after`].
+const DEFAULT_KILL_AFTER: Duration = Duration::from_secs(30);
 /// How long to wait for killed processes. Without a limit, a zombie that is never reaped would block forever.
-const KILLED_WITHIN: Duration = Duration::from_secs(5);
+const KILL_WAIT_TIMEOUT: Duration = Duration::from_secs(5);
 /// A program that survives Ctrl-C this long has handled it, as `psql` does, so rotations restart it again.
 const INTERRUPT_HANDLED_AFTER: Duration = Duration::from_secs(30);
 /// Polling is needed because only our own children notify us when they exit.
@@ -32,7 +32,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// A program that cannot use a value usually exits immediately, so one that runs this long counts as started.
 const STARTED_AFTER: Duration = Duration::from_secs(1);
 /// Signals forwarded to the child.
-const HANDED_ON: [Signal; 7] = [
+const FORWARDED_SIGNALS: [Signal; 7] = [
     Signal::SIGTERM,
     Signal::SIGINT,
     Signal::SIGQUIT,
@@ -42,11 +42,11 @@ const HANDED_ON: [Signal; 7] = [
     Signal::SIGWINCH,
 ];
 /// Signals after which the child is not restarted.
-const LAST: [Signal; 3] = [Signal::SIGTERM, Signal::SIGINT, Signal::SIGQUIT];
+const SHUTDOWN_SIGNALS: [Signal; 3] = [Signal::SIGTERM, Signal::SIGINT, Signal::SIGQUIT];
 
-pub struct Program {
+pub struct ProgramSpec {
     /// The program and its arguments.
-    pub words: Vec<OsString>,
+    pub argv: Vec<OsString>,
     /// How long its processes may take to exit after SIGTERM. If unset, only stops that `exec` initiates have a
     /// timeout, and the caller of `exec` decides how long a shutdown may take.
     pub kill_after: Option<Duration>,
@@ -59,22 +59,27 @@ pub struct ProgramExit {
     pub failure: Option<String>,
 }
 
-pub enum Order {
+pub enum ChildAction {
     /// Stop the child if it runs, then start it with these variables.
     Start(Vec<(String, SecretString)>),
     Signal(Signal),
     Stop,
 }
 
-pub type ChildRequest = (Order, oneshot::Sender<()>);
+pub type ChildRequest = (ChildAction, oneshot::Sender<()>);
 
-struct Signals(Vec<(Signal, tokio::signal::unix::Signal)>);
+struct SignalStreams(Vec<(Signal, tokio::signal::unix::Signal)>);
 
-impl Signals {
+impl SignalStreams {
     fn new() -> io::Result<Self> {
         let listen =
             |signal: Signal| Ok((signal, tokio::signal::unix::signal(SignalKind::from_raw(signal as i32))?));
-        HANDED_ON.into_iter().chain([Signal::SIGCHLD]).map(listen).collect::<io::Result<_>>().map(Self)
+        FORWARDED_SIGNALS
+            .into_iter()
+            .chain([Signal::SIGCHLD])
+            .map(listen)
+            .collect::<io::Result<_>>()
+            .map(Self)
     }
 
     async fn next(&mut self) -> Signal {
@@ -88,15 +93,15 @@ impl Signals {
     }
 }
 
-pub struct Supervisor<'a> {
-    program: &'a Program,
-    signals: Signals,
+pub struct ChildSupervisor<'a> {
+    program: &'a ProgramSpec,
+    signals: SignalStreams,
     child: Option<Child>,
     /// `None` once all of the program's processes have exited.
     group: Option<ProcessGroup>,
     has_started: bool,
     /// The shutdown signal, once received.
-    last: Option<Signal>,
+    shutdown_signal: Option<Signal>,
     /// When the program should have reacted to that signal.
     shutdown_deadline: Option<Instant>,
 }
@@ -104,18 +109,18 @@ pub struct Supervisor<'a> {
 /// Runs the program until it exits or this process gets a shutdown signal, then stops its remaining processes.
 /// Returns its exit code.
 pub async fn supervise(
-    program: &Program,
+    program: &ProgramSpec,
     mut requests: mpsc::Receiver<ChildRequest>,
 ) -> Result<u8, AgentError> {
-    let mut supervisor = Supervisor::new(program)?;
+    let mut supervisor = ChildSupervisor::new(program)?;
     let exit = supervisor.run(&mut requests).await;
     supervisor.stop().await?;
     Ok(exit?.code)
 }
 
-impl<'a> Supervisor<'a> {
-    pub fn new(program: &'a Program) -> Result<Self, SupervisorError> {
-        let signals = Signals::new().map_err(SupervisorError::Signals)?;
+impl<'a> ChildSupervisor<'a> {
+    pub fn new(program: &'a ProgramSpec) -> Result<Self, SupervisorError> {
+        let signals = SignalStreams::new().map_err(SupervisorError::Signals)?;
         process_group::adopt_orphans();
         Ok(Self {
             program,
@@ -123,7 +128,7 @@ impl<'a> Supervisor<'a> {
             child: None,
             group: None,
             has_started: false,
-            last: None,
+            shutdown_signal: None,
             shutdown_deadline: None,
         })
     }
@@ -142,9 +147,9 @@ impl<'a> Supervisor<'a> {
         loop {
             let started_at = starting.as_ref().map(|(at, _)| *at);
             tokio::select! {
-                status = ended(&mut self.child) => return Ok(self.finish(status?).await?),
-                signal = self.signals.next() => self.hand_on(signal),
-                () = sleep_until_some(self.shutdown_deadline) => self.end_shutdown(),
+                status = wait_for_child(&mut self.child) => return Ok(self.handle_child_exit(status?).await?),
+                signal = self.signals.next() => self.forward_signal(signal),
+                () = sleep_until_some(self.shutdown_deadline) => self.handle_shutdown_timeout(),
                 () = sleep_until_some(started_at) => {
                     if let Some((_, done)) = starting.take() {
                         // The sender may have moved on to a newer request.
@@ -154,27 +159,30 @@ impl<'a> Supervisor<'a> {
                 Some((action, done)) = requests.recv() => {
                     starting = None;
                     match action {
-                        Order::Start(variables) => {
+                        ChildAction::Start(variables) => {
                             self.stop().await?;
-                            if self.last.is_none() {
+                            if self.shutdown_signal.is_none() {
                                 self.start(&variables)?;
                                 starting = Some((Instant::now() + STARTED_AFTER, done));
                             }
                         }
-                        Order::Signal(signal) => {
-                            self.send(signal);
+                        ChildAction::Signal(signal) => {
+                            self.send_signal(signal);
                             // A program without a handler for the signal exits immediately.
                             starting = Some((Instant::now() + STARTED_AFTER, done));
                         }
-                        Order::Stop => {
+                        ChildAction::Stop => {
                             self.stop().await?;
                             let _ = done.send(());
                         }
                     }
                 }
             }
-            if let (None, Some(signal)) = (&self.child, self.last) {
-                return Ok(ProgramExit { code: code(ExitStatus::from_raw(signal as i32)), failure: None });
+            if let (None, Some(signal)) = (&self.child, self.shutdown_signal) {
+                return Ok(ProgramExit {
+                    code: shell_exit_code(ExitStatus::from_raw(signal as i32)),
+                    failure: None,
+                });
             }
         }
     }
@@ -183,15 +191,15 @@ impl<'a> Supervisor<'a> {
     /// while its server still finishes requests and holds its port.
     pub async fn stop(&mut self) -> Result<(), SupervisorError> {
         // Many servers treat a second signal as a request to drop in-flight work.
-        if self.last != Some(Signal::SIGTERM) {
-            self.send(Signal::SIGTERM);
+        if self.shutdown_signal != Some(Signal::SIGTERM) {
+            self.send_signal(Signal::SIGTERM);
         }
-        let kill_after = self.program.kill_after.unwrap_or(KILL_AFTER);
+        let kill_after = self.program.kill_after.unwrap_or(DEFAULT_KILL_AFTER);
         if self.wait_for_exit(kill_after, None).await? {
             return Ok(());
         }
         tracing::warn!("the program did not exit within {kill_after:?}; killing it");
-        if !self.wait_for_exit(KILLED_WITHIN, Some(Signal::SIGKILL)).await? {
+        if !self.wait_for_exit(KILL_WAIT_TIMEOUT, Some(Signal::SIGKILL)).await? {
             tracing::warn!("some processes of the program still exist after SIGKILL");
             (self.child, self.group) = (None, None);
         }
@@ -199,7 +207,7 @@ impl<'a> Supervisor<'a> {
     }
 
     fn start(&mut self, variables: &[(String, SecretString)]) -> Result<(), AgentError> {
-        let [program, arguments @ ..] = self.program.words.as_slice() else {
+        let [program, arguments @ ..] = self.program.argv.as_slice() else {
             return Err(AgentError::NoProgram);
         };
         let mut command = Command::new(program);
@@ -217,30 +225,30 @@ impl<'a> Supervisor<'a> {
         Ok(())
     }
 
-    async fn finish(&mut self, status: ExitStatus) -> Result<ProgramExit, SupervisorError> {
+    async fn handle_child_exit(&mut self, status: ExitStatus) -> Result<ProgramExit, SupervisorError> {
         // Terminals and systemd signal the program and this process together, and the program may have reacted first.
         let deadline = Instant::now() + POLL_INTERVAL;
         while let Ok(signal) = timeout_at(deadline, self.signals.next()).await {
-            self.hand_on(signal);
+            self.forward_signal(signal);
         }
-        let has_failed = !status.success() && self.last.is_none();
+        let has_failed = !status.success() && self.shutdown_signal.is_none();
         if !has_failed {
             self.stop().await?;
         }
         Ok(ProgramExit {
-            code: code(status),
+            code: shell_exit_code(status),
             failure: has_failed.then(|| format!("the program failed with {status}")),
         })
     }
 
     /// Handles a program that is still running at the shutdown deadline.
-    fn end_shutdown(&mut self) {
+    fn handle_shutdown_timeout(&mut self) {
         self.shutdown_deadline = None;
-        if self.last.is_some_and(is_from_terminal) {
-            self.last = None;
+        if self.shutdown_signal.is_some_and(is_from_terminal) {
+            self.shutdown_signal = None;
         } else {
             tracing::warn!("the program did not exit in time; killing it");
-            self.send(Signal::SIGKILL);
+            self.send_signal(Signal::SIGKILL);
         }
     }
 
@@ -254,7 +262,7 @@ impl<'a> Supervisor<'a> {
         let deadline = Instant::now() + limit;
         loop {
             if let Some(signal) = repeated {
-                self.send(signal);
+                self.send_signal(signal);
             }
             if let Some(child) = &mut self.child
                 && child.try_wait().map_err(SupervisorError::Wait)?.is_some()
@@ -269,31 +277,32 @@ impl<'a> Supervisor<'a> {
                 return Ok(has_exited);
             }
             if let Ok(signal) = timeout(POLL_INTERVAL, self.signals.next()).await {
-                self.hand_on(signal);
+                self.forward_signal(signal);
             }
         }
     }
 
-    fn send(&self, signal: Signal) {
+    fn send_signal(&self, signal: Signal) {
         if let Some(group) = &self.group {
             group.signal(signal, self.child.as_ref().and_then(pid_of));
         }
     }
 
-    fn hand_on(&mut self, signal: Signal) {
+    fn forward_signal(&mut self, signal: Signal) {
         if signal == Signal::SIGCHLD {
             return process_group::reap_orphans(self.child.as_ref().and_then(pid_of));
         }
-        if LAST.contains(&signal) {
+        if SHUTDOWN_SIGNALS.contains(&signal) {
             let limit = if is_from_terminal(signal) {
                 Some(INTERRUPT_HANDLED_AFTER)
             } else {
                 self.program.kill_after
             };
-            (self.last, self.shutdown_deadline) = (Some(signal), limit.map(|limit| Instant::now() + limit));
+            (self.shutdown_signal, self.shutdown_deadline) =
+                (Some(signal), limit.map(|limit| Instant::now() + limit));
         }
         if !is_from_terminal(signal) {
-            self.send(signal);
+            self.send_signal(signal);
         }
     }
 }
@@ -314,14 +323,14 @@ async fn sleep_until_some(deadline: Option<Instant>) {
     }
 }
 
-async fn ended(child: &mut Option<Child>) -> Result<ExitStatus, SupervisorError> {
+async fn wait_for_child(child: &mut Option<Child>) -> Result<ExitStatus, SupervisorError> {
     match child {
         Some(child) => child.wait().await.map_err(SupervisorError::Wait),
         None => std::future::pending().await,
     }
 }
 
-fn code(status: ExitStatus) -> u8 {
+fn shell_exit_code(status: ExitStatus) -> u8 {
     let code = status.code().or_else(|| status.signal().map(|signal| 128 + signal)).unwrap_or(1);
     u8::try_from(code).unwrap_or(1)
 }

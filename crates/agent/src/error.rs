@@ -2,10 +2,13 @@
 
 use std::{ffi::OsString, io, path::PathBuf};
 
-use crate::{
-    mapping::MappingError, notify::NotifyError, program::HookError, render::RenderError,
-    state::AgentStateError, value::Value, write::SecretFileError,
-};
+use crate::hook::HookError;
+use crate::mapping::MappingError;
+use crate::notify::NotifyError;
+use crate::render::RenderError;
+use crate::secret_file::SecretFileError;
+use crate::state::AgentStateError;
+use crate::value::CredentialValue;
 
 #[derive(Debug, thiserror::Error)]
 pub enum AgentError {
@@ -81,7 +84,7 @@ pub enum SinkError {
 
 impl SinkError {
     /// Redacts the secrets of `value` in the output of a failed hook or check.
-    pub fn redact(mut self, value: &Value) -> Self {
+    pub fn redact(mut self, value: &CredentialValue) -> Self {
         if let Self::Check(error) | Self::Notify(NotifyError::Hook(error)) = &mut self {
             error.redact(value);
         }

@@ -16,17 +16,17 @@ use self::{
 };
 use crate::{
     AgentError, Connector,
-    child::{ChildRequest, Order, Program, Supervisor, supervise},
-    config::{GRACE, warn_unnotified},
+    child::{ChildAction, ChildRequest, ChildSupervisor, ProgramSpec, supervise},
+    config::{DEFAULT_GRACE, warn_unnotified},
     error::SinkError,
-    follow::{Follower, Identity},
+    follow::{FeedFollower, FollowerOptions},
     job,
     mapping::EnvMapping,
     value_sink::ValueSink as _,
 };
 
 /// How long to wait for the cluster at startup.
-const PATIENCE: Duration = Duration::from_secs(30);
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How a program receives its credentials.
 pub struct ExecConfig {
@@ -37,7 +37,7 @@ pub struct ExecConfig {
     pub mappings: Vec<EnvMapping>,
     /// The program that must succeed before a new value is acknowledged.
     pub check: Option<String>,
-    /// Without a check: how long the program takes to be ready. `None` means [`GRACE`].
+    /// Without a check: how long the program takes to be ready. `None` means [`DEFAULT_GRACE`].
     pub grace: Option<Duration>,
 }
 
@@ -46,7 +46,7 @@ pub struct ExecConfig {
 pub async fn run_service(
     connector: &impl Connector,
     config: ExecConfig,
-    program: &Program,
+    program: &ProgramSpec,
     consumer: Option<String>,
     instance: Option<String>,
 ) -> Result<u8, AgentError> {
@@ -62,17 +62,17 @@ pub async fn run_service(
         (None, Some(consumer)) => {
             InstanceName::reserve(&(connector.addresses(), consumer, sink.credentials()))?
         }
-        (name, _) => InstanceName::given(name.unwrap_or_default()),
+        (name, _) => InstanceName::explicit(name.unwrap_or_default()),
     };
-    let identity = Identity {
+    let identity = FollowerOptions {
         instance: instance.name.clone(),
         acknowledges: consumer.is_some(),
         consumer,
-        patience: Some(PATIENCE),
+        startup_timeout: Some(STARTUP_TIMEOUT),
     };
-    let mut follower = Follower::new(sink, identity, 0, 0);
+    let mut follower = FeedFollower::new(sink, identity, 0, 0);
     let connect = || connector.connect();
-    let mut supervisor = Supervisor::new(program)?;
+    let mut supervisor = ChildSupervisor::new(program)?;
     let outcome = tokio::select! {
         exit = supervisor.run(&mut requests) => exit,
         Err(error) = follower.run(connect) => Err(error),
@@ -85,7 +85,7 @@ pub async fn run_service(
     match failure {
         // The next instance must not get its turn while the remaining processes are being stopped.
         Some(detail) => tokio::join!(follower.report_crash(connect, &detail), supervisor.stop()).1?,
-        None => follower.leave(connect).await,
+        None => follower.report_shutdown(connect).await,
     }
     Ok(outcome?.code)
 }
@@ -95,13 +95,13 @@ pub async fn run_service(
 pub async fn run_job(
     connector: &impl Connector,
     config: ExecConfig,
-    program: &Program,
+    program: &ProgramSpec,
     name: &str,
     ttl: Option<Duration>,
     warn: fn(&str),
 ) -> Result<u8, AgentError> {
     let (sink, requests) = create_sink(config)?;
-    let mut run = job::Run::new(connector, name, ttl);
+    let mut run = job::JobRun::new(connector, name, ttl);
     let result = run_until_revoked(&mut run, sink, supervise(program, requests)).await;
     run.end(warn).await;
     result
@@ -114,18 +114,18 @@ fn create_sink(config: ExecConfig) -> Result<(ProgramSink, mpsc::Receiver<ChildR
     credentials.dedup();
     let (sender, requests) = mpsc::channel(1);
     let delivery = ValueDelivery {
-        files: files.map(|dir| FieldFiles::make(&dir, &credentials)).transpose()?,
+        files: files.map(|dir| FieldFiles::create(&dir, &credentials)).transpose()?,
         credentials,
         on_rotation,
         mappings,
         check: check.into_iter().collect(),
-        grace: grace.unwrap_or(GRACE),
+        grace: grace.unwrap_or(DEFAULT_GRACE),
     };
     Ok((ProgramSink::new(delivery, sender), requests))
 }
 
 async fn run_until_revoked(
-    run: &mut job::Run<'_, impl Connector>,
+    run: &mut job::JobRun<'_, impl Connector>,
     mut sink: ProgramSink,
     program: impl Future<Output = Result<u8, AgentError>>,
 ) -> Result<u8, AgentError> {
@@ -134,7 +134,7 @@ async fn run_until_revoked(
     let start_and_watch = async {
         let start = async {
             for value in &values {
-                sink.give(value).await?;
+                sink.deliver_value(value).await?;
             }
             std::future::pending::<Result<Infallible, SinkError>>().await
         };
@@ -142,7 +142,7 @@ async fn run_until_revoked(
             Err(error) = start => return Err(error),
             revoked = run.until_revoked() => revoked,
         };
-        sink.order(Order::Stop).await.map(|()| revoked)
+        sink.request_action(ChildAction::Stop).await.map(|()| revoked)
     };
     tokio::select! {
         biased;

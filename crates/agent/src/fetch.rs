@@ -5,18 +5,18 @@ use std::time::Duration;
 use client::{Client, Error, v1::GetSecretRequest};
 use tokio::time::timeout;
 
-use super::value::Value;
+use super::value::CredentialValue;
 use crate::AgentError;
 
 pub enum FetchResult {
-    Value(Value),
+    Value(CredentialValue),
     /// No valid version exists.
-    None,
-    Away(Error),
+    NoValidVersion,
+    Failed(Error),
 }
 
 /// Rewrites token errors with a hint that only the client can give.
-pub fn explain(error: AgentError, consumer: Option<&str>) -> AgentError {
+pub fn explain_token_error(error: AgentError, consumer: Option<&str>) -> AgentError {
     // A consumer's token may only follow that consumer's feed.
     if let (AgentError::Client(Error::PermissionDenied(refused)), Some(consumer)) = (&error, consumer)
         && refused.message.contains("feed.")
@@ -31,12 +31,12 @@ pub fn explain(error: AgentError, consumer: Option<&str>) -> AgentError {
     error
 }
 
-pub async fn fetch(client: &Client, credential: &str, limit: Duration) -> FetchResult {
+pub async fn fetch_value(client: &Client, credential: &str, limit: Duration) -> FetchResult {
     let request = GetSecretRequest { credential: credential.to_owned() };
     match timeout(limit, client.get_secret(request)).await {
-        Ok(Ok(response)) => FetchResult::Value(Value::new(credential, response)),
-        Ok(Err(Error::Refused(refused))) if refused.code == "no_secret" => FetchResult::None,
-        Ok(Err(error)) => FetchResult::Away(error),
-        Err(_) => FetchResult::Away(Error::Unknown { message: format!("no response within {limit:?}") }),
+        Ok(Ok(response)) => FetchResult::Value(CredentialValue::new(credential, response)),
+        Ok(Err(Error::Refused(refused))) if refused.code == "no_secret" => FetchResult::NoValidVersion,
+        Ok(Err(error)) => FetchResult::Failed(error),
+        Err(_) => FetchResult::Failed(Error::Unknown { message: format!("no response within {limit:?}") }),
     }
 }

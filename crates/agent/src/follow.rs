@@ -16,75 +16,75 @@ use client::{
 };
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-use self::{acknowledge::Announcement, install::InstallOutcome};
+use self::{acknowledge::VersionAnnouncement, install::InstallOutcome};
 use super::{
-    fetch::{FetchResult, explain},
-    pending::{PendingWork, RETRY_MAX, backoff, ranges},
+    fetch::{FetchResult, explain_token_error},
+    pending::{PendingWork, RETRY_MAX, backoff, to_ranges},
     value_sink::ValueSink,
 };
 use crate::{AgentError, clock};
 
 /// Events that arrive less than this far apart are handled as one batch.
-const QUIET: Duration = Duration::from_millis(100);
+const BATCH_WINDOW: Duration = Duration::from_millis(100);
 /// How soon to request a turn again while other instances hold it.
-const TURN_AGAIN: Duration = Duration::from_secs(1);
+const TURN_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// How long the cluster may be silent before a warning is logged.
-const SILENCE: Duration = Duration::from_secs(45);
-const SILENCE_TOLD_EVERY: Duration = Duration::from_secs(600);
-const LOOK_EVERY: Duration = Duration::from_secs(15);
+const SILENCE_THRESHOLD: Duration = Duration::from_secs(45);
+const SILENCE_LOG_INTERVAL: Duration = Duration::from_secs(600);
+const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(15);
 
 #[derive(Clone, Debug, Default)]
-pub struct Identity {
+pub struct FollowerOptions {
     /// Overrides the consumer that the token belongs to.
     pub consumer: Option<String>,
     pub instance: String,
     /// If false, the follower only listens, which works with any token that may read the values.
     pub acknowledges: bool,
     /// How long to wait for the first value. `None` waits forever.
-    pub patience: Option<Duration>,
+    pub startup_timeout: Option<Duration>,
 }
 
-pub struct Follower<H> {
-    pub holder: H,
-    identity: Identity,
+pub struct FeedFollower<H> {
+    pub sink: H,
+    options: FollowerOptions,
     /// The feed cursor.
-    place: u64,
+    cursor: u64,
     credentials: BTreeMap<String, PendingWork>,
     /// For each credential, the event that announced its newest version.
-    announcements: BTreeMap<String, Announcement>,
+    announcements: BTreeMap<String, VersionAnnouncement>,
     /// Whether the cluster has seen this instance's watch.
     has_watched: bool,
     /// Revisions of events that concern no credential, such as the end of a break-glass grant.
-    idle: BTreeSet<u64>,
+    unrelated_revisions: BTreeSet<u64>,
     /// The range of revisions that a snapshot replaced.
-    skipped: Option<(u64, u64)>,
+    snapshot_range: Option<(u64, u64)>,
     /// Credentials that the consumer subscribes to but this instance does not follow.
-    foreign: BTreeSet<String>,
+    unfollowed_credentials: BTreeSet<String>,
     /// A token without a consumer has to read all events.
     reads_all: bool,
     /// When the cluster last confirmed that the feed was complete, by its own clock.
     confirmed_ms: u64,
-    heard_at: Instant,
-    silence_told_at: Option<Instant>,
+    last_heartbeat: Instant,
+    silence_logged_at: Option<Instant>,
 }
 
-impl<H: ValueSink> Follower<H> {
-    pub fn new(sink: H, identity: Identity, cursor: u64, confirmed_ms: u64) -> Self {
+impl<H: ValueSink> FeedFollower<H> {
+    pub fn new(sink: H, identity: FollowerOptions, cursor: u64, confirmed_ms: u64) -> Self {
         let credentials = sink.credentials().into_iter().map(|name| (name, PendingWork::new())).collect();
         Self {
-            holder: sink,
-            identity,
-            place: cursor,
+            sink: sink,
+            options: identity,
+            cursor: cursor,
             credentials,
             announcements: BTreeMap::new(),
             has_watched: false,
-            idle: BTreeSet::new(),
-            skipped: None,
-            foreign: BTreeSet::new(),
+            unrelated_revisions: BTreeSet::new(),
+            snapshot_range: None,
+            unfollowed_credentials: BTreeSet::new(),
             reads_all: false,
             confirmed_ms,
-            heard_at: Instant::now(),
-            silence_told_at: None,
+            last_heartbeat: Instant::now(),
+            silence_logged_at: None,
         }
     }
 
@@ -97,15 +97,15 @@ impl<H: ValueSink> Follower<H> {
         let mut failures = 0;
         loop {
             let started = Instant::now();
-            let error = match self.follow(&connect).await {
+            let error = match self.follow_feed(&connect).await {
                 Err(error) => error,
                 Ok(never) => match never {},
             };
-            if self.has_adapted(&error) {
+            if self.try_recover(&error) {
                 continue;
             }
-            if !self.holder.is_serving() {
-                return Err(explain(error, self.identity.consumer.as_deref()));
+            if !self.sink.is_serving() {
+                return Err(explain_token_error(error, self.options.consumer.as_deref()));
             }
             failures = if started.elapsed() > RETRY_MAX { 0 } else { failures + 1 };
             let wait = backoff(failures);
@@ -114,26 +114,26 @@ impl<H: ValueSink> Follower<H> {
         }
     }
 
-    async fn follow(
+    async fn follow_feed(
         &mut self,
         connect: &impl Fn() -> Result<Client, AgentError>,
     ) -> Result<Infallible, AgentError> {
         let client = connect()?;
         let options = SubscribeOptions {
-            after: self.place,
-            consumer: self.identity.consumer.clone(),
+            after: self.cursor,
+            consumer: self.options.consumer.clone(),
             all: self.reads_all,
-            patience: self.identity.patience.filter(|_| !self.holder.is_serving()),
+            patience: self.options.startup_timeout.filter(|_| !self.sink.is_serving()),
             ..SubscribeOptions::default()
         };
         self.check_token(&client).await?;
         // An instance that never acknowledges must not be waited for.
-        let instance = if self.identity.acknowledges { self.identity.instance.as_str() } else { "" };
+        let instance = if self.options.acknowledges { self.options.instance.as_str() } else { "" };
         let credentials: Vec<String> = self.credentials.keys().cloned().collect();
         let mut feed = client.subscribe_as(instance, options).with_credentials(&credentials);
         let (mut has_update, mut buffered) = (false, Vec::new());
         loop {
-            let wake_at = self.wake_at(has_update);
+            let wake_at = self.next_wakeup(has_update);
             if !buffered.is_empty() {
                 buffered.drain(..).for_each(|update| self.observe(update));
                 self.observe_burst(&mut feed).await?;
@@ -146,18 +146,18 @@ impl<H: ValueSink> Follower<H> {
                 }
                 has_update = true;
             }
-            self.note_silence();
+            self.log_silence();
             if has_update {
-                self.place = feed.progress().position();
-                buffered = self.settle_until_revoked(&client, &mut feed).await?;
-                self.holder.note_place(self.settled_up_to(), self.confirmed_ms);
+                self.cursor = feed.progress().position();
+                buffered = self.reconcile_until_revoked(&client, &mut feed).await?;
+                self.sink.record_cursor(self.acknowledged_up_to(), self.confirmed_ms);
             }
         }
     }
 
     /// Reads the whole burst first, because only the newest version matters.
     async fn observe_burst(&mut self, feed: &mut Subscriber) -> Result<(), Error> {
-        while let Ok(update) = timeout(QUIET, feed.next()).await {
+        while let Ok(update) = timeout(BATCH_WINDOW, feed.next()).await {
             let update = update?;
             let is_last = matches!(update, Update::CaughtUp { .. });
             self.observe(update);
@@ -168,18 +168,18 @@ impl<H: ValueSink> Follower<H> {
         Ok(())
     }
 
-    /// Runs [`Self::settle`], but cancels it when a current or pending value is revoked or a rotation is aborted,
+    /// Runs [`Self::reconcile`], but cancels it when a current or pending value is revoked or a rotation is aborted,
     /// because neither may wait for a slow check. Returns the updates received in the meantime.
-    async fn settle_until_revoked(
+    async fn reconcile_until_revoked(
         &mut self,
         client: &Client,
         feed: &mut Subscriber,
     ) -> Result<Vec<Update>, AgentError> {
         let installed_version =
-            |name: &String| (name.clone(), self.holder.held(name).map_or(0, |value| value.version));
+            |name: &String| (name.clone(), self.sink.installed(name).map_or(0, |value| value.version));
         let installed: BTreeMap<String, u32> = self.credentials.keys().map(installed_version).collect();
         let mut buffered = Vec::new();
-        let settling = self.settle(client);
+        let settling = self.reconcile(client);
         tokio::pin!(settling);
         loop {
             let update = tokio::select! {
@@ -210,7 +210,7 @@ impl<H: ValueSink> Follower<H> {
         match update {
             // A partitioned node keeps repeating the same timestamp, which does not count as a confirmation.
             Update::CaughtUp { at_ms, .. } if at_ms > self.confirmed_ms => {
-                (self.confirmed_ms, self.heard_at) = (at_ms, Instant::now());
+                (self.confirmed_ms, self.last_heartbeat) = (at_ms, Instant::now());
             }
             Update::CaughtUp { .. } => {}
             Update::Event(event) => self.observe_event(&event),
@@ -220,30 +220,30 @@ impl<H: ValueSink> Follower<H> {
 
     fn observe_event(&mut self, event: &Event) {
         if event.credential.is_empty() {
-            self.idle.insert(event.revision);
+            self.unrelated_revisions.insert(event.revision);
             return;
         }
         let Some(pending) = self.credentials.get_mut(&event.credential) else {
-            return self.note_foreign(&event.credential);
+            return self.warn_unfollowed(&event.credential);
         };
         pending.observe(event);
         if matches!(event.kind(), EventKind::CredentialRotated | EventKind::CredentialRestored) {
-            let announcement = Announcement::new(event.version, (event.revision, event.revision));
+            let announcement = VersionAnnouncement::new(event.version, (event.revision, event.revision));
             self.announcements.insert(event.credential.clone(), announcement);
         }
     }
 
     fn observe_snapshot(&mut self, snapshot: &Snapshot) {
-        let first = self.skipped.map_or(self.place + 1, |(first, _)| first);
-        self.skipped = (first <= snapshot.revision).then_some((first, snapshot.revision));
+        let first = self.snapshot_range.map_or(self.cursor + 1, |(first, _)| first);
+        self.snapshot_range = (first <= snapshot.revision).then_some((first, snapshot.revision));
         for (name, pending) in &mut self.credentials {
             pending.observe_snapshot(
                 name,
                 snapshot,
-                self.holder.held(name).map(|installed| installed.version),
+                self.sink.installed(name).map(|installed| installed.version),
             );
-            if let Some((version, revisions)) = pending.current.zip(self.skipped) {
-                self.announcements.insert(name.clone(), Announcement::new(version, revisions));
+            if let Some((version, revisions)) = pending.current.zip(self.snapshot_range) {
+                self.announcements.insert(name.clone(), VersionAnnouncement::new(version, revisions));
             }
         }
         let all: BTreeSet<&String> = snapshot.versions.iter().map(|row| &row.credential).collect();
@@ -251,13 +251,13 @@ impl<H: ValueSink> Follower<H> {
             all.into_iter().filter(|name| !self.credentials.contains_key(*name)).cloned().collect();
         if !foreign.is_empty() {
             // Acknowledging the range would also acknowledge those credentials.
-            self.skipped = None;
-            foreign.iter().for_each(|name| self.note_foreign(name));
+            self.snapshot_range = None;
+            foreign.iter().for_each(|name| self.warn_unfollowed(name));
         }
     }
 
-    fn note_foreign(&mut self, credential: &str) {
-        if self.identity.acknowledges && self.foreign.insert(credential.to_owned()) {
+    fn warn_unfollowed(&mut self, credential: &str) {
+        if self.options.acknowledges && self.unfollowed_credentials.insert(credential.to_owned()) {
             tracing::warn!(
                 credential,
                 "the consumer subscribes to this credential, but this instance does not acknowledge it, so its rotations \
@@ -267,7 +267,7 @@ impl<H: ValueSink> Follower<H> {
     }
 
     /// Does the pending work and acknowledges it. Cancel safe.
-    async fn settle(&mut self, client: &Client) -> Result<(), AgentError> {
+    async fn reconcile(&mut self, client: &Client) -> Result<(), AgentError> {
         let runnable = self
             .credentials
             .iter()
@@ -275,55 +275,57 @@ impl<H: ValueSink> Follower<H> {
             .map(|(name, pending)| (name.clone(), pending.clone()));
         // Handle revoked values first, so that slow work does not delay them.
         let (revoked, mut others): (Vec<_>, Vec<_>) = runnable.partition(|(name, pending)| {
-            let is_revoked =
-                self.holder.held(name).is_some_and(|installed| pending.gone.contains(&installed.version));
-            is_revoked && !self.holder.is_missing(name)
+            let is_revoked = self
+                .sink
+                .installed(name)
+                .is_some_and(|installed| pending.invalid_versions.contains(&installed.version));
+            is_revoked && !self.sink.is_missing(name)
         });
         for (name, mut pending) in revoked {
-            self.settle_one(client, &name, &mut pending, None).await?;
+            self.reconcile_credential(client, &name, &mut pending, None).await?;
             self.credentials.insert(name, pending);
         }
         let mut fetched = self.stage_missing(client, &mut others).await?;
         for (name, mut pending) in others {
-            self.settle_one(client, &name, &mut pending, fetched.remove(&name)).await?;
+            self.reconcile_credential(client, &name, &mut pending, fetched.remove(&name)).await?;
             self.credentials.insert(name, pending);
         }
-        let idle = ranges(&self.idle);
+        let idle = to_ranges(&self.unrelated_revisions);
         if self.acknowledge(client, ReceiptStage::Enforced, &idle, "").await? {
-            self.idle.clear();
+            self.unrelated_revisions.clear();
         }
-        if let Some(skipped) = self.skipped
-            && self.credentials.values().all(|pending| pending.failures == 0 && !pending.has_grace)
+        if let Some(skipped) = self.snapshot_range
+            && self.credentials.values().all(|pending| pending.failures == 0 && !pending.in_grace_period)
             && self.acknowledge(client, ReceiptStage::Enforced, &[skipped], "").await?
         {
-            self.skipped = None;
+            self.snapshot_range = None;
         }
         Ok(())
     }
 
-    async fn settle_one(
+    async fn reconcile_credential(
         &mut self,
         client: &Client,
         name: &str,
         pending: &mut PendingWork,
         fetched: Option<FetchResult>,
     ) -> Result<(), AgentError> {
-        pending.is_new = false;
-        let outcome = self.bring_up(client, name, pending, fetched).await?;
-        pending.has_grace = false;
+        pending.has_new_event = false;
+        let outcome = self.install_newest(client, name, pending, fetched).await?;
+        pending.in_grace_period = false;
         let (stage, detail) = match outcome {
-            InstallOutcome::Waits => {
-                pending.try_later();
+            InstallOutcome::RetryLater => {
+                pending.schedule_retry();
                 return Ok(());
             }
-            InstallOutcome::NotItsTurn => {
-                pending.retry_at = Some(Instant::now() + TURN_AGAIN);
+            InstallOutcome::WaitingForTurn => {
+                pending.retry_at = Some(Instant::now() + TURN_RETRY_DELAY);
                 return Ok(());
             }
             InstallOutcome::InUse => {
-                let grace = self.grace(name, pending);
+                let grace = self.acknowledgement_delay(name, pending);
                 if !grace.is_zero() {
-                    (pending.has_grace, pending.retry_at) = (true, Some(Instant::now() + grace));
+                    (pending.in_grace_period, pending.retry_at) = (true, Some(Instant::now() + grace));
                     return Ok(());
                 }
                 (ReceiptStage::Enforced, String::new())
@@ -331,56 +333,57 @@ impl<H: ValueSink> Follower<H> {
             InstallOutcome::Failed(detail) => {
                 tracing::error!(credential = name, "the new value is not in use: {detail}");
                 if pending.acknowledged_failure.as_ref() == Some(&detail) {
-                    pending.try_later();
+                    pending.schedule_retry();
                     return Ok(());
                 }
                 (ReceiptStage::Failed, detail)
             }
         };
-        let is_accepted = self.acknowledge(client, stage, &ranges(&pending.revisions), &detail).await?;
+        let is_accepted = self.acknowledge(client, stage, &to_ranges(&pending.revisions), &detail).await?;
         if stage == ReceiptStage::Enforced && is_accepted {
-            if !pending.revisions.is_empty() && self.identity.acknowledges {
-                let version = self.holder.held(name).map(|installed| installed.version);
+            if !pending.revisions.is_empty() && self.options.acknowledges {
+                let version = self.sink.installed(name).map(|installed| installed.version);
                 tracing::info!(credential = name, version, "acknowledged");
             }
             if let Some(announcement) = self.announcements.get_mut(name) {
                 announcement.acknowledged_at.get_or_insert_with(Instant::now);
             }
             // A value can appear without an event, so poll for it.
-            let poll_at = self.holder.held(name).is_none().then(|| Instant::now() + RETRY_MAX);
+            let poll_at = self.sink.installed(name).is_none().then(|| Instant::now() + RETRY_MAX);
             *pending = PendingWork { retry_at: poll_at, ..PendingWork::default() };
             return Ok(());
         }
         if is_accepted {
             pending.acknowledged_failure = Some(detail);
         }
-        pending.try_later();
+        pending.schedule_retry();
         Ok(())
     }
 
     /// Returns the revision up to which every event is acknowledged.
-    fn settled_up_to(&self) -> u64 {
+    fn acknowledged_up_to(&self) -> u64 {
         let unacknowledged = self.credentials.values().filter_map(|pending| pending.revisions.first());
-        let unacknowledged =
-            unacknowledged.chain(self.idle.first()).chain(self.skipped.as_ref().map(|(first, _)| first));
-        unacknowledged.min().map_or(self.place, |first| first - 1)
+        let unacknowledged = unacknowledged
+            .chain(self.unrelated_revisions.first())
+            .chain(self.snapshot_range.as_ref().map(|(first, _)| first));
+        unacknowledged.min().map_or(self.cursor, |first| first - 1)
     }
 
-    fn wake_at(&self, has_update: bool) -> Instant {
-        let next_check = Instant::now() + LOOK_EVERY;
+    fn next_wakeup(&self, has_update: bool) -> Instant {
+        let next_check = Instant::now() + IDLE_CHECK_INTERVAL;
         let retries = self.credentials.values().filter_map(|pending| pending.retry_at).filter(|_| has_update);
         retries.min().map_or(next_check, |retry| retry.min(next_check))
     }
 
     /// Logs periodically while the cluster is silent, and once when it is back.
-    fn note_silence(&mut self) {
-        let silent = self.heard_at.elapsed();
-        if silent < SILENCE {
-            if self.silence_told_at.take().is_some() {
+    fn log_silence(&mut self) {
+        let silent = self.last_heartbeat.elapsed();
+        if silent < SILENCE_THRESHOLD {
+            if self.silence_logged_at.take().is_some() {
                 tracing::info!("the cluster is reachable again");
             }
-        } else if self.silence_told_at.is_none_or(|at| at.elapsed() >= SILENCE_TOLD_EVERY) {
-            self.silence_told_at = Some(Instant::now());
+        } else if self.silence_logged_at.is_none_or(|at| at.elapsed() >= SILENCE_LOG_INTERVAL) {
+            self.silence_logged_at = Some(Instant::now());
             let confirmed = match self.confirmed_ms {
                 0 => "it has never been reached".to_owned(),
                 at => format!("the values in use were last confirmed {}", clock::format_age(at)),
@@ -390,23 +393,23 @@ impl<H: ValueSink> Follower<H> {
     }
 
     /// Adjusts the subscription if that can fix `error`. Returns whether to retry immediately.
-    fn has_adapted(&mut self, error: &AgentError) -> bool {
+    fn try_recover(&mut self, error: &AgentError) -> bool {
         let AgentError::Client(error) = error else { return false };
         let Error::Refused(refused) = error else {
             // The first value has arrived, so the startup timeout no longer applies.
-            return error.is_transient() && self.holder.is_serving();
+            return error.is_transient() && self.sink.is_serving();
         };
         match refused.code.as_str() {
-            "unknown_revision" if self.place > 0 => {
+            "unknown_revision" if self.cursor > 0 => {
                 tracing::warn!("the cluster was restored or replaced: checking all values again");
-                self.place = 0;
+                self.cursor = 0;
                 self.announcements.clear();
                 for pending in self.credentials.values_mut() {
-                    *pending = PendingWork { is_unsure: true, ..PendingWork::new() };
+                    *pending = PendingWork { needs_refetch: true, ..PendingWork::new() };
                 }
                 true
             }
-            "invalid_request" if !self.identity.acknowledges && !self.reads_all => {
+            "invalid_request" if !self.options.acknowledges && !self.reads_all => {
                 self.reads_all = true;
                 true
             }

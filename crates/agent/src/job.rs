@@ -12,15 +12,15 @@ use client::{
 use futures::future::select_all;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::value::Value;
+use super::value::CredentialValue;
 use crate::{AgentError, Connector};
 
-const TTL: Duration = Duration::from_secs(60);
+const DEFAULT_TTL: Duration = Duration::from_secs(60);
 /// Maximum heartbeat interval, which bounds how long a revocation goes unnoticed.
-const BEAT_MAX: Duration = Duration::from_secs(20);
-const AGAIN: Duration = Duration::from_millis(500);
+const MAX_HEARTBEAT_INTERVAL: Duration = Duration::from_secs(20);
+const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// How long a start waits for the cluster, or for a rotation that is changing the login.
-const PATIENCE: Duration = Duration::from_secs(30);
+const START_TIMEOUT: Duration = Duration::from_secs(30);
 /// A dot and six hex digits distinguish runs with the same name.
 pub const SUFFIX_BYTES: usize = 7;
 
@@ -29,26 +29,31 @@ const UNKNOWN_JOB: &str = "unknown_job";
 const ROTATION_IN_FLIGHT: &str = "rotation_in_flight";
 
 /// One run of a program: a job for each of its credentials.
-pub(super) struct Run<'a, C> {
+pub(super) struct JobRun<'a, C> {
     connector: &'a C,
     name: String,
     ttl: Duration,
     started: Vec<StartJobRequest>,
 }
 
-impl<'a, C: Connector> Run<'a, C> {
+impl<'a, C: Connector> JobRun<'a, C> {
     pub(super) fn new(connector: &'a C, name: &str, ttl: Option<Duration>) -> Self {
         let suffix = RandomState::new().hash_one(std::process::id()) & 0xff_ffff;
-        Self { connector, name: format!("{name}.{suffix:06x}"), ttl: ttl.unwrap_or(TTL), started: Vec::new() }
+        Self {
+            connector,
+            name: format!("{name}.{suffix:06x}"),
+            ttl: ttl.unwrap_or(DEFAULT_TTL),
+            started: Vec::new(),
+        }
     }
 
     /// Fetches the current values, and starts jobs that keep exactly these versions valid.
-    pub(super) async fn start(&mut self, credentials: &[String]) -> Result<Vec<Value>, AgentError> {
+    pub(super) async fn start(&mut self, credentials: &[String]) -> Result<Vec<CredentialValue>, AgentError> {
         let client = self.connector.connect()?;
         let mut values = Vec::new();
         for credential in credentials {
             let get_secret = GetSecretRequest { credential: credential.clone() };
-            let (request, secret) = patiently(async || {
+            let (request, secret) = retry_job_start(async || {
                 let secret = client.get_secret(get_secret.clone()).await?;
                 let request = StartJobRequest {
                     credential: credential.clone(),
@@ -59,13 +64,15 @@ impl<'a, C: Connector> Run<'a, C> {
                 match client.start_job(request.clone()).await {
                     Ok(_) => Ok((request, secret)),
                     // A rotation happened between the two calls.
-                    Err(error) if is(&error, NO_SECRET) => Err(Error::Unknown { message: error.to_string() }),
+                    Err(error) if has_refusal_code(&error, NO_SECRET) => {
+                        Err(Error::Unknown { message: error.to_string() })
+                    }
                     Err(error) => Err(error),
                 }
             })
             .await?;
             self.started.push(request);
-            values.push(Value::new(credential, secret));
+            values.push(CredentialValue::new(credential, secret));
         }
         Ok(values)
     }
@@ -76,28 +83,31 @@ impl<'a, C: Connector> Run<'a, C> {
     }
 
     async fn keep_alive(&self, job: &StartJobRequest) -> AgentError {
-        let interval = (self.ttl / 3).min(BEAT_MAX);
+        let interval = (self.ttl / 3).min(MAX_HEARTBEAT_INTERVAL);
         let (mut wait, mut has_warned) = (interval, false);
         loop {
             sleep(wait).await;
-            let problem = match timeout(BEAT_MAX, self.renew(job)).await {
+            let problem = match timeout(MAX_HEARTBEAT_INTERVAL, self.renew(job)).await {
                 Ok(Ok(true)) => {
                     (wait, has_warned) = (interval, false);
                     continue;
                 }
                 Ok(Ok(false)) => return std::future::pending().await,
-                Ok(Err(AgentError::Client(error))) if is(&error, NO_SECRET) => {
+                Ok(Err(AgentError::Client(error))) if has_refusal_code(&error, NO_SECRET) => {
                     return AgentError::JobRevoked { error };
                 }
                 Ok(Err(error)) => error,
-                Err(_) => Error::Unknown { message: format!("no response within {BEAT_MAX:?}") }.into(),
+                Err(_) => {
+                    Error::Unknown { message: format!("no response within {MAX_HEARTBEAT_INTERVAL:?}") }
+                        .into()
+                }
             };
             if !std::mem::replace(&mut has_warned, true) {
                 tracing::warn!(job = job.name, error = problem.chain(), "failed to renew the job; retrying");
             }
             // Retry refusals slowly, because each one writes an audit record.
             wait = if matches!(&problem, AgentError::Client(error) if error.is_transient()) {
-                AGAIN
+                RETRY_DELAY
             } else {
                 interval
             };
@@ -110,13 +120,15 @@ impl<'a, C: Connector> Run<'a, C> {
         let request = RenewJobRequest { credential: job.credential.clone(), name: job.name.clone() };
         match client.renew_job(request).await {
             Ok(_) => Ok(true),
-            Err(error) if is(&error, UNKNOWN_JOB) => match client.start_job(job.clone()).await {
-                Err(error) if is(&error, NO_SECRET) => {
-                    tracing::warn!(job = job.name, %error, "the login may no longer be valid; the program keeps running");
-                    Ok(false)
+            Err(error) if has_refusal_code(&error, UNKNOWN_JOB) => {
+                match client.start_job(job.clone()).await {
+                    Err(error) if has_refusal_code(&error, NO_SECRET) => {
+                        tracing::warn!(job = job.name, %error, "the login may no longer be valid; the program keeps running");
+                        Ok(false)
+                    }
+                    started => Ok(started.map(|_| true)?),
                 }
-                started => Ok(started.map(|_| true)?),
-            },
+            }
             Err(error) => Err(error.into()),
         }
     }
@@ -126,7 +138,7 @@ impl<'a, C: Connector> Run<'a, C> {
             let request = EndJobRequest { credential, name, reason: String::new() };
             let ending = async {
                 match self.connector.connect()?.end_job(request).await {
-                    Err(error) if !is(&error, UNKNOWN_JOB) => Err(AgentError::from(error)),
+                    Err(error) if !has_refusal_code(&error, UNKNOWN_JOB) => Err(AgentError::from(error)),
                     Ok(_) | Err(_) => Ok(()),
                 }
             };
@@ -139,20 +151,21 @@ impl<'a, C: Connector> Run<'a, C> {
 }
 
 /// Calls `start`, and retries for a limited time while the cluster is unavailable or a rotation is changing the login.
-pub async fn patiently<T>(mut start: impl AsyncFnMut() -> Result<T, Error>) -> Result<T, Error> {
-    let deadline = Instant::now() + PATIENCE;
+pub async fn retry_job_start<T>(mut start: impl AsyncFnMut() -> Result<T, Error>) -> Result<T, Error> {
+    let deadline = Instant::now() + START_TIMEOUT;
     loop {
         match start().await {
             Err(error)
-                if (error.is_transient() || is(&error, ROTATION_IN_FLIGHT)) && Instant::now() < deadline =>
+                if (error.is_transient() || has_refusal_code(&error, ROTATION_IN_FLIGHT))
+                    && Instant::now() < deadline =>
             {
-                sleep(AGAIN).await;
+                sleep(RETRY_DELAY).await;
             }
             outcome => return outcome,
         }
     }
 }
 
-fn is(error: &Error, code: &str) -> bool {
+fn has_refusal_code(error: &Error, code: &str) -> bool {
     error.refused().is_some_and(|refused| refused.code == code)
 }

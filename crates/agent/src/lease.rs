@@ -15,15 +15,15 @@ use tokio::sync::{mpsc, oneshot};
 
 use crate::{
     AgentError,
-    child::{Order, Program, supervise},
+    child::{ChildAction, ProgramSpec, supervise},
     clock,
     mapping::EnvMapping,
-    value::{FieldError, Value, variable},
+    value::{CredentialValue, FieldError, env_variable_name},
 };
 
-const PREFIX: &str = "lease";
+const VARIABLE_PREFIX: &str = "lease";
 /// Minimum time between renewal attempts.
-const AGAIN: Duration = Duration::from_secs(1);
+const MIN_RENEWAL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The logins that the program gets.
 pub enum Logins {
@@ -38,21 +38,22 @@ pub async fn run(
     connect: impl AsyncFn() -> Result<Client, AgentError>,
     logins: Logins,
     mappings: &[EnvMapping],
-    program: &Program,
+    program: &ProgramSpec,
     warn: fn(&str),
 ) -> Result<u8, AgentError> {
     let (ttl_ms, issued) = match logins {
         Logins::One(request) => (request.ttl_ms, vec![connect().await?.issue_lease(request).await?]),
         Logins::Step(request) => (0, connect().await?.enter_step(request).await?.logins),
     };
-    let result = match environment(&issued, mappings) {
+    let result = match build_environment(&issued, mappings) {
         Ok(variables) => {
             let (sender, requests) = mpsc::channel(1);
             let (done, _) = oneshot::channel();
             // The channel has capacity for one request, so this does not block.
-            drop(sender.send((Order::Start(variables), done)).await);
-            let renewals =
-                join_all(issued.iter().map(|lease| renew(&connect, &lease.id, ttl_ms, lease.expires_ms)));
+            drop(sender.send((ChildAction::Start(variables), done)).await);
+            let renewals = join_all(
+                issued.iter().map(|lease| renew_until_expiry(&connect, &lease.id, ttl_ms, lease.expires_ms)),
+            );
             tokio::select! {
                 code = supervise(program, requests) => code,
                 (_, never) = futures::future::join(renewals, std::future::pending::<Infallible>()) => match never {},
@@ -60,11 +61,11 @@ pub async fn run(
         }
         Err(error) => Err(error),
     };
-    join_all(issued.iter().map(|lease| end(&connect, &lease.id, warn))).await;
+    join_all(issued.iter().map(|lease| end_lease(&connect, &lease.id, warn))).await;
     result
 }
 
-async fn end(connect: &impl AsyncFn() -> Result<Client, AgentError>, id: &str, warn: fn(&str)) {
+async fn end_lease(connect: &impl AsyncFn() -> Result<Client, AgentError>, id: &str, warn: fn(&str)) {
     let reason = "the program has ended".to_owned();
     let request = EndLeasesRequest { id: id.to_owned(), reason, ..Default::default() };
     let ending = async { Ok::<_, AgentError>(connect().await?.end_leases(request).await?) };
@@ -74,7 +75,7 @@ async fn end(connect: &impl AsyncFn() -> Result<Client, AgentError>, id: &str, w
 }
 
 /// Renews the lease in the last third of its lifetime, for as long as the cluster allows.
-async fn renew(
+async fn renew_until_expiry(
     connect: &impl AsyncFn() -> Result<Client, AgentError>,
     id: &str,
     ttl_ms: u64,
@@ -82,7 +83,7 @@ async fn renew(
 ) {
     while clock::now_ms() < expires {
         let remaining = Duration::from_millis(expires.saturating_sub(clock::now_ms()));
-        tokio::time::sleep((remaining * 2 / 3).max(AGAIN)).await;
+        tokio::time::sleep((remaining * 2 / 3).max(MIN_RENEWAL_INTERVAL)).await;
         let request = RenewLeaseRequest { id: id.to_owned(), ttl_ms };
         let renewing = async { Ok::<_, AgentError>(connect().await?.renew_lease(request).await?) };
         match renewing.await {
@@ -95,7 +96,7 @@ async fn renew(
 
 /// Returns the variables for the logins and for `mappings`. With one login, the field `password` becomes
 /// `LEASE_PASSWORD`. With several, `pg-main/readonly.password` becomes `LEASE_PG_MAIN_READONLY_PASSWORD`.
-fn environment(
+fn build_environment(
     issued: &[IssueLeaseResponse],
     mappings: &[EnvMapping],
 ) -> Result<Vec<(String, SecretString)>, AgentError> {
@@ -110,11 +111,11 @@ fn environment(
             connection: login.connection.clone(),
             ..GetSecretResponse::default()
         };
-        let value = Value::new(PREFIX, secret);
+        let value = CredentialValue::new(VARIABLE_PREFIX, secret);
         fields.extend(value.urls().into_iter().map(|(name, url)| (format!("{prefix}{name}"), url)));
         for (name, text) in value.fields() {
             let name = format!("{prefix}{name}");
-            variables.push((variable(PREFIX, &name), text.into()));
+            variables.push((env_variable_name(VARIABLE_PREFIX, &name), text.into()));
             fields.insert(name, text.to_owned());
         }
     }
@@ -148,15 +149,15 @@ mod tests {
             connection: connection.into(),
             ..IssueLeaseResponse::default()
         };
-        let variables = environment(&[login], &["DSN={{url}}/shop".parse().unwrap()]).unwrap();
+        let variables = build_environment(&[login], &["DSN={{url}}/shop".parse().unwrap()]).unwrap();
         let (name, text) = variables.last().unwrap();
         assert_eq!((name.as_str(), text.expose_secret()), ("DSN", "mysql://lease_1:a%2Fb@db/shop"));
     }
 
     #[test]
     fn a_step_without_logins_has_no_fields() {
-        assert!(environment(&[], &[]).unwrap().is_empty());
-        let failure = environment(&[], &["X=password".parse().unwrap()]).unwrap_err();
+        assert!(build_environment(&[], &[]).unwrap().is_empty());
+        let failure = build_environment(&[], &["X=password".parse().unwrap()]).unwrap_err();
         assert!(failure.to_string().starts_with("no login was issued"), "{failure}");
         assert!(matches!(failure, AgentError::LeaseMapping { available, .. } if available.is_empty()));
     }

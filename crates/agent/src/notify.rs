@@ -13,10 +13,11 @@ use nix::{
     unistd::{Pid, geteuid, getpid},
 };
 
-use super::{
-    config::{Receiver, Tell, UnitAction},
-    program::{self, HookError},
-};
+use super::config::NotifyMethod;
+use super::config::SignalRecipient;
+use super::config::UnitAction;
+use crate::hook;
+use crate::hook::HookError;
 
 #[derive(Debug, thiserror::Error)]
 pub enum NotifyError {
@@ -38,40 +39,42 @@ pub enum NotifyError {
 
 /// Set `may_be_absent` when the files have only just appeared, so the application may not be running yet. A failure
 /// to signal it is then only logged.
-pub async fn tell(
-    method: &Tell,
+pub async fn notify_application(
+    method: &NotifyMethod,
     may_be_absent: bool,
     hook_env: &[(&str, String)],
     limit: Duration,
 ) -> Result<(), NotifyError> {
     match method {
-        Tell::Nobody => Ok(()),
-        Tell::Signal { to, signal } => match send(to, *signal) {
+        NotifyMethod::None => Ok(()),
+        NotifyMethod::Signal { to, signal } => match send_signal(to, *signal) {
             Err(error) if may_be_absent => {
                 tracing::info!("cannot notify the application of the first value: {error}");
                 Ok(())
             }
             result => result,
         },
-        Tell::Program(argv) => Ok(program::run(argv, hook_env, limit).await?),
-        Tell::Systemd { unit, action } => {
+        NotifyMethod::Hook(argv) => Ok(hook::run(argv, hook_env, limit).await?),
+        NotifyMethod::Systemd { unit, action } => {
             let verb = match action {
                 // Does nothing if the unit is not running.
                 UnitAction::Reload => "try-reload-or-restart",
                 UnitAction::Restart => "restart",
             };
             let argv = ["systemctl", "--no-ask-password", verb, unit].map(str::to_owned);
-            Ok(program::run(&argv, hook_env, limit).await?)
+            Ok(hook::run(&argv, hook_env, limit).await?)
         }
     }
 }
 
-fn send(recipient: &Receiver, signal: Signal) -> Result<(), NotifyError> {
+fn send_signal(recipient: &SignalRecipient, signal: Signal) -> Result<(), NotifyError> {
     let pids = match recipient {
-        Receiver::PidFile(path) => vec![read_pid(path)?],
-        Receiver::Process(_) if cfg!(not(target_os = "linux")) => return Err(NotifyError::NoProcessList),
-        Receiver::Process(name) => {
-            let pids = find(Path::new("/proc"), name).map_err(NotifyError::ListProcesses)?;
+        SignalRecipient::PidFile(path) => vec![read_pid(path)?],
+        SignalRecipient::Process(_) if cfg!(not(target_os = "linux")) => {
+            return Err(NotifyError::NoProcessList);
+        }
+        SignalRecipient::Process(name) => {
+            let pids = find_processes(Path::new("/proc"), name).map_err(NotifyError::ListProcesses)?;
             if pids.is_empty() {
                 return Err(NotifyError::NoProcess { name: name.clone() });
             }
@@ -92,7 +95,7 @@ fn read_pid(path: &Path) -> Result<Pid, NotifyError> {
 
 /// Finds the processes with this name that we may signal. Skips their children, because a server notifies its own
 /// workers.
-fn find(proc: &Path, name: &str) -> io::Result<Vec<Pid>> {
+fn find_processes(proc: &Path, name: &str) -> io::Result<Vec<Pid>> {
     let mut found = Vec::new();
     for entry in fs::read_dir(proc)? {
         let Some(id) = entry?.file_name().to_str().and_then(|name| name.parse::<i32>().ok()) else {
@@ -102,7 +105,7 @@ fn find(proc: &Path, name: &str) -> io::Result<Vec<Pid>> {
         let dir = proc.join(id.to_string());
         let uid = geteuid();
         let may_signal = uid.is_root() || dir.metadata().is_ok_and(|metadata| metadata.uid() == uid.as_raw());
-        if let Some(parent) = parent_if_called(&dir, name).filter(|_| may_signal)
+        if let Some(parent) = parent_if_named(&dir, name).filter(|_| may_signal)
             && id != getpid().as_raw()
         {
             found.push((id, parent));
@@ -113,7 +116,7 @@ fn find(proc: &Path, name: &str) -> io::Result<Vec<Pid>> {
 }
 
 /// Returns the parent id of the process if its program is named `name`.
-fn parent_if_called(process: &Path, name: &str) -> Option<i32> {
+fn parent_if_named(process: &Path, name: &str) -> Option<i32> {
     let stat = fs::read_to_string(process.join("stat")).ok()?;
     // The name is in parentheses and may itself contain some. The kernel truncates it to 15 bytes.
     let (start, rest) = stat.rsplit_once(')')?;
@@ -144,7 +147,9 @@ mod tests {
         process(proc.path(), 12, 1, "a-very-long-nam", "/opt/a-very-long-name-indeed --port 1");
         process(proc.path(), 13, 1, "odd) (one", "odd");
         fs::create_dir(proc.path().join("sys")).unwrap();
-        let found = |name| find(proc.path(), name).unwrap().iter().map(|id| id.as_raw()).collect::<Vec<_>>();
+        let found = |name| {
+            find_processes(proc.path(), name).unwrap().iter().map(|id| id.as_raw()).collect::<Vec<_>>()
+        };
         assert_eq!(found("nginx"), [10]);
         assert_eq!(found("a-very-long-name-indeed"), [12]);
         assert_eq!(found("absent"), [0; 0]);

@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, time::Duration};
 use client::v1::{Event, EventKind, Snapshot};
 use tokio::time::Instant;
 
-use super::value::Value;
+use super::value::CredentialValue;
 
 /// Bounds of the retry backoff.
 const RETRY_MIN: Duration = Duration::from_secs(2);
@@ -18,83 +18,85 @@ pub struct PendingWork {
     /// The newest version seen in the feed.
     pub current: Option<u32>,
     /// Versions that are revoked or on hold.
-    pub gone: BTreeSet<u32>,
+    pub invalid_versions: BTreeSet<u32>,
     /// The version that `current` has replaced.
     pub previous: Option<u32>,
     /// The version previously in use, either here or, if this instance has just started, at the other instances.
-    pub left: Option<u32>,
+    pub replaced_version: Option<u32>,
     /// Whether this instance started with a version that has no predecessor.
-    pub replaces_nothing: bool,
+    pub has_no_predecessor: bool,
     /// Whether the last event has not been processed yet.
-    pub is_new: bool,
+    pub has_new_event: bool,
     /// Whether the installed version must be compared with the cluster's.
-    pub is_unsure: bool,
+    pub needs_refetch: bool,
     /// A value whose installation failed.
-    pub value: Option<Value>,
+    pub failed_value: Option<CredentialValue>,
     pub failures: u32,
     pub retry_at: Option<Instant>,
     /// Whether the value is installed, but the grace period for the previous one is still running.
-    pub has_grace: bool,
+    pub in_grace_period: bool,
     /// The failure that was acknowledged.
     pub acknowledged_failure: Option<String>,
 }
 
 impl PendingWork {
     pub fn new() -> Self {
-        Self { is_new: true, ..Self::default() }
+        Self { has_new_event: true, ..Self::default() }
     }
 
     pub fn observe(&mut self, event: &Event) {
-        self.renew();
+        self.reset_retries();
         self.revisions.insert(event.revision);
         let version = event.version;
         match event.kind() {
             EventKind::CredentialRotated | EventKind::CredentialRestored => {
-                self.gone.remove(&version);
+                self.invalid_versions.remove(&version);
                 self.previous = self.current.replace(version);
             }
             EventKind::CredentialRevoked => {
-                self.gone.insert(version);
+                self.invalid_versions.insert(version);
                 self.current = self.current.filter(|current| *current != version);
             }
-            EventKind::HoldLifted => drop(self.gone.remove(&version)),
-            EventKind::GrantEnded | EventKind::Unspecified => self.is_unsure = true,
+            EventKind::HoldLifted => drop(self.invalid_versions.remove(&version)),
+            EventKind::GrantEnded | EventKind::Unspecified => self.needs_refetch = true,
         }
     }
 
     /// Applies a snapshot. `installed` is the installed version.
     pub fn observe_snapshot(&mut self, credential: &str, snapshot: &Snapshot, installed: Option<u32>) {
-        self.renew();
+        self.reset_retries();
         let rows = || snapshot.versions.iter().filter(|row| row.credential == credential);
         self.current = rows().filter(|row| row.state == "active").map(|row| row.version).next_back();
         self.previous = rows().filter(|row| row.state == "tainted").map(|row| row.version).next_back();
         // Snapshots omit revoked versions.
         let is_valid = |installed: &u32| rows().any(|row| row.version == *installed && row.state != "held");
-        self.gone = installed.into_iter().filter(|installed| !is_valid(installed)).collect();
+        self.invalid_versions = installed.into_iter().filter(|installed| !is_valid(installed)).collect();
     }
 
-    fn renew(&mut self) {
-        (self.is_new, self.value, self.failures, self.acknowledged_failure) = (true, None, 0, None);
+    fn reset_retries(&mut self) {
+        (self.has_new_event, self.failed_value, self.failures, self.acknowledged_failure) =
+            (true, None, 0, None);
     }
 
     /// Records the switch from the `installed` version to `version`.
-    pub fn note_switch(&mut self, installed: Option<u32>, version: u32) {
+    pub fn record_switch(&mut self, installed: Option<u32>, version: u32) {
         if installed != Some(version) {
-            self.left = installed.or(self.previous);
-            self.replaces_nothing = self.left.is_none();
+            self.replaced_version = installed.or(self.previous);
+            self.has_no_predecessor = self.replaced_version.is_none();
         }
     }
 
     /// Whether the previous version is invalid or never existed, so that nothing can still be using it.
-    pub fn has_ended_behind(&self) -> bool {
-        self.replaces_nothing || self.left.is_some_and(|left| self.gone.contains(&left))
+    pub fn is_previous_invalid(&self) -> bool {
+        self.has_no_predecessor
+            || self.replaced_version.is_some_and(|left| self.invalid_versions.contains(&left))
     }
 
     pub fn is_waiting(&self) -> bool {
-        !self.is_new && self.retry_at.is_none_or(|at| at > Instant::now())
+        !self.has_new_event && self.retry_at.is_none_or(|at| at > Instant::now())
     }
 
-    pub fn try_later(&mut self) {
+    pub fn schedule_retry(&mut self) {
         self.failures += 1;
         self.retry_at = Some(Instant::now() + backoff(self.failures));
     }
@@ -105,7 +107,7 @@ pub fn backoff(failures: u32) -> Duration {
 }
 
 /// Merges consecutive revisions into inclusive ranges.
-pub fn ranges(revisions: &BTreeSet<u64>) -> Vec<(u64, u64)> {
+pub fn to_ranges(revisions: &BTreeSet<u64>) -> Vec<(u64, u64)> {
     let mut ranges: Vec<(u64, u64)> = Vec::new();
     for revision in revisions {
         match ranges.last_mut() {
@@ -137,18 +139,18 @@ mod tests {
             CredentialRestored as Restored, CredentialRevoked as Revoked, CredentialRotated as Rotated,
         };
         let pending = after(&[(Rotated, 2), (Revoked, 1), (Rotated, 3), (Revoked, 2)]);
-        assert_eq!((pending.current, ranges(&pending.revisions)), (Some(3), vec![(1, 4)]));
+        assert_eq!((pending.current, to_ranges(&pending.revisions)), (Some(3), vec![(1, 4)]));
         let pending = after(&[(Rotated, 2), (Revoked, 2), (Restored, 1)]);
-        assert_eq!((pending.current, pending.gone.contains(&2)), (Some(1), true));
+        assert_eq!((pending.current, pending.invalid_versions.contains(&2)), (Some(1), true));
         let pending = after(&[(Rotated, 2), (Revoked, 2)]);
         assert_eq!(pending.current, None, "no valid version is left");
         let mut pending = after(&[(Revoked, 1), (Rotated, 3)]);
-        pending.left = Some(2);
-        assert!(!pending.has_ended_behind(), "only an older version was revoked");
-        pending.left = Some(1);
-        assert!(pending.has_ended_behind());
+        pending.replaced_version = Some(2);
+        assert!(!pending.is_previous_invalid(), "only an older version was revoked");
+        pending.replaced_version = Some(1);
+        assert!(pending.is_previous_invalid());
         let pending = after(&[(Revoked, 2), (EventKind::HoldLifted, 2)]);
-        assert!(pending.gone.is_empty());
+        assert!(pending.invalid_versions.is_empty());
     }
 
     #[test]
@@ -157,8 +159,8 @@ mod tests {
         let events = [(Rotated, 1), (Rotated, 2), (Revoked, 1)];
         for (seen, version, overlaps) in [(1, 1, false), (2, 2, true), (3, 2, false)] {
             let mut pending = after(&events[..seen]);
-            pending.note_switch(None, version);
-            assert_eq!(pending.has_ended_behind(), !overlaps, "after {seen} events");
+            pending.record_switch(None, version);
+            assert_eq!(pending.is_previous_invalid(), !overlaps, "after {seen} events");
         }
     }
 
@@ -172,7 +174,7 @@ mod tests {
             let mut pending = PendingWork::new();
             pending.observe_snapshot("a", &snapshot, Some(installed));
             assert_eq!(
-                (pending.current, pending.gone.contains(&installed)),
+                (pending.current, pending.invalid_versions.contains(&installed)),
                 (Some(3), is_gone),
                 "{installed}"
             );
@@ -181,7 +183,7 @@ mod tests {
 
     #[test]
     fn consecutive_revisions_merge_and_backoff_is_capped() {
-        assert_eq!(ranges(&[1, 2, 3, 7, 9, 10].into()), [(1, 3), (7, 7), (9, 10)]);
+        assert_eq!(to_ranges(&[1, 2, 3, 7, 9, 10].into()), [(1, 3), (7, 7), (9, 10)]);
         assert_eq!((backoff(1), backoff(60)), (RETRY_MIN, RETRY_MAX));
     }
 }

@@ -26,7 +26,7 @@ pub enum ProcessGroup {
 impl ProcessGroup {
     /// Call this before the program is started.
     pub fn shared() -> Self {
-        let children = processes().into_iter().filter(|process| process.parent == getpid());
+        let children = list_processes().into_iter().filter(|process| process.parent == getpid());
         Self::Shared { unrelated: children.map(|process| process.id).collect() }
     }
 
@@ -37,7 +37,7 @@ impl ProcessGroup {
             Self::Own(group) => vec![killpg(*group, signal)],
             // An interactive shell moves itself to another group.
             Self::Shared { unrelated } => {
-                let others = descendants(unrelated).into_iter().filter(|id| Some(*id) != child);
+                let others = find_descendants(unrelated).into_iter().filter(|id| Some(*id) != child);
                 child.into_iter().chain(others).map(|id| kill(id, signal)).collect()
             }
         };
@@ -55,7 +55,7 @@ impl ProcessGroup {
                 while reap().is_ok_and(|status| status != WaitStatus::StillAlive) {}
                 killpg(*group, None) != Err(Errno::ESRCH)
             }
-            Self::Shared { unrelated } => !descendants(unrelated).is_empty(),
+            Self::Shared { unrelated } => !find_descendants(unrelated).is_empty(),
         }
     }
 }
@@ -70,7 +70,7 @@ pub fn adopt_orphans() {
 
 /// Reaps adopted processes that have exited. Skips `child` and checks (group leaders in our session), which Tokio reaps.
 pub fn reap_orphans(child: Option<Pid>) {
-    for process in processes() {
+    for process in list_processes() {
         let is_check = process.id == process.group && getsid(None) == Ok(process.session);
         if process.is_zombie && process.parent == getpid() && Some(process.id) != child && !is_check {
             // It may have been reaped with its group meanwhile.
@@ -79,7 +79,7 @@ pub fn reap_orphans(child: Option<Pid>) {
     }
 }
 
-struct Process {
+struct ProcessInfo {
     id: Pid,
     parent: Pid,
     group: Pid,
@@ -88,8 +88,8 @@ struct Process {
 }
 
 /// Returns our running descendants in our own process group, parents first.
-fn descendants(unrelated: &[Pid]) -> Vec<Pid> {
-    let mut candidates = processes();
+fn find_descendants(unrelated: &[Pid]) -> Vec<Pid> {
+    let mut candidates = list_processes();
     candidates.retain(|process| !process.is_zombie && !unrelated.contains(&process.id));
     let (mut parents, mut found) = (vec![getpid()], Vec::new());
     while let Some(parent) = parents.pop() {
@@ -105,19 +105,19 @@ fn descendants(unrelated: &[Pid]) -> Vec<Pid> {
 
 /// Lists the processes in `/proc`, skipping those that exit during the scan. Systems other than Linux have no such
 /// list, so there a program that shares our group is signalled without its descendants.
-fn processes() -> Vec<Process> {
+fn list_processes() -> Vec<ProcessInfo> {
     let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
     entries.filter_map(|entry| read_process(entry.file_name().to_str()?.parse().ok()?)).collect()
 }
 
-fn read_process(id: i32) -> Option<Process> {
+fn read_process(id: i32) -> Option<ProcessInfo> {
     let stat = fs::read(format!("/proc/{id}/stat")).ok()?;
     let stat = String::from_utf8_lossy(&stat);
     // The name is in parentheses and may itself contain some.
     let mut fields = stat.rsplit_once(')')?.1.split_whitespace();
     let is_zombie = fields.next()? == "Z";
     let mut next_id = || fields.next()?.parse().ok().map(Pid::from_raw);
-    Some(Process {
+    Some(ProcessInfo {
         id: Pid::from_raw(id),
         parent: next_id()?,
         group: next_id()?,

@@ -6,7 +6,7 @@ use secrecy::SecretString;
 use serde::{Deserialize, Serialize};
 use text::placeholder::{self, PlaceholderError};
 
-use super::value::{FieldError, Value, variable};
+use super::value::{CredentialValue, FieldError, env_variable_name};
 
 #[derive(Debug, thiserror::Error)]
 pub enum RenderError {
@@ -26,7 +26,7 @@ pub enum RenderError {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Format {
+pub enum FileFormat {
     /// `ORDERS_DB_PASSWORD=…`, for shells and `EnvironmentFile=` of systemd.
     Env,
     /// The same without quotes, for `docker run --env-file` and `kubectl create secret --from-env-file`, which treat
@@ -44,7 +44,7 @@ pub enum Format {
     Template,
 }
 
-impl Format {
+impl FileFormat {
     pub const ALL: [Self; 7] = [
         Self::Env,
         Self::EnvUnquoted,
@@ -69,40 +69,44 @@ impl Format {
 }
 
 /// Fails if the format cannot hold a field or the template names an unknown one. Errors never contain a value.
-pub fn render(format: Format, template: &str, value: &Value) -> Result<SecretString, RenderError> {
+pub fn render(
+    format: FileFormat,
+    template: &str,
+    value: &CredentialValue,
+) -> Result<SecretString, RenderError> {
     let text = match format {
-        Format::Env => env(value)?,
-        Format::EnvUnquoted => env_unquoted(value)?,
-        Format::Json => json(value)?,
-        Format::Properties => value.fields().map(|(name, text)| property(name, text)).collect(),
-        Format::Pgpass => pgpass(value)?,
-        Format::PgService => pg_service(value)?,
-        Format::Template => placeholder::fill(template, |name| value.lookup(name))?,
+        FileFormat::Env => render_env(value)?,
+        FileFormat::EnvUnquoted => render_env_unquoted(value)?,
+        FileFormat::Json => render_json(value)?,
+        FileFormat::Properties => value.fields().map(|(name, text)| render_property(name, text)).collect(),
+        FileFormat::Pgpass => render_pgpass(value)?,
+        FileFormat::PgService => render_pg_service(value)?,
+        FileFormat::Template => placeholder::fill(template, |name| value.lookup(name))?,
     };
     Ok(text.into())
 }
 
-fn env(value: &Value) -> Result<String, RenderError> {
+fn render_env(value: &CredentialValue) -> Result<String, RenderError> {
     let mut text = String::new();
     for (name, field) in value.fields() {
-        refuse("env", name, field, &['\0'])?;
-        let name = variable(&value.credential, name);
-        text.push_str(&format!("{name}={}\n", quoted_for_env(field)));
+        reject_characters("env", name, field, &['\0'])?;
+        let name = env_variable_name(&value.credential, name);
+        text.push_str(&format!("{name}={}\n", quote_env_value(field)));
     }
     Ok(text)
 }
 
-fn env_unquoted(value: &Value) -> Result<String, RenderError> {
+fn render_env_unquoted(value: &CredentialValue) -> Result<String, RenderError> {
     let mut text = String::new();
     for (name, field) in value.fields() {
-        refuse("env-unquoted", name, field, &['\n', '\r', '\0'])?;
-        text.push_str(&format!("{}={field}\n", variable(&value.credential, name)));
+        reject_characters("env-unquoted", name, field, &['\n', '\r', '\0'])?;
+        text.push_str(&format!("{}={field}\n", env_variable_name(&value.credential, name)));
     }
     Ok(text)
 }
 
 /// Quotes only where necessary. Shells and systemd agree on quoting, but other readers only handle unquoted words.
-fn quoted_for_env(text: &str) -> String {
+fn quote_env_value(text: &str) -> String {
     // Shells expand `~` at the start of a value and after a colon.
     let has_tilde = text.starts_with('~') || text.contains(":~");
     if !has_tilde && text.chars().all(|c| c.is_ascii_alphanumeric() || "-_.:/@%+=,!*?^~".contains(c)) {
@@ -121,7 +125,7 @@ fn quoted_for_env(text: &str) -> String {
     quoted + "\""
 }
 
-fn json(value: &Value) -> Result<String, RenderError> {
+fn render_json(value: &CredentialValue) -> Result<String, RenderError> {
     let mut object = serde_json::Map::new();
     for (name, text) in value.fields() {
         // AWS database secrets store the port as a number too.
@@ -134,7 +138,7 @@ fn json(value: &Value) -> Result<String, RenderError> {
 }
 
 /// Formats a line for `java.util.Properties`. It is pure ASCII, so it works with every encoding that Java has used.
-fn property(name: &str, text: &str) -> String {
+fn render_property(name: &str, text: &str) -> String {
     let mut line = String::new();
     for (part, is_name) in [(name, true), (text, false)] {
         for (index, c) in part.char_indices() {
@@ -159,20 +163,20 @@ fn property(name: &str, text: &str) -> String {
     line
 }
 
-fn pgpass(value: &Value) -> Result<String, RenderError> {
+fn render_pgpass(value: &CredentialValue) -> Result<String, RenderError> {
     let mut fields = Vec::new();
     for name in ["host", "port", "dbname", "username", "password"] {
         let field = match name {
             "username" | "password" => value.field(name)?,
             other => value.field(other).unwrap_or("*"),
         };
-        refuse("pgpass", name, field, &['\n', '\r', '\0'])?;
+        reject_characters("pgpass", name, field, &['\n', '\r', '\0'])?;
         fields.push(field.replace('\\', "\\\\").replace(':', "\\:"));
     }
     Ok(fields.join(":") + "\n")
 }
 
-fn pg_service(value: &Value) -> Result<String, RenderError> {
+fn render_pg_service(value: &CredentialValue) -> Result<String, RenderError> {
     let mut text = format!("[{}]\n", value.credential);
     let keys = [
         ("host", "host"),
@@ -183,7 +187,7 @@ fn pg_service(value: &Value) -> Result<String, RenderError> {
     ];
     for (name, key) in keys {
         let Ok(field) = value.field(name) else { continue };
-        refuse("pg-service", name, field, &['\n', '\r', '\0'])?;
+        reject_characters("pg-service", name, field, &['\n', '\r', '\0'])?;
         if field.ends_with(|c: char| c.is_ascii_whitespace()) {
             return Err(RenderError::TrailingSpace { field: name });
         }
@@ -192,7 +196,12 @@ fn pg_service(value: &Value) -> Result<String, RenderError> {
     Ok(text)
 }
 
-fn refuse(format: &'static str, name: &str, text: &str, forbidden: &[char]) -> Result<(), RenderError> {
+fn reject_characters(
+    format: &'static str,
+    name: &str,
+    text: &str,
+    forbidden: &[char],
+) -> Result<(), RenderError> {
     match text.chars().find(|c| forbidden.contains(c)) {
         None => Ok(()),
         Some('\0') => Err(RenderError::NulByte { format, field: name.to_owned() }),
@@ -208,11 +217,11 @@ mod tests {
 
     use super::{super::value::tests::value, *};
 
-    fn text(format: Format, template: &str, password: &str) -> String {
+    fn text(format: FileFormat, template: &str, password: &str) -> String {
         render(format, template, &value(password)).unwrap().expose_secret().to_owned()
     }
 
-    fn error_text(format: Format, template: &str, password: &str) -> String {
+    fn error_text(format: FileFormat, template: &str, password: &str) -> String {
         render(format, template, &value(password)).unwrap_err().to_string()
     }
 
@@ -232,25 +241,25 @@ mod tests {
             "two\nlines",
             "žluť",
         ] {
-            let script = text(Format::Env, "", password) + "printf %s \"$ORDERS_DB_PASSWORD\"";
+            let script = text(FileFormat::Env, "", password) + "printf %s \"$ORDERS_DB_PASSWORD\"";
             let output = Command::new("sh").args(["-c", &script]).output().unwrap();
             assert_eq!(String::from_utf8(output.stdout).unwrap(), password);
         }
-        assert!(text(Format::Env, "", "plain-1").contains("ORDERS_DB_PASSWORD=plain-1\n"));
+        assert!(text(FileFormat::Env, "", "plain-1").contains("ORDERS_DB_PASSWORD=plain-1\n"));
     }
 
     #[test]
     fn env_unquoted_writes_any_single_line_as_it_is() {
-        assert!(text(Format::EnvUnquoted, "", "a b'$c#").contains("ORDERS_DB_PASSWORD=a b'$c#\n"));
+        assert!(text(FileFormat::EnvUnquoted, "", "a b'$c#").contains("ORDERS_DB_PASSWORD=a b'$c#\n"));
         assert_eq!(
-            error_text(Format::EnvUnquoted, "", "a\nb"),
+            error_text(FileFormat::EnvUnquoted, "", "a\nb"),
             "`env-unquoted` cannot hold `password`, which contains a line break"
         );
     }
 
     #[test]
     fn json_has_the_keys_of_a_database_secret() {
-        let read: serde_json::Value = serde_json::from_str(&text(Format::Json, "", "a\"b\\")).unwrap();
+        let read: serde_json::Value = serde_json::from_str(&text(FileFormat::Json, "", "a\"b\\")).unwrap();
         assert_eq!((&read["password"], &read["port"]), (&"a\"b\\".into(), &5432.into()));
         assert_eq!((&read["credential"], &read["version"]), (&"orders-db".into(), &3.into()));
     }
@@ -258,28 +267,28 @@ mod tests {
     #[test]
     fn properties_escape_special_characters() {
         assert!(
-            text(Format::Properties, "", " a\\b=c é😀")
+            text(FileFormat::Properties, "", " a\\b=c é😀")
                 .ends_with("password=\\ a\\\\b=c \\u00e9\\ud83d\\ude00\n")
         );
     }
 
     #[test]
     fn postgres_formats_escape_or_reject_special_characters() {
-        assert_eq!(text(Format::Pgpass, "", "a:b\\c"), "db.example:5432:*:app_a:a\\:b\\\\c\n");
+        assert_eq!(text(FileFormat::Pgpass, "", "a:b\\c"), "db.example:5432:*:app_a:a\\:b\\\\c\n");
         assert_eq!(
-            text(Format::PgService, "", "a b"),
+            text(FileFormat::PgService, "", "a b"),
             "[orders-db]\nhost=db.example\nport=5432\nuser=app_a\npassword=a b\n"
         );
         assert_eq!(
-            error_text(Format::Pgpass, "", "a\nb"),
+            error_text(FileFormat::Pgpass, "", "a\nb"),
             "`pgpass` cannot hold `password`, which contains a line break"
         );
         assert_eq!(
-            error_text(Format::PgService, "", "ab "),
+            error_text(FileFormat::PgService, "", "ab "),
             "`pg-service` cannot hold `password`, which ends with a space"
         );
         assert_eq!(
-            error_text(Format::Env, "", "a\0b"),
+            error_text(FileFormat::Env, "", "a\0b"),
             "`env` cannot hold `password`, which contains a NUL byte"
         );
     }
@@ -288,17 +297,17 @@ mod tests {
     fn template_is_filled_and_errors_name_the_line() {
         let template = "url = postgres://{{username}}:{{ password|url }}@{{host}}:{{port}}/\nv{{version}} {{password|json}}\n";
         assert_eq!(
-            text(Format::Template, template, "a/b\""),
+            text(FileFormat::Template, template, "a/b\""),
             "url = postgres://app_a:a%2Fb%22@db.example:5432/\nv3 \"a/b\\\"\"\n"
         );
         assert_eq!(
-            error_text(Format::Template, "x\n{{passwort}}", "s3cret-word"),
+            error_text(FileFormat::Template, "x\n{{passwort}}", "s3cret-word"),
             "line 2 of the template: `orders-db` has no field `passwort`; it has engine, host, port, username, password, url, jdbc_url"
         );
         assert!(
-            error_text(Format::Template, "{{password", "x")
+            error_text(FileFormat::Template, "{{password", "x")
                 .contains("line 1 of the template has `{{` without `}}`")
         );
-        assert!(error_text(Format::Template, "{{password|hex}}", "x").contains("use `url` or `json`"));
+        assert!(error_text(FileFormat::Template, "{{password|hex}}", "x").contains("use `url` or `json`"));
     }
 }

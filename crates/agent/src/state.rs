@@ -11,14 +11,14 @@ use std::{
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
-use super::{
-    config::Target,
-    write::{self, Access, SecretFileError},
-};
+use super::config::OutputFile;
+use crate::secret_file;
+use crate::secret_file::FileAccess;
+use crate::secret_file::SecretFileError;
 
-const NAME: &str = "agent.json";
-const LOCK: &str = "agent.lock";
-const PRIVATE: Access = Access { mode: 0o600, owner: None, group: None };
+const STATE_FILE: &str = "agent.json";
+const LOCK_FILE: &str = "agent.lock";
+const OWNER_ONLY: FileAccess = FileAccess { mode: 0o600, owner: None, group: None };
 
 #[derive(Debug, thiserror::Error)]
 pub enum AgentStateError {
@@ -40,7 +40,7 @@ pub enum AgentStateError {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub struct State {
+pub struct AgentState {
     /// The feed cursor: the revision up to which every event is acknowledged.
     pub place: u64,
     /// When the cluster last confirmed that the state is up to date, or 0 if it never has.
@@ -54,10 +54,10 @@ pub struct CredentialState {
     /// The version in the files, or `None` if no valid version exists.
     pub version: Option<u32>,
     pub since_ms: u64,
-    pub files: BTreeMap<PathBuf, Print>,
+    pub files: BTreeMap<PathBuf, FileFingerprint>,
     /// Whether this is the first value installed.
     pub is_first: bool,
-    pub step: Step,
+    pub step: InstallStep,
     /// When the grace period for the previous version ends, or 0 if there is none.
     pub moved_ms: u64,
     /// The last error of that step.
@@ -67,7 +67,7 @@ pub struct CredentialState {
 /// The next step. It is saved before the files change, so that a restarted agent still notifies the application.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Step {
+pub enum InstallStep {
     Tell,
     Check,
     #[default]
@@ -76,70 +76,74 @@ pub enum Step {
 
 /// The fingerprint of a written file.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Print {
+pub struct FileFingerprint {
     /// Digest of the contents.
     text: String,
     /// Digest of the file's configuration.
     target: String,
 }
 
-impl Print {
-    pub fn new(target: &Target, text: &str) -> Self {
+impl FileFingerprint {
+    pub fn new(target: &OutputFile, text: &str) -> Self {
         // A file's configuration always serializes to JSON.
         let target = serde_json::to_string(target).unwrap_or_default();
-        Self { text: digest(text.as_bytes()), target: digest(target.as_bytes()) }
+        Self { text: sha256_hex(text.as_bytes()), target: sha256_hex(target.as_bytes()) }
     }
 
     /// Whether both the file's contents and its configuration are unchanged.
-    pub fn fits(&self, target: &Target) -> bool {
+    pub fn is_up_to_date(&self, target: &OutputFile) -> bool {
         let same = |text: &str| *self == Self::new(target, text);
         fs::read_to_string(&target.path).is_ok_and(|text| same(&text))
     }
 
     /// Whether the file at `path` has these contents.
-    pub fn is_at(&self, path: &Path) -> bool {
-        fs::read(path).is_ok_and(|bytes| digest(&bytes) == self.text)
+    pub fn matches_contents(&self, path: &Path) -> bool {
+        fs::read(path).is_ok_and(|bytes| sha256_hex(&bytes) == self.text)
     }
 }
 
-fn digest(bytes: &[u8]) -> String {
+fn sha256_hex(bytes: &[u8]) -> String {
     hex::encode(Sha256::digest(bytes))
 }
 
 /// The state directory, locked so that only one agent uses it at a time.
 #[derive(Debug)]
-pub struct Folder {
+pub struct StateDir {
     path: PathBuf,
     lock: File,
 }
 
-impl Folder {
+impl StateDir {
     /// Creates and locks the directory, and reads the state.
-    pub fn open(path: &Path) -> Result<(Self, State), AgentStateError> {
+    pub fn open(path: &Path) -> Result<(Self, AgentState), AgentStateError> {
         let created = fs::DirBuilder::new().recursive(true).mode(0o700).create(path);
         created.map_err(|error| AgentStateError::CreateDir { path: path.to_owned(), error })?;
         let lock_error = |error| AgentStateError::Lock { path: path.to_owned(), error };
-        let lock = File::options().write(true).create(true).truncate(false).open(path.join(LOCK));
+        let lock = File::options().write(true).create(true).truncate(false).open(path.join(LOCK_FILE));
         let lock = lock.map_err(lock_error)?;
         match lock.try_lock() {
             Ok(()) => {}
             Err(TryLockError::WouldBlock) => return Err(AgentStateError::InUse { path: path.to_owned() }),
             Err(TryLockError::Error(error)) => return Err(lock_error(error)),
         }
-        let state = read(path).unwrap_or_else(|error| {
+        let state = read_state(path).unwrap_or_else(|error| {
             tracing::warn!("{error}; starting with an empty state, which is safe");
-            State::default()
+            AgentState::default()
         });
         Ok((Self { path: path.to_owned(), lock }, state))
     }
 
-    pub fn keep(&self, state: &State) -> Result<(), AgentStateError> {
-        write::put(&self.path.join(NAME), &(serde_json::to_string_pretty(state)? + "\n"), PRIVATE)?;
+    pub fn save(&self, state: &AgentState) -> Result<(), AgentStateError> {
+        secret_file::write_if_changed(
+            &self.path.join(STATE_FILE),
+            &(serde_json::to_string_pretty(state)? + "\n"),
+            OWNER_ONLY,
+        )?;
         Ok(())
     }
 }
 
-impl Drop for Folder {
+impl Drop for StateDir {
     /// Unlocks explicitly: a child being spawned inherits the descriptor and would keep the lock.
     fn drop(&mut self) {
         if let Err(error) = self.lock.unlock() {
@@ -148,17 +152,17 @@ impl Drop for Folder {
     }
 }
 
-pub fn read(dir: &Path) -> Result<State, AgentStateError> {
-    let path = dir.join(NAME);
+pub fn read_state(dir: &Path) -> Result<AgentState, AgentStateError> {
+    let path = dir.join(STATE_FILE);
     match fs::read(&path) {
         Ok(bytes) => serde_json::from_slice(&bytes).map_err(|error| AgentStateError::Damaged { path, error }),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(State::default()),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(AgentState::default()),
         Err(error) => Err(AgentStateError::Read { path, error }),
     }
 }
 
-pub fn is_in_use(dir: &Path) -> bool {
-    let lock = File::open(dir.join(LOCK));
+pub fn is_locked(dir: &Path) -> bool {
+    let lock = File::open(dir.join(LOCK_FILE));
     lock.is_ok_and(|lock| matches!(lock.try_lock_shared(), Err(TryLockError::WouldBlock)))
 }
 
@@ -170,25 +174,25 @@ mod tests {
     fn state_persists_and_is_locked_to_one_agent() {
         let temp = tempfile::tempdir().unwrap();
         let path = temp.path().join("a/b");
-        let (state_dir, state) = Folder::open(&path).unwrap();
-        assert_eq!(state, State::default());
-        assert!(is_in_use(&path));
-        assert!(Folder::open(&path).unwrap_err().to_string().contains("another agent uses"));
-        let state = State {
+        let (state_dir, state) = StateDir::open(&path).unwrap();
+        assert_eq!(state, AgentState::default());
+        assert!(is_locked(&path));
+        assert!(StateDir::open(&path).unwrap_err().to_string().contains("another agent uses"));
+        let state = AgentState {
             place: 7,
             credentials: [("orders-db".into(), CredentialState::default())].into(),
             ..state
         };
-        state_dir.keep(&state).unwrap();
+        state_dir.save(&state).unwrap();
         drop(state_dir);
-        assert!(!is_in_use(&path));
-        assert_eq!(Folder::open(&path).unwrap().1, state);
+        assert!(!is_locked(&path));
+        assert_eq!(StateDir::open(&path).unwrap().1, state);
     }
 
     #[test]
     fn damaged_state_is_reset() {
         let temp = tempfile::tempdir().unwrap();
-        fs::write(temp.path().join(NAME), "{\"place\": 3, \"cred").unwrap();
-        assert_eq!(Folder::open(temp.path()).unwrap().1, State::default());
+        fs::write(temp.path().join(STATE_FILE), "{\"place\": 3, \"cred").unwrap();
+        assert_eq!(StateDir::open(temp.path()).unwrap().1, AgentState::default());
     }
 }

@@ -1,6 +1,6 @@
 //! Builds the connection URLs that most frameworks expect, from the fields of a login.
 
-use text::placeholder::quoted_for_url;
+use text::placeholder::percent_encode;
 
 /// The default port for AMQP over TLS.
 const AMQPS_PORT: &str = "5671";
@@ -21,10 +21,10 @@ pub fn connection_urls<'a>(field: impl Fn(&str) -> Option<&'a str>) -> Vec<(&'st
     else {
         return Vec::new();
     };
-    let (username, password) = (quoted_for_url(username), quoted_for_url(password));
+    let (username, password) = (percent_encode(username), percent_encode(password));
     let port = field("port").map(|port| format!(":{port}")).unwrap_or_default();
     let server = url_host(host) + &port;
-    let database = field("dbname").map(quoted_for_url).unwrap_or_default();
+    let database = field("dbname").map(percent_encode).unwrap_or_default();
     let path = if database.is_empty() { String::new() } else { format!("/{database}") };
     let mut urls = vec![("url", format!("{scheme}://{username}:{password}@{server}{path}"))];
     if has_jdbc {
@@ -43,7 +43,7 @@ fn url_host(host: &str) -> String {
     if without_zone.parse::<std::net::Ipv6Addr>().is_ok() {
         format!("[{}]", address.replace('%', "%25"))
     } else {
-        quoted_for_url(host)
+        percent_encode(host)
     }
 }
 

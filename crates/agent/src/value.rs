@@ -2,12 +2,12 @@
 
 use client::v1::GetSecretResponse;
 use secrecy::{ExposeSecret as _, SecretString};
-use text::placeholder::quoted_for_url;
+use text::placeholder::percent_encode;
 
 use super::url::connection_urls;
 
 /// Shorter secrets are not redacted, because they would match unrelated text by chance.
-const HIDDEN_BYTES: usize = 4;
+const MIN_REDACTED_BYTES: usize = 4;
 
 /// Why a field name could not be resolved. Never contains a value.
 #[derive(Debug, thiserror::Error)]
@@ -28,34 +28,34 @@ pub enum FieldError {
 
 /// One version of a credential. Its `Debug` shows no field.
 #[derive(Clone)]
-pub struct Value {
+pub struct CredentialValue {
     pub credential: String,
     pub version: u32,
-    fields: Vec<Field>,
+    fields: Vec<ValueField>,
 }
 
 #[derive(Clone)]
-struct Field {
+struct ValueField {
     name: String,
     text: SecretString,
     is_secret: bool,
 }
 
-impl std::fmt::Debug for Value {
+impl std::fmt::Debug for CredentialValue {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "version {} of `{}`", self.version, self.credential)
     }
 }
 
-impl Value {
+impl CredentialValue {
     /// Converts the cluster's response, using the same field names as stores.
     pub fn new(credential: &str, response: GetSecretResponse) -> Self {
         let GetSecretResponse { version, username, password, connection, secrets } = response;
         let password = (!password.is_empty()).then_some(("password".to_owned(), password));
         let public = connection.into_iter().chain([("username".to_owned(), username)]);
-        let public = public.map(|(name, text)| Field { name, text: text.into(), is_secret: false });
+        let public = public.map(|(name, text)| ValueField { name, text: text.into(), is_secret: false });
         let secret = password.into_iter().chain(secrets);
-        let secret = secret.map(|(name, text)| Field { name, text: text.into(), is_secret: true });
+        let secret = secret.map(|(name, text)| ValueField { name, text: text.into(), is_secret: true });
         Self { credential: credential.to_owned(), version, fields: public.chain(secret).collect() }
     }
 
@@ -95,22 +95,23 @@ impl Value {
     }
 
     /// Whether all fields are equal, regardless of the version number.
-    pub fn is_same_as(&self, other: &Self) -> bool {
+    pub fn has_same_fields(&self, other: &Self) -> bool {
         self.fields().eq(other.fields())
     }
 
     /// Redacts this value's secrets in a text, also where they are part of a URL.
-    pub fn hide_in(&self, text: &str) -> String {
+    pub fn redact(&self, text: &str) -> String {
         let secrets = self.fields.iter().filter(|field| field.is_secret);
-        let secrets = secrets.map(|field| field.text.expose_secret()).filter(|it| it.len() >= HIDDEN_BYTES);
+        let secrets =
+            secrets.map(|field| field.text.expose_secret()).filter(|it| it.len() >= MIN_REDACTED_BYTES);
         secrets.fold(text.to_owned(), |text, secret| {
-            text.replace(secret, "…").replace(&quoted_for_url(secret), "…")
+            text.replace(secret, "…").replace(&percent_encode(secret), "…")
         })
     }
 }
 
 /// Returns the environment variable name for a field, such as `ORDERS_DB_PASSWORD`.
-pub fn variable(credential: &str, field: &str) -> String {
+pub fn env_variable_name(credential: &str, field: &str) -> String {
     let normalize = |c: char| if c.is_ascii_alphanumeric() { c.to_ascii_uppercase() } else { '_' };
     let name: String = format!("{credential}_{field}").chars().map(normalize).collect();
     if name.starts_with(|c: char| c.is_ascii_digit()) { format!("_{name}") } else { name }
@@ -121,11 +122,11 @@ pub mod tests {
     use super::*;
 
     /// Returns version 3 of `orders-db` with this password.
-    pub fn value(password: &str) -> Value {
+    pub fn value(password: &str) -> CredentialValue {
         version(3, password)
     }
 
-    pub fn version(version: u32, password: &str) -> Value {
+    pub fn version(version: u32, password: &str) -> CredentialValue {
         let pairs = |pairs: &[(&str, &str)]| {
             pairs.iter().map(|(name, text)| ((*name).to_owned(), (*text).to_owned())).collect()
         };
@@ -136,21 +137,21 @@ pub mod tests {
             connection: pairs(&[("engine", "postgres"), ("host", "db.example"), ("port", "5432")]),
             ..GetSecretResponse::default()
         };
-        Value::new("orders-db", response)
+        CredentialValue::new("orders-db", response)
     }
 
     #[test]
     fn variable_names_are_valid_in_shells() {
-        assert_eq!(variable("orders-db", "password"), "ORDERS_DB_PASSWORD");
-        assert_eq!(variable("2nd.db", "id"), "_2ND_DB_ID");
+        assert_eq!(env_variable_name("orders-db", "password"), "ORDERS_DB_PASSWORD");
+        assert_eq!(env_variable_name("2nd.db", "id"), "_2ND_DB_ID");
     }
 
     #[test]
     fn secrets_are_hidden_and_names_are_not() {
         let value = value("s3cret-word");
-        assert_eq!(value.hide_in("app_a: `s3cret-word` is refused"), "app_a: `…` is refused");
+        assert_eq!(value.redact("app_a: `s3cret-word` is refused"), "app_a: `…` is refused");
         assert!(!format!("{value:?}").contains("s3cret"));
         let value = version(1, "s3cret/word");
-        assert_eq!(value.hide_in(&value.lookup("url").unwrap()), "postgresql://app_a:…@db.example:5432");
+        assert_eq!(value.redact(&value.lookup("url").unwrap()), "postgresql://app_a:…@db.example:5432");
     }
 }

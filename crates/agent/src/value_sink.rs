@@ -3,13 +3,13 @@
 
 use std::time::Duration;
 
-use crate::{AgentError, error::SinkError, value::Value};
+use crate::{AgentError, error::SinkError, value::CredentialValue};
 
 pub trait ValueSink {
     fn credentials(&self) -> Vec<String>;
 
     /// Returns the installed version of a credential, if any.
-    fn held(&self, credential: &str) -> Option<InstalledValue>;
+    fn installed(&self, credential: &str) -> Option<InstalledValue>;
 
     /// Whether the application lacks a usable value of this credential.
     fn is_missing(&self, credential: &str) -> bool;
@@ -19,22 +19,22 @@ pub trait ValueSink {
 
     /// Stores the values that were missing before any of them is installed, because an application can start only when
     /// it has all of them. Fails only if the configuration does not match the values.
-    async fn stage(&mut self, values: &[&Value]) -> Result<(), AgentError>;
+    async fn stage(&mut self, values: &[&CredentialValue]) -> Result<(), AgentError>;
 
     /// Installs a value. A retry resumes at the failed step. The error goes into the acknowledgement.
-    async fn take(&mut self, value: &Value) -> Result<(), SinkError>;
+    async fn install(&mut self, value: &CredentialValue) -> Result<(), SinkError>;
 
     /// Withdraws a revoked value that has no successor. Idempotent.
-    async fn lose(&mut self, credential: &str) -> Result<(), SinkError>;
+    async fn withdraw(&mut self, credential: &str) -> Result<(), SinkError>;
 
     /// Whether a change briefly interrupts the application.
-    fn interrupts(&self, credential: &str) -> bool;
+    fn is_disruptive(&self, credential: &str) -> bool;
 
     /// How long the application may still use the previous version.
-    fn grace(&self, credential: &str) -> Duration;
+    fn remaining_grace(&self, credential: &str) -> Duration;
 
     /// Records that every event up to `cursor` is acknowledged, and when the cluster last confirmed the values in use.
-    fn note_place(&mut self, cursor: u64, confirmed_ms: u64);
+    fn record_cursor(&mut self, cursor: u64, confirmed_ms: u64);
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

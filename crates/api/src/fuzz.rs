@@ -3,10 +3,10 @@
 
 use model::{
     command::{
-        PutConsumer, PutCredential, PutIdentity, PutLeaseTemplate, PutNotification, PutPolicy, PutSignIn,
-        PutStore, PutTarget, RequestGrant, Revoke, StartTask,
+        CreateRevocation, PutConsumer, PutCredential, PutIdentity, PutLeaseTemplate, PutNotification,
+        PutPolicy, PutSignIn, PutStore, PutTarget, RequestGrant, StartTask,
     },
-    feed::event::Subject,
+    feed::event::RevocationSubject,
     time::{Span, Time},
 };
 use prost::Message;
@@ -23,8 +23,8 @@ pub fn requests(bytes: &[u8]) {
         3 => read::<v1::Credential, PutCredential>(bytes),
         4 => read::<v1::Consumer, PutConsumer>(bytes),
         5 => read::<v1::RequestGrantRequest, RequestGrant>(bytes),
-        6 => read::<v1::CreateRevocationRequest, Revoke>(bytes),
-        7 => read::<v1::RevocationSubject, Subject>(bytes),
+        6 => read::<v1::CreateRevocationRequest, CreateRevocation>(bytes),
+        7 => read::<v1::RevocationSubject, RevocationSubject>(bytes),
         8 => {
             if let Ok(wire) = v1::Schedule::decode(bytes) {
                 drop(schedule::declared(&wire, None, Span::minutes(1), Time(1_700_000_000_000)));

@@ -13,7 +13,7 @@ use model::time::Time;
 use crate::{exit::CommandError, output::Output, settings::Settings};
 
 /// The hint printed at Ctrl-C about how to resume watching.
-static RESUME: Mutex<Option<String>> = Mutex::new(None);
+static RESUME_HINT: Mutex<Option<String>> = Mutex::new(None);
 
 pub struct App {
     pub settings: Settings,
@@ -22,15 +22,15 @@ pub struct App {
 
 impl App {
     pub fn client(&self) -> Result<Client, CommandError> {
-        Ok(Client::connect(self.options(&self.settings.addresses)?)?)
+        Ok(Client::connect(self.client_options(&self.settings.addresses)?)?)
     }
 
     /// Returns client options for `addresses`, using the current settings.
-    pub fn options(&self, addresses: &[String]) -> Result<Options, CommandError> {
+    pub fn client_options(&self, addresses: &[String]) -> Result<Options, CommandError> {
         let settings = &self.settings;
         Ok(Options {
             token: settings.token()?,
-            ca: settings.ca()?,
+            ca: settings.read_ca()?,
             certificate: settings.client_certificate()?,
             timeout: settings.timeout,
             insecure_plaintext: settings.insecure_plaintext,
@@ -49,7 +49,7 @@ impl Connector for App {
     }
 
     fn ca(&self) -> Result<Option<String>, AgentError> {
-        Ok(self.settings.ca()?)
+        Ok(self.settings.read_ca()?)
     }
 
     fn ca_file(&self) -> Option<&Path> {
@@ -71,10 +71,10 @@ pub fn now() -> Time {
     Time(u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX))
 }
 
-pub fn on_interrupt_say(resume: Option<String>) {
-    *RESUME.lock().unwrap_or_else(PoisonError::into_inner) = resume;
+pub fn set_resume_hint(resume: Option<String>) {
+    *RESUME_HINT.lock().unwrap_or_else(PoisonError::into_inner) = resume;
 }
 
-pub fn resume() -> Option<String> {
-    RESUME.lock().unwrap_or_else(PoisonError::into_inner).clone()
+pub fn resume_hint() -> Option<String> {
+    RESUME_HINT.lock().unwrap_or_else(PoisonError::into_inner).clone()
 }

@@ -9,7 +9,7 @@ pub fn confirm(output: &Output, yes: bool, action: &str, name: &str) -> Result<(
     if yes {
         return Ok(());
     }
-    if !can_ask(output) {
+    if !can_prompt(output) {
         let reason = if io::stdin().is_terminal() {
             "this output format allows no prompt"
         } else {
@@ -30,6 +30,6 @@ pub fn confirm(output: &Output, yes: bool, action: &str, name: &str) -> Result<(
 }
 
 /// Whether an interactive prompt is possible.
-pub fn can_ask(output: &Output) -> bool {
-    io::stdin().is_terminal() && !output.is_for_machines()
+pub fn can_prompt(output: &Output) -> bool {
+    io::stdin().is_terminal() && !output.is_machine_readable()
 }

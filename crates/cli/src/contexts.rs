@@ -10,22 +10,22 @@ use std::{
 use secrecy::{ExposeSecret as _, SecretString};
 use server::text;
 
-use crate::{environment::variable, exit::CommandError};
+use crate::{environment::env_variable, exit::CommandError};
 
 /// Returns the user's configuration directory.
-pub fn folder() -> Option<PathBuf> {
-    let home = || variable("HOME").map(|home| Path::new(&home).join(".config"));
-    Some(variable("XDG_CONFIG_HOME").map(PathBuf::from).or_else(home)?.join("revolve"))
+pub fn config_dir() -> Option<PathBuf> {
+    let home = || env_variable("HOME").map(|home| Path::new(&home).join(".config"));
+    Some(env_variable("XDG_CONFIG_HOME").map(PathBuf::from).or_else(home)?.join("revolve"))
 }
 
-fn known_folder() -> Result<PathBuf, CommandError> {
-    folder().ok_or_else(|| {
+fn require_config_dir() -> Result<PathBuf, CommandError> {
+    config_dir().ok_or_else(|| {
         CommandError::usage("failed to find the configuration directory", "set HOME or XDG_CONFIG_HOME")
     })
 }
 
 /// Fails if the name is not a valid file name.
-pub fn file_of(name: &str) -> Result<PathBuf, CommandError> {
+pub fn context_path(name: &str) -> Result<PathBuf, CommandError> {
     let is_valid = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
     if name.is_empty() || name.starts_with('.') || !name.chars().all(is_valid) {
         return Err(CommandError::usage(
@@ -33,25 +33,25 @@ pub fn file_of(name: &str) -> Result<PathBuf, CommandError> {
             "use letters, digits, `-`, `_` and `.`",
         ));
     }
-    Ok(known_folder()?.join("contexts").join(format!("{name}.toml")))
+    Ok(require_config_dir()?.join("contexts").join(format!("{name}.toml")))
 }
 
 /// Returns the context that was selected with `revolve context use`.
-pub fn in_use() -> Option<String> {
-    let name = text::read(&folder()?.join("context")).ok()?;
+pub fn current_context() -> Option<String> {
+    let name = text::read(&config_dir()?.join("context")).ok()?;
     Some(name.trim().to_owned()).filter(|name| !name.is_empty())
 }
 
 /// Selects the context for later commands. An empty name selects none.
-pub fn choose(name: &str) -> Result<(), CommandError> {
-    let dir = known_folder()?;
-    write(&dir.join("context"), &format!("{name}\n"))?;
+pub fn set_current_context(name: &str) -> Result<(), CommandError> {
+    let dir = require_config_dir()?;
+    write_private_file(&dir.join("context"), &format!("{name}\n"))?;
     Ok(())
 }
 
 /// The names of all contexts.
-pub fn all() -> Result<Vec<String>, CommandError> {
-    let entries = match fs::read_dir(known_folder()?.join("contexts")) {
+pub fn list_contexts() -> Result<Vec<String>, CommandError> {
+    let entries = match fs::read_dir(require_config_dir()?.join("contexts")) {
         Ok(entries) => entries,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
         Err(error) => return Err(error.into()),
@@ -66,16 +66,16 @@ pub fn all() -> Result<Vec<String>, CommandError> {
 }
 
 /// Saves the token from a sign-in, and returns the path of its file.
-pub fn keep_token(context: &str, token: &SecretString) -> Result<PathBuf, CommandError> {
+pub fn save_token(context: &str, token: &SecretString) -> Result<PathBuf, CommandError> {
     // Validates the name.
-    file_of(context)?;
-    let path = known_folder()?.join("tokens").join(context);
-    write(&path, &format!("{}\n", token.expose_secret()))?;
+    context_path(context)?;
+    let path = require_config_dir()?.join("tokens").join(context);
+    write_private_file(&path, &format!("{}\n", token.expose_secret()))?;
     Ok(path)
 }
 
 /// Writes a private file atomically.
-pub fn write(path: &Path, text: &str) -> io::Result<()> {
+pub fn write_private_file(path: &Path, text: &str) -> io::Result<()> {
     if let Some(dir) = path.parent() {
         fs::DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
     }

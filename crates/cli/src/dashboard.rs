@@ -1,7 +1,7 @@
 //! Requests sign-in links for the dashboard.
 
 use anyhow::{Context as _, anyhow};
-use provider_sdk::http::Http;
+use provider_sdk::http::OutboundHttpClient;
 use secrecy::{ExposeSecret as _, SecretString};
 use serde_json::Value;
 
@@ -16,7 +16,11 @@ pub enum LinkError {
 }
 
 /// Requests a dashboard sign-in link for the token from one node.
-pub async fn link(http: &Http, address: &str, token: &SecretString) -> Result<String, LinkError> {
+pub async fn request_sign_in_link(
+    http: &OutboundHttpClient,
+    address: &str,
+    token: &SecretString,
+) -> Result<String, LinkError> {
     let address = address.trim_end_matches('/');
     let url = format!("{address}/ui/link");
     let bearer = format!("Bearer {}", token.expose_secret());

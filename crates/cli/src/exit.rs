@@ -2,7 +2,8 @@
 
 use std::{io, process::ExitCode};
 
-use agent::{AgentError, write::SecretFileError};
+use agent::AgentError;
+use agent::secret_file::SecretFileError;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use client::{CertificateProblem, OptionsError};
 use model::refusal::Code;
@@ -16,11 +17,11 @@ use crate::output;
 /// The next step after a mistake in the settings of `revolve agent` or `revolve exec`.
 pub const APPLICATIONS_PAGE: &str = "see `revolve help applications`";
 /// Explains why a step may issue no login.
-pub const GATED: &str = "the logins of templates with `gates` are used through the gate";
+pub const GATED_LOGINS_HINT: &str = "the logins of templates with `gates` are used through the gate";
 
 /// The exit codes; docs/reference/cli.md lists them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Exit {
+pub enum ExitKind {
     Done = 0,
     Failed = 1,
     /// The command succeeded, but found something that needs attention.
@@ -40,13 +41,13 @@ pub enum Exit {
     Interrupted = 130,
 }
 
-impl From<Exit> for ExitCode {
-    fn from(exit: Exit) -> Self {
+impl From<ExitKind> for ExitCode {
+    fn from(exit: ExitKind) -> Self {
         Self::from(exit as u8)
     }
 }
 
-pub type Outcome = Result<Exit, CommandError>;
+pub type CommandResult = Result<ExitKind, CommandError>;
 
 #[derive(Debug, thiserror::Error)]
 pub enum CommandError {
@@ -55,8 +56,8 @@ pub enum CommandError {
     Client(#[from] client::Error),
     /// An error raised by the command itself.
     #[error("{message}")]
-    Said {
-        exit: Exit,
+    Local {
+        exit: ExitKind,
         message: String,
         /// What to do next; may be empty.
         next: String,
@@ -69,19 +70,19 @@ pub enum CommandError {
 
 impl CommandError {
     pub fn usage(message: impl Into<String>, next: impl Into<String>) -> Self {
-        Self::Said { exit: Exit::Usage, message: message.into(), next: next.into() }
+        Self::Local { exit: ExitKind::Usage, message: message.into(), next: next.into() }
     }
 
     pub fn refused(message: impl Into<String>, next: impl Into<String>) -> Self {
-        Self::Said { exit: Exit::Refused, message: message.into(), next: next.into() }
+        Self::Local { exit: ExitKind::Refused, message: message.into(), next: next.into() }
     }
 
     pub fn failed(message: impl Into<String>, next: impl Into<String>) -> Self {
-        Self::Said { exit: Exit::Failed, message: message.into(), next: next.into() }
+        Self::Local { exit: ExitKind::Failed, message: message.into(), next: next.into() }
     }
 
     /// Wraps `error`, and replaces its remedy with `next` if it is a refusal with this code.
-    pub fn advising(mut error: client::Error, code: Code, next: &str) -> Self {
+    pub fn with_remedy(mut error: client::Error, code: Code, next: &str) -> Self {
         if let client::Error::Refused(refused) | client::Error::PermissionDenied(refused) = &mut error
             && refused.code == code.as_str()
         {
@@ -91,45 +92,45 @@ impl CommandError {
     }
 
     /// Prints the error and the next step to stderr, and returns the exit code.
-    pub fn report(&self) -> Exit {
+    pub fn report(&self) -> ExitKind {
         if let Self::Output(error) = self
             && error.kind() == io::ErrorKind::BrokenPipe
         {
-            return Exit::Done;
+            return ExitKind::Done;
         }
         let code = match self {
             Self::Client(error) => error.refused().map(|refused| refused.code.clone()),
-            Self::Said { .. } | Self::Output(_) | Self::Other(_) => None,
+            Self::Local { .. } | Self::Output(_) | Self::Other(_) => None,
         };
         let code = code.map(|code| format!(" [{code}]")).unwrap_or_default();
-        output::complain(&format!("error: {}{code}", self.chain()));
-        let next = self.next();
+        output::write_stderr_line(&format!("error: {}{code}", self.display_chain()));
+        let next = self.next_step();
         if !next.is_empty() {
-            output::complain(&format!("next: {next}"));
+            output::write_stderr_line(&format!("next: {next}"));
         }
-        self.exit()
+        self.exit_kind()
     }
 
-    pub fn exit(&self) -> Exit {
+    pub fn exit_kind(&self) -> ExitKind {
         use client::Error as E;
         match self {
-            Self::Said { exit, .. } => *exit,
-            Self::Client(E::Refused(_) | E::Options(OptionsError::Plaintext { .. })) => Exit::Refused,
-            Self::Client(E::Unauthenticated(_) | E::PermissionDenied(_)) => Exit::Denied,
-            Self::Client(E::Certificate { problem, .. }) if problem.is_of_the_client() => Exit::Denied,
-            Self::Client(E::Certificate { .. }) => Exit::Unreachable,
-            Self::Client(E::NoLeader(_) | E::Unreachable { .. } | E::Unknown { .. }) => Exit::Unreachable,
-            Self::Client(E::Options(_)) => Exit::Usage,
-            Self::Other(error) if error.is::<ConfigError>() => Exit::Usage,
-            Self::Other(error) => error.downcast_ref().map_or(Exit::Failed, of_a_node),
-            Self::Client(E::Failed { .. } | E::Gap { .. }) | Self::Output(_) => Exit::Failed,
+            Self::Local { exit, .. } => *exit,
+            Self::Client(E::Refused(_) | E::Options(OptionsError::Plaintext { .. })) => ExitKind::Refused,
+            Self::Client(E::Unauthenticated(_) | E::PermissionDenied(_)) => ExitKind::Denied,
+            Self::Client(E::Certificate { problem, .. }) if problem.is_of_the_client() => ExitKind::Denied,
+            Self::Client(E::Certificate { .. }) => ExitKind::Unreachable,
+            Self::Client(E::NoLeader(_) | E::Unreachable { .. } | E::Unknown { .. }) => ExitKind::Unreachable,
+            Self::Client(E::Options(_)) => ExitKind::Usage,
+            Self::Other(error) if error.is::<ConfigError>() => ExitKind::Usage,
+            Self::Other(error) => error.downcast_ref().map_or(ExitKind::Failed, server_exit_kind),
+            Self::Client(E::Failed { .. } | E::Gap { .. }) | Self::Output(_) => ExitKind::Failed,
         }
     }
 
-    fn next(&self) -> String {
+    fn next_step(&self) -> String {
         use client::Error as E;
         match self {
-            Self::Said { next, .. } => next.clone(),
+            Self::Local { next, .. } => next.clone(),
             Self::Client(error) => match error {
                 E::Refused(refused) => refused.remedy.clone(),
                 E::Unauthenticated(refused) if refused.remedy.is_empty() => {
@@ -144,7 +145,7 @@ impl CommandError {
                 E::Unauthenticated(refused) | E::PermissionDenied(refused) | E::NoLeader(refused) => {
                     refused.remedy.clone()
                 }
-                E::Certificate { problem, .. } => of_certificate(*problem).into(),
+                E::Certificate { problem, .. } => certificate_hint(*problem).into(),
                 E::Unreachable { .. } => {
                     "check REVOLVE_ADDR or --addr, or start a local cluster with `revolve dev`".into()
                 }
@@ -173,7 +174,7 @@ impl CommandError {
     }
 
     /// The message with all its causes.
-    pub fn chain(&self) -> String {
+    pub fn display_chain(&self) -> String {
         let mut text = self.to_string();
         let mut cause = std::error::Error::source(self);
         while let Some(error) = cause {
@@ -207,7 +208,7 @@ impl From<AgentError> for CommandError {
             E::Spawn { .. } => Self::usage(message, ""),
             E::Template { .. } | E::Mapping(_) => Self::usage(message, APPLICATIONS_PAGE),
             E::LeaseMapping { available, .. } if available.is_empty() => {
-                Self::usage(message, format!("omit `--env`: {GATED}"))
+                Self::usage(message, format!("omit `--env`: {GATED_LOGINS_HINT}"))
             }
             E::LeaseMapping { available, .. } => {
                 Self::usage(message, format!("it has {}", available.join(", ")))
@@ -243,7 +244,7 @@ impl From<SecretFileError> for CommandError {
     }
 }
 
-const fn of_certificate(problem: CertificateProblem) -> &'static str {
+const fn certificate_hint(problem: CertificateProblem) -> &'static str {
     use CertificateProblem as P;
     match problem {
         P::Wanted => {
@@ -264,12 +265,16 @@ const fn of_certificate(problem: CertificateProblem) -> &'static str {
 }
 
 /// A node's exit code. deploy/systemd/revolve.service does not restart after errors that need an operator.
-fn of_a_node(error: &ServerError) -> Exit {
+fn server_exit_kind(error: &ServerError) -> ExitKind {
     match error {
         ServerError::Fatal(_)
-        | ServerError::Cluster(StartError::Log { .. } | StartError::Quarantined { .. }) => Exit::Protected,
-        ServerError::Reload(_) | ServerError::Unfit(_) => Exit::Refused,
-        ServerError::Config(_) | ServerError::RootKey(_) | ServerError::BootstrapToken { .. } => Exit::Usage,
+        | ServerError::Cluster(StartError::Log { .. } | StartError::Quarantined { .. }) => {
+            ExitKind::Protected
+        }
+        ServerError::Reload(_) | ServerError::UnusableRootKeys(_) => ExitKind::Refused,
+        ServerError::Config(_) | ServerError::RootKey(_) | ServerError::BootstrapToken { .. } => {
+            ExitKind::Usage
+        }
         ServerError::Listen { .. }
         | ServerError::Tls(_)
         | ServerError::Join(_)
@@ -277,16 +282,16 @@ fn of_a_node(error: &ServerError) -> Exit {
         | ServerError::Cluster(
             StartError::Settings(_)
             | StartError::Keys(_)
-            | StartError::Unfit(_)
+            | StartError::StateRejected(_)
             | StartError::Damaged { .. }
             | StartError::Data { .. }
             | StartError::Raft(_),
-        ) => Exit::Failed,
+        ) => ExitKind::Failed,
     }
 }
 
 /// Commands that users commonly guess, and the real command to suggest.
-const MEANT: [(&[&str], &str); 8] = [
+const COMMAND_SUGGESTIONS: [(&[&str], &str); 8] = [
     (
         &["revoke", "disable"],
         "revolve revocation create credential NAME --reason-code key-compromise --reason … --wait=refused",
@@ -304,19 +309,19 @@ const MEANT: [(&[&str], &str); 8] = [
 ];
 
 /// Prints clap's output: help and version to stdout, usage errors to stderr.
-pub fn from_clap(error: &clap::Error) -> ExitCode {
+pub fn report_clap_error(error: &clap::Error) -> ExitCode {
     if error.kind() == ErrorKind::InvalidSubcommand
         && let Some(ContextValue::String(word)) = error.get(ContextKind::InvalidSubcommand)
-        && let Some((_, next)) = MEANT.iter().find(|(words, _)| words.contains(&word.as_str()))
+        && let Some((_, next)) = COMMAND_SUGGESTIONS.iter().find(|(words, _)| words.contains(&word.as_str()))
     {
-        output::complain(&format!("error: there is no command `{word}`\nnext: {next}"));
-        return Exit::Usage.into();
+        output::write_stderr_line(&format!("error: there is no command `{word}`\nnext: {next}"));
+        return ExitKind::Usage.into();
     }
     let printed = error.print();
     if error.use_stderr() {
-        return Exit::Usage.into();
+        return ExitKind::Usage.into();
     }
-    if printed.is_err() { Exit::Failed.into() } else { Exit::Done.into() }
+    if printed.is_err() { ExitKind::Failed.into() } else { ExitKind::Done.into() }
 }
 
 #[cfg(test)]
@@ -349,10 +354,10 @@ mod tests {
             (anyhow::anyhow!("other").into(), 1),
             (anyhow::Error::from(ServerError::Fatal("disk".into())).into(), 6),
             (anyhow::Error::from(ServerError::Config(ConfigError::NoRootKey)).into(), 64),
-            (anyhow::Error::from(ConfigError::NoNumber).into(), 64),
+            (anyhow::Error::from(ConfigError::MissingNodeId).into(), 64),
         ];
         for (failure, code) in cases {
-            assert_eq!(failure.exit() as u8, code, "{failure:?}");
+            assert_eq!(failure.exit_kind() as u8, code, "{failure:?}");
         }
     }
 }

@@ -20,7 +20,6 @@ mod manual;
 mod nodes;
 mod oauth;
 mod output;
-mod proof;
 mod query;
 mod report;
 mod resource;
@@ -28,13 +27,14 @@ mod server;
 mod settings;
 mod show;
 mod systemd;
+mod token_exchange;
 mod wait;
 mod worker;
 
 use std::process::ExitCode;
 
 use clap::Parser;
-use exit::Exit;
+use exit::ExitKind;
 use providers as _;
 
 /// The release and the commit, such as `0.4.0+6c013b4`.
@@ -45,22 +45,22 @@ const VERSION: &str = env!("REVOLVE_VERSION");
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
-    ::server::version::set(VERSION);
+    ::server::version::set_version(VERSION);
     // One TLS provider for the whole process; a second one would be a bug in our own dependencies.
     if rustls::crypto::aws_lc_rs::default_provider().install_default().is_err() {
-        output::complain("error: a TLS provider is installed already");
-        return Exit::Failed.into();
+        output::write_stderr_line("error: a TLS provider is installed already");
+        return ExitKind::Failed.into();
     }
     let cli = match command::Cli::try_parse() {
         Ok(cli) => cli,
-        Err(error) => return exit::from_clap(&error),
+        Err(error) => return exit::report_clap_error(&error),
     };
-    output::install_log(cli.log_filter().as_deref(), cli.flags.log_format());
-    let runtime = match runtime() {
+    output::init_logging(cli.log_filter().as_deref(), cli.flags.log_format());
+    let runtime = match build_runtime() {
         Ok(runtime) => runtime,
         Err(error) => {
-            output::complain(&format!("error: failed to start the runtime: {error}"));
-            return Exit::Failed.into();
+            output::write_stderr_line(&format!("error: failed to start the runtime: {error}"));
+            return ExitKind::Failed.into();
         }
     };
     let code = runtime.block_on(command::run(cli));
@@ -71,7 +71,7 @@ fn main() -> ExitCode {
 
 /// Uses half of the cores, unless `TOKIO_WORKER_THREADS` is set. The log, the state and sled have their own writer
 /// threads, and each message costs less when it wakes one worker instead of several.
-fn runtime() -> std::io::Result<tokio::runtime::Runtime> {
+fn build_runtime() -> std::io::Result<tokio::runtime::Runtime> {
     let mut builder = tokio::runtime::Builder::new_multi_thread();
     if std::env::var_os("TOKIO_WORKER_THREADS").is_none() {
         let cores = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);

@@ -1,37 +1,37 @@
 //! The manual, embedded in the binary so that it is available during an outage.
 
-struct Page {
+struct ManualPage {
     /// Below `docs/`, without `.md`.
     path: &'static str,
     title: &'static str,
     text: &'static str,
 }
 
-const PAGES: &[Page] = include!(concat!(env!("OUT_DIR"), "/manual.rs"));
+const PAGES: &[ManualPage] = include!(concat!(env!("OUT_DIR"), "/manual.rs"));
 
-pub fn contents() -> String {
+pub fn table_of_contents() -> String {
     let lines: String = PAGES.iter().map(|page| format!("  {:<28} {}\n", page.path, page.title)).collect();
     format!("Read a page with `revolve help PAGE`, and a runbook with `revolve help ALERT`.\n\n{lines}")
 }
 
 /// Finds a page by its path, file name, a word of its title or a finding kind. Falls back to the runbook of an alert.
-pub fn find(topic: &str) -> Option<String> {
+pub fn find_topic(topic: &str) -> Option<String> {
     let topic = topic.to_lowercase();
     let topic = topic.trim_start_matches("docs/").trim_end_matches(".md");
     let topic = if topic.parse::<model::finding::Kind>().is_ok() { "guides/notifications" } else { topic };
-    let by_path = |page: &&Page| page.path == topic || page.path.ends_with(&format!("/{topic}"));
-    let by_title = |page: &&Page| page.title.split(' ').any(|word| word.eq_ignore_ascii_case(topic));
+    let by_path = |page: &&ManualPage| page.path == topic || page.path.ends_with(&format!("/{topic}"));
+    let by_title = |page: &&ManualPage| page.title.split(' ').any(|word| word.eq_ignore_ascii_case(topic));
     if let Some(page) = PAGES.iter().find(by_path).or_else(|| PAGES.iter().find(by_title)) {
-        return Some(render(page.text));
+        return Some(render_page(page.text));
     }
     let alerts = PAGES.iter().find(|page| page.path == "operate/alerts")?;
     let is_match =
         |section: &&str| section.lines().next().is_some_and(|name| name.eq_ignore_ascii_case(topic));
-    alerts.text.split("\n## ").find(is_match).map(render)
+    alerts.text.split("\n## ").find(is_match).map(render_page)
 }
 
 /// Drops comments, and turns links to other pages into the command that shows them.
-fn render(markdown: &str) -> String {
+fn render_page(markdown: &str) -> String {
     let lines = markdown.trim_end().lines().filter(|line| !line.trim_start().starts_with("<!--"));
     let text: String = lines.flat_map(|line| [line, "\n"]).collect();
     let mut parts = text.split("](");
@@ -55,17 +55,17 @@ mod tests {
 
     #[test]
     fn runbook_is_shown_alone_and_links_to_embedded_pages() {
-        let runbook = find("RevolveQuorumLost").unwrap();
+        let runbook = find_topic("RevolveQuorumLost").unwrap();
         assert!(
             runbook.contains("`revolve help do-not-panic.md`") && !runbook.contains("RevolveNoLeader"),
             "{runbook}"
         );
-        let page = find("do-not-panic.md").unwrap();
+        let page = find_topic("do-not-panic.md").unwrap();
         assert!(!page.contains("<!--"));
         for topic in ["quorum", "docs/operate/do-not-panic.md"] {
-            assert_eq!(find(topic).as_ref(), Some(&page));
+            assert_eq!(find_topic(topic).as_ref(), Some(&page));
         }
-        assert!(find("admin-recovered").unwrap().contains("`admin-recovered`"));
-        assert_eq!(find("nonsense"), None);
+        assert!(find_topic("admin-recovered").unwrap().contains("`admin-recovered`"));
+        assert_eq!(find_topic("nonsense"), None);
     }
 }

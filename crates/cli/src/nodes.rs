@@ -8,12 +8,12 @@ use client::{Client, Error};
 use crate::{app::App, exit::CommandError};
 
 /// Retry timing when all nodes refuse connections, as they do briefly at startup.
-const AGAIN_AFTER: Duration = Duration::from_millis(10);
-const AGAIN_FOR: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_millis(10);
+const RETRY_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub struct NodeQuery {
     pub address: String,
-    pub answer: Result<NodeResponse, Error>,
+    pub response: Result<NodeResponse, Error>,
 }
 
 pub struct NodeResponse {
@@ -23,42 +23,42 @@ pub struct NodeResponse {
 }
 
 /// Fetches every node's view of the cluster. Fails on bad settings or a rejected token.
-pub async fn ask_all(app: &App) -> Result<Vec<NodeQuery>, CommandError> {
+pub async fn query_all_nodes(app: &App) -> Result<Vec<NodeQuery>, CommandError> {
     let started = Instant::now();
     loop {
-        let queries = ask_once(app).await?;
+        let queries = query_nodes_once(app).await?;
         let is_unavailable =
-            |node: &NodeQuery| matches!(node.answer, Err(Error::Unreachable { .. } | Error::NoLeader(_)));
-        if !queries.iter().all(is_unavailable) || started.elapsed() > AGAIN_FOR {
+            |node: &NodeQuery| matches!(node.response, Err(Error::Unreachable { .. } | Error::NoLeader(_)));
+        if !queries.iter().all(is_unavailable) || started.elapsed() > RETRY_TIMEOUT {
             return Ok(queries);
         }
-        tokio::time::sleep(AGAIN_AFTER).await;
+        tokio::time::sleep(RETRY_DELAY).await;
     }
 }
 
-async fn ask_once(app: &App) -> Result<Vec<NodeQuery>, CommandError> {
+async fn query_nodes_once(app: &App) -> Result<Vec<NodeQuery>, CommandError> {
     let mut queries = Vec::new();
     let mut pending = app.settings.addresses.clone();
     let scheme =
         pending.first().and_then(|first| first.split_once("://")).map_or("http", |(scheme, _)| scheme);
     let scheme = scheme.to_owned();
     while !pending.is_empty() {
-        let round = std::mem::take(&mut pending).into_iter().map(|address| ask(app, address));
+        let round = std::mem::take(&mut pending).into_iter().map(|address| query_node(app, address));
         for node in futures::future::join_all(round).await {
             let node = node?;
-            if let Err(error @ (Error::Unauthenticated(_) | Error::PermissionDenied(_))) = node.answer {
+            if let Err(error @ (Error::Unauthenticated(_) | Error::PermissionDenied(_))) = node.response {
                 return Err(error.into());
             }
             queries.push(node);
         }
-        pending = unknown(&queries, &scheme);
+        pending = unqueried_addresses(&queries, &scheme);
     }
     Ok(queries)
 }
 
-async fn ask(app: &App, address: String) -> Result<NodeQuery, CommandError> {
+async fn query_node(app: &App, address: String) -> Result<NodeQuery, CommandError> {
     // The client may reject an address that another node reported.
-    let answer = match Client::connect(app.options(std::slice::from_ref(&address))?) {
+    let answer = match Client::connect(app.client_options(std::slice::from_ref(&address))?) {
         Ok(client) => {
             let cluster = client.get_cluster(GetClusterRequest {}).await;
             cluster.map(|cluster| NodeResponse { client, cluster })
@@ -66,12 +66,12 @@ async fn ask(app: &App, address: String) -> Result<NodeQuery, CommandError> {
         Err(error) if app.settings.addresses.contains(&address) => return Err(error.into()),
         Err(error) => Err(error),
     };
-    Ok(NodeQuery { address, answer })
+    Ok(NodeQuery { address, response: answer })
 }
 
 /// Returns the addresses of members that other nodes reported and that have not been queried yet.
-fn unknown(queries: &[NodeQuery], scheme: &str) -> Vec<String> {
-    let views = || queries.iter().filter_map(|node| Some(&node.answer.as_ref().ok()?.cluster));
+fn unqueried_addresses(queries: &[NodeQuery], scheme: &str) -> Vec<String> {
+    let views = || queries.iter().filter_map(|node| Some(&node.response.as_ref().ok()?.cluster));
     let mut addresses: Vec<String> = views()
         .flat_map(|view| &view.members)
         .filter(|member| !member.client_address.is_empty() && views().all(|view| view.node != member.id))

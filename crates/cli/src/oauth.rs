@@ -7,50 +7,55 @@ use std::{
 
 use anyhow::{Context as _, anyhow};
 use client::Client;
-use provider_sdk::http::Http;
+use provider_sdk::http::OutboundHttpClient;
 use secrecy::{ExposeSecret as _, SecretString};
 use serde_json::Value;
 
 use crate::{
     app::App,
-    exit::{CommandError, Exit},
-    output::in_line,
+    exit::{CommandError, ExitKind},
+    output::escape_line,
 };
 
-pub const WITHIN: Duration = Duration::from_secs(10);
+pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a token request is retried.
-const PATIENCE: Duration = Duration::from_secs(60);
+const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum jitter added to a retry delay.
-const SPREAD_MS: u64 = 1_000;
+const MAX_JITTER_MS: u64 = 1_000;
 
 /// Returns an HTTP client that presents the configured client certificate, if any.
-pub fn http(app: &App) -> Result<Http, CommandError> {
+pub fn http_client(app: &App) -> Result<OutboundHttpClient, CommandError> {
     let identity = app.settings.client_certificate()?;
     let identity =
         identity.as_ref().map(|identity| (identity.certificate.as_str(), identity.key.expose_secret()));
-    let http = Http::with_certificate(app.settings.ca_file(), identity, WITHIN);
+    let http = OutboundHttpClient::with_certificate(app.settings.ca_file(), identity, REQUEST_TIMEOUT);
     Ok(http.context("failed to set up TLS")?)
 }
 
-pub async fn get(http: &Http, url: &str) -> anyhow::Result<Value> {
+pub async fn get_json(http: &OutboundHttpClient, url: &str) -> anyhow::Result<Value> {
     let reply = http.send(http.request("GET".parse()?, url)).await;
     let reply = reply.map_err(|fault| anyhow!("failed to reach `{url}`: {fault}"))?;
     reply.json().map_err(|_| anyhow!("`{url}` did not return JSON"))
 }
 
 /// Exchanges `form` for a cluster token, trying each address in turn.
-pub async fn token(app: &App, form: &[(&str, &str)], hint: &str) -> Result<SecretString, CommandError> {
+pub async fn request_token(
+    app: &App,
+    form: &[(&str, &str)],
+    hint: &str,
+) -> Result<SecretString, CommandError> {
     let addresses = &app.settings.addresses;
     // Rejects addresses that are unsafe for secrets.
-    let options = client::Options { token: Some("checked".to_owned().into()), ..app.options(addresses)? };
+    let options =
+        client::Options { token: Some("checked".to_owned().into()), ..app.client_options(addresses)? };
     drop(Client::connect(options)?);
     let form = serde_urlencoded::to_string(form).context("failed to encode the request")?;
-    ask_in_turn(&http(app)?, addresses, &form, hint, PATIENCE).await
+    request_token_with_retries(&http_client(app)?, addresses, &form, hint, RETRY_TIMEOUT).await
 }
 
 /// Tries each address. Retries while a node is temporarily unavailable, respecting its `Retry-After`.
-async fn ask_in_turn(
-    http: &Http,
+async fn request_token_with_retries(
+    http: &OutboundHttpClient,
     addresses: &[String],
     form: &str,
     hint: &str,
@@ -60,48 +65,54 @@ async fn ask_in_turn(
     loop {
         let (mut failure, mut retry) = (anyhow!("no address is set"), None);
         for address in addresses {
-            match ask(http, &format!("{}/oauth/token", address.trim_end_matches('/')), form).await {
-                Ok(Answer::Token(token)) => return Ok(token),
-                Ok(Answer::Refused(message)) => return Err(CommandError::refused(message, hint)),
-                Ok(Answer::Later(wait, message)) => retry = Some((wait, message)),
+            match post_token_request(http, &format!("{}/oauth/token", address.trim_end_matches('/')), form)
+                .await
+            {
+                Ok(TokenOutcome::Token(token)) => return Ok(token),
+                Ok(TokenOutcome::Refused(message)) => return Err(CommandError::refused(message, hint)),
+                Ok(TokenOutcome::RetryAfter(wait, message)) => retry = Some((wait, message)),
                 Err(error) => failure = error,
             }
         }
         let Some((wait, message)) = retry else { return Err(failure.into()) };
         if started.elapsed().saturating_add(wait) > limit {
             let next = "try again later; if it persists, check a node's log".to_owned();
-            return Err(CommandError::Said { exit: Exit::Unreachable, message, next });
+            return Err(CommandError::Local { exit: ExitKind::Unreachable, message, next });
         }
         // Add jitter, so that clients that were rejected together do not retry together.
-        let jitter = Duration::from_millis(RandomState::new().hash_one(()) % SPREAD_MS);
+        let jitter = Duration::from_millis(RandomState::new().hash_one(()) % MAX_JITTER_MS);
         tokio::time::sleep(wait + jitter).await;
     }
 }
 
-enum Answer {
+enum TokenOutcome {
     Token(SecretString),
     Refused(String),
-    Later(Duration, String),
+    RetryAfter(Duration, String),
 }
 
-async fn ask(http: &Http, url: &str, form: &str) -> anyhow::Result<Answer> {
+async fn post_token_request(
+    http: &OutboundHttpClient,
+    url: &str,
+    form: &str,
+) -> anyhow::Result<TokenOutcome> {
     let request = http
         .request("POST".parse()?, url)
         .header("content-type", "application/x-www-form-urlencoded")
         .body(form.to_owned());
     let reply = http.send(request).await.map_err(|fault| anyhow!("failed to reach `{url}`: {fault}"))?;
     let (status, body) = (reply.status.as_u16(), reply.json::<Value>().unwrap_or_default());
-    let message = body["error_description"].as_str().map(|message| in_line(message).into_owned());
+    let message = body["error_description"].as_str().map(|message| escape_line(message).into_owned());
     let default_message = || format!("`{url}` returned status {status}");
     // Load balancers also return these statuses, without a JSON body.
     if matches!(status, 429 | 502..=504) {
         let wait = Duration::from_secs(reply.retry_after.unwrap_or_default().max(1));
-        return Ok(Answer::Later(wait, message.unwrap_or_else(default_message)));
+        return Ok(TokenOutcome::RetryAfter(wait, message.unwrap_or_else(default_message)));
     }
     match body["access_token"].as_str() {
-        Some(token) => Ok(Answer::Token(token.into())),
+        Some(token) => Ok(TokenOutcome::Token(token.into())),
         None if body.is_null() => Err(anyhow!("`{url}` did not return JSON (status {status})")),
-        None => Ok(Answer::Refused(message.unwrap_or_else(default_message))),
+        None => Ok(TokenOutcome::Refused(message.unwrap_or_else(default_message))),
     }
 }
 
@@ -134,7 +145,14 @@ mod tests {
     }
 
     async fn exchange(addresses: &[String]) -> Result<SecretString, CommandError> {
-        ask_in_turn(&Http::new(None, WITHIN).unwrap(), addresses, FORM, "", PATIENCE).await
+        request_token_with_retries(
+            &OutboundHttpClient::new(None, REQUEST_TIMEOUT).unwrap(),
+            addresses,
+            FORM,
+            "",
+            RETRY_TIMEOUT,
+        )
+        .await
     }
 
     #[tokio::test]
@@ -149,12 +167,18 @@ mod tests {
         let busy = &["503 Busy\r\nRetry-After: 3600\r\n\r\n{\"error_description\": \"the issuer is away\"}"];
         exchange(&[node(busy).await, node(&[TOKEN]).await]).await.unwrap();
         let error = exchange(&[node(busy).await]).await.unwrap_err();
-        assert_eq!((error.exit(), error.to_string().as_str()), (Exit::Unreachable, "the issuer is away"));
+        assert_eq!(
+            (error.exit_kind(), error.to_string().as_str()),
+            (ExitKind::Unreachable, "the issuer is away")
+        );
     }
 
     #[tokio::test]
     async fn a_refusal_is_final() {
         let refuses = node(&["400 No\r\n\r\n{\"error_description\": \"no\"}", TOKEN]).await;
-        assert_eq!(exchange(&[refuses, node(&[TOKEN]).await]).await.unwrap_err().exit(), Exit::Refused);
+        assert_eq!(
+            exchange(&[refuses, node(&[TOKEN]).await]).await.unwrap_err().exit_kind(),
+            ExitKind::Refused
+        );
     }
 }

@@ -9,7 +9,7 @@ use client::{Client, Error};
 use crate::exit::CommandError;
 
 /// Lists all resources of a kind.
-pub async fn all(client: &Client, kind: Kind) -> Result<Vec<v1::Resource>, CommandError> {
+pub async fn fetch_all_resources(client: &Client, kind: Kind) -> Result<Vec<v1::Resource>, CommandError> {
     let (mut found, mut page_token) = (Vec::new(), String::new());
     loop {
         let kind = v1::ResourceKind::from(kind).into();
@@ -23,6 +23,6 @@ pub async fn all(client: &Client, kind: Kind) -> Result<Vec<v1::Resource>, Comma
 }
 
 /// The error for a response that this version of the CLI cannot interpret.
-pub fn unknown_answer() -> Error {
+pub fn unexpected_response() -> Error {
     Error::Failed { message: "the response is empty or comes from a newer version".to_owned() }
 }

@@ -8,10 +8,10 @@ use std::{
 use anyhow::Context;
 use clap::{Args as ClapArgs, Subcommand};
 use server::{
-    config::{Config, Rejoin},
-    init::{Addresses, Plan, init},
-    node::{Listeners, Server, ServerError},
-    owner::give_to_owner,
+    config::{NodeConfig, RejoinConfig},
+    init::{InitPlan, NodeAddresses, init},
+    node::{NodeListeners, Server, ServerError},
+    owner::chown_to_owner,
 };
 use tokio::{
     io::AsyncReadExt,
@@ -24,9 +24,9 @@ use crate::{exit::CommandError, output, systemd};
 /// Run one node of a cluster
 #[derive(ClapArgs, Debug)]
 #[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
-pub struct Args {
+pub struct ServerArgs {
     #[command(subcommand)]
-    verb: Option<Verb>,
+    verb: Option<ServerCommand>,
     /// The node's configuration file
     #[arg(long, value_name = "FILE", required = true)]
     config: Option<PathBuf>,
@@ -39,7 +39,7 @@ pub struct Args {
 }
 
 #[derive(Subcommand, Debug)]
-enum Verb {
+enum ServerCommand {
     /// Create a root key, an admin token and a configuration for each node
     Init(InitArgs),
 }
@@ -57,79 +57,82 @@ struct InitArgs {
     port: u16,
 }
 
-pub async fn run(args: Args) -> anyhow::Result<ExitCode> {
+pub async fn run(args: ServerArgs) -> anyhow::Result<ExitCode> {
     match (args.verb, args.config) {
-        (Some(Verb::Init(init)), _) => make(&init),
+        (Some(ServerCommand::Init(init)), _) => run_init(&init),
         (None, Some(config)) => serve(&config, args.rejoin, args.until_stdin_closes).await,
         (None, None) => unreachable!("clap requires --config without a subcommand"),
     }
 }
 
-fn make(args: &InitArgs) -> anyhow::Result<ExitCode> {
-    let plan = Plan { folder: args.dir.clone(), nodes: Addresses::loopback(args.nodes, args.port) };
+fn run_init(args: &InitArgs) -> anyhow::Result<ExitCode> {
+    let plan = InitPlan { folder: args.dir.clone(), nodes: NodeAddresses::loopback(args.nodes, args.port) };
     for path in init(&plan)? {
-        output::write(&format!("{}\n", path.display()))?;
+        output::write_stdout(&format!("{}\n", path.display()))?;
     }
-    output::complain("Keep root.key safe: without it nothing that the cluster holds can be opened.");
-    output::complain(&format!(
+    output::write_stderr_line("Keep root.key safe: without it nothing that the cluster holds can be opened.");
+    output::write_stderr_line(&format!(
         "Next: revolve server --config {}/node-1.toml, and so on for each node",
         args.dir.display()
     ));
-    output::complain(
+    output::write_stderr_line(
         "These nodes listen on this machine alone, in plain text. For several machines: revolve cluster init",
     );
     Ok(ExitCode::SUCCESS)
 }
 
 async fn serve(path: &Path, rejoin: bool, until_stdin_closes: bool) -> anyhow::Result<ExitCode> {
-    let mut config = Config::load(path)?;
+    let mut config = NodeConfig::load(path)?;
     if rejoin {
-        config.rejoin = Rejoin::Automatic;
+        config.rejoin = RejoinConfig::Automatic;
     }
     let data = config.data.clone();
     let result = run_until_stopped(path, config, until_stdin_closes).await;
     // An operator may have run the node manually as root. Restore ownership, so that the service can still start.
     if data.is_dir()
-        && let Err(error) = give_to_owner(&data)
+        && let Err(error) = chown_to_owner(&data)
     {
-        output::complain(&format!("some files in `{}` still belong to root: {error}", data.display()));
+        output::write_stderr_line(&format!(
+            "some files in `{}` still belong to root: {error}",
+            data.display()
+        ));
     }
     result
 }
 
 async fn run_until_stopped(
     path: &Path,
-    config: Config,
+    config: NodeConfig,
     until_stdin_closes: bool,
 ) -> anyhow::Result<ExitCode> {
     // Register first: PID 1 in a container only receives signals that it handles.
     let mut terminate = signal(SignalKind::terminate()).context("cannot wait for SIGTERM")?;
     let mut interrupt = signal(SignalKind::interrupt()).context("cannot wait for SIGINT")?;
     let mut hangup = signal(SignalKind::hangup()).context("cannot wait for SIGHUP")?;
-    let running = settings(path)?;
-    let listeners = Listeners::bind(&config).await?;
+    let running = read_raw_config(path)?;
+    let listeners = NodeListeners::bind(&config).await?;
     let shutdown = CancellationToken::new();
     let mut server = match Server::start(config, listeners, shutdown.clone()).await {
-        Err(error) if error.is_refusal() => return Ok(refused(&error)),
+        Err(error) if error.is_refusal() => return Ok(report_refusal(&error)),
         started => started?,
     };
-    systemd::ready("running");
+    systemd::notify_ready("running");
     tokio::spawn(systemd::feed_watchdog());
     let result = loop {
         tokio::select! {
-            result = server.ended() => break result.map_err(anyhow::Error::from),
+            result = server.wait_for_shutdown() => break result.map_err(anyhow::Error::from),
             _ = terminate.recv() => break Ok(()),
             _ = interrupt.recv() => break Ok(()),
             () = stdin_closed(), if until_stdin_closes => break Ok(()),
             _ = hangup.recv() => report_reload(reload(&server, path, &running)),
         }
     };
-    systemd::stopping();
+    systemd::notify_stopping();
     server.stop().await;
     if let Err(error) = &result
         && let Some(error) = error.downcast_ref::<ServerError>().filter(|error| error.is_refusal())
     {
-        return Ok(refused(error));
+        return Ok(report_refusal(error));
     }
     result?;
     Ok(ExitCode::SUCCESS)
@@ -137,8 +140,8 @@ async fn run_until_stopped(
 
 /// Reloads keys and certificates. Returns the names of changed settings, which need a restart.
 fn reload(server: &Server, path: &Path, running: &toml::Table) -> anyhow::Result<Vec<String>> {
-    Config::load(path)?;
-    let new = settings(path)?;
+    NodeConfig::load(path)?;
+    let new = read_raw_config(path)?;
     server.reload()?;
     let removed = running.keys().filter(|name| !new.contains_key(*name));
     Ok(new.keys().filter(|name| running.get(*name) != new.get(*name)).chain(removed).cloned().collect())
@@ -156,15 +159,15 @@ fn report_reload(outcome: anyhow::Result<Vec<String>>) {
         Ok(_) => tracing::info!("{status}"),
         Err(_) => tracing::error!("{status}"),
     }
-    systemd::ready(&status);
+    systemd::notify_ready(&status);
 }
 
-fn settings(path: &Path) -> anyhow::Result<toml::Table> {
+fn read_raw_config(path: &Path) -> anyhow::Result<toml::Table> {
     Ok(server::text::from_toml(&server::text::read(path)?)?)
 }
 
 /// Reports that the node refuses to run, with the exit code of a refusal rather than a failure.
-fn refused(error: &ServerError) -> ExitCode {
+fn report_refusal(error: &ServerError) -> ExitCode {
     CommandError::refused(error.to_string(), "see `revolve help RevolveNodeDown`").report().into()
 }
 

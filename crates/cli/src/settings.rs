@@ -14,13 +14,13 @@ use client::ClientCertificate;
 use secrecy::SecretString;
 use serde::{Deserialize, Serialize};
 use server::{pem, text};
-use workers::root_key::how_to_close;
+use workers::root_key::permission_advice;
 
 use crate::{
     contexts,
-    environment::variable,
+    environment::env_variable,
     exit::CommandError,
-    output::{Format, LogFormat},
+    output::{LogFormat, OutputFormat},
 };
 
 /// Where a node of `revolve dev` listens.
@@ -30,7 +30,7 @@ const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Flags that every command takes.
 #[derive(Clone, Debug, Default, clap::Args)]
 #[command(next_help_heading = "Global options")]
-pub struct Flags {
+pub struct GlobalFlags {
     /// Addresses of the cluster, tried in turn [REVOLVE_ADDR]
     #[arg(long, global = true, value_name = "URL", value_delimiter = ',')]
     pub addr: Vec<String>,
@@ -57,7 +57,7 @@ pub struct Flags {
     pub insecure_plaintext: bool,
     /// Output format: table, wide, json, yaml, name [REVOLVE_OUTPUT]
     #[arg(short, long, global = true, value_name = "FORMAT", value_enum, hide_possible_values = true)]
-    pub output: Option<Format>,
+    pub output: Option<OutputFormat>,
     /// Log to stderr; put it before the command [REVOLVE_LOG]
     #[arg(long, value_name = "FILTER", num_args = 0..=1, require_equals = true,
           default_missing_value = "info")]
@@ -70,15 +70,15 @@ pub struct Flags {
     version: Option<bool>,
 }
 
-impl Flags {
+impl GlobalFlags {
     pub fn log_filter(&self) -> Option<String> {
-        self.log.clone().or_else(|| variable("REVOLVE_LOG"))
+        self.log.clone().or_else(|| env_variable("REVOLVE_LOG"))
     }
 
     /// An unknown format falls back to the default, so that logging always starts.
     #[expect(clippy::unused_self, reason = "a setting like the others")]
     pub fn log_format(&self) -> LogFormat {
-        let requested = variable("REVOLVE_LOG_FORMAT");
+        let requested = env_variable("REVOLVE_LOG_FORMAT");
         requested.and_then(|word| LogFormat::from_str(&word, true).ok()).unwrap_or_default()
     }
 }
@@ -86,7 +86,7 @@ impl Flags {
 /// Connection settings in the configuration file of an agent or a gate. Flags override them.
 #[derive(Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
-pub struct Cluster {
+pub struct ConnectionConfig {
     #[serde(default)]
     addr: Vec<String>,
     token_file: Option<PathBuf>,
@@ -95,9 +95,9 @@ pub struct Cluster {
     client_key: Option<PathBuf>,
 }
 
-impl Cluster {
+impl ConnectionConfig {
     /// Fills in the settings that are missing from `flags`. Paths are relative to `dir`.
-    pub fn fill(self, flags: &mut Flags, dir: &Path) {
+    pub fn apply_defaults(self, flags: &mut GlobalFlags, dir: &Path) {
         if flags.addr.is_empty() {
             flags.addr = self.addr;
         }
@@ -119,9 +119,9 @@ pub struct Settings {
     pub timeout: Duration,
     /// Whether a token may be sent unencrypted.
     pub insecure_plaintext: bool,
-    pub format: Format,
+    pub format: OutputFormat,
     /// The directory in which an agent stores renewed versions of its certificate files.
-    pub replacements: Option<PathBuf>,
+    pub renewal_dir: Option<PathBuf>,
     token: TokenSource,
     token_flag: Option<PathBuf>,
     cacert: Option<PathBuf>,
@@ -139,8 +139,8 @@ enum TokenSource {
 /// The format of the configuration file and of context files.
 #[derive(Debug, Default, Deserialize, Serialize)]
 #[serde(deny_unknown_fields, rename_all = "kebab-case")]
-struct File {
-    addr: Option<Addresses>,
+struct SettingsFile {
+    addr: Option<AddressList>,
     token_file: Option<PathBuf>,
     cacert: Option<PathBuf>,
     client_cert: Option<PathBuf>,
@@ -151,55 +151,67 @@ struct File {
 
 #[derive(Debug, Deserialize, Serialize)]
 #[serde(untagged)]
-enum Addresses {
+enum AddressList {
     One(String),
     Many(Vec<String>),
 }
 
 impl Settings {
-    pub fn gather(flags: &Flags) -> Result<Self, CommandError> {
-        let file = contexts::folder().map(|dir| dir.join("config.toml"));
-        let mut file = file.map_or_else(|| Ok(File::default()), |path| read_file(&path))?;
+    pub fn resolve(flags: &GlobalFlags) -> Result<Self, CommandError> {
+        let file = contexts::config_dir().map(|dir| dir.join("config.toml"));
+        let mut file = file.map_or_else(|| Ok(SettingsFile::default()), |path| read_file(&path))?;
         // `--context` takes precedence over the environment, like any other flag.
-        let variable = |name: &str| if flags.context.is_some() { None } else { variable(name) };
+        let variable = |name: &str| if flags.context.is_some() { None } else { env_variable(name) };
         let requested = flags.context.clone().or_else(|| variable("REVOLVE_CONTEXT"));
-        if let Some(context) = requested.clone().or_else(contexts::in_use) {
-            let path = contexts::file_of(&context)?;
+        if let Some(context) = requested.clone().or_else(contexts::current_context) {
+            let path = contexts::context_path(&context)?;
             if requested.is_some() && !path.is_file() {
                 return Err(CommandError::usage(
                     format!("there is no context `{context}`"),
                     "see `revolve context list`",
                 ));
             }
-            file = read_file(&path)?.over(file);
+            file = read_file(&path)?.merge_over(file);
         }
         let timeout = match flags.request_timeout {
             Some(span) => Some(span),
-            None => named("REVOLVE_TIMEOUT", variable("REVOLVE_TIMEOUT").as_deref(), Span::parse_nonzero)?,
+            None => {
+                parse_setting("REVOLVE_TIMEOUT", variable("REVOLVE_TIMEOUT").as_deref(), Span::parse_nonzero)?
+            }
         };
         let timeout = match timeout {
             Some(span) => Some(span),
-            None => named("timeout", file.timeout.as_deref(), Span::parse_nonzero)?,
+            None => parse_setting("timeout", file.timeout.as_deref(), Span::parse_nonzero)?,
         };
         let format = match flags.output {
             Some(format) => Some(format),
-            None => named("REVOLVE_OUTPUT", variable("REVOLVE_OUTPUT").as_deref(), format_of)?,
+            None => {
+                parse_setting("REVOLVE_OUTPUT", variable("REVOLVE_OUTPUT").as_deref(), parse_output_format)?
+            }
         };
         let format = match format {
             Some(format) => Some(format),
-            None => named("output", file.output.as_deref(), format_of)?,
+            None => parse_setting("output", file.output.as_deref(), parse_output_format)?,
         };
         Ok(Self {
-            addresses: addresses(flags, variable("REVOLVE_ADDR"), file.addr),
+            addresses: resolve_addresses(flags, variable("REVOLVE_ADDR"), file.addr),
             timeout: timeout.map_or(DEFAULT_TIMEOUT, |span: Span| Duration::from_millis(span.0)),
             insecure_plaintext: flags.insecure_plaintext,
             format: format.unwrap_or_default(),
-            replacements: None,
+            renewal_dir: None,
             token: token_source(flags, &variable, file.token_file),
             token_flag: flags.token_file.clone(),
-            cacert: path(flags.cacert.as_ref(), variable("REVOLVE_CACERT"), file.cacert),
-            client_cert: path(flags.client_cert.as_ref(), variable("REVOLVE_CLIENT_CERT"), file.client_cert),
-            client_key: path(flags.client_key.as_ref(), variable("REVOLVE_CLIENT_KEY"), file.client_key),
+            cacert: resolve_path(flags.cacert.as_ref(), variable("REVOLVE_CACERT"), file.cacert),
+            client_cert: resolve_path(
+                flags.client_cert.as_ref(),
+                variable("REVOLVE_CLIENT_CERT"),
+                file.client_cert,
+            ),
+            client_key: resolve_path(
+                flags.client_key.as_ref(),
+                variable("REVOLVE_CLIENT_KEY"),
+                file.client_key,
+            ),
         })
     }
 
@@ -208,16 +220,16 @@ impl Settings {
     }
 
     #[expect(clippy::unused_self, reason = "settings like the others")]
-    pub fn addresses_of(&self, context: &str) -> Result<Vec<String>, CommandError> {
-        Ok(match read_file(&contexts::file_of(context)?)?.addr {
-            Some(Addresses::One(address)) => vec![address],
-            Some(Addresses::Many(addresses)) => addresses,
+    pub fn context_addresses(&self, context: &str) -> Result<Vec<String>, CommandError> {
+        Ok(match read_file(&contexts::context_path(context)?)?.addr {
+            Some(AddressList::One(address)) => vec![address],
+            Some(AddressList::Many(addresses)) => addresses,
             None => Vec::new(),
         })
     }
 
     /// Fails if the token is not in a file, or a named file is missing.
-    pub fn to_file(&self) -> Result<String, CommandError> {
+    pub fn to_toml(&self) -> Result<String, CommandError> {
         let token_file = match &self.token {
             TokenSource::None => None,
             TokenSource::File(path) => Some(path.clone()),
@@ -228,23 +240,23 @@ impl Settings {
                 ));
             }
         };
-        self.file(token_file)
+        self.render_toml(token_file)
     }
 
     /// Like `to_file`, with another token.
-    pub fn to_file_with(&self, token_file: PathBuf) -> Result<String, CommandError> {
-        self.file(Some(token_file))
+    pub fn to_toml_with_token_file(&self, token_file: PathBuf) -> Result<String, CommandError> {
+        self.render_toml(Some(token_file))
     }
 
-    fn file(&self, token_file: Option<PathBuf>) -> Result<String, CommandError> {
+    fn render_toml(&self, token_file: Option<PathBuf>) -> Result<String, CommandError> {
         let absolute = |path: &Option<PathBuf>| {
             let canonicalize = |path: &PathBuf| {
-                fs::canonicalize(path).map_err(|error| unreadable("specified", path, &error))
+                fs::canonicalize(path).map_err(|error| read_error("specified", path, &error))
             };
             path.as_ref().map(canonicalize).transpose()
         };
-        let file = File {
-            addr: Some(Addresses::Many(self.addresses.clone())),
+        let file = SettingsFile {
+            addr: Some(AddressList::Many(self.addresses.clone())),
             token_file: absolute(&token_file)?,
             cacert: absolute(&self.cacert)?,
             client_cert: absolute(&self.client_cert)?,
@@ -265,18 +277,18 @@ impl Settings {
     }
 
     /// Returns the token file only if it was passed with `--token-file`.
-    pub fn named_token_file(&self) -> Option<&Path> {
+    pub fn token_file_flag(&self) -> Option<&Path> {
         self.token_flag.as_deref()
     }
 
     /// Rereads the CA certificate on each call.
-    pub fn ca(&self) -> Result<Option<String>, CommandError> {
+    pub fn read_ca(&self) -> Result<Option<String>, CommandError> {
         let Some(path) = &self.cacert else { return Ok(None) };
-        self.read_newest(path).map(Some).map_err(|error| unreadable("CA certificate", path, &error))
+        self.read_newest(path).map(Some).map_err(|error| read_error("CA certificate", path, &error))
     }
 
     fn read_newest(&self, path: &Path) -> std::io::Result<String> {
-        let newer = self.replacements.as_ref().map(|dir| replacement_of(path, dir)).transpose()?;
+        let newer = self.renewal_dir.as_ref().map(|dir| replacement_of(path, dir)).transpose()?;
         read_pem(newer.as_deref().filter(|newer| newer.exists()).unwrap_or(path))
     }
 
@@ -289,34 +301,38 @@ impl Settings {
         let (path, key) = match (&self.client_cert, &self.client_key) {
             (None, None) => return Ok(None),
             (Some(certificate), Some(key)) => (certificate, key),
-            (Some(_), None) => return Err(half("certificate", "--client-key or REVOLVE_CLIENT_KEY")),
-            (None, Some(_)) => return Err(half("key", "--client-cert or REVOLVE_CLIENT_CERT")),
+            (Some(_), None) => {
+                return Err(incomplete_key_pair_error("certificate", "--client-key or REVOLVE_CLIENT_KEY"));
+            }
+            (None, Some(_)) => {
+                return Err(incomplete_key_pair_error("key", "--client-cert or REVOLVE_CLIENT_CERT"));
+            }
         };
         let read = self.read_newest(path);
-        let certificate = read.map_err(|error| unreadable("client certificate", path, &error))?;
+        let certificate = read.map_err(|error| read_error("client certificate", path, &error))?;
         Ok(Some(ClientCertificate { certificate, key: read_secret(key)? }))
     }
 }
 
-fn half(given: &str, other: &str) -> CommandError {
+fn incomplete_key_pair_error(given: &str, other: &str) -> CommandError {
     CommandError::usage(format!("only the client {given} is set"), format!("also set {other}"))
 }
 
 /// Prefers the flag, then the variable, then the configuration file.
-fn path(flag: Option<&PathBuf>, variable: Option<String>, file: Option<PathBuf>) -> Option<PathBuf> {
+fn resolve_path(flag: Option<&PathBuf>, variable: Option<String>, file: Option<PathBuf>) -> Option<PathBuf> {
     flag.cloned().or_else(|| variable.map(Into::into)).or(file)
 }
 
 /// Reads a secret without its trailing newlines. Refuses an empty or world-readable file.
 pub fn read_secret(path: &Path) -> Result<SecretString, CommandError> {
-    let metadata = fs::metadata(path).map_err(|error| unreadable("secret", path, &error))?;
+    let metadata = fs::metadata(path).map_err(|error| read_error("secret", path, &error))?;
     if metadata.permissions().mode() & 0o007 != 0 {
         return Err(CommandError::refused(
             format!("`{}` holds a secret, but is accessible to all users", path.display()),
-            how_to_close(path),
+            permission_advice(path),
         ));
     }
-    let text = text::read(path).map_err(|error| unreadable("secret", path, &error))?;
+    let text = text::read(path).map_err(|error| read_error("secret", path, &error))?;
     // An editor may have left more than one newline.
     let text = text.trim_end_matches(['\r', '\n']);
     if text.is_empty() {
@@ -329,16 +345,16 @@ pub fn read_secret(path: &Path) -> Result<SecretString, CommandError> {
 }
 
 fn read_pem(path: &Path) -> std::io::Result<String> {
-    text::decode(pem::tidy_pem(&fs::read(path)?))
+    text::decode(pem::normalize_pem(&fs::read(path)?))
 }
 
-fn unreadable(kind: &str, path: &Path, error: &std::io::Error) -> CommandError {
+fn read_error(kind: &str, path: &Path, error: &std::io::Error) -> CommandError {
     CommandError::usage(format!("failed to read the {kind} file `{}`: {error}", path.display()), "")
 }
 
-impl File {
+impl SettingsFile {
     /// Fills unset fields from `other`, but never mixes the access settings of two clusters.
-    fn over(self, other: Self) -> Self {
+    fn merge_over(self, other: Self) -> Self {
         let Self { addr, token_file, cacert, client_cert, client_key, timeout, output } = self;
         if addr.is_some() {
             let (timeout, output) = (timeout.or(other.timeout), output.or(other.output));
@@ -357,30 +373,34 @@ impl File {
 }
 
 /// Expands a leading `~` as a shell would.
-fn at_home(path: PathBuf) -> PathBuf {
-    match (path.strip_prefix("~"), variable("HOME")) {
+fn expand_home(path: PathBuf) -> PathBuf {
+    match (path.strip_prefix("~"), env_variable("HOME")) {
         (Ok(rest), Some(home)) => Path::new(&home).join(rest),
         (_, _) => path,
     }
 }
 
-fn read_file(path: &Path) -> Result<File, CommandError> {
+fn read_file(path: &Path) -> Result<SettingsFile, CommandError> {
     let text = match text::read(path) {
         Ok(text) => text,
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(File::default()),
-        Err(error) => return Err(unreadable("configuration", path, &error)),
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(SettingsFile::default()),
+        Err(error) => return Err(read_error("configuration", path, &error)),
     };
-    let mut file: File = text::from_toml(&text).map_err(|error| {
+    let mut file: SettingsFile = text::from_toml(&text).map_err(|error| {
         let message = format!("failed to parse `{}`: {error}", path.display());
         CommandError::usage(message, "see `revolve help environment`")
     })?;
     for path in [&mut file.token_file, &mut file.cacert, &mut file.client_cert, &mut file.client_key] {
-        *path = path.take().map(at_home);
+        *path = path.take().map(expand_home);
     }
     Ok(file)
 }
 
-fn addresses(flags: &Flags, variable: Option<String>, file: Option<Addresses>) -> Vec<String> {
+fn resolve_addresses(
+    flags: &GlobalFlags,
+    variable: Option<String>,
+    file: Option<AddressList>,
+) -> Vec<String> {
     let normalize = |list: &mut dyn Iterator<Item = &str>| -> Vec<String> {
         list.map(|address| address.trim().to_owned()).filter(|address| !address.is_empty()).collect()
     };
@@ -391,14 +411,14 @@ fn addresses(flags: &Flags, variable: Option<String>, file: Option<Addresses>) -
         return normalize(&mut list.split(','));
     }
     match file {
-        Some(Addresses::One(address)) => vec![address],
-        Some(Addresses::Many(addresses)) => addresses,
+        Some(AddressList::One(address)) => vec![address],
+        Some(AddressList::Many(addresses)) => addresses,
         None => vec![DEFAULT_ADDRESS.to_owned()],
     }
 }
 
 fn token_source(
-    flags: &Flags,
+    flags: &GlobalFlags,
     variable: &impl Fn(&str) -> Option<String>,
     file: Option<PathBuf>,
 ) -> TokenSource {
@@ -414,7 +434,7 @@ fn token_source(
     }
 }
 
-fn named<T, E: std::fmt::Display>(
+fn parse_setting<T, E: std::fmt::Display>(
     name: &str,
     text: Option<&str>,
     parse: impl Fn(&str) -> Result<T, E>,
@@ -423,7 +443,7 @@ fn named<T, E: std::fmt::Display>(
     parsed.map_err(|error| CommandError::usage(format!("{name}: {error}"), "see `revolve help environment`"))
 }
 
-fn format_of(text: &str) -> anyhow::Result<Format> {
-    Format::from_str(text, true)
+fn parse_output_format(text: &str) -> anyhow::Result<OutputFormat> {
+    OutputFormat::from_str(text, true)
         .map_err(|_| anyhow::anyhow!("`{text}` is not a format; use table, wide, json, yaml or name"))
 }

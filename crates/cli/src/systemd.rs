@@ -2,12 +2,12 @@
 
 use sd_notify::NotifyState;
 
-pub fn ready(status: &str) {
+pub fn notify_ready(status: &str) {
     // A newline would start another assignment.
     notify(&[NotifyState::Ready, NotifyState::Status(&status.replace('\n', " "))]);
 }
 
-pub fn stopping() {
+pub fn notify_stopping() {
     notify(&[NotifyState::Stopping]);
 }
 

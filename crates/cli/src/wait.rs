@@ -8,88 +8,88 @@ use tokio::time::{Instant, sleep};
 
 use crate::{
     app,
-    exit::{CommandError, Exit},
+    exit::{CommandError, ExitKind},
     output::Output,
 };
 
 /// The polling interval starts short, since most operations are quick.
-const FIRST_PAUSE: Duration = Duration::from_millis(100);
-const LONGEST_PAUSE: Duration = Duration::from_secs(1);
+const MIN_POLL_INTERVAL: Duration = Duration::from_millis(100);
+const MAX_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How often the spinner turns.
-const TICK: Duration = Duration::from_millis(120);
+const SPINNER_TICK: Duration = Duration::from_millis(120);
 
 /// Default of `--timeout`.
-pub const DEFAULT_LIMIT: &str = "5m";
+pub const DEFAULT_TIMEOUT: &str = "5m";
 
-pub enum Poll<T> {
+pub enum PollStatus<T> {
     Done(T),
     /// Carries a one-line status.
     Pending(String),
 }
 
 /// Polls until done, retrying transient errors; exits 124 after `limit`. `resume` is the command that continues watching.
-pub async fn until<T>(
+pub async fn poll_until<T>(
     output: &Output,
     limit: Span,
     resume: &str,
-    mut poll: impl AsyncFnMut() -> Result<Poll<T>, CommandError>,
+    mut poll: impl AsyncFnMut() -> Result<PollStatus<T>, CommandError>,
 ) -> Result<T, CommandError> {
-    app::on_interrupt_say(Some(format!("the operation continues; watch it with `{resume}`")));
+    app::set_resume_hint(Some(format!("the operation continues; watch it with `{resume}`")));
     let deadline = Instant::now() + Duration::from_millis(limit.0);
-    let mut reporter = Reporter::new(output);
-    let mut pause = FIRST_PAUSE;
+    let mut reporter = ProgressReporter::new(output);
+    let mut pause = MIN_POLL_INTERVAL;
     loop {
         let status = match poll().await {
-            Ok(Poll::Done(value)) => {
+            Ok(PollStatus::Done(value)) => {
                 reporter.finish();
-                app::on_interrupt_say(None);
+                app::set_resume_hint(None);
                 return Ok(value);
             }
-            Ok(Poll::Pending(status)) => status,
+            Ok(PollStatus::Pending(status)) => status,
             Err(CommandError::Client(error)) if error.is_transient() => format!("no response: {error}"),
             Err(failure) => return Err(failure),
         };
-        reporter.say(&status);
+        reporter.update(&status);
         if Instant::now() + pause > deadline {
             reporter.finish();
-            return Err(CommandError::Said {
-                exit: Exit::TimedOut,
+            return Err(CommandError::Local {
+                exit: ExitKind::TimedOut,
                 message: format!("still running after {limit}: {status}"),
                 next: resume.to_owned(),
             });
         }
         sleep(pause).await;
-        pause = (pause * 2).min(LONGEST_PAUSE);
+        pause = (pause * 2).min(MAX_POLL_INTERVAL);
     }
 }
 
 /// Shows progress: a spinner on a terminal, otherwise a line per change.
-struct Reporter<'a> {
+struct ProgressReporter<'a> {
     output: &'a Output,
     spinner: Option<ProgressBar>,
-    last: String,
+    last_status: String,
 }
 
-impl<'a> Reporter<'a> {
+impl<'a> ProgressReporter<'a> {
     fn new(output: &'a Output) -> Self {
-        let spinner = output.is_live().then(|| {
+        let spinner = output.can_animate().then(|| {
             let style = ProgressStyle::with_template("{spinner} {msg} ({elapsed})");
             let spinner = ProgressBar::new_spinner();
             spinner.set_style(style.unwrap_or_else(|_| ProgressStyle::default_spinner()));
-            spinner.enable_steady_tick(TICK);
+            spinner.enable_steady_tick(SPINNER_TICK);
             spinner
         });
-        Self { output, spinner, last: String::new() }
+        Self { output, spinner, last_status: String::new() }
     }
 
-    fn say(&mut self, status: &str) {
-        if self.last == status {
+    fn update(&mut self, status: &str) {
+        if self.last_status == status {
             return;
         }
-        status.clone_into(&mut self.last);
+        status.clone_into(&mut self.last_status);
         match &self.spinner {
-            Some(spinner) => spinner.set_message(self.last.clone()),
-            None => self.output.note(status),
+            Some(spinner) => spinner.set_message(self.last_status.clone()),
+            None => self.output.print_note(status),
         }
     }
 

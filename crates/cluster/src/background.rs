@@ -9,17 +9,17 @@ use tokio::sync::oneshot;
 
 /// Nice value of a background thread. Against a busy thread of normal priority it gets about a quarter of a core.
 #[cfg(target_os = "linux")]
-const NICE: i32 = 5;
+const BACKGROUND_NICE: i32 = 5;
 
 /// Runs file operations outside the runtime's threads.
-pub(crate) async fn blocking<T: Send + 'static>(
+pub(crate) async fn run_blocking<T: Send + 'static>(
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {
     tokio::task::spawn_blocking(work).await.map_err(io::Error::other)?
 }
 
 /// Runs long work on a dedicated low-priority thread.
-pub(crate) async fn in_background<T: Send + 'static>(
+pub(crate) async fn run_in_background<T: Send + 'static>(
     name: &str,
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {
@@ -36,7 +36,7 @@ pub(crate) async fn in_background<T: Send + 'static>(
 #[cfg(target_os = "linux")]
 pub(crate) fn lower_priority() {
     static LOGGED: std::sync::Once = std::sync::Once::new();
-    if let Err(error) = setpriority_process(Some(gettid()), NICE) {
+    if let Err(error) = setpriority_process(Some(gettid()), BACKGROUND_NICE) {
         LOGGED.call_once(|| {
             tracing::warn!(
                 %error,
@@ -59,8 +59,8 @@ mod tests {
 
     #[tokio::test]
     async fn long_work_returns_its_result_or_an_error_after_a_panic() {
-        assert_eq!(in_background("test", || Ok(7)).await.unwrap(), 7);
-        let broken = in_background("test", || -> io::Result<()> { panic!("on purpose") }).await;
+        assert_eq!(run_in_background("test", || Ok(7)).await.unwrap(), 7);
+        let broken = run_in_background("test", || -> io::Result<()> { panic!("on purpose") }).await;
         assert!(broken.is_err());
     }
 
@@ -71,7 +71,7 @@ mod tests {
             lower_priority();
             getpriority_process(Some(gettid())).unwrap()
         });
-        assert_eq!(background.join().unwrap(), before.max(NICE));
+        assert_eq!(background.join().unwrap(), before.max(BACKGROUND_NICE));
         assert_eq!(getpriority_process(Some(gettid())).unwrap(), before);
     }
 }

@@ -18,7 +18,7 @@ use crate::sync::lock;
 /// corrections are either smaller or slewed.
 const TOLERANCE_MS: i64 = 1_000;
 
-pub(crate) struct Clock {
+pub(crate) struct TrustedClock {
     read: fn() -> ClockSample,
     state: Mutex<ClockState>,
 }
@@ -42,9 +42,9 @@ struct ClockState {
     peers: BTreeMap<NodeId, bool>,
 }
 
-impl Clock {
+impl TrustedClock {
     pub(crate) fn system() -> Self {
-        Self::new(read_system)
+        Self::new(read_system_clocks)
     }
 
     fn new(read: fn() -> ClockSample) -> Self {
@@ -78,7 +78,7 @@ impl Clock {
     }
 
     /// Compares this clock with the peers' clocks and adopts the majority's time. `nodes` is the size of the cluster.
-    pub(crate) fn compare(&self, others: &[(NodeId, PeerClock)], nodes: usize) {
+    pub(crate) fn sync_with_peers(&self, others: &[(NodeId, PeerClock)], nodes: usize) {
         let mut state = lock(&self.state);
         state.advance((self.read)());
         state.peers.extend(others.iter().map(|(node, peer)| (*node, peer.follows_wall_clock)));
@@ -91,13 +91,13 @@ impl Clock {
                 ahead_ms = ahead,
                 "this node's time differs from the majority of nodes; adopting their time"
             );
-            state.trusted = moved(state.trusted, ahead);
+            state.trusted = add_millis(state.trusted, ahead);
             state.advance((self.read)());
         }
     }
 
     /// Returns whether `node` reported in its last response that it is not following its wall clock.
-    pub(crate) fn is_wrong_at(&self, node: NodeId) -> bool {
+    pub(crate) fn is_peer_clock_wrong(&self, node: NodeId) -> bool {
         lock(&self.state).peers.get(&node).is_some_and(|follows_wall_clock| !follows_wall_clock)
     }
 }
@@ -113,8 +113,8 @@ impl ClockState {
     /// Advances the trusted time, by the wall clock if that can be followed, otherwise by the monotonic clock.
     fn advance(&mut self, ClockSample { wall, monotonic }: ClockSample) -> Time {
         let elapsed_ms = millis(monotonic.saturating_sub(self.monotonic));
-        let expected = moved(self.trusted, elapsed_ms);
-        let offset = difference(wall, expected);
+        let expected = add_millis(self.trusted, elapsed_ms);
+        let offset = difference_ms(wall, expected);
         self.monotonic = monotonic;
         if offset.abs() <= TOLERANCE_MS || !self.ignores_jumps {
             if self.wall_offset_ms.take().is_some() {
@@ -155,7 +155,7 @@ const MONOTONIC_CLOCK: ClockId = ClockId::CLOCK_BOOTTIME;
 #[cfg(not(target_os = "linux"))]
 const MONOTONIC_CLOCK: ClockId = ClockId::CLOCK_MONOTONIC;
 
-fn read_system() -> ClockSample {
+fn read_system_clocks() -> ClockSample {
     let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let monotonic = clock_gettime(MONOTONIC_CLOCK).map(Duration::from);
     ClockSample {
@@ -164,12 +164,12 @@ fn read_system() -> ClockSample {
     }
 }
 
-fn moved(time: Time, millis: i64) -> Time {
+fn add_millis(time: Time, millis: i64) -> Time {
     Time(time.0.saturating_add_signed(millis))
 }
 
 /// Returns how far `one` is ahead of `other`, in milliseconds.
-pub(crate) fn difference(one: Time, other: Time) -> i64 {
+pub(crate) fn difference_ms(one: Time, other: Time) -> i64 {
     let span = |later: Time, earlier: Time| i64::try_from(later.since(earlier).0).unwrap_or(i64::MAX);
     if one >= other { span(one, other) } else { -span(other, one) }
 }
@@ -194,18 +194,18 @@ mod tests {
     }
 
     /// The clock of a node that participates in its cluster. The thread-locals act as its system clocks.
-    fn clock() -> Clock {
+    fn clock() -> TrustedClock {
         let clock = booted();
         clock.ignore_jumps();
         clock
     }
 
     /// The clock of a node that was just started.
-    fn booted() -> Clock {
+    fn booted() -> TrustedClock {
         WALL.set(0);
         MONOTONIC.set(0);
-        Clock::new(|| ClockSample {
-            wall: moved(Time(START), i64::try_from(MONOTONIC.get()).unwrap() + WALL.get()),
+        TrustedClock::new(|| ClockSample {
+            wall: add_millis(Time(START), i64::try_from(MONOTONIC.get()).unwrap() + WALL.get()),
             monotonic: Duration::from_millis(MONOTONIC.get()),
         })
     }
@@ -225,7 +225,7 @@ mod tests {
         for step in [3, -3, 900, -900] {
             WALL.set(WALL.get() + step);
             pass(10_000);
-            assert_eq!(clock.now(), moved(Time(START + MONOTONIC.get()), WALL.get()));
+            assert_eq!(clock.now(), add_millis(Time(START + MONOTONIC.get()), WALL.get()));
             assert_eq!(clock.wall_offset_ms(), None);
         }
     }
@@ -251,16 +251,16 @@ mod tests {
     #[test]
     fn jumps_are_followed_until_a_majority_has_responded() {
         let clock = booted();
-        clock.compare(&[], 3);
+        clock.sync_with_peers(&[], 3);
         for jump in [-HOUR, TEN_YEARS, 0] {
             pass(4_000);
             WALL.set(jump);
             assert_eq!(
                 (clock.now(), clock.wall_offset_ms()),
-                (moved(Time(START + MONOTONIC.get()), jump), None)
+                (add_millis(Time(START + MONOTONIC.get()), jump), None)
             );
         }
-        clock.compare(&peers(&[3]), 3);
+        clock.sync_with_peers(&peers(&[3]), 3);
         WALL.set(HOUR);
         assert_eq!(
             (clock.now(), clock.wall_offset_ms()),
@@ -272,7 +272,7 @@ mod tests {
     #[test]
     fn a_single_node_keeps_the_time_that_it_was_started_with() {
         let clock = booted();
-        clock.compare(&[], 1);
+        clock.sync_with_peers(&[], 1);
         WALL.set(HOUR);
         assert_eq!((clock.now(), clock.wall_offset_ms()), (Time(START), Some(HOUR)));
     }
@@ -281,24 +281,24 @@ mod tests {
     fn the_time_of_the_majority_is_adopted() {
         let clock = clock();
         // This node was started with its clock an hour ahead.
-        clock.compare(&peers(&[-HOUR, -HOUR + 40]), 3);
+        clock.sync_with_peers(&peers(&[-HOUR, -HOUR + 40]), 3);
         pass(1_000);
-        assert!(difference(clock.now(), moved(Time(START + 1_000), -HOUR)).abs() <= 40);
+        assert!(difference_ms(clock.now(), add_millis(Time(START + 1_000), -HOUR)).abs() <= 40);
         assert!(clock.wall_offset_ms().is_some_and(|off| (off - HOUR).abs() <= 40));
         // The wall clock is corrected.
         WALL.set(-HOUR);
         assert_eq!(clock.wall_offset_ms(), None);
-        assert_eq!(clock.now(), moved(Time(START + 1_000), -HOUR));
+        assert_eq!(clock.now(), add_millis(Time(START + 1_000), -HOUR));
     }
 
     #[test]
     fn one_peer_is_not_a_majority_of_three() {
         let clock = clock();
-        clock.compare(&peers(&[HOUR]), 3);
+        clock.sync_with_peers(&peers(&[HOUR]), 3);
         assert_eq!(clock.now(), Time(START));
-        clock.compare(&peers(&[HOUR, 5]), 3);
+        clock.sync_with_peers(&peers(&[HOUR, 5]), 3);
         assert_eq!(clock.now(), Time(START));
-        clock.compare(&peers(&[HOUR, -HOUR]), 3);
+        clock.sync_with_peers(&peers(&[HOUR, -HOUR]), 3);
         assert_eq!(clock.now(), Time(START));
     }
 
@@ -308,15 +308,15 @@ mod tests {
         // The monotonic clock was wrong, as all wall clocks confirm.
         WALL.set(HOUR);
         assert_eq!(clock.wall_offset_ms(), Some(HOUR));
-        clock.compare(&peers(&[HOUR, HOUR]), 3);
-        assert_eq!((clock.wall_offset_ms(), clock.now()), (None, moved(Time(START), HOUR)));
+        clock.sync_with_peers(&peers(&[HOUR, HOUR]), 3);
+        assert_eq!((clock.wall_offset_ms(), clock.now()), (None, add_millis(Time(START), HOUR)));
     }
 
     #[test]
     fn a_wrong_clock_of_a_peer_is_remembered() {
         let clock = clock();
         let peer = PeerClock { ahead_ms: 0, follows_wall_clock: false };
-        clock.compare(&[(NodeId(2), peer)], 3);
-        assert!(clock.is_wrong_at(NodeId(2)) && !clock.is_wrong_at(NodeId(3)));
+        clock.sync_with_peers(&[(NodeId(2), peer)], 3);
+        assert!(clock.is_peer_clock_wrong(NodeId(2)) && !clock.is_peer_clock_wrong(NodeId(3)));
     }
 }

@@ -8,34 +8,34 @@ use openraft::{RaftMetrics, async_runtime::WatchReceiver as _};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    clock::Clock,
-    disk::{DataFolder, FreeSpace, last_members::LastMembers},
+    clock::TrustedClock,
+    disk::{DataDir, FreeSpace, last_members::LastMembers},
     fatal::FatalSignal,
     ledger::Ledger,
     log::{AckedPositions, LogMonitor},
-    machine::{Raft, SnapshotFolder, StateView},
-    peer::{MembershipView, PeerAdmission, PeerReports, PeerStatus, PeerTls, Peers, peer_statuses},
+    machine::{Raft, SnapshotDir, StateView},
+    peer::{MembershipView, PeerAdmission, PeerClients, PeerReports, PeerStatus, PeerTls, peer_statuses},
     raft::TypeConfig,
-    settings::Settings,
+    settings::ClusterSettings,
 };
 
 /// No field keeps the log open, because a stopped node must release its files even while handles to it exist.
 pub(crate) struct NodeContext {
-    pub(crate) settings: Settings,
-    pub(crate) data: DataFolder,
+    pub(crate) settings: ClusterSettings,
+    pub(crate) data: DataDir,
     pub(crate) raft: Raft,
     pub(crate) log: LogMonitor,
     pub(crate) view: Arc<StateView>,
     pub(crate) ledger: Arc<Ledger>,
-    pub(crate) snapshots: Arc<SnapshotFolder>,
-    pub(crate) peers: Peers,
+    pub(crate) snapshots: Arc<SnapshotDir>,
+    pub(crate) peers: PeerClients,
     pub(crate) tls: PeerTls,
     pub(crate) admission: Arc<PeerAdmission>,
-    pub(crate) acked: Arc<AckedPositions>,
-    pub(crate) reports: ArcSwap<PeerReports>,
+    pub(crate) acked_positions: Arc<AckedPositions>,
+    pub(crate) peer_reports: ArcSwap<PeerReports>,
     pub(crate) last_members: LastMembers,
     pub(crate) space: Arc<FreeSpace>,
-    pub(crate) clock: Arc<Clock>,
+    pub(crate) clock: Arc<TrustedClock>,
     /// Serializes the membership changes that this node makes as the leader.
     pub(crate) membership_change: tokio::sync::Mutex<()>,
     pub(crate) fatal: Arc<FatalSignal>,

@@ -37,7 +37,7 @@ pub enum StartError {
     },
     /// The stored state did not pass `StateCheck`.
     #[error("{0}")]
-    Unfit(String),
+    StateRejected(String),
     #[error("failed to start raft: {0}")]
     Raft(String),
 }

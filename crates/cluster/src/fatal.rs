@@ -3,7 +3,7 @@
 use tokio::sync::watch;
 
 /// Advice that is appended to every fatal disk error.
-pub(crate) const DISK_ADVICE: &str = "later writes cannot be trusted; fix the disk, then start this node again: its peers \
+pub(crate) const DISK_FAILURE_ADVICE: &str = "later writes cannot be trusted; fix the disk, then start this node again: its peers \
                                       also have everything it acknowledged and will send it what is missing";
 
 /// Signals a fatal error. Once it is raised, the process must exit.

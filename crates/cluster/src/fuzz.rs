@@ -9,7 +9,7 @@ use sha2::{Digest as _, Sha256};
 
 use crate::{
     log::{acked_positions, durable_mark},
-    machine::{RecordList, SnapshotFolder, compression, store::NewestLists},
+    machine::{RecordList, SnapshotDir, compression, store::NewestLists},
     raft::{CommandBatch, EncodedPayload, Payload},
     sync::lock,
 };
@@ -38,7 +38,7 @@ pub fn batch(bytes: &[u8]) {
 pub fn notes(bytes: &[u8]) {
     drop(acked_positions::decode(bytes));
     drop(acked_positions::decode(&[bytes, &Sha256::digest(bytes)].concat()));
-    if let Some((body, _)) = bytes.split_first_chunk::<{ durable_mark::BYTES / 2 }>() {
+    if let Some((body, _)) = bytes.split_first_chunk::<{ durable_mark::MARK_BYTES / 2 }>() {
         let whole = [&body[..], &Sha256::digest(body)].concat();
         let _ = durable_mark::decode(&whole.try_into().expect("half of it is the checksum"));
     }
@@ -47,7 +47,7 @@ pub fn notes(bytes: &[u8]) {
 /// Decodes a change list, using the input both as the compressed list and as its content.
 pub fn changes(bytes: &[u8]) {
     for body in [Ok(bytes.to_vec()), compression::compress(bytes)].into_iter().flatten().map(Bytes::from) {
-        if let Ok(newest) = NewestLists::of(slice::from_ref(&body)) {
+        if let Ok(newest) = NewestLists::from_lists(slice::from_ref(&body)) {
             drop(RecordList { number: 1, body }.decode(&newest));
         }
     }
@@ -67,12 +67,12 @@ pub fn snapshot(bytes: &[u8]) {
     let path = root.join(format!("{:020}-{:020}.snapshot", 1, 1));
     let mut file = std::fs::File::create(&path).expect("the snapshot file can be created");
     file.write_all(bytes).expect("the snapshot file is writable");
-    let dir = SnapshotFolder::open(root.clone()).expect("the snapshot directory can be opened");
+    let dir = SnapshotDir::open(root.clone()).expect("the snapshot directory can be opened");
     if let Some(snapshot) = dir.newest() {
         drop(snapshot.load());
     }
     std::fs::write(root.join("snapshot.part"), bytes).expect("the partial snapshot is writable");
-    drop(dir.partial());
+    drop(dir.partial_snapshot());
     std::fs::remove_dir_all(root).expect("the temporary directory can be removed");
 }
 
@@ -157,7 +157,7 @@ mod tests {
         for command in commands() {
             state.apply(&command).unwrap();
         }
-        let list = RecordLists::of(state.grouped_records(), usize::MAX).next().unwrap().unwrap();
+        let list = RecordLists::new(state.grouped_records(), usize::MAX).next().unwrap().unwrap();
         let rows = compression::decompress(&list).unwrap();
         survives(INPUTS, vec![list, rows], super::changes);
     }
@@ -170,7 +170,7 @@ mod tests {
             state.apply(&command).unwrap();
         }
         let position = StatePosition { digest: state.digest(), ..StatePosition::default() };
-        SnapshotFolder::open(dir.path().to_path_buf()).unwrap().write(&state, position).unwrap();
+        SnapshotDir::open(dir.path().to_path_buf()).unwrap().write(&state, position).unwrap();
         let file = std::fs::read_dir(dir.path()).unwrap().next().unwrap().unwrap().path();
         // Use fewer inputs, because each one syncs files as a real node does.
         survives(INPUTS / 20, vec![std::fs::read(file).unwrap()], snapshot);

@@ -27,17 +27,20 @@ mod sync;
 pub mod trace;
 
 pub use error::{NodeOperationError, ProposeError, ReadError, StartError};
-pub use machine::Progress;
-pub use node::{Cluster, FoundingNode, InspectError, Part, Status, examine, found, read_ledger};
-pub use peer::{Admission, ExclusionReason, PeerStatus, RefusedPeer};
-pub use raft::COMMAND_BYTES;
-pub use settings::{Rejoin, Retention, Settings, StateCheck, Timing};
+pub use machine::RaftProgress;
+pub use node::{
+    Cluster, ClusterNodeStatus, ComponentReport, InspectError, RestoredNode, create_restored_node,
+    inspect_data_dir, read_ledger,
+};
+pub use peer::{AdmissionStatus, ExclusionReason, PeerStatus, RefusedPeer};
+pub use raft::MAX_COMMAND_BYTES;
+pub use settings::{ClusterSettings, LogRetention, RaftTiming, RejoinPolicy, StateCheck};
 
 /// Returns the storage UUID of the data directory `data`, for a new node's join request. Creates the directory if
 /// needed.
 ///
 /// # Errors
 /// Fails if the directory cannot be created or a node has already run on it.
-pub fn fresh_storage(data: &std::path::Path) -> std::io::Result<[u8; 16]> {
-    Ok(disk::DataFolder::create(data.to_owned())?.unused_storage_id()?.into_bytes())
+pub fn prepare_fresh_storage(data: &std::path::Path) -> std::io::Result<[u8; 16]> {
+    Ok(disk::DataDir::create(data.to_owned())?.unused_storage_id()?.into_bytes())
 }

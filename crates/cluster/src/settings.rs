@@ -16,11 +16,11 @@ const KEPT_ENTRIES: u64 = 2_000;
 /// Size limit for the entries that are kept after a snapshot covers them.
 const KEPT_BYTES: u64 = 8 * 1024 * 1024;
 /// A follower that lags by more entries than this is sent a snapshot. Must exceed [`SNAPSHOT_EVERY`].
-const LAG_ENTRIES: u64 = 20_000;
+const MAX_LAG_ENTRIES: u64 = 20_000;
 /// Entries purged at a time.
-const PURGE_ENTRIES: u64 = 512;
+const PURGE_BATCH_ENTRIES: u64 = 512;
 /// Maximum entries in one append to a follower. The log store limits their total size.
-const APPEND_ENTRIES: u64 = 300;
+const MAX_APPEND_ENTRIES: u64 = 300;
 /// Number of distinct election timeouts. Nodes get different timeouts, because two nodes that campaign at the same time
 /// would split the vote and leave the cluster without a leader until the next timeout.
 pub(crate) const ELECTION_SLOTS: u64 = 5;
@@ -29,18 +29,18 @@ pub(crate) const CERTIFICATE_LIFETIME: Duration = Duration::from_secs(30 * 24 * 
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(300);
 
 #[derive(Clone, Debug)]
-pub struct Settings {
+pub struct ClusterSettings {
     pub node: NodeId,
     /// The peer address, `host:port`, of every node of the cluster, this one included.
     pub peers: BTreeMap<NodeId, String>,
     /// The data directory. It must not be shared with another node.
-    pub data: PathBuf,
-    pub timing: Timing,
-    pub retention: Retention,
+    pub data_dir: PathBuf,
+    pub timing: RaftTiming,
+    pub retention: LogRetention,
     /// How this node rejoins if its storage is not the one registered in the cluster.
-    pub rejoin: Rejoin,
+    pub rejoin: RejoinPolicy,
     /// Validates the stored state before this node participates in the cluster.
-    pub check: StateCheck,
+    pub state_check: StateCheck,
     /// Timeout for a proposal or a linearizable read, including the wait for a leader.
     pub timeout: Duration,
     /// Lifetime of this node's certificate. It is renewed when a third of the lifetime is left.
@@ -49,9 +49,9 @@ pub struct Settings {
 
 /// Checks that this node can work with its stored state. The error should explain the problem and the fix.
 #[derive(Clone)]
-pub struct StateCheck(Arc<Check>);
+pub struct StateCheck(Arc<StateCheckFn>);
 
-type Check = dyn Fn(&State) -> Result<(), Box<dyn Error + Send + Sync>> + Send + Sync;
+type StateCheckFn = dyn Fn(&State) -> Result<(), Box<dyn Error + Send + Sync>> + Send + Sync;
 
 impl StateCheck {
     pub fn new<E>(check: impl Fn(&State) -> Result<(), E> + Send + Sync + 'static) -> Self
@@ -61,8 +61,8 @@ impl StateCheck {
         Self(Arc::new(move |state: &State| check(state).map_err(Into::<Box<dyn Error + Send + Sync>>::into)))
     }
 
-    pub(crate) fn pass(&self, state: &State) -> Result<(), StartError> {
-        (self.0)(state).map_err(|error| StartError::Unfit(error.to_string()))
+    pub(crate) fn run(&self, state: &State) -> Result<(), StartError> {
+        (self.0)(state).map_err(|error| StartError::StateRejected(error.to_string()))
     }
 }
 
@@ -74,7 +74,7 @@ impl std::fmt::Debug for StateCheck {
 
 /// Heartbeat and election timing. It should be the same on all nodes of a cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Timing {
+pub struct RaftTiming {
     /// Interval between the leader's heartbeats.
     pub heartbeat: Duration,
     /// A follower campaigns after its leader has been silent for between `election_min + election_max` and
@@ -83,7 +83,7 @@ pub struct Timing {
     pub election_max: Duration,
 }
 
-impl Timing {
+impl RaftTiming {
     /// Returns the range, in milliseconds, from which openraft picks the election timeout of `node`. The end of the
     /// range is also the leader lease, and the timeout starts when the lease expires.
     fn election_timeout(&self, node: NodeId) -> Range<u64> {
@@ -97,7 +97,7 @@ impl Timing {
     }
 }
 
-impl Default for Timing {
+impl Default for RaftTiming {
     /// Tuned for a local network and a disk that syncs within 60 ms. A failed leader is replaced after 1 to 1.2 s.
     fn default() -> Self {
         Self {
@@ -110,7 +110,7 @@ impl Default for Timing {
 
 /// Controls when snapshots are taken and how much of the log is kept afterwards.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Retention {
+pub struct LogRetention {
     /// Entries between two snapshots.
     pub snapshot_every: u64,
     /// Entries kept in the log after a snapshot covers them, for followers that lag slightly.
@@ -120,7 +120,7 @@ pub struct Retention {
     pub kept_bytes: u64,
 }
 
-impl Default for Retention {
+impl Default for LogRetention {
     fn default() -> Self {
         Self { snapshot_every: SNAPSHOT_EVERY, kept_entries: KEPT_ENTRIES, kept_bytes: KEPT_BYTES }
     }
@@ -128,7 +128,7 @@ impl Default for Retention {
 
 /// How a node rejoins after its disk was wiped, rolled back or became unreadable. It always rejoins as a learner.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Rejoin {
+pub enum RejoinPolicy {
     /// Automatically, as soon as the other voters form a majority without it.
     #[default]
     Automatic,
@@ -136,24 +136,24 @@ pub enum Rejoin {
     Manual,
 }
 
-impl Settings {
+impl ClusterSettings {
     #[must_use]
     pub fn new(node: NodeId, peers: BTreeMap<NodeId, String>, data: PathBuf) -> Self {
         Self {
             node,
             peers,
-            data,
-            timing: Timing::default(),
-            retention: Retention::default(),
-            rejoin: Rejoin::default(),
-            check: StateCheck::new(|_| Ok::<_, Infallible>(())),
+            data_dir: data,
+            timing: RaftTiming::default(),
+            retention: LogRetention::default(),
+            rejoin: RejoinPolicy::default(),
+            state_check: StateCheck::new(|_| Ok::<_, Infallible>(())),
             timeout: Duration::from_secs(5),
             certificate_lifetime: CERTIFICATE_LIFETIME,
         }
     }
 
     pub(crate) fn raft_config(&self) -> Result<openraft::Config, StartError> {
-        let Timing { heartbeat, election_min, election_max } = self.timing;
+        let RaftTiming { heartbeat, election_min, election_max } = self.timing;
         if !self.peers.contains_key(&self.node) {
             return Err(StartError::Settings(format!("`{}` is not among the peers", self.node)));
         }
@@ -173,9 +173,9 @@ impl Settings {
             enable_leader_restore: Some(false),
             snapshot_policy: openraft::SnapshotPolicy::LogsSinceLast(self.retention.snapshot_every),
             max_in_snapshot_log_to_keep: self.retention.kept_entries,
-            purge_batch_size: PURGE_ENTRIES.min(self.retention.snapshot_every),
-            replication_lag_threshold: LAG_ENTRIES.max(self.retention.snapshot_every.saturating_mul(2)),
-            max_payload_entries: APPEND_ENTRIES,
+            purge_batch_size: PURGE_BATCH_ENTRIES.min(self.retention.snapshot_every),
+            replication_lag_threshold: MAX_LAG_ENTRIES.max(self.retention.snapshot_every.saturating_mul(2)),
+            max_payload_entries: MAX_APPEND_ENTRIES,
             install_snapshot_timeout: millis(SNAPSHOT_TIMEOUT),
             backoff: constant_backoff(heartbeat),
             ..openraft::Config::default()
@@ -200,8 +200,12 @@ fn millis(duration: Duration) -> u64 {
 mod tests {
     use super::*;
 
-    fn settings() -> Settings {
-        Settings::new(NodeId(1), BTreeMap::from([(NodeId(1), "127.0.0.1:1".into())]), PathBuf::from("x"))
+    fn settings() -> ClusterSettings {
+        ClusterSettings::new(
+            NodeId(1),
+            BTreeMap::from([(NodeId(1), "127.0.0.1:1".into())]),
+            PathBuf::from("x"),
+        )
     }
 
     #[test]
@@ -214,7 +218,7 @@ mod tests {
     #[test]
     fn nodes_campaign_one_after_the_other() {
         for longest in [600, 2_000] {
-            let timing = Timing { election_max: Duration::from_millis(longest), ..Timing::default() };
+            let timing = RaftTiming { election_max: Duration::from_millis(longest), ..RaftTiming::default() };
             // The lease is the end of the range from which the timeout is drawn.
             let silences = |node| {
                 let timeout = timing.election_timeout(NodeId(node));
@@ -228,7 +232,7 @@ mod tests {
                 assert!(silences(node).end + slot / 3 <= silences(node + 1).start, "{timing:?} {node}");
             }
         }
-        let narrow = Timing { election_max: Duration::from_millis(401), ..Timing::default() };
+        let narrow = RaftTiming { election_max: Duration::from_millis(401), ..RaftTiming::default() };
         assert!(!narrow.election_timeout(NodeId(1)).is_empty(), "openraft needs a non-empty range");
     }
 

@@ -21,7 +21,7 @@ pub(crate) fn current_trace() -> String {
     ORIGIN.try_with(Clone::clone).unwrap_or_default()
 }
 
-pub(crate) fn propose(command: &'static str, forwarded: bool, trace: &str) -> Span {
+pub(crate) fn propose_span(command: &'static str, forwarded: bool, trace: &str) -> Span {
     debug_span!(target: TARGET, "propose", command, forwarded, origin = trace)
 }
 
@@ -49,7 +49,7 @@ impl Drop for ChildSpan {
 }
 
 /// Creates the span of the log entry that contains these proposals.
-pub(crate) fn entry<'a>(proposals: impl ExactSizeIterator<Item = &'a Span>) -> ChildSpan {
+pub(crate) fn entry_span<'a>(proposals: impl ExactSizeIterator<Item = &'a Span>) -> ChildSpan {
     let commands = proposals.len();
     let mut proposals = proposals.filter(|span| !span.is_disabled());
     let Some(first) = proposals.next() else { return ChildSpan::new(&Span::none(), Span::none()) };
@@ -61,7 +61,7 @@ pub(crate) fn entry<'a>(proposals: impl ExactSizeIterator<Item = &'a Span>) -> C
 }
 
 /// Creates the span for forwarding a proposal to the leader.
-pub(crate) fn forward(proposal: &Span, leader: u64) -> ChildSpan {
+pub(crate) fn forward_span(proposal: &Span, leader: u64) -> ChildSpan {
     if proposal.is_disabled() {
         return ChildSpan::new(proposal, Span::none());
     }
@@ -69,7 +69,7 @@ pub(crate) fn forward(proposal: &Span, leader: u64) -> ChildSpan {
 }
 
 /// Creates the span for making an entry durable. Returns `None` if the entry is not traced.
-pub(crate) fn append(payload: &Payload, index: u64) -> Option<ChildSpan> {
+pub(crate) fn append_span(payload: &Payload, index: u64) -> Option<ChildSpan> {
     match payload {
         Payload::Normal(batch) if !batch.span().is_disabled() => {
             let span = debug_span!(target: TARGET, parent: batch.span(), "append", index);

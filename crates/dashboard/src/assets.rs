@@ -6,9 +6,9 @@ use axum::{
 };
 
 /// Each URL includes the version, so browsers may cache it indefinitely.
-const KEPT: (HeaderName, &str) = (header::CACHE_CONTROL, "public, max-age=31536000, immutable");
+const CACHE_FOREVER: (HeaderName, &str) = (header::CACHE_CONTROL, "public, max-age=31536000, immutable");
 
-pub(super) async fn style() -> impl IntoResponse {
+pub(super) async fn serve_stylesheet() -> impl IntoResponse {
     let sheets = concat!(
         include_str!("assets/style.css"),
         include_str!("assets/now.css"),
@@ -16,11 +16,11 @@ pub(super) async fn style() -> impl IntoResponse {
         include_str!("assets/history.css"),
         include_str!("assets/list.css"),
     );
-    ([(header::CONTENT_TYPE, "text/css; charset=utf-8"), KEPT], sheets)
+    ([(header::CONTENT_TYPE, "text/css; charset=utf-8"), CACHE_FOREVER], sheets)
 }
 
 /// Serves all scripts as one module. The order matters: `live.js` calls functions from the files before it.
-pub(super) async fn script() -> impl IntoResponse {
+pub(super) async fn serve_script() -> impl IntoResponse {
     let files = concat!(
         include_str!("assets/morph.js"),
         include_str!("assets/times.js"),
@@ -31,9 +31,9 @@ pub(super) async fn script() -> impl IntoResponse {
         include_str!("assets/copy.js"),
         "}\n",
     );
-    ([(header::CONTENT_TYPE, "text/javascript; charset=utf-8"), KEPT], files)
+    ([(header::CONTENT_TYPE, "text/javascript; charset=utf-8"), CACHE_FOREVER], files)
 }
 
-pub(super) async fn icon() -> impl IntoResponse {
-    ([(header::CONTENT_TYPE, "image/svg+xml"), KEPT], include_str!("assets/icon.svg"))
+pub(super) async fn serve_icon() -> impl IntoResponse {
+    ([(header::CONTENT_TYPE, "image/svg+xml"), CACHE_FOREVER], include_str!("assets/icon.svg"))
 }

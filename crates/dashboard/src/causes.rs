@@ -9,24 +9,24 @@ mod rotations;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-pub(crate) use cache::SurveyCache;
-pub(super) use cache::{current, latest};
+pub(crate) use cache::FindingsCache;
+pub(super) use cache::{current_summary, local_summary};
 use model::{
     State,
     finding::{Finding, Kind, Severity},
     name::{CredentialName, NodeId, ScheduleName, TargetName},
-    resource::{identity::Identity, notification::Selector},
-    table::Digest,
+    resource::{identity::Identity, notification::ResourceSelector},
+    table::StateDigest,
     time::Time,
 };
-pub(super) use rotations::Activity;
+pub(super) use rotations::RotationActivity;
 
 use crate::changes::Change;
 
 /// Maximum number of items stored per cause. Further items are only counted.
-const ITEMS: usize = 2_000;
+const MAX_ITEMS_PER_CAUSE: usize = 2_000;
 /// The kinds that [`consumers`] and [`rotations`] compute, instead of taking them from the model.
-const COUNTED: [Kind; 5] = [
+const LOCALLY_COMPUTED_KINDS: [Kind; 5] = [
     Kind::ReceiptOverdue,
     Kind::ReceiptLate,
     Kind::ReceiptPending,
@@ -34,20 +34,20 @@ const COUNTED: [Kind; 5] = [
     Kind::RotationFailing,
 ];
 /// The prefix of the suggested next step for findings that must be closed manually.
-const CLOSE: &str = "revolve finding close ";
+const CLOSE_COMMAND_PREFIX: &str = "revolve finding close ";
 
 /// The findings, rotation activity and paused schedules that match a selector at one point in time.
-pub(super) struct Survey {
-    pub(super) at: Time,
-    digest: Digest,
-    pub(super) causes: Vec<Cause>,
-    pub(super) activity: Activity,
-    pub(super) paused: Vec<ScheduleName>,
+pub(super) struct FindingsSummary {
+    pub(super) computed_at: Time,
+    state_digest: StateDigest,
+    pub(super) causes: Vec<FindingCause>,
+    pub(super) activity: RotationActivity,
+    pub(super) paused_schedules: Vec<ScheduleName>,
 }
 
 /// A group of findings that have the same cause.
-pub(super) struct Cause {
-    key: Key,
+pub(super) struct FindingCause {
+    key: CauseKey,
     /// Stable for as long as the cause exists.
     pub(super) id: String,
     pub(super) title: String,
@@ -58,16 +58,16 @@ pub(super) struct Cause {
     pub(super) since: Time,
     pub(super) total: usize,
     /// Whether the model truncated the findings, so that there are more than `total`.
-    pub(super) is_capped: bool,
+    pub(super) is_truncated: bool,
     pub(super) owners: BTreeSet<String>,
-    pub(super) items: Vec<Item>,
+    pub(super) items: Vec<CauseItem>,
 }
 
 /// The properties that all items of a cause share. The most severe key sorts first.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
-struct Key {
+struct CauseKey {
     severity: Severity,
-    urgency: Urgency,
+    urgency: CauseUrgency,
     kind: Kind,
     /// Distinguishes causes of the same kind.
     label: String,
@@ -75,7 +75,7 @@ struct Key {
 
 /// Orders causes of the same severity.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Urgency {
+enum CauseUrgency {
     FailedOnLeak,
     FailedOnRevocation,
     FailedOnRotation,
@@ -85,7 +85,7 @@ enum Urgency {
 }
 
 #[derive(Default)]
-pub(super) struct Item {
+pub(super) struct CauseItem {
     /// The affected object, such as `rotation/rot-1`.
     pub(super) object: String,
     /// Other objects that are involved.
@@ -94,51 +94,58 @@ pub(super) struct Item {
     pub(super) owners: Vec<String>,
     pub(super) since: Time,
     /// The suggested CLI command or next step. Empty if the page has a button or link for it.
-    pub(super) next: String,
-    pub(super) remedies: Vec<Remedy>,
+    pub(super) next_step: String,
+    pub(super) remedies: Vec<SuggestedChange>,
 }
 
 /// A change that may fix an item.
-pub(super) struct Remedy {
+pub(super) struct SuggestedChange {
     pub(super) change: Change,
     pub(super) name: String,
     /// The name and value of a hidden field in the change's form.
-    pub(super) field: Option<(&'static str, u64)>,
+    pub(super) hidden_field: Option<(&'static str, u64)>,
 }
 
 #[derive(Clone, Copy)]
-struct Search<'a> {
+struct SummaryScope<'a> {
     state: &'a State,
-    selector: &'a Selector,
+    selector: &'a ResourceSelector,
     now: Time,
 }
 
-impl Survey {
-    fn take(state: &State, selector: &Selector, now: Time, silent_nodes: &BTreeMap<NodeId, Time>) -> Self {
-        let scope = Search { state, selector, now };
-        let (mut causes, awaited) = consumers::causes(scope);
-        let (stuck, activity) = rotations::causes(scope, &awaited);
+impl FindingsSummary {
+    fn compute(
+        state: &State,
+        selector: &ResourceSelector,
+        now: Time,
+        silent_nodes: &BTreeMap<NodeId, Time>,
+    ) -> Self {
+        let scope = SummaryScope { state, selector, now };
+        let (mut causes, awaited) = consumers::collect_causes(scope);
+        let (stuck, activity) = rotations::collect_causes(scope, &awaited);
         causes.extend(stuck);
-        let kinds = Kind::ALL.into_iter().filter(|kind| !COUNTED.contains(kind));
-        let findings = state.found(kinds, selector, now, silent_nodes);
+        let kinds = Kind::ALL.into_iter().filter(|kind| !LOCALLY_COMPUTED_KINDS.contains(kind));
+        let findings = state.findings_of_kinds(kinds, selector, now, silent_nodes);
         causes.extend(
-            findings.chunk_by(|one, other| one.kind == other.kind).filter_map(|it| of_kind(state, it)),
+            findings
+                .chunk_by(|one, other| one.kind == other.kind)
+                .filter_map(|it| cause_from_findings(state, it)),
         );
         causes.sort_by(|one, other| one.key.cmp(&other.key));
         let paused = state.schedules().values().filter(|row| row.paused.is_some());
-        let paused = paused.filter(|row| selected(state, selector, &row.credential).is_some());
+        let paused = paused.filter(|row| matching_identity(state, selector, &row.credential).is_some());
         let paused = paused.map(|row| row.name.clone()).collect();
-        Self { at: now, digest: state.digest(), causes, activity, paused }
+        Self { computed_at: now, state_digest: state.digest(), causes, activity, paused_schedules: paused }
     }
 
     /// Returns the number of items in all causes of `kind`.
-    pub(super) fn total(&self, kind: Kind) -> usize {
+    pub(super) fn total_of_kind(&self, kind: Kind) -> usize {
         self.causes.iter().filter(|it| it.kind() == kind).map(|it| it.total).sum()
     }
 }
 
-impl Cause {
-    fn new(key: Key, advice: &'static str) -> Self {
+impl FindingCause {
+    fn new(key: CauseKey, advice: &'static str) -> Self {
         Self {
             id: format!("cause-{}-{}-{}", key.kind, key.urgency as u8, key.label),
             key,
@@ -147,7 +154,7 @@ impl Cause {
             target: None,
             since: Time::MAX,
             total: 0,
-            is_capped: false,
+            is_truncated: false,
             owners: BTreeSet::new(),
             items: Vec::new(),
         }
@@ -166,12 +173,12 @@ impl Cause {
     }
 
     /// Whether the cause needs attention. Silent consumers are excluded because they already count as late.
-    pub(super) fn needs_person(&self) -> bool {
+    pub(super) fn needs_attention(&self) -> bool {
         self.severity() != Severity::Notice && self.kind() != Kind::ConsumerSilent
     }
 
     /// Counts an item. `item` is called only if there is room to store it.
-    fn add(&mut self, since: Time, owners: &[String], item: impl FnOnce() -> Item) {
+    fn add_item(&mut self, since: Time, owners: &[String], item: impl FnOnce() -> CauseItem) {
         self.total += 1;
         self.since = self.since.min(since);
         for owner in owners {
@@ -179,37 +186,37 @@ impl Cause {
                 self.owners.insert(owner.clone());
             }
         }
-        if self.items.len() < ITEMS {
-            self.items.push(Item { since, owners: owners.to_vec(), ..item() });
+        if self.items.len() < MAX_ITEMS_PER_CAUSE {
+            self.items.push(CauseItem { since, owners: owners.to_vec(), ..item() });
         }
     }
 }
 
-impl Item {
-    pub(super) fn concerns(&self, object: &str) -> bool {
+impl CauseItem {
+    pub(super) fn involves(&self, object: &str) -> bool {
         self.object == object || self.related.iter().any(|it| it == object)
     }
 }
 
-impl Remedy {
+impl SuggestedChange {
     fn new(change: Change, name: impl ToString) -> Self {
-        Self { change, name: name.to_string(), field: None }
+        Self { change, name: name.to_string(), hidden_field: None }
     }
 }
 
 /// Returns the credential's identity if it matches the selector.
-pub(super) fn selected<'a>(
+pub(super) fn matching_identity<'a>(
     state: &'a State,
-    selector: &Selector,
+    selector: &ResourceSelector,
     credential: &CredentialName,
 ) -> Option<&'a Identity> {
     let row = state.identities().get(&state.credentials().get(credential)?.identity)?;
-    (is_among(&selector.owners, &row.owner) && is_among(&selector.environments, &row.environment))
+    (list_matches(&selector.owners, &row.owner) && list_matches(&selector.environments, &row.environment))
         .then_some(row)
 }
 
 /// Whether `list` contains `text`, ignoring case. An empty list matches everything.
-pub(super) fn is_among(list: &[String], text: &str) -> bool {
+pub(super) fn list_matches(list: &[String], text: &str) -> bool {
     let lower = |text: &str| text.to_lowercase();
     let is_same = |one: &String| match one.is_ascii() && text.is_ascii() {
         true => one.eq_ignore_ascii_case(text),
@@ -219,24 +226,25 @@ pub(super) fn is_among(list: &[String], text: &str) -> bool {
 }
 
 /// Formats a count with its noun, such as `1 rotation` or `2 rotations`.
-pub(super) fn counted(number: usize, noun: &str) -> String {
+pub(super) fn pluralize(number: usize, noun: &str) -> String {
     format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
 }
 
 /// Builds one cause from the model's findings, which must all be of the same kind.
-fn of_kind(state: &State, findings: &[Finding]) -> Option<Cause> {
+fn cause_from_findings(state: &State, findings: &[Finding]) -> Option<FindingCause> {
     let first = findings.first()?;
     let kind = first.kind;
-    let key = Key { severity: kind.severity(), urgency: Urgency::Other, kind, label: String::new() };
-    let mut cause = Cause::new(key, kind.impact());
+    let key =
+        CauseKey { severity: kind.severity(), urgency: CauseUrgency::Other, kind, label: String::new() };
+    let mut cause = FindingCause::new(key, kind.impact());
     for finding in findings {
         if finding.object == "more" {
-            cause.is_capped = true;
+            cause.is_truncated = true;
         } else {
-            cause.add(finding.since, &finding.owners, || item(state, finding));
+            cause.add_item(finding.since, &finding.owners, || item_from_finding(state, finding));
         }
     }
-    cause.title = match (cause.total, cause.is_capped) {
+    cause.title = match (cause.total, cause.is_truncated) {
         (1, _) => first.text.clone(),
         (total, false) => format!("{total} {}", first.cause),
         (total, true) => format!("More than {total} {}", first.cause),
@@ -244,7 +252,7 @@ fn of_kind(state: &State, findings: &[Finding]) -> Option<Cause> {
     Some(cause)
 }
 
-fn item(state: &State, finding: &Finding) -> Item {
+fn item_from_finding(state: &State, finding: &Finding) -> CauseItem {
     // A suffix after the name, as in `rotation/rot-1/late`, only distinguishes findings on the same object.
     let mut parts = finding.object.split('/');
     let (noun, name) = (parts.next().unwrap_or_default(), parts.next().unwrap_or_default());
@@ -255,29 +263,38 @@ fn item(state: &State, finding: &Finding) -> Item {
         _ => None,
     };
     let object = if name.is_empty() { noun.to_owned() } else { format!("{noun}/{name}") };
-    let mut related = credential.as_ref().map(|name| around(state, name)).unwrap_or_default();
+    let mut related =
+        credential.as_ref().map(|name| credential_object_names(state, name)).unwrap_or_default();
     related.retain(|other| *other != object);
-    let remedy = if let Some(rest) = finding.next.strip_prefix(CLOSE) {
-        rest.split(' ').next().map(|id| Remedy::new(Change::Close, id))
+    let remedy = if let Some(rest) = finding.next_step.strip_prefix(CLOSE_COMMAND_PREFIX) {
+        rest.split(' ').next().map(|id| SuggestedChange::new(Change::Close, id))
     } else if matches!(finding.kind, Kind::LoginRefused | Kind::SecretLost) {
         let row = credential.and_then(|name| state.credentials().get(&name));
         let row = row.filter(|row| row.rotation.is_none() && !state.is_locked(&row.identity));
-        row.and_then(|row| state.schedule_of(&row.name)).map(|it| Remedy::new(Change::Trigger, &it.name))
+        row.and_then(|row| state.schedule_of(&row.name))
+            .map(|it| SuggestedChange::new(Change::Trigger, &it.name))
     } else if finding.kind == Kind::ConsumerGone {
-        name.parse().ok().and_then(|name| consumers::resend(state, state.consumers().get(&name)?))
+        name.parse().ok().and_then(|name| consumers::resend_remedy(state, state.consumers().get(&name)?))
     } else {
         None
     };
     // Omit a `revolve … get` command: the link to the object shows the same information.
     let is_get_command =
-        finding.next.starts_with("revolve ") && finding.next.split(' ').nth(2) == Some("get");
-    let next = if is_get_command || remedy.is_some() { String::new() } else { finding.next.clone() };
+        finding.next_step.starts_with("revolve ") && finding.next_step.split(' ').nth(2) == Some("get");
+    let next = if is_get_command || remedy.is_some() { String::new() } else { finding.next_step.clone() };
     let remedies = remedy.into_iter().collect();
-    Item { object, related, text: finding.text.clone(), next, remedies, ..Item::default() }
+    CauseItem {
+        object,
+        related,
+        text: finding.text.clone(),
+        next_step: next,
+        remedies,
+        ..CauseItem::default()
+    }
 }
 
 /// Returns the object names of a credential, its identity and its target.
-fn around(state: &State, name: &CredentialName) -> Vec<String> {
+fn credential_object_names(state: &State, name: &CredentialName) -> Vec<String> {
     let Some(row) = state.credentials().get(name) else { return Vec::new() };
     vec![format!("credential/{name}"), format!("identity/{}", row.identity), format!("target/{}", row.target)]
 }

@@ -17,8 +17,8 @@ use axum::{
     http::StatusCode,
     response::{IntoResponse as _, Redirect},
 };
-use http_api::problem::Problem;
-pub(super) use many::{MOST_AT_ONCE, for_ticked, many, report};
+use http_api::problem::ProblemResponse;
+pub(super) use many::{MAX_BULK_SIZE, bulk_button, bulk_report_page, bulk_selection_form};
 use maud::{Markup, html};
 use model::feed::event::ReasonCode;
 use node::auth::permission::Action;
@@ -27,13 +27,13 @@ use v1::{admin_service_server::AdminService as _, revocation_subject::Subject};
 
 use crate::{
     HOME,
-    components::{badge, field, prose, resource, table},
-    layout::{Page, PageError, page},
-    request::{Form, PageRequest},
+    components::{badge, labelled_field, render_message, resource_link, table},
+    layout::{PageError, PageResult, render_page},
+    request::{FormData, PageRequest},
 };
 
 /// The revocation reason codes that the form offers.
-const CODES: [ReasonCode; 4] = [
+const OFFERED_REASON_CODES: [ReasonCode; 4] = [
     ReasonCode::KeyCompromise,
     ReasonCode::CessationOfOperation,
     ReasonCode::AffiliationChanged,
@@ -101,24 +101,31 @@ changes! {
 
 impl Change {
     /// Whether the change revokes logins permanently, and so requires a typed confirmation as well as a reason.
-    const fn is_guarded(self) -> bool {
+    const fn needs_confirmation(self) -> bool {
         matches!(self, Self::Revoke | Self::Lock)
     }
 
     /// Whether the change can be applied in bulk. The excluded changes need input or a review for each object.
-    const fn is_for_many(self) -> bool {
+    const fn supports_bulk(self) -> bool {
         !matches!(self, Self::Check | Self::Confirm | Self::Waive | Self::Ask | Self::Approve | Self::Review)
     }
 }
 
 /// Renders the form that applies `change` to the object `name`. The result is empty if the change is not possible or
 /// the user may not make it.
-pub(super) fn form(request: &PageRequest, change: Change, name: &str, extra_fields: &Markup) -> Markup {
+pub(super) fn change_form(
+    request: &PageRequest,
+    change: Change,
+    name: &str,
+    extra_fields: &Markup,
+) -> Markup {
     let state = request.local_state();
     if !is_offered(request, &state, change, name) {
         return html! {};
     }
-    if let Some(instructions) = offer::hand_over(&state, name).filter(|_| change == Change::Confirm) {
+    if let Some(instructions) =
+        offer::render_secret_instructions(&state, name).filter(|_| change == Change::Confirm)
+    {
         return instructions;
     }
     let mut id = format!("{}-{name}", change.path());
@@ -132,9 +139,9 @@ pub(super) fn form(request: &PageRequest, change: Change, name: &str, extra_fiel
         form.change.asks[change.asks().is_some()] id={ "form-" (id) } method="post" action={ "/ui/do/" (change.path()) } {
             input type="hidden" name="name" value=(name);
             (extra_fields)
-            (warning(change, name, ""))
+            (render_confirmation_fields(change, name, ""))
             @if let Some(text_label) = change.asks() {
-                (field(&id, text_label, &html! { input id=(id) name="text" required maxlength="1000" autocomplete="off"; }))
+                (labelled_field(&id, text_label, &html! { input id=(id) name="text" required maxlength="1000" autocomplete="off"; }))
             }
             button { (change.label()) }
         }
@@ -142,13 +149,18 @@ pub(super) fn form(request: &PageRequest, change: Change, name: &str, extra_fiel
 }
 
 /// Renders a form without extra fields.
-pub(super) fn button(request: &PageRequest, change: Change, name: &str) -> Markup {
-    form(request, change, name, &html! {})
+pub(super) fn change_button(request: &PageRequest, change: Change, name: &str) -> Markup {
+    change_form(request, change, name, &html! {})
 }
 
 /// Renders a form inside a collapsed `<details>` element.
-pub(super) fn guarded(request: &PageRequest, change: Change, name: &str, summary: &str) -> Markup {
-    let form = button(request, change, name);
+pub(super) fn collapsed_change_form(
+    request: &PageRequest,
+    change: Change,
+    name: &str,
+    summary: &str,
+) -> Markup {
+    let form = change_button(request, change, name);
     html! {
         @if !form.0.is_empty() { details.guarded id={ "guarded-" (change.path()) } { summary { (summary) } (form) } }
     }
@@ -156,7 +168,7 @@ pub(super) fn guarded(request: &PageRequest, change: Change, name: &str, summary
 
 /// Renders the warning for a destructive change, and a field in which the user must type `word` to confirm it.
 /// The result is empty for other changes.
-fn warning(change: Change, word: &str, code: &str) -> Markup {
+fn render_confirmation_fields(change: Change, word: &str, code: &str) -> Markup {
     let (code_id, confirm_id) = (format!("code-{word}"), format!("sure-{word}"));
     html! {
         @if change == Change::Revoke {
@@ -164,63 +176,72 @@ fn warning(change: Change, word: &str, code: &str) -> Markup {
                 "Revolve notifies the consumers and ends the logins. With " code { "hold" } " a login keeps working, but nobody can \
                  read it until somebody lifts the hold."
             }
-            (field(&code_id, "Kind of revocation", &html! {
-                select id=(code_id) name="code" { @for it in CODES { option selected[it.as_str() == code] { (it.as_str()) } } }
+            (labelled_field(&code_id, "Kind of revocation", &html! {
+                select id=(code_id) name="code" { @for it in OFFERED_REASON_CODES { option selected[it.as_str() == code] { (it.as_str()) } } }
             }))
         }
         @if change == Change::Lock {
             p { "Revolve revokes every credential and ends every lease. Unlocking makes new values; the old ones stay dead." }
         }
-        @if change.is_guarded() {
-            (field(&confirm_id, &format!("Type {word} to confirm"), &html! { input id=(confirm_id) name="sure" required autocomplete="off"; }))
+        @if change.needs_confirmation() {
+            (labelled_field(&confirm_id, &format!("Type {word} to confirm"), &html! { input id=(confirm_id) name="sure" required autocomplete="off"; }))
         }
     }
 }
 
 /// Applies a change and redirects to the affected object.
-pub(super) async fn make(request: PageRequest, Path(segment): Path<String>, form: Form) -> Page {
-    let change = Change::named(&segment).ok_or_else(|| PageError::unknown("change", &segment))?;
+pub(super) async fn submit_change(
+    request: PageRequest,
+    Path(segment): Path<String>,
+    form: FormData,
+) -> PageResult {
+    let change = Change::named(&segment).ok_or_else(|| PageError::not_found("change", &segment))?;
     if !form.get("many").is_empty() {
-        return many::make(request, change, form).await;
+        return many::submit_bulk_change(request, change, form).await;
     }
     if change == Change::Check {
-        return check(&request, &form).await;
+        return check_result_page(&request, &form).await;
     }
     let name = form.get("name");
-    if change.is_guarded() && form.get("sure") != name {
+    if change.needs_confirmation() && form.get("sure") != name {
         let message = format!("type `{name}` to confirm: nothing was revoked");
-        return refusal::show(&request, change, &form, mistake(message));
+        return refusal::refusal_page(&request, change, &form, bad_request(message));
     }
-    match commit(&request, change, name, &form).await {
+    match apply_change(&request, change, name, &form).await {
         Ok(result_url) => {
-            let result_url = back(&form).and_then(|back| back.split('?').next()).unwrap_or(&result_url);
+            let result_url = return_url(&form).and_then(|back| back.split('?').next()).unwrap_or(&result_url);
             Ok(Redirect::to(&format!("{result_url}?done={}", change.path())).into_response())
         }
-        Err(problem) => refusal::show(&request, change, &form, problem),
+        Err(problem) => refusal::refusal_page(&request, change, &form, problem),
     }
 }
 
 /// Returns the URL in the form's `back` field if it points to a dashboard page.
-fn back(form: &Form) -> Option<&str> {
+fn return_url(form: &FormData) -> Option<&str> {
     let back = form.get("back");
     let rest = back.strip_prefix(HOME)?;
     let is_plain = rest.bytes().all(|byte| byte.is_ascii_graphic());
     (is_plain && (rest.is_empty() || rest.starts_with(['/', '?']))).then_some(back)
 }
 
-fn mistake(message: String) -> Problem {
-    Problem::new(StatusCode::BAD_REQUEST, "", message, "")
+fn bad_request(message: String) -> ProblemResponse {
+    ProblemResponse::new(StatusCode::BAD_REQUEST, "", message, "")
 }
 
 /// Calls the service as the signed-in user.
 macro_rules! send {
     ($request:ident.$call:ident($message:expr)) => {
-        $request.service.$call($request.with($message)).await?
+        $request.service.$call($request.service_request($message)).await?
     };
 }
 
 /// Applies the change and returns the URL of the page that shows the result.
-async fn commit(request: &PageRequest, change: Change, name: &str, form: &Form) -> Result<String, Problem> {
+async fn apply_change(
+    request: &PageRequest,
+    change: Change,
+    name: &str,
+    form: &FormData,
+) -> Result<String, ProblemResponse> {
     match change {
         Change::Trigger => {
             let started =
@@ -228,12 +249,15 @@ async fn commit(request: &PageRequest, change: Change, name: &str, form: &Form) 
             return Ok(format!("/ui/rotations/{}", started.into_inner().rotation));
         }
         Change::Ask => {
-            return Ok(format!("/ui/grants/{}", send!(request.request_grant(wanted(form)?)).into_inner().id));
+            return Ok(format!(
+                "/ui/grants/{}",
+                send!(request.request_grant(build_grant_request(form)?)).into_inner().id
+            ));
         }
         Change::Revoke => {
             return Ok(format!(
                 "/ui/revocations/{}",
-                send!(request.create_revocation(revocation(name, form))).into_inner().id
+                send!(request.create_revocation(build_revocation_request(name, form))).into_inner().id
             ));
         }
         Change::Pause
@@ -255,12 +279,12 @@ async fn commit(request: &PageRequest, change: Change, name: &str, form: &Form) 
         | Change::Lock
         | Change::Unlock => {}
     }
-    order(request, change, name, form).await?;
-    Ok(place(change, name))
+    apply_in_place(request, change, name, form).await?;
+    Ok(object_url(change, name))
 }
 
 /// Returns the URL of the page for the object that the change applies to.
-fn place(change: Change, name: &str) -> String {
+fn object_url(change: Change, name: &str) -> String {
     let page = match change {
         Change::Ask => "grants".to_owned(),
         Change::Revoke => format!("credentials/{name}"),
@@ -279,7 +303,12 @@ fn place(change: Change, name: &str) -> String {
 }
 
 /// Applies a change whose result appears on the object's own page.
-async fn order(request: &PageRequest, change: Change, name: &str, form: &Form) -> Result<(), Problem> {
+async fn apply_in_place(
+    request: &PageRequest,
+    change: Change,
+    name: &str,
+    form: &FormData,
+) -> Result<(), ProblemResponse> {
     let (name, text) = (name.to_owned(), form.get("text").to_owned());
     let (id, reason) = (name.clone(), text.clone());
     match change {
@@ -294,14 +323,14 @@ async fn order(request: &PageRequest, change: Change, name: &str, form: &Form) -
             drop(send!(request.confirm_rotation(confirmation)));
         }
         Change::Waive => {
-            let revision = number(form, "revision")?;
+            let revision = parse_number_field(form, "revision")?;
             let waiver = v1::WaiveReceiptRequest { consumer: name, revision, reason, ..Default::default() };
             drop(send!(request.waive_receipt(waiver)));
         }
         Change::Wake => {
             let after_revision = match form.get("after") {
-                "" => before_outstanding(request, &name),
-                _ => number(form, "after")?,
+                "" => revision_before_outstanding(request, &name),
+                _ => parse_number_field(form, "after")?,
             };
             drop(send!(request.replay_consumer(v1::ReplayConsumerRequest { name, after_revision })));
         }
@@ -324,22 +353,22 @@ async fn order(request: &PageRequest, change: Change, name: &str, form: &Form) -
 }
 
 /// Returns the revision just before the consumer's oldest outstanding event, or the current revision if there is none.
-fn before_outstanding(request: &PageRequest, name: &str) -> u64 {
+fn revision_before_outstanding(request: &PageRequest, name: &str) -> u64 {
     let state = request.local_state();
     let row = name.parse().ok().and_then(|name| state.consumers().get(&name));
-    let oldest = row.and_then(|row| state.outstanding_of(row).next());
+    let oldest = row.and_then(|row| state.outstanding_events(row).next());
     oldest.map_or(state.revision(), |event| event.revision - 1)
 }
 
-fn number(form: &Form, field: &str) -> Result<u64, Problem> {
-    form.get(field).parse().map_err(|_| mistake(format!("`{field}` is not a number")))
+fn parse_number_field(form: &FormData, field: &str) -> Result<u64, ProblemResponse> {
+    form.get(field).parse().map_err(|_| bad_request(format!("`{field}` is not a number")))
 }
 
-fn wanted(form: &Form) -> Result<v1::RequestGrantRequest, Problem> {
+fn build_grant_request(form: &FormData) -> Result<v1::RequestGrantRequest, ProblemResponse> {
     // The `login` field has the form `target/role`.
     let (target, role) = form.get("login").split_once('/').unwrap_or((form.get("login"), ""));
     let invalid = || format!("`{}` is not a valid duration: write it like 30m or 2h", form.get("duration"));
-    let duration = Span::parse_nonzero(form.get("duration")).map_err(|_| mistake(invalid()))?;
+    let duration = Span::parse_nonzero(form.get("duration")).map_err(|_| bad_request(invalid()))?;
     Ok(v1::RequestGrantRequest {
         target: target.to_owned(),
         role: role.to_owned(),
@@ -349,7 +378,7 @@ fn wanted(form: &Form) -> Result<v1::RequestGrantRequest, Problem> {
     })
 }
 
-fn revocation(name: &str, form: &Form) -> v1::CreateRevocationRequest {
+fn build_revocation_request(name: &str, form: &FormData) -> v1::CreateRevocationRequest {
     v1::CreateRevocationRequest {
         subject: Some(v1::RevocationSubject { subject: Some(Subject::Credential(name.to_owned())) }),
         reason_code: form.get("code").to_owned(),
@@ -358,22 +387,22 @@ fn revocation(name: &str, form: &Form) -> v1::CreateRevocationRequest {
     }
 }
 
-async fn check(request: &PageRequest, form: &Form) -> Page {
+async fn check_result_page(request: &PageRequest, form: &FormData) -> PageResult {
     let (kind, name) = (form.get("kind"), form.get("name"));
     let kind = Kind::ALL
         .into_iter()
         .find(|it| it.as_str() == kind)
-        .ok_or_else(|| PageError::unknown("kind", kind))?;
+        .ok_or_else(|| PageError::not_found("kind", kind))?;
     let message = v1::CheckRequest { kind: v1::ResourceKind::from(kind).into(), name: name.to_owned() };
-    let response = request.service.check(request.with(message)).await?.into_inner();
+    let response = request.service.check(request.service_request(message)).await?.into_inner();
     let issues = response.obstacles;
     let unreachable = response.places.iter().filter(|place| !place.hindrance.is_empty()).count();
     let body = html! {
-        @if issues.is_empty() && unreachable == 0 { p { "Nothing is missing: " (resource(kind, name)) " is ready." } }
-        @else if issues.is_empty() { p { "Nothing is missing where " (resource(kind, name)) " answers; " (unreachable) " of its places do not." } }
+        @if issues.is_empty() && unreachable == 0 { p { "Nothing is missing: " (resource_link(kind, name)) " is ready." } }
+        @else if issues.is_empty() { p { "Nothing is missing where " (resource_link(kind, name)) " answers; " (unreachable) " of its places do not." } }
         @else {
-            ul { @for issue in &issues { li { (prose(&issue.what)) @if !issue.mend.is_empty() { ". Run: " code { (issue.mend) } } } } }
-            p { "Back to " (resource(kind, name)) }
+            ul { @for issue in &issues { li { (render_message(&issue.what)) @if !issue.mend.is_empty() { ". Run: " code { (issue.mend) } } } } }
+            p { "Back to " (resource_link(kind, name)) }
         }
         @if !response.places.is_empty() {
             (table("Servers that accept its logins", &["Place", "Kind", "State"], &html! {
@@ -387,7 +416,7 @@ async fn check(request: &PageRequest, form: &Form) -> Page {
             }))
         }
     };
-    page(request, &format!("What {kind} {name} lacks"), &body)
+    render_page(request, &format!("What {kind} {name} lacks"), &body)
 }
 
 #[cfg(test)]

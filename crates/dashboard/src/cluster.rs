@@ -5,13 +5,14 @@ use maud::html;
 use v1::admin_service_server::AdminService as _;
 
 use crate::{
-    components::{badge, prose, table, when},
-    layout::{Page, live, page},
+    components::{badge, render_message, render_time, table},
+    layout::{PageResult, live_region, render_page},
     request::PageRequest,
 };
 
-pub(super) async fn show(request: PageRequest) -> Page {
-    let cluster = request.service.get_cluster(request.with(v1::GetClusterRequest {})).await?.into_inner();
+pub(super) async fn cluster_page(request: PageRequest) -> PageResult {
+    let cluster =
+        request.service.get_cluster(request.service_request(v1::GetClusterRequest {})).await?.into_inner();
     let rows = html! {
         @for member in &cluster.members {
             @let (tone, state) = match (member.leader, member.reachable, member.awaited) {
@@ -39,15 +40,15 @@ pub(super) async fn show(request: PageRequest) -> Page {
             @if let Some(off) = cluster.clock_off_ms { dt { "Clock of this node" } dd { (off) " ms off" } }
             dt { "Last backup" } dd {
                 @match backup {
-                    Some(backup) => { (when(backup.at_ms, request.now)) " by " (backup.by) },
+                    Some(backup) => { (render_time(backup.at_ms, request.now)) " by " (backup.by) },
                     None => (badge(Tone::Warn, "none yet")),
                 }
             }
             @if cluster.client_certificate_expires_ms > 0 {
-                dt { "Certificate of this port" } dd { "ends " (when(cluster.client_certificate_expires_ms, request.now)) }
+                dt { "Certificate of this port" } dd { "ends " (render_time(cluster.client_certificate_expires_ms, request.now)) }
             }
-            @for reason in &cluster.unready { dt { "This node" } dd { (badge(Tone::Bad, "not ready")) " " (prose(reason)) } }
+            @for reason in &cluster.unready { dt { "This node" } dd { (badge(Tone::Bad, "not ready")) " " (render_message(reason)) } }
         }
     };
-    page(&request, "Cluster", &live(&request, &body))
+    render_page(&request, "Cluster", &live_region(&request, &body))
 }

@@ -8,7 +8,7 @@ use model::time::{Span, Time};
 use serde_json::Value;
 
 /// Document fields whose keys are user-defined and must be shown verbatim.
-const FREE_KEYS: [&str; 6] = ["labels", "params", "selector", "claims", "headers", "environments"];
+const VERBATIM_FIELDS: [&str; 6] = ["labels", "params", "selector", "claims", "headers", "environments"];
 
 /// A status, shown as text as well as by symbol and colour.
 pub(super) fn badge(tone: Tone, text: &str) -> Markup {
@@ -23,7 +23,7 @@ pub(super) fn badge(tone: Tone, text: &str) -> Markup {
 
 /// Renders a timestamp and the time relative to `now`, or a dash if `at_ms` is 0.
 /// The page's script converts it to the user's time zone and keeps the relative time up to date.
-pub(super) fn when(at_ms: u64, now: Time) -> Markup {
+pub(super) fn render_time(at_ms: u64, now: Time) -> Markup {
     let at = Time(at_ms);
     let whole_seconds = |span: Span| Span(span.0 - span.0 % 1_000);
     let distance = if at > now {
@@ -32,18 +32,18 @@ pub(super) fn when(at_ms: u64, now: Time) -> Markup {
         format!("{} ago", whole_seconds(now.since(at)))
     };
     html! {
-        @if at_ms == 0 { "–" } @else { (instant(at)) " " small.distance { "(" (distance) ")" } }
+        @if at_ms == 0 { "–" } @else { (time_element(at)) " " small.distance { "(" (distance) ")" } }
     }
 }
 
-fn instant(at: Time) -> Markup {
+fn time_element(at: Time) -> Markup {
     let text = at.to_string();
     let (Some(day), Some(clock)) = (text.get(..10), text.get(11..19)) else { return html! { (text) } };
     html! { time datetime=(text) { (day) " " (clock) " UTC" } }
 }
 
 /// Renders a message, turning text between backticks into `<code>`.
-pub(super) fn prose(text: &str) -> Markup {
+pub(super) fn render_message(text: &str) -> Markup {
     let last = text.matches('`').count();
     html! {
         @for (at, part) in text.split('`').enumerate() {
@@ -53,7 +53,7 @@ pub(super) fn prose(text: &str) -> Markup {
 }
 
 /// Formats a count with its resource kind, such as `1 credential` or `2 credentials`.
-pub(super) fn count(number: u32, kind: Kind) -> String {
+pub(super) fn count_label(number: u32, kind: Kind) -> String {
     if number == 1 { format!("1 {kind}") } else { format!("{number} {}", kind.plural()) }
 }
 
@@ -62,12 +62,12 @@ pub(super) fn link(url: &str, text: &str) -> Markup {
     html! { a id={ "to" (url) } href=(url) { (text) } }
 }
 
-pub(super) fn resource(kind: Kind, name: &str) -> Markup {
+pub(super) fn resource_link(kind: Kind, name: &str) -> Markup {
     link(&format!("/ui/{}/{name}", kind.plural()), name)
 }
 
 /// Renders a link to the object named `kind/name`, or plain text if the kind has no page.
-pub(super) fn object(text: &str) -> Markup {
+pub(super) fn object_link(text: &str) -> Markup {
     let Some((noun, name)) = text.split_once('/') else { return html! { (text) } };
     let segment = match noun {
         "rotation" | "revocation" | "grant" => Some(format!("{noun}s")),
@@ -79,7 +79,7 @@ pub(super) fn object(text: &str) -> Markup {
     }
 }
 
-pub(super) fn field(id: &str, label: &str, input: &Markup) -> Markup {
+pub(super) fn labelled_field(id: &str, label: &str, input: &Markup) -> Markup {
     html! { span.field { label for=(id) { (label) } (input) } }
 }
 
@@ -90,7 +90,7 @@ pub(super) fn table(caption: &str, headers: &[&str], rows: &Markup) -> Markup {
             table.cards {
                 caption { (caption) }
                 thead { tr { @for header in headers { th scope="col" { (header) } } } }
-                tbody { (labelled(headers, rows)) }
+                tbody { (add_column_labels(headers, rows)) }
             }
         }
     }
@@ -98,7 +98,7 @@ pub(super) fn table(caption: &str, headers: &[&str], rows: &Markup) -> Markup {
 
 /// Adds the column name to each cell as `data-label`, which the card layout shows next to the value.
 /// Text is already escaped, so every `<` starts a tag.
-fn labelled(headers: &[&str], rows: &Markup) -> Markup {
+fn add_column_labels(headers: &[&str], rows: &Markup) -> Markup {
     let labels: Vec<String> = headers.iter().map(|header| html! { (header) }.into_string()).collect();
     let mut parts = rows.0.split('<');
     let mut labelled = parts.next().unwrap_or_default().to_owned();
@@ -128,27 +128,27 @@ fn labelled(headers: &[&str], rows: &Markup) -> Markup {
 }
 
 /// Renders a CLI document, with field names converted to words and times in the dashboard's format.
-pub(super) fn document(value: &Value) -> Markup {
-    part(value, false)
+pub(super) fn render_document(value: &Value) -> Markup {
+    render_value(value, false)
 }
 
-fn part(value: &Value, is_verbatim: bool) -> Markup {
+fn render_value(value: &Value, is_verbatim: bool) -> Markup {
     html! {
         @match value {
             Value::Object(fields) => dl {
                 @for (name, value) in fields.iter().filter(|(_, value)| !is_empty(value)) {
-                    dt { @if is_verbatim { (name) } @else { (words(name)) } }
-                    dd { (part(value, is_verbatim || FREE_KEYS.contains(&name.as_str()))) }
+                    dt { @if is_verbatim { (name) } @else { (camel_case_to_words(name)) } }
+                    dd { (render_value(value, is_verbatim || VERBATIM_FIELDS.contains(&name.as_str()))) }
                 }
             },
-            Value::Array(items) if items.iter().all(is_plain) => {
-                @for (at, item) in items.iter().enumerate() { @if at > 0 { ", " } (part(item, is_verbatim)) }
+            Value::Array(items) if items.iter().all(is_scalar) => {
+                @for (at, item) in items.iter().enumerate() { @if at > 0 { ", " } (render_value(item, is_verbatim)) }
             },
-            Value::Array(items) => ol { @for item in items { li { (part(item, is_verbatim)) } } },
+            Value::Array(items) => ol { @for item in items { li { (render_value(item, is_verbatim)) } } },
             Value::String(text) if text.contains('\n') => pre { (text) },
             Value::String(text) if is_verbatim => (text),
             Value::String(text) => {
-                @if let Some(at) = parse_time(text) { (instant(at)) } @else { (prose(text)) }
+                @if let Some(at) = parse_time(text) { (time_element(at)) } @else { (render_message(text)) }
             },
             Value::Bool(is) if !is_verbatim => { @if *is { "yes" } @else { "no" } },
             Value::Null | Value::Bool(_) | Value::Number(_) => (value.to_string()),
@@ -157,7 +157,7 @@ fn part(value: &Value, is_verbatim: bool) -> Markup {
 }
 
 /// Converts a camelCase name to words: `enforcedUpTo` becomes `Enforced up to`.
-pub(super) fn words(name: &str) -> String {
+pub(super) fn camel_case_to_words(name: &str) -> String {
     if !name.bytes().all(|byte| byte.is_ascii_alphabetic()) {
         return name.to_owned();
     }
@@ -177,7 +177,7 @@ fn parse_time(text: &str) -> Option<Time> {
     u64::try_from(since.as_millis()).ok().map(Time)
 }
 
-const fn is_plain(value: &Value) -> bool {
+const fn is_scalar(value: &Value) -> bool {
     !matches!(value, Value::Object(_) | Value::Array(_))
 }
 
@@ -203,10 +203,10 @@ mod tests {
         for shown in [
             badge(Tone::Good, text),
             link(text, text),
-            prose(&format!("{text} `{text}`")),
-            object(&format!("target/{text}")),
+            render_message(&format!("{text} `{text}`")),
+            object_link(&format!("target/{text}")),
             table(text, &[text], &html! { tr { td { (text) } } }),
-            document(&json!({ text: [text, { "a": text }] })),
+            render_document(&json!({ text: [text, { "a": text }] })),
         ] {
             let shown = shown.into_string();
             assert!(!shown.contains("<script") && !shown.contains("\" onclick"), "{shown}");
@@ -216,7 +216,7 @@ mod tests {
     #[test]
     fn times_show_the_zone_and_the_relative_time() {
         let now = Time(1_700_000_000_000);
-        let text = |at| when(at, now).into_string();
+        let text = |at| render_time(at, now).into_string();
         assert!(text(now.0 + 90_000).contains("2023-11-14 22:14:50 UTC</time>"));
         assert!(text(now.0 + 90_000).ends_with("(in 1m 30s)</small>"));
         assert!(text(now.0 - 5_000).ends_with("(5s ago)</small>"));
@@ -225,8 +225,8 @@ mod tests {
 
     #[test]
     fn backticks_in_pairs_become_code() {
-        assert_eq!(prose("run `a b`, not ` this").0, "run <code>a b</code>, not ` this");
-        assert_eq!(prose("`a`").0, "<code>a</code>");
+        assert_eq!(render_message("run `a b`, not ` this").0, "run <code>a b</code>, not ` this");
+        assert_eq!(render_message("`a`").0, "<code>a</code>");
     }
 
     #[test]
@@ -248,7 +248,7 @@ mod tests {
 
     #[test]
     fn documents_format_field_names_and_times_but_not_labels() {
-        let shown = document(
+        let shown = render_document(
             &json!({ "enforcedUpTo": "2026-12-21T14:24:00.000Z", "labels": { "costCentre": "`a`" } }),
         )
         .0;

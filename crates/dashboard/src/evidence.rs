@@ -9,116 +9,122 @@ use api::{
 };
 use axum::http::StatusCode;
 use maud::{Markup, html};
-use model::{State, command::who, finding, name::GrantId, time::Time};
+use model::{State, command::split_actor, finding, name::GrantId, time::Time};
 use node::{
     auth::permission::Action,
     error::CallError,
-    evidence::{Evidence, Sources, USUAL_PERIOD, task_receipt},
-    service::{admin, call::Call},
+    evidence::{DEFAULT_EVIDENCE_PERIOD, EvidenceReport, EvidenceSources, task_receipt},
+    service::{admin, call::ApiCall},
 };
 
 use crate::{
     audit,
-    audit::period::Period,
-    components::{field, prose, resource, table, when},
+    audit::period::TimePeriod,
+    components::{labelled_field, render_message, render_time, resource_link, table},
     export,
-    export::Format,
+    export::ExportFormat,
     history::{
-        audit_address,
-        index::{Among, AuditIndex, Search},
-        scan,
+        audit_url,
+        index::{AuditIndex, AuditSearch, BlockFilter},
+        scan_audit_log,
     },
-    layout::{Page, PageError, page},
+    layout::{PageError, PageResult, render_page},
     request::PageRequest,
 };
 
 /// Maximum number of rows per section on the page. The exported files contain all rows.
-const ROWS: usize = 25;
-const RECORDS: &str = "Audit log";
-const RECEIPTS: &str = "Task receipts";
-const PARTS: [&str; 9] = [
+const MAX_ROWS_PER_SECTION: usize = 25;
+const AUDIT_SECTION: &str = "Audit log";
+const RECEIPTS_SECTION: &str = "Task receipts";
+const SECTIONS: [&str; 9] = [
     "Credentials",
     "Legacy keys",
     "May lease",
     "Rotations",
     "Revocations",
     "Leases",
-    RECEIPTS,
+    RECEIPTS_SECTION,
     "Findings",
-    RECORDS,
+    AUDIT_SECTION,
 ];
 
 /// One row of evidence, used for both the page and the CSV file.
-struct Line {
-    part: &'static str,
+struct EvidenceRow {
+    section: &'static str,
     at_ms: u64,
-    who: String,
+    actor: String,
     object: String,
-    what: String,
+    status: String,
     detail: String,
 }
 
 /// Renders the evidence links for an identity's page. Empty if the user may not read the audit log.
-pub(super) fn links(request: &PageRequest, identity: &str) -> Markup {
+pub(super) fn render_evidence_links(request: &PageRequest, identity: &str) -> Markup {
     html! {
-        @if request.may(Action::ReadAudit) {
-            p { a href=(address(identity, "", "")) { "Evidence for auditors" } ", or as " (files(identity, "")) }
+        @if request.is_allowed(Action::ReadAudit) {
+            p { a href=(evidence_url(identity, "", "")) { "Evidence for auditors" } ", or as " (render_download_links(identity, "")) }
         }
     }
 }
 
-pub(super) async fn show(request: PageRequest) -> Page {
+pub(super) async fn evidence_page(request: PageRequest) -> PageResult {
     // The call holds a concurrency slot while the log is read, which limits the number of concurrent readers.
-    let call = request.context().authorize(&request.with(()), Action::ReadAudit).await?;
-    let (name, now, format) = (request.asked("identity").to_owned(), request.now, Format::asked(&request)?);
+    let call = request.context().authorize(&request.service_request(()), Action::ReadAudit).await?;
+    let (name, now, format) =
+        (request.param("identity").to_owned(), request.now, ExportFormat::from_request(&request)?);
     if name.is_empty() {
-        return page(&request, "Evidence", &form(&request));
+        return render_page(&request, "Evidence", &render_form(&request));
     }
-    let state = call.current_state().await.map_err(|error| call.refuse(&error))?;
-    let from = match request.asked("from") {
-        "" => Ok(Time(now.0.saturating_sub(USUAL_PERIOD.0))),
-        text => Period::parse(text, now, &audit::zone(&request)).map(|period| period.from),
+    let state = call.current_state().await.map_err(|error| call.error_status(&error))?;
+    let from = match request.param("from") {
+        "" => Ok(Time(now.0.saturating_sub(DEFAULT_EVIDENCE_PERIOD.0))),
+        text => TimePeriod::parse(text, now, &audit::user_time_zone(&request)).map(|period| period.from),
     };
     let identity = Kind::Identity.get(&state, &name, now)?.as_ref().and_then(Resource::of);
     let (from, identity) = match (from, identity) {
         (Ok(from), Some(identity)) => (from, identity),
-        (Err(error), _) => return again(&request, StatusCode::BAD_REQUEST, &error.to_string()),
+        (Err(error), _) => return form_with_error(&request, StatusCode::BAD_REQUEST, &error.to_string()),
         (_, None) => {
             let message =
                 format!("there is no identity `{name}`: look for it under Identities, or in the audit log");
-            return again(&request, StatusCode::NOT_FOUND, &message);
+            return form_with_error(&request, StatusCode::NOT_FOUND, &message);
         }
     };
     let chain = admin::audit::verify_audit(&call, v1::VerifyAuditRequest {})
         .await
-        .map_err(|error| call.refuse(&error))?;
+        .map_err(|error| call.error_status(&error))?;
     let gather = move |state: &State, index: &AuditIndex| {
-        let findings = admin::finding::current(&call, state, finding::Kind::ALL);
-        let mut evidence = Evidence::new(sources(state, identity, findings, chain, now)?, from, now);
-        add_receipts(&mut evidence, &call, state).map_err(|error| call.refuse(&error))?;
-        with_records(evidence, state, index)
+        let findings = admin::finding::current_findings(&call, state, finding::Kind::ALL);
+        let mut evidence =
+            EvidenceReport::new(collect_sources(state, identity, findings, chain, now)?, from, now);
+        add_receipts(&mut evidence, &call, state).map_err(|error| call.error_status(&error))?;
+        with_audit_records(evidence, state, index)
     };
     let Some(format) = format else {
-        let evidence = scan(&request, &state, gather).await??;
-        return page(&request, &format!("Evidence of {name}"), &body(&request, &evidence));
+        let evidence = scan_audit_log(&request, &state, gather).await??;
+        return render_page(&request, &format!("Evidence of {name}"), &render_evidence(&request, &evidence));
     };
-    scan(&request, &state, move |state, index| file(&gather(state, index)?, format)).await?
+    scan_audit_log(&request, &state, move |state, index| export_evidence(&gather(state, index)?, format))
+        .await?
 }
 
-fn again(request: &PageRequest, status: StatusCode, message: &str) -> Page {
-    let mut page =
-        page(request, "Evidence", &html! { (form(request)) p.bad role="alert" { (prose(message)) } })?;
+fn form_with_error(request: &PageRequest, status: StatusCode, message: &str) -> PageResult {
+    let mut page = render_page(
+        request,
+        "Evidence",
+        &html! { (render_form(request)) p.bad role="alert" { (render_message(message)) } },
+    )?;
     *page.status_mut() = status;
     Ok(page)
 }
 
-fn sources(
+fn collect_sources(
     state: &State,
     identity: Resource,
     findings: Vec<v1::Finding>,
     chain: v1::VerifyAuditResponse,
     now: Time,
-) -> Result<Sources, PageError> {
+) -> Result<EvidenceSources, PageError> {
     let credentials =
         state.credentials().values().filter(|row| row.identity.as_str() == identity.metadata.name);
     let names: BTreeSet<&str> = credentials.clone().map(|row| row.name.as_str()).collect();
@@ -131,7 +137,7 @@ fn sources(
         state.rotations().values().rev().filter(|row| names.contains(row.credential.as_str())).collect();
     rotations.sort_by_key(|row| row.credential.as_str());
     let revocations = state.revocations().values().rev();
-    Ok(Sources {
+    Ok(EvidenceSources {
         credentials: get(Kind::Credential, &names)?,
         rotations: rotations.into_iter().map(|row| document::rotation::to_wire(state, row)).collect(),
         schedules: get(Kind::Schedule, &schedules)?,
@@ -149,14 +155,13 @@ fn sources(
     })
 }
 
-fn add_receipts(evidence: &mut Evidence, call: &Call, state: &State) -> Result<(), CallError> {
+fn add_receipts(evidence: &mut EvidenceReport, call: &ApiCall, state: &State) -> Result<(), CallError> {
     let (name, from) = (api::parse("identity", &evidence.identity.metadata.name)?, Time(evidence.from.0));
-    evidence.receipts_forgotten_until =
-        Timestamp(state.receipts_forgotten_until(&name).unwrap_or_default().0);
+    evidence.receipts_forgotten_until = Timestamp(state.receipts_evicted_until(&name).unwrap_or_default().0);
     for run in
-        task_receipt::runs(state, |identity, _| *identity == name).iter().filter(|run| run.ends >= from)
+        task_receipt::find_runs(state, |identity, _| *identity == name).iter().filter(|run| run.ends >= from)
     {
-        let jws = task_receipt::sign(&call.context.keys, state, run, call.now())?;
+        let jws = task_receipt::sign_receipt(&call.context.keys, state, run, call.now())?;
         evidence
             .add_receipt(jws)
             .map_err(|error| CallError::Internal(format!("failed to read a task receipt: {error}")))?;
@@ -164,47 +169,52 @@ fn add_receipts(evidence: &mut Evidence, call: &Call, state: &State) -> Result<(
     Ok(())
 }
 
-fn with_records(mut evidence: Evidence, state: &State, index: &AuditIndex) -> Result<Evidence, PageError> {
-    let search = Search {
-        among: Among::All,
+fn with_audit_records(
+    mut evidence: EvidenceReport,
+    state: &State,
+    index: &AuditIndex,
+) -> Result<EvidenceReport, PageError> {
+    let search = AuditSearch {
+        block_filter: BlockFilter::All,
         from: Time(evidence.from.0),
         until: Time::MAX,
         before: u64::MAX,
-        most_found: export::RECORDS,
-        most_read: u64::MAX,
+        max_results: export::MAX_RECORDS,
+        max_records_read: u64::MAX,
     };
-    let found = index.search(state, &search, |it| evidence.covers(it.at, who(&it.actor).0, &it.object));
-    if found.stopped.is_some() {
-        return Err(export::too_long());
+    let found =
+        index.search(state, &search, |it| evidence.covers(it.at, split_actor(&it.actor).0, &it.object));
+    if found.stopped_at.is_some() {
+        return Err(export::too_many_records());
     }
     evidence.records =
         found.records.iter().rev().map(|it| AuditRecord::from(&v1::AuditRecord::from(it))).collect();
     Ok(evidence)
 }
 
-fn file(evidence: &Evidence, format: Format) -> Page {
+fn export_evidence(evidence: &EvidenceReport, format: ExportFormat) -> PageResult {
     let name = format!("evidence-{}", evidence.identity.metadata.name);
     match format {
-        Format::Json => export::json(&name, evidence),
-        Format::Csv => {
-            let rows = lines(evidence).into_iter().map(|it| {
+        ExportFormat::Json => export::json_download(&name, evidence),
+        ExportFormat::Csv => {
+            let rows = evidence_rows(evidence).into_iter().map(|it| {
                 let at = if it.at_ms == 0 { String::new() } else { Time(it.at_ms).to_string() };
-                [it.part.to_owned(), at, it.who, it.object, it.what, it.detail]
+                [it.section.to_owned(), at, it.actor, it.object, it.status, it.detail]
             });
-            Ok(export::csv(&name, ["part", "at", "who", "object", "what", "detail"], rows))
+            Ok(export::csv_download(&name, ["part", "at", "who", "object", "what", "detail"], rows))
         }
     }
 }
 
-fn lines(evidence: &Evidence) -> Vec<Line> {
+fn evidence_rows(evidence: &EvidenceReport) -> Vec<EvidenceRow> {
     let mut lines = Vec::new();
     let mut add = |part, at_ms, [who, object, what, detail]: [&str; 4]| {
-        lines.push(Line {
-            part,
+        lines.push(EvidenceRow {
+            section: part,
             at_ms,
-            who: who.into(),
+            actor: who.into(),
             object: object.into(),
-            what: what.into(),
+            status: what.into(),
             detail: detail.into(),
         });
     };
@@ -256,14 +266,18 @@ fn lines(evidence: &Evidence) -> Vec<Line> {
             [&lease.requester, &format!("lease/{}", lease.id), &lease.state, &detail],
         );
     }
-    if let Some(warning) = evidence.lost_receipts() {
-        add(RECEIPTS, 0, ["", "", "", &warning]);
+    if let Some(warning) = evidence.missing_receipts_warning() {
+        add(RECEIPTS_SECTION, 0, ["", "", "", &warning]);
     }
     for task in &evidence.tasks {
         let who = task.origin.as_ref().map_or(&task.identity, |origin| &origin.by);
         let detail = std::iter::once(task.verdict()).chain(task.gaps.iter().map(String::as_str));
         let detail = detail.collect::<Vec<_>>().join("; ");
-        add(RECEIPTS, task.started.0, [who, &format!("task/{}", task.task), task.result.as_str(), &detail]);
+        add(
+            RECEIPTS_SECTION,
+            task.started.0,
+            [who, &format!("task/{}", task.task), task.result.as_str(), &detail],
+        );
     }
     for finding in &evidence.findings {
         add(
@@ -275,7 +289,7 @@ fn lines(evidence: &Evidence) -> Vec<Line> {
     for record in evidence.records.iter().rev() {
         let refused = record.refused.as_ref().map(|code| format!(", refused: {code}")).unwrap_or_default();
         add(
-            RECORDS,
+            AUDIT_SECTION,
             record.at.0,
             [&record.actor, &record.object, &format!("{}{refused}", record.action), &record.detail],
         );
@@ -288,33 +302,33 @@ fn lines(evidence: &Evidence) -> Vec<Line> {
     lines
 }
 
-fn body(request: &PageRequest, evidence: &Evidence) -> Markup {
-    let (name, lines) = (evidence.identity.metadata.name.as_str(), lines(evidence));
+fn render_evidence(request: &PageRequest, evidence: &EvidenceReport) -> Markup {
+    let (name, lines) = (evidence.identity.metadata.name.as_str(), evidence_rows(evidence));
     html! {
-        (form(request))
+        (render_form(request))
         p {
-            "Identity " (resource(Kind::Identity, name)) ", with its records since " (when(evidence.from.0, request.now))
-            ". All of it: " (files(name, request.asked("from")))
+            "Identity " (resource_link(Kind::Identity, name)) ", with its records since " (render_time(evidence.from.0, request.now))
+            ". All of it: " (render_download_links(name, request.param("from")))
         }
-        (audit::verdict(&evidence.chain))
-        (crate::components::document(&serde_json::to_value(&evidence.identity.spec).unwrap_or_default()))
-        @for part in PARTS {
-            @let rows: Vec<&Line> = lines.iter().filter(|line| line.part == part).collect();
+        (audit::render_chain_status(&evidence.chain))
+        (crate::components::render_document(&serde_json::to_value(&evidence.identity.spec).unwrap_or_default()))
+        @for part in SECTIONS {
+            @let rows: Vec<&EvidenceRow> = lines.iter().filter(|line| line.section == part).collect();
             h2 { (part) " " small { (rows.len()) } }
-            @if rows.is_empty() { p { "None." } } @else { (part_table(request, part, &rows[..rows.len().min(ROWS)])) }
-            @if rows.len() > ROWS { p { "and " (rows.len() - ROWS) " more, in the files" } }
+            @if rows.is_empty() { p { "None." } } @else { (render_section_table(request, part, &rows[..rows.len().min(MAX_ROWS_PER_SECTION)])) }
+            @if rows.len() > MAX_ROWS_PER_SECTION { p { "and " (rows.len() - MAX_ROWS_PER_SECTION) " more, in the files" } }
         }
-        p { a href=(audit_address(&[("object", &format!("identity/{name}"))])) { "What people did to this identity" } }
+        p { a href=(audit_url(&[("object", &format!("identity/{name}"))])) { "What people did to this identity" } }
     }
 }
 
 /// Renders one section as a table, omitting columns that are empty in all of its rows.
-fn part_table(request: &PageRequest, part: &str, lines: &[&Line]) -> Markup {
-    type Column = (&'static str, fn(&Line) -> &str);
+fn render_section_table(request: &PageRequest, part: &str, lines: &[&EvidenceRow]) -> Markup {
+    type Column = (&'static str, fn(&EvidenceRow) -> &str);
     let columns: [Column; 4] = [
-        ("Who", |it| &it.who),
+        ("Who", |it| &it.actor),
         ("Object", |it| &it.object),
-        ("What", |it| &it.what),
+        ("What", |it| &it.status),
         ("Detail", |it| &it.detail),
     ];
     let columns: Vec<_> =
@@ -325,33 +339,33 @@ fn part_table(request: &PageRequest, part: &str, lines: &[&Line]) -> Markup {
     let rows = html! {
         @for it in lines {
             tr {
-                @if is_dated { td { (when(it.at_ms, request.now)) } }
-                @for (_, text) in &columns { td { (prose(text(it))) } }
+                @if is_dated { td { (render_time(it.at_ms, request.now)) } }
+                @for (_, text) in &columns { td { (render_message(text(it))) } }
             }
         }
     };
     html! { div.records { (table(part, &headers, &rows)) } }
 }
 
-fn form(request: &PageRequest) -> Markup {
+fn render_form(request: &PageRequest) -> Markup {
     html! {
         form.audit-filter action="/ui/evidence" {
-            (field("search", "Identity", &html! {
-                input id="search" name="identity" value=(request.asked("identity")) required;
+            (labelled_field("search", "Identity", &html! {
+                input id="search" name="identity" value=(request.param("identity")) required;
             }))
-            (field("from", "Records since", &html! {
-                input id="from" name="from" value=(request.asked("from")) placeholder="90d, or 2027-01-31";
+            (labelled_field("from", "Records since", &html! {
+                input id="from" name="from" value=(request.param("from")) placeholder="90d, or 2027-01-31";
             }))
             button { "Show" }
         }
     }
 }
 
-fn files(identity: &str, from: &str) -> Markup {
-    html! { a href=(address(identity, from, "csv")) { "CSV" } " · " a href=(address(identity, from, "json")) { "JSON" } }
+fn render_download_links(identity: &str, from: &str) -> Markup {
+    html! { a href=(evidence_url(identity, from, "csv")) { "CSV" } " · " a href=(evidence_url(identity, from, "json")) { "JSON" } }
 }
 
-fn address(identity: &str, from: &str, format: &str) -> String {
+fn evidence_url(identity: &str, from: &str, format: &str) -> String {
     let all = [("identity", identity), ("from", from), ("format", format)];
     let params: Vec<_> = all.into_iter().filter(|(_, value)| !value.is_empty()).collect();
     format!("/ui/evidence?{}", serde_urlencoded::to_string(params).unwrap_or_default())

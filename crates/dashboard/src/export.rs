@@ -8,25 +8,25 @@ use axum::{
 use serde::Serialize;
 
 use crate::{
-    layout::{Page, PageError},
+    layout::{PageError, PageResult},
     request::PageRequest,
 };
 
 /// Maximum number of audit records in one file.
-pub(super) const RECORDS: usize = 50_000;
+pub(super) const MAX_RECORDS: usize = 50_000;
 /// Characters that start a formula in spreadsheets, including their full-width forms.
-const FORMULA: [char; 8] = ['=', '+', '-', '@', '＝', '＋', '－', '＠'];
+const FORMULA_PREFIXES: [char; 8] = ['=', '+', '-', '@', '＝', '＋', '－', '＠'];
 
 #[derive(Clone, Copy)]
-pub(super) enum Format {
+pub(super) enum ExportFormat {
     Csv,
     Json,
 }
 
-impl Format {
+impl ExportFormat {
     /// Reads the `format` query parameter. Returns `None` if the user wants the HTML page.
-    pub(super) fn asked(request: &PageRequest) -> Result<Option<Self>, PageError> {
-        match request.asked("format") {
+    pub(super) fn from_request(request: &PageRequest) -> Result<Option<Self>, PageError> {
+        match request.param("format") {
             "" => Ok(None),
             "csv" => Ok(Some(Self::Csv)),
             "json" => Ok(Some(Self::Json)),
@@ -39,41 +39,41 @@ impl Format {
 }
 
 /// The error for an export that is too large. A truncated file would be misleading, so none is produced.
-pub(super) fn too_long() -> PageError {
+pub(super) fn too_many_records() -> PageError {
     PageError::new(
         StatusCode::BAD_REQUEST,
-        format!("there are more than {RECORDS} records: choose a shorter period"),
+        format!("there are more than {MAX_RECORDS} records: choose a shorter period"),
     )
 }
 
 /// `name` must be safe to use in an HTTP header.
-pub(super) fn json(name: &str, value: &impl Serialize) -> Page {
+pub(super) fn json_download(name: &str, value: &impl Serialize) -> PageResult {
     let text = serde_json::to_string_pretty(value).map_err(|error| {
         PageError::new(
             StatusCode::INTERNAL_SERVER_ERROR,
             format!("failed to serialize the export as JSON: {error}"),
         )
     })?;
-    Ok((headers("application/json", &format!("{name}.json")), text).into_response())
+    Ok((download_headers("application/json", &format!("{name}.json")), text).into_response())
 }
 
 /// Writes RFC 4180 CSV with a byte order mark, from which spreadsheets detect the encoding.
 /// The first column never holds user input and is not escaped.
-pub(super) fn csv<const N: usize>(
+pub(super) fn csv_download<const N: usize>(
     name: &str,
     columns: [&str; N],
     rows: impl Iterator<Item = [String; N]>,
 ) -> axum::response::Response {
     let mut text = format!("\u{feff}{}\r\n", columns.join(","));
     for row in rows {
-        let cells = row.iter().enumerate().map(|(at, it)| if at == 0 { it.clone() } else { cell(it) });
+        let cells = row.iter().enumerate().map(|(at, it)| if at == 0 { it.clone() } else { escape_cell(it) });
         text.push_str(&cells.collect::<Vec<_>>().join(","));
         text.push_str("\r\n");
     }
-    (headers("text/csv; charset=utf-8", &format!("{name}.csv")), text).into_response()
+    (download_headers("text/csv; charset=utf-8", &format!("{name}.csv")), text).into_response()
 }
 
-fn headers(content_type: &str, file_name: &str) -> [(header::HeaderName, String); 2] {
+fn download_headers(content_type: &str, file_name: &str) -> [(header::HeaderName, String); 2] {
     [
         (header::CONTENT_TYPE, content_type.to_owned()),
         (header::CONTENT_DISPOSITION, format!("attachment; filename=\"{file_name}\"")),
@@ -82,13 +82,13 @@ fn headers(content_type: &str, file_name: &str) -> [(header::HeaderName, String)
 
 /// Quotes a cell and adds apostrophes to force text. Some spreadsheets start a new cell after each semicolon, tab or
 /// line break, even inside quotes, so each such piece is checked.
-fn cell(text: &str) -> String {
+fn escape_cell(text: &str) -> String {
     let is_number = text.contains(|c: char| c.is_ascii_digit())
         && text.chars().all(|c| c.is_ascii_digit() || " .,:/%eE-".contains(c));
     let mut escaped =
-        String::from(if is_number && !text.trim_start().starts_with(FORMULA) { "'" } else { "" });
+        String::from(if is_number && !text.trim_start().starts_with(FORMULA_PREFIXES) { "'" } else { "" });
     for piece in text.split_inclusive([';', '\t', '\r', '\n']) {
-        if piece.trim_start_matches(|c: char| c.is_whitespace() || c == '"').starts_with(FORMULA) {
+        if piece.trim_start_matches(|c: char| c.is_whitespace() || c == '"').starts_with(FORMULA_PREFIXES) {
             escaped.push('\'');
         }
         escaped.push_str(piece);
@@ -114,7 +114,7 @@ mod tests {
             ("2026-10-01T22:00:00.000Z", r#""2026-10-01T22:00:00.000Z""#),
             ("", r#""""#),
         ] {
-            assert_eq!(cell(text), written);
+            assert_eq!(escape_cell(text), written);
         }
     }
 }

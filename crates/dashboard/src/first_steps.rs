@@ -5,23 +5,23 @@ use api::resource::Kind;
 use maud::{Markup, html};
 use model::{
     State,
-    process::rotation::Stage,
+    process::rotation::RotationStage,
     resource::credential::Credential,
     time::{Span, Time},
 };
 use node::auth::permission::Action;
 
 use crate::{
-    changes::{Change, button},
-    components::{link, resource},
+    changes::{Change, change_button},
+    components::{link, resource_link},
     request::PageRequest,
 };
 
 /// The guide is hidden on clusters with more credentials than this.
-const FEW: usize = 10;
-const REVIEW_IN: Span = Span::days(180);
+const MAX_CREDENTIALS_FOR_GUIDE: usize = 10;
+const EXAMPLE_REVIEW_PERIOD: Span = Span::days(180);
 
-const ROLES: &str = "\
+const EXAMPLE_ROLES_SCRIPT: &str = "\
 (umask 077 && openssl rand -hex 24 > revolve.password)
 psql -q -v ON_ERROR_STOP=1 <<EOF
 CREATE ROLE revolve LOGIN CREATEROLE PASSWORD '$(cat revolve.password)';
@@ -30,7 +30,7 @@ CREATE ROLE first_app LOGIN;
 GRANT first_app TO revolve WITH ADMIN OPTION;
 EOF";
 
-const TARGET: &str = "\
+const EXAMPLE_TARGET: &str = "\
 apiVersion: revolve/v1
 kind: Target
 metadata: {name: pg-main}
@@ -40,21 +40,21 @@ spec:
   adminPassword: {file: revolve.password}";
 
 /// Whether to show the guide: the cluster is small and no rotation has published a value yet.
-pub(super) fn are_open(state: &State) -> bool {
-    state.credentials().len() <= FEW
-        && state.rotations().values().all(|row| !row.passed.contains(Stage::Publish))
+pub(super) fn should_show(state: &State) -> bool {
+    state.credentials().len() <= MAX_CREDENTIALS_FOR_GUIDE
+        && state.rotations().values().all(|row| !row.passed.contains(RotationStage::Publish))
 }
 
-pub(super) fn show(request: &PageRequest, state: &State) -> Markup {
+pub(super) fn render_guide(request: &PageRequest, state: &State) -> Markup {
     let target = state.targets().values().next().map(|row| &row.name);
     let mut credentials = state.credentials().values();
     let scheduled = credentials.find_map(|row| Some((row, state.schedule_of(&row.name)?)));
     let credential = scheduled.map(|(row, _)| row).or_else(|| state.credentials().values().next());
     let (current_step, instructions) = match (target, credential, scheduled) {
-        (_, _, Some((row, schedule))) => (3, rotate(request, row, schedule.name.as_str())),
-        (_, Some(row), None) => (2, declare_schedule(row.name.as_str())),
-        (Some(target), None, None) => (1, declare_credential(target.as_str(), request.now)),
-        (None, None, None) => (0, declare_target()),
+        (_, _, Some((row, schedule))) => (3, render_rotation_step(request, row, schedule.name.as_str())),
+        (_, Some(row), None) => (2, render_schedule_step(row.name.as_str())),
+        (Some(target), None, None) => (1, render_credential_step(target.as_str(), request.now)),
+        (None, None, None) => (0, render_target_step()),
     };
     let steps = [
         (
@@ -71,13 +71,13 @@ pub(super) fn show(request: &PageRequest, state: &State) -> Markup {
             h2 { "Your first rotation" }
             p {
                 "Run the commands where " code { "revolve status" } " answers; this page follows."
-                @if !request.may(Action::Apply) { " They need the token of an admin or operator." }
+                @if !request.is_allowed(Action::Apply) { " They need the token of an admin or operator." }
             }
             ol.first-steps {
                 @for (at, (title, kind, name)) in steps.into_iter().enumerate() {
                     li id={ "first-step-" (at) } aria-current=[(at == current_step).then_some("step")] {
                         b { (title) }
-                        @if let Some(name) = name { " " span.good { "✓ done" } ": " (resource(kind, name)) }
+                        @if let Some(name) = name { " " span.good { "✓ done" } ": " (resource_link(kind, name)) }
                         @if at == current_step { (instructions) }
                     }
                 }
@@ -86,20 +86,20 @@ pub(super) fn show(request: &PageRequest, state: &State) -> Markup {
     }
 }
 
-fn declare_target() -> Markup {
+fn render_target_step() -> Markup {
     html! {
         p {
             "A target is a system that accepts logins. This example takes a PostgreSQL; " code { "revolve target explain --help" }
             " names the other kinds. Make a role for Revolve, and one to try it on:"
         }
-        pre { code { (ROLES) } }
+        pre { code { (EXAMPLE_ROLES_SCRIPT) } }
         p { "Then declare it, with the host and port at which the nodes reach it:" }
-        (apply(TARGET))
+        (render_apply_command(EXAMPLE_TARGET))
     }
 }
 
-fn declare_credential(target: &str, now: Time) -> Markup {
-    let review = now.plus(REVIEW_IN).to_string();
+fn render_credential_step(target: &str, now: Time) -> Markup {
+    let review = now.plus(EXAMPLE_REVIEW_PERIOD).to_string();
     let review = review.split('T').next().unwrap_or_default();
     let documents = format!(
         "apiVersion: revolve/v1
@@ -125,11 +125,11 @@ spec:
             "A credential is a login at the target, and its identity says who answers for it. Name a user that exists there and that \
              nothing depends on: its password will change."
         }
-        (apply(&documents))
+        (render_apply_command(&documents))
     }
 }
 
-fn declare_schedule(credential: &str) -> Markup {
+fn render_schedule_step(credential: &str) -> Markup {
     let document = format!(
         "apiVersion: revolve/v1
 kind: Schedule
@@ -138,22 +138,22 @@ spec:
   credential: '{credential}'
   timing: {{cron: '0 9 * * 1', timeZone: UTC}}"
     );
-    html! { p { "This one rotates it each Monday:" } (apply(&document)) }
+    html! { p { "This one rotates it each Monday:" } (render_apply_command(&document)) }
 }
 
-fn rotate(request: &PageRequest, row: &Credential, schedule: &str) -> Markup {
+fn render_rotation_step(request: &PageRequest, row: &Credential, schedule: &str) -> Markup {
     html! {
         @if let Some(id) = row.rotation {
             p { "It has begun: follow " (link(&format!("/ui/rotations/{id}"), &id.to_string())) "." }
         } @else {
             p { "See that nothing is missing, then rotate without waiting for the schedule:" }
             pre { code { "revolve credential check " (row.name) "\nrevolve schedule trigger " (schedule) " --wait" } }
-            (button(request, Change::Trigger, schedule))
+            (change_button(request, Change::Trigger, schedule))
         }
         p { "Afterwards an admin reads the new value with " code { "revolve secret get " (row.name) } "." }
     }
 }
 
-fn apply(documents: &str) -> Markup {
+fn render_apply_command(documents: &str) -> Markup {
     html! { pre { code { "revolve apply -f - <<'EOF'\n" (documents) "\nEOF" } } }
 }

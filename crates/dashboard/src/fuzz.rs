@@ -3,7 +3,7 @@
 /// Panics if a period parsed for the audit page does not end after it starts.
 pub fn period(text: &str) {
     let (now, zone) = (model::time::Time(1_800_000_000_000), jiff::tz::TimeZone::UTC);
-    if let Ok(period) = crate::audit::period::Period::parse(text, now, &zone) {
+    if let Ok(period) = crate::audit::period::TimePeriod::parse(text, now, &zone) {
         assert!(period.from < period.until);
     }
 }

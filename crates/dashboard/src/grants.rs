@@ -20,19 +20,19 @@ use model::{
 use node::auth::permission::Action;
 
 use crate::{
-    changes::{Change, button, form},
-    components::{badge, field, link, prose, resource, table, when},
+    changes::{Change, change_button, change_form},
+    components::{badge, labelled_field, link, render_message, render_time, resource_link, table},
     history,
-    layout::{Page, PageError, live, live_in, page},
+    layout::{PageError, PageResult, live_region, live_region_with_stage, render_page},
     request::PageRequest,
     search,
 };
 
-const ROWS: usize = 100;
+const MAX_ROWS: usize = 100;
 
-pub(super) async fn list(request: PageRequest) -> Page {
+pub(super) async fn list_page(request: PageRequest) -> PageResult {
     let state = request.state().await?;
-    let text = request.asked("q").to_lowercase();
+    let text = request.param("q").to_lowercase();
     let matches_query = |row: &&Grant| {
         let id = row.id.to_string();
         let all = [id.as_str(), &row.requester, &row.role, row.target.as_str(), &row.ticket, &row.reason]
@@ -43,11 +43,11 @@ pub(super) async fn list(request: PageRequest) -> Page {
     let all = state.grants().range(..GrantId::FIRST_LEASE).rev().map(|(_, row)| row);
     let mut found: Vec<&Grant> = all.filter(matches_query).collect();
     found.sort_by_key(|it| (it.stage != GrantStage::Requested, it.stage.is_terminal() || it.is_sealed()));
-    let more = found.len().saturating_sub(ROWS);
-    found.truncate(ROWS);
+    let more = found.len().saturating_sub(MAX_ROWS);
+    found.truncate(MAX_ROWS);
     let undecided = found.iter().filter(|it| it.stage == GrantStage::Requested).map(|it| it.target.clone());
     let undecided: BTreeSet<_> = undecided.collect();
-    let tenants = context::tenants(&request, &state, undecided).await?;
+    let tenants = context::find_tenants(&request, &state, undecided).await?;
     let rows = html! {
         @for grant in &found {
             tr {
@@ -55,34 +55,34 @@ pub(super) async fn list(request: PageRequest) -> Page {
                 td { (grant.requester) }
                 td {
                     (grant.role) " at " a href={ "/ui/targets/" (grant.target) } { (grant.target) }
-                    @if let Some(at) = tenants.get(&grant.target) { " " small { (context::names(&at.environments)) } }
+                    @if let Some(at) = tenants.get(&grant.target) { " " small { (context::render_names(&at.environments)) } }
                 }
                 td { (grant.reason) }
-                td { (standing(grant)) }
-                td { (when(grant.requested.0, request.now)) }
+                td { (status_badge(grant)) }
+                td { (render_time(grant.requested.0, request.now)) }
                 td {
-                    @if let Some((_, at)) = &grant.ended { "ended " (when(at.0, request.now)) }
-                    @else { (when(grant.ends_by_itself().unwrap_or_default().0, request.now)) }
+                    @if let Some((_, at)) = &grant.ended { "ended " (render_time(at.0, request.now)) }
+                    @else { (render_time(grant.stage_expires_at().unwrap_or_default().0, request.now)) }
                 }
             }
         }
     };
     let headers = ["Grant", "Who", "Where", "Reason", "State", "Requested", "Ends"];
     let body = html! {
-        (search::form(&request, &[]))
-        (live(&request, &html! {
+        (search::render_form(&request, &[]))
+        (live_region(&request, &html! {
             @if !found.is_empty() { div.records { (table("Break-glass grants, the open ones first", &headers, &rows)) } }
             @else if text.is_empty() { p { "Nobody has requested access." } }
             @else { p { "No grant matches." } }
             @if more > 0 { p { "and " (more) " more: search to find them" } }
         }))
-        (ask(&request, &state))
+        (render_request_form(&request, &state))
     };
-    page(&request, "Break-glass", &body)
+    render_page(&request, "Break-glass", &body)
 }
 
-fn ask(request: &PageRequest, state: &State) -> Markup {
-    if !request.may(Action::RequestGrant) {
+fn render_request_form(request: &PageRequest, state: &State) -> Markup {
+    if !request.is_allowed(Action::RequestGrant) {
         return html! {};
     }
     let roles = state
@@ -95,20 +95,20 @@ fn ask(request: &PageRequest, state: &State) -> Markup {
         @if roles.is_empty() {
             p { "No target has break-glass yet: name its " code { "breakGlassRoles" } " where you declare it." }
         } @else {
-            (form(request, Change::Ask, "", &html! {
-                (field("login", "Target and role", &html! {
+            (change_form(request, Change::Ask, "", &html! {
+                (labelled_field("login", "Target and role", &html! {
                     select id="login" name="login" required { @for role in &roles { option { (role) } } }
                 }))
-                (field("duration", &format!("Duration, at most {}", caps::GRANT_MAX), &html! {
+                (labelled_field("duration", &format!("Duration, at most {}", caps::GRANT_MAX), &html! {
                     input id="duration" name="duration" value="1h" required;
                 }))
-                (field("ticket", "Ticket", &html! { input id="ticket" name="ticket" required maxlength="200"; }))
+                (labelled_field("ticket", "Ticket", &html! { input id="ticket" name="ticket" required maxlength="200"; }))
             }))
         }
     }
 }
 
-fn standing(grant: &Grant) -> Markup {
+fn status_badge(grant: &Grant) -> Markup {
     let is_withdrawn = matches!(&grant.ended, Some((GrantEnd::Ended { .. }, _)));
     let (tone, text) = match grant.stage {
         GrantStage::Lapsed if is_withdrawn => (Tone::Plain, "withdrawn"),
@@ -128,74 +128,74 @@ fn standing(grant: &Grant) -> Markup {
     badge(tone, text)
 }
 
-pub(super) async fn show(request: PageRequest, Path(id): Path<String>) -> Page {
+pub(super) async fn detail_page(request: PageRequest, Path(id): Path<String>) -> PageResult {
     let state = request.state().await?;
-    let unknown = || PageError::unknown("grant", &id);
+    let unknown = || PageError::not_found("grant", &id);
     let row = id.parse().ok().and_then(|id| state.grants().get(&id)).ok_or_else(unknown)?;
     let stage = row.stage.as_str();
-    let blocker = obstacle(&request, &state, row);
+    let blocker = decision_blocker(&request, &state, row);
     let context = if matches!(row.stage, GrantStage::Requested | GrantStage::AwaitingReview) {
-        context::of(&request, &state, row, blocker.is_none()).await?
+        context::render_context(&request, &state, row, blocker.is_none()).await?
     } else {
         html! {}
     };
-    let history = history::of(&request, &format!("grant/{}", row.id)).await;
-    let body = live_in(
+    let history = history::render_object_history(&request, &format!("grant/{}", row.id)).await;
+    let body = live_region_with_stage(
         &request,
         stage,
         &html! {
-            (facts(&request, row))
+            (render_details(&request, row))
             (context)
-            (what_next(&request, &state, row, blocker))
+            (render_actions(&request, &state, row, blocker))
             (history)
         },
     );
     let noun = if row.lease.is_some() { "Lease" } else { "Grant" };
-    page(&request, &format!("{noun} {id}"), &body)
+    render_page(&request, &format!("{noun} {id}"), &body)
 }
 
-fn facts(request: &PageRequest, row: &Grant) -> Markup {
+fn render_details(request: &PageRequest, row: &Grant) -> Markup {
     let (wire, now) = (v1::Grant::from(row), request.now);
-    let lapses = row.ends_by_itself().filter(|_| row.stage == GrantStage::Requested);
+    let lapses = row.stage_expires_at().filter(|_| row.stage == GrantStage::Requested);
     html! {
         dl id="facts" {
-            dt { "State" } dd { (standing(row)) }
+            dt { "State" } dd { (status_badge(row)) }
             dt { "Who" } dd { (wire.requester) }
-            dt { "Where" } dd { (wire.role) " at " (resource(Kind::Target, &wire.target)) }
+            dt { "Where" } dd { (wire.role) " at " (resource_link(Kind::Target, &wire.target)) }
             dt { "For" } dd { (Span(wire.duration_ms)) @if lapses.is_some() { " from the approval on" } }
             @if let Some(lease) = &row.lease {
-                dt { "Identity" } dd { (resource(Kind::Identity, lease.identity.as_str())) }
-                dt { "Template" } dd { (resource(Kind::LeaseTemplate, lease.template.as_str())) }
+                dt { "Identity" } dd { (resource_link(Kind::Identity, lease.identity.as_str())) }
+                dt { "Template" } dd { (resource_link(Kind::LeaseTemplate, lease.template.as_str())) }
                 dt { "Task" } dd { (lease.task) @if !lease.step.is_empty() { ", " (lease.step) } }
             }
             @if !wire.reason.is_empty() { dt { "Reason" } dd { (wire.reason) } }
             @if !wire.ticket.is_empty() { dt { "Ticket" } dd { (wire.ticket) } }
             @if wire.threshold > 0 { dt { "Envelope" } dd { (wire.threshold) " of its holders open it together" } }
             @for holder in &wire.holders { dt { "Holder" } dd { (holder) } }
-            dt { "Requested" } dd { (when(wire.requested_ms, now)) }
-            @if let Some(at) = lapses { dt { "Request ends" } dd { (when(at.0, now)) ", unless somebody decides" } }
+            dt { "Requested" } dd { (render_time(wire.requested_ms, now)) }
+            @if let Some(at) = lapses { dt { "Request ends" } dd { (render_time(at.0, now)) ", unless somebody decides" } }
             @if wire.decided_ms > 0 && row.lease.is_none() {
                 dt { @if row.stage == GrantStage::Denied { "Denied" } @else { "Approved" } }
-                dd { "by " (wire.decided_by) ", " (when(wire.decided_ms, now)) }
+                dd { "by " (wire.decided_by) ", " (render_time(wire.decided_ms, now)) }
             }
-            @if wire.expires_ms > 0 && wire.ended_ms == 0 { dt { "Ends" } dd { (when(wire.expires_ms, now)) } }
-            @if wire.revealed_ms > 0 { dt { "Login shown" } dd { "to " (wire.requester) ", " (when(wire.revealed_ms, now)) } }
-            @if wire.ended_ms > 0 { dt { "Ended" } dd { (wire.end_reason) ", " (when(wire.ended_ms, now)) } }
-            @if wire.refused_ms > 0 { dt { "Login refused" } dd { (when(wire.refused_ms, now)) } }
+            @if wire.expires_ms > 0 && wire.ended_ms == 0 { dt { "Ends" } dd { (render_time(wire.expires_ms, now)) } }
+            @if wire.revealed_ms > 0 { dt { "Login shown" } dd { "to " (wire.requester) ", " (render_time(wire.revealed_ms, now)) } }
+            @if wire.ended_ms > 0 { dt { "Ended" } dd { (wire.end_reason) ", " (render_time(wire.ended_ms, now)) } }
+            @if wire.refused_ms > 0 { dt { "Login refused" } dd { (render_time(wire.refused_ms, now)) } }
             @if wire.reviewed_ms > 0 { dt { "Reviewed" } dd { (wire.reviewed_by) ": " (wire.review_note) } }
-            @if !wire.failure.is_empty() { dt { "Failed" } dd { (prose(&wire.failure)) } }
-            @for note in &wire.notes { dt { "Note" } dd { (prose(note)) } }
+            @if !wire.failure.is_empty() { dt { "Failed" } dd { (render_message(&wire.failure)) } }
+            @for note in &wire.notes { dt { "Note" } dd { (render_message(note)) } }
         }
     }
 }
 
 /// Returns the reason why the user may neither decide on nor review the grant.
-fn obstacle(request: &PageRequest, state: &State, row: &Grant) -> Option<&'static str> {
+fn decision_blocker(request: &PageRequest, state: &State, row: &Grant) -> Option<&'static str> {
     if state.is_same_person(&row.requester, &request.caller.principal) {
         Some("This is your request: someone else must decide.")
-    } else if !request.may(Action::DecideGrant) {
+    } else if !request.is_allowed(Action::DecideGrant) {
         Some("Approvers and admins decide and review it.")
-    } else if !reaches(request, state, row) {
+    } else if !token_covers_grant(request, state, row) {
         Some("Your token is limited to other owners or environments: another approver must decide.")
     } else {
         None
@@ -203,37 +203,40 @@ fn obstacle(request: &PageRequest, state: &State, row: &Grant) -> Option<&'stati
 }
 
 /// Whether the limits of the user's token allow changing the grant.
-pub(super) fn reaches(request: &PageRequest, state: &State, row: &Grant) -> bool {
+pub(super) fn token_covers_grant(request: &PageRequest, state: &State, row: &Grant) -> bool {
     let (id, reason) = (row.id, String::new());
     let end = if id.is_lease() {
         EndLeases { id: Some(id), identity: None, task: String::new(), step: String::new(), reason }.into()
     } else {
         EndGrant { id, reason }.into()
     };
-    state.tokens().get(&request.caller.token).is_some_and(|token| state.beyond(token, &end).is_none())
+    state
+        .tokens()
+        .get(&request.caller.token)
+        .is_some_and(|token| state.scope_violation(token, &end).is_none())
 }
 
-fn what_next(request: &PageRequest, state: &State, row: &Grant, blocker: Option<&str>) -> Markup {
+fn render_actions(request: &PageRequest, state: &State, row: &Grant, blocker: Option<&str>) -> Markup {
     let (id, is_own) = (row.id.to_string(), state.is_same_person(&row.requester, &request.caller.principal));
-    let may_end = row.stage == GrantStage::Active && reaches(request, state, row);
+    let may_end = row.stage == GrantStage::Active && token_covers_grant(request, state, row);
     if row.lease.is_some() {
-        return html! { @if may_end { (button(request, Change::EndLease, &id)) } };
+        return html! { @if may_end { (change_button(request, Change::EndLease, &id)) } };
     }
     let (deciding, reviewing) = (row.stage == GrantStage::Requested, row.stage == GrantStage::AwaitingReview);
     html! {
         @if let Some(blocker) = blocker {
             @if deciding || reviewing { p { (blocker) } }
-            @if is_own && deciding { (button(request, Change::Withdraw, &id)) }
+            @if is_own && deciding { (change_button(request, Change::Withdraw, &id)) }
         } @else if deciding {
             h2 { "Your decision" }
-            div { (button(request, Change::Approve, &id)) }
-            div { (button(request, Change::Deny, &id)) }
+            div { (change_button(request, Change::Approve, &id)) }
+            div { (change_button(request, Change::Deny, &id)) }
         } @else if reviewing {
             h2 { "Your review" }
             p { "Check in the target's own log what " code { (row.principal.as_deref().unwrap_or("its user")) } " did." }
-            (button(request, Change::Review, &id))
+            (change_button(request, Change::Review, &id))
         }
-        @if may_end { (button(request, Change::End, &id)) }
+        @if may_end { (change_button(request, Change::End, &id)) }
         @if row.stage == GrantStage::Active && is_own && row.revealed.is_none() && !row.is_sealed() {
             p { "The login is shown once, and on no page: " code { "revolve breakglass reveal " (id) } }
         }

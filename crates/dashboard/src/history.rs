@@ -14,77 +14,77 @@ use maud::{Markup, html};
 use model::{
     State,
     audit::AuditRecord,
-    command::who,
+    command::split_actor,
     time::{Span, Time},
 };
 use node::auth::permission::Action;
 
 use self::{
-    index::{Among, AuditIndex, Found, Search},
-    related::{Related, is_shown},
+    index::{AuditIndex, AuditSearch, AuditSearchResult, BlockFilter},
+    related::{RelatedRecords, is_visible_to},
 };
-use crate::{components::when, layout::PageError, request::PageRequest};
+use crate::{components::render_time, layout::PageError, request::PageRequest};
 
 /// The number of entries shown expanded, and the number listed in total.
-const OPEN_LINES: usize = 6;
-const LINES: usize = 40;
+const EXPANDED_ENTRIES: usize = 6;
+const MAX_ENTRIES: usize = 40;
 /// Maximum number of audit records read for one list.
-const READ: u64 = 4_096;
+const MAX_RECORDS_READ: u64 = 4_096;
 /// How far back the list goes on the user's first visit.
-const FIRST_VISIT: Span = Span::days(1);
+const FIRST_VISIT_LOOKBACK: Span = Span::days(1);
 
 /// Renders the changes that people made to `object`, such as `credential/orders-db`.
-pub(super) async fn of(request: &PageRequest, object: &str) -> Markup {
+pub(super) async fn render_object_history(request: &PageRequest, object: &str) -> Markup {
     let (state, object_name) = (request.local_state(), object.to_owned());
     let token = request.caller.token.clone();
-    let found = scan(request, &state, move |state, index| {
-        let (related, token) = (Related::to(state, &object_name), state.tokens().get(&token));
-        let search = newest(related.among(), related.began);
+    let found = scan_audit_log(request, &state, move |state, index| {
+        let (related, token) = (RelatedRecords::for_object(state, &object_name), state.tokens().get(&token));
+        let search = newest_records_search(related.block_filter(), related.earliest);
         index.search(state, &search, |it| {
-            related.contains(it) && token.is_some_and(|token| is_shown(state, token, it))
+            related.contains(it) && token.is_some_and(|token| is_visible_to(state, token, it))
         })
     });
     html! {
         section.history id="history" aria-labelledby="history-title" {
             h2 id="history-title" { "Who did what" }
-            (list(request, &state, "history", found.await, "Nobody has changed it by hand."))
+            (render_entries(request, &state, "history", found.await, "Nobody has changed it by hand."))
             (audit_link(request, &[("object", object), ("nodes", "yes")], "All its records in the audit log"))
         }
     }
 }
 
 /// Renders the changes that other people made since the user's last visit.
-pub(super) async fn since_last_visit(request: &PageRequest) -> Markup {
-    let (state, last) = (request.local_state(), last_visit::ended(request));
-    let from = last.unwrap_or(Time(request.now.0.saturating_sub(FIRST_VISIT.0)));
+pub(super) async fn render_since_last_visit(request: &PageRequest) -> Markup {
+    let (state, last) = (request.local_state(), last_visit::previous_visit_end(request));
+    let from = last.unwrap_or(Time(request.now.0.saturating_sub(FIRST_VISIT_LOOKBACK.0)));
     let token = request.caller.token.clone();
-    let found = scan(request, &state, move |state, index| {
-        let Some(token) = state.tokens().get(&token) else { return Found::default() };
+    let found = scan_audit_log(request, &state, move |state, index| {
+        let Some(token) = state.tokens().get(&token) else { return AuditSearchResult::default() };
         let is_by_other_user =
-            |it: &AuditRecord| who(&it.actor).0 != token.principal && is_shown(state, token, it);
-        index.search(state, &newest(Among::People, from), is_by_other_user)
+            |it: &AuditRecord| split_actor(&it.actor).0 != token.principal && is_visible_to(state, token, it);
+        index.search(state, &newest_records_search(BlockFilter::People, from), is_by_other_user)
     });
     let period = last.map_or_else(|| "24h".to_owned(), |at| at.to_string());
     html! {
         section.history id="since" aria-labelledby="since-title" {
             h2 id="since-title" {
-                @if let Some(last) = last { "Since you were last here " small { (when(last.0, request.now)) } }
+                @if let Some(last) = last { "Since you were last here " small { (render_time(last.0, request.now)) } }
                 @else { "What others did in the last 24 hours" }
             }
-            (list(request, &state, "since", found.await, "Nobody else has changed anything."))
+            (render_entries(request, &state, "since", found.await, "Nobody else has changed anything."))
             (audit_link(request, &[("when", &period)], "This time in the audit log"))
         }
     }
 }
 
 /// Runs `work` with the audit index on the blocking thread pool.
-pub(super) async fn scan<T: Send + 'static>(
+pub(super) async fn scan_audit_log<T: Send + 'static>(
     request: &PageRequest,
     state: &Arc<State>,
     work: impl FnOnce(&State, &AuditIndex) -> T + Send + 'static,
 ) -> Result<T, PageError> {
     let (context, state) = (Arc::clone(request.context()), Arc::clone(state));
-    AuditIndex::start(&context);
+    AuditIndex::ensure_started(&context);
     tokio::task::spawn_blocking(move || work(&state, &context.audit_index)).await.map_err(|error| {
         let message = format!("failed to read the audit log: {error}; see this node's log");
         PageError::new(StatusCode::INTERNAL_SERVER_ERROR, message)
@@ -92,22 +92,29 @@ pub(super) async fn scan<T: Send + 'static>(
 }
 
 /// Returns the URL of the audit page with the given filters.
-pub(super) fn audit_address(filters: &[(&str, &str)]) -> String {
+pub(super) fn audit_url(filters: &[(&str, &str)]) -> String {
     format!("/ui/audit?{}", serde_urlencoded::to_string(filters).unwrap_or_default())
 }
 
-const fn newest(among: Among, from: Time) -> Search {
-    Search { among, from, until: Time::MAX, before: u64::MAX, most_found: LINES, most_read: READ }
+const fn newest_records_search(among: BlockFilter, from: Time) -> AuditSearch {
+    AuditSearch {
+        block_filter: among,
+        from,
+        until: Time::MAX,
+        before: u64::MAX,
+        max_results: MAX_ENTRIES,
+        max_records_read: MAX_RECORDS_READ,
+    }
 }
 
-fn list(
+fn render_entries(
     request: &PageRequest,
     state: &State,
     id: &str,
-    found: Result<Found, PageError>,
+    found: Result<AuditSearchResult, PageError>,
     empty_text: &str,
 ) -> Markup {
-    let Found { records, stopped } = match found {
+    let AuditSearchResult { records, stopped_at: stopped } = match found {
         Ok(found) => found,
         Err(error) => return error.into_parts().1,
     };
@@ -116,28 +123,28 @@ fn list(
             ol.deeds {
                 @for entry in records {
                     li id={ (id) "-" (entry.sequence) } {
-                        span.at { (when(entry.at.0, request.now)) }
+                        span.at { (render_time(entry.at.0, request.now)) }
                         span {
-                            strong { (who(&entry.actor).0) } " " (record::deed(state, entry))
-                            @if !entry.detail.is_empty() { " " span.why { (record::detail(state, &entry.detail)) } }
+                            strong { (split_actor(&entry.actor).0) } " " (record::render_action(state, entry))
+                            @if !entry.detail.is_empty() { " " span.why { (record::render_detail(state, &entry.detail)) } }
                         }
                     }
                 }
             }
         }
     };
-    let (expanded, more) = records.split_at(records.len().min(OPEN_LINES));
+    let (expanded, more) = records.split_at(records.len().min(EXPANDED_ENTRIES));
     html! {
         @if !expanded.is_empty() { (lines(expanded)) } @else if stopped.is_none() { p { (empty_text) } }
         @if !more.is_empty() {
             details id={ (id) "-more" } { summary { "and " (more.len()) " more" } (lines(more)) }
         }
         @if let Some((_, at)) = stopped {
-            p { small { "Looked back to " (when(at.0, request.now)) ". Earlier actions are not listed." } }
+            p { small { "Looked back to " (render_time(at.0, request.now)) ". Earlier actions are not listed." } }
         }
     }
 }
 
 fn audit_link(request: &PageRequest, filters: &[(&str, &str)], text: &str) -> Markup {
-    html! { @if request.may(Action::ReadAudit) { p { a href=(audit_address(filters)) { (text) } } } }
+    html! { @if request.is_allowed(Action::ReadAudit) { p { a href=(audit_url(filters)) { (text) } } } }
 }

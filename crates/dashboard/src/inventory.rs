@@ -18,7 +18,7 @@ use axum::extract::Path;
 use maud::{Markup, html};
 use model::{
     State,
-    feed::event::{Revocation, Subject},
+    feed::event::{Revocation, RevocationSubject},
     name::IdentityName,
     resource::{identity::Identity, schedule::Schedule},
     time::Time,
@@ -26,55 +26,56 @@ use model::{
 use serde_json::Value;
 
 use crate::{
-    changes::{Change, button, form, guarded},
-    components::{badge, document, resource, table, when},
+    changes::{Change, change_button, change_form, collapsed_change_form},
+    components::{badge, render_document, render_time, resource_link, table},
     evidence, findings, history,
-    layout::{Page, PageError, live, page},
+    layout::{PageError, PageResult, live_region, render_page},
     request::PageRequest,
     search,
     search::SearchFilter,
 };
 
-const ROWS: usize = 50;
+const MAX_ROWS: usize = 50;
 /// Rows per list on a detail page.
-const BESIDE: usize = 20;
+const MAX_DETAIL_ROWS: usize = 20;
 
-fn kind_of(plural: &str) -> Result<Kind, PageError> {
+fn kind_from_plural(plural: &str) -> Result<Kind, PageError> {
     let found = Kind::ALL.into_iter().find(|kind| kind.plural() == plural);
-    found.ok_or_else(|| PageError::unknown("page", plural))
+    found.ok_or_else(|| PageError::not_found("page", plural))
 }
 
-pub(super) async fn list(request: PageRequest, Path(plural): Path<String>) -> Page {
-    let kind = kind_of(&plural)?;
+pub(super) async fn list_page(request: PageRequest, Path(plural): Path<String>) -> PageResult {
+    let kind = kind_from_plural(&plural)?;
     let state = request.state().await?;
     if kind == Kind::Credential {
-        return credentials::list(&request, &state).await;
+        return credentials::list_page(&request, &state).await;
     }
     let (filter, after, now) =
-        (SearchFilter::of(&request, &state)?, request.asked("after").to_owned(), request.now);
-    let mut all = search::scan(&state, move |state| find(state, kind, &filter, &after, now)).await??;
-    let has_more = all.len() > ROWS;
-    all.truncate(ROWS);
+        (SearchFilter::from_request(&request, &state)?, request.param("after").to_owned(), request.now);
+    let mut all =
+        search::scan_state(&state, move |state| find_resources(state, kind, &filter, &after, now)).await??;
+    let has_more = all.len() > MAX_ROWS;
+    all.truncate(MAX_ROWS);
     let columns = VisibleColumns {
         when: all.iter().any(|it| it.summary.moment.is_some()),
         labels: all.iter().any(|it| !it.metadata.labels.is_empty()),
     };
-    let rows = html! { @for it in &all { (row(&state, it, columns, now)) } };
+    let rows = html! { @for it in &all { (render_row(&state, it, columns, now)) } };
     let headers = ["Name", "About", "State"].into_iter();
     let headers = headers.chain(columns.when.then_some("When")).chain(columns.labels.then_some("Labels"));
     let body = html! {
-        (search::form_of(&request, kind, &[]))
-        @if all.is_empty() { (search::nothing(&request, &state, kind)) }
+        (search::render_resource_form(&request, kind, &[]))
+        @if all.is_empty() { (search::render_empty_message(&request, &state, kind)) }
         @else { div.resources { (table(kind.about(), &headers.collect::<Vec<_>>(), &rows)) } }
         @if let Some(last) = all.last().filter(|_| has_more) {
-            p { a href=(search::address_with(&request, &[("after", &last.metadata.name)])) rel="next" { "More" } }
+            p { a href=(search::url_with_params(&request, &[("after", &last.metadata.name)])) rel="next" { "More" } }
         }
     };
-    page(&request, &capital(&plural), &body)
+    render_page(&request, &capitalize(&plural), &body)
 }
 
 /// Returns one page of matches, plus one extra row if there are more.
-fn find(
+fn find_resources(
     state: &State,
     kind: Kind,
     filter: &SearchFilter,
@@ -87,12 +88,12 @@ fn find(
             name => Bound::Excluded(api::parse("after", name)?),
         };
         let rows = state.identities().range((after, Bound::Unbounded));
-        let rows = rows.filter(|(_, row)| filter.takes_identity(state, row)).take(ROWS + 1);
+        let rows = rows.filter(|(_, row)| filter.matches_identity(state, row)).take(MAX_ROWS + 1);
         rows.filter_map(|(name, _)| kind.get(state, name.as_str(), now).transpose())
             .collect::<Result<_, _>>()?
     } else {
-        let rows = kind.list_wanted(state, after, now, |name| filter.takes(state, kind, name))?;
-        rows.take(ROWS + 1).map(|(_, it)| it).collect()
+        let rows = kind.list_wanted(state, after, now, |name| filter.matches_resource(state, kind, name))?;
+        rows.take(MAX_ROWS + 1).map(|(_, it)| it).collect()
     };
     Ok(found.iter().filter_map(Resource::of).collect())
 }
@@ -103,26 +104,26 @@ struct VisibleColumns {
     labels: bool,
 }
 
-fn row(state: &State, item: &Resource, columns: VisibleColumns, now: Time) -> Markup {
+fn render_row(state: &State, item: &Resource, columns: VisibleColumns, now: Time) -> Markup {
     let Summary { about, moment, .. } = &item.summary;
     html! {
         tr {
-            th scope="row" { (resource(item.kind, &item.metadata.name)) }
+            th scope="row" { (resource_link(item.kind, &item.metadata.name)) }
             td {
                 div {
                     (about)
-                    @if let Some(row) = identity(state, item) { small.below.purpose { (row.purpose) } }
+                    @if let Some(row) = find_identity(state, item) { small.below.purpose { (row.purpose) } }
                 }
             }
-            td { (standing(state, item, now)) }
-            @if columns.when { td { @if let Some(Moment { what, at, .. }) = moment { span { (what) " " (when(at.0, now)) } } } }
-            @if columns.labels { td { (labels(item)) } }
+            td { (render_status(state, item, now)) }
+            @if columns.when { td { @if let Some(Moment { what, at, .. }) = moment { span { (what) " " (render_time(at.0, now)) } } } }
+            @if columns.labels { td { (format_labels(item)) } }
         }
     }
 }
 
-fn standing(state: &State, item: &Resource, now: Time) -> Markup {
-    if let Some(row) = identity(state, item) {
+fn render_status(state: &State, item: &Resource, now: Time) -> Markup {
+    if let Some(row) = find_identity(state, item) {
         return match (state.is_locked(&row.name), row.review_by <= now) {
             (true, _) => badge(Tone::Bad, "locked"),
             (false, true) => badge(Tone::Warn, "review overdue"),
@@ -130,7 +131,8 @@ fn standing(state: &State, item: &Resource, now: Time) -> Markup {
         };
     }
     let name = item.metadata.name.parse().ok().filter(|_| item.kind == Kind::Consumer);
-    let problem_badge = name.and_then(|name| consumer::trouble(state, state.consumers().get(&name)?, now));
+    let problem_badge =
+        name.and_then(|name| consumer::render_problem_badge(state, state.consumers().get(&name)?, now));
     let Summary { state: text, tone, .. } = &item.summary;
     html! {
         @if let Some(problem_badge) = problem_badge { span { (problem_badge) " " (text) } }
@@ -138,30 +140,33 @@ fn standing(state: &State, item: &Resource, now: Time) -> Markup {
     }
 }
 
-fn identity<'a>(state: &'a State, item: &Resource) -> Option<&'a Identity> {
+fn find_identity<'a>(state: &'a State, item: &Resource) -> Option<&'a Identity> {
     state.identities().get(&item.metadata.name.parse().ok().filter(|_| item.kind == Kind::Identity)?)
 }
 
-fn labels(item: &Resource) -> String {
+fn format_labels(item: &Resource) -> String {
     item.metadata.labels.iter().map(|(name, value)| format!("{name}={value}")).collect::<Vec<_>>().join(", ")
 }
 
-fn capital(text: &str) -> String {
+fn capitalize(text: &str) -> String {
     let mut letters = text.chars();
     letters.next().map(|first| first.to_uppercase().chain(letters).collect()).unwrap_or_default()
 }
 
-pub(super) async fn show(request: PageRequest, Path((plural, name)): Path<(String, String)>) -> Page {
-    let kind = kind_of(&plural)?;
+pub(super) async fn detail_page(
+    request: PageRequest,
+    Path((plural, name)): Path<(String, String)>,
+) -> PageResult {
+    let kind = kind_from_plural(&plural)?;
     let state = request.state().await?;
     let found = kind.get(&state, &name, request.now)?;
     let item =
-        found.as_ref().and_then(Resource::of).ok_or_else(|| PageError::unknown(kind.as_str(), &name))?;
+        found.as_ref().and_then(Resource::of).ok_or_else(|| PageError::not_found(kind.as_str(), &name))?;
     let object = format!("{kind}/{name}");
     let (details, findings, history) = tokio::join!(
-        beside(&request, &state, kind, &name),
-        findings::about(&request, &object),
-        history::of(&request, &object)
+        render_kind_details(&request, &state, kind, &name),
+        findings::render_object_findings(&request, &object),
+        history::render_object_history(&request, &object)
     );
     let details = details?;
     let non_null = |value: Option<Value>| value.filter(|value| !value.is_null());
@@ -170,92 +175,98 @@ pub(super) async fn show(request: PageRequest, Path((plural, name)): Path<(Strin
     // A credential's page renders its full status itself.
     let shows_generic_status = kind != Kind::Credential;
     let body = html! {
-        @if shows_generic_status { p id="summary" { (item.summary.about) " " (standing(&state, &item, request.now)) } }
+        @if shows_generic_status { p id="summary" { (item.summary.about) " " (render_status(&state, &item, request.now)) } }
         div id="about-findings" { (findings) }
         div id="beside" { (details) }
         div id="about-history" { (history) }
         h2 { "Declaration" }
-        @if !item.metadata.labels.is_empty() { p { "Labels: " (labels(&item)) } }
-        @if let Some(spec) = non_null(spec) { (document(&spec)) }
+        @if !item.metadata.labels.is_empty() { p { "Labels: " (format_labels(&item)) } }
+        @if let Some(spec) = non_null(spec) { (render_document(&spec)) }
         @if let Some(status) = non_null(status).filter(|_| shows_generic_status) {
-            details id="status" { summary { "Status in full" } (document(&status)) }
+            details id="status" { summary { "Status in full" } (render_document(&status)) }
         }
     };
-    page(&request, &format!("{} {name}", capital(kind.as_str())), &live(&request, &body))
+    render_page(&request, &format!("{} {name}", capitalize(kind.as_str())), &live_region(&request, &body))
 }
 
 /// Renders the kind-specific part of a detail page: related objects and available actions.
 #[expect(clippy::wildcard_enum_match_arm, reason = "a new kind needs nothing here")]
-async fn beside(
+async fn render_kind_details(
     request: &PageRequest,
     state: &Arc<State>,
     kind: Kind,
     name: &str,
 ) -> Result<Markup, PageError> {
-    let unknown = || PageError::unknown(kind.as_str(), name);
+    let unknown = || PageError::not_found(kind.as_str(), name);
     Ok(match kind {
         Kind::Credential => {
             let row = state.credentials().get(&api::parse("name", name)?).ok_or_else(unknown)?;
-            credential::show(request, state, row).await?
+            credential::render_details(request, state, row).await?
         }
         Kind::Schedule => {
             let row = state.schedules().get(&api::parse("name", name)?).ok_or_else(unknown)?;
             html! {
-                p { "It rotates " (resource(Kind::Credential, row.credential.as_str())) }
-                div.actions id="actions" { (steer(request, row)) }
+                p { "It rotates " (resource_link(Kind::Credential, row.credential.as_str())) }
+                div.actions id="actions" { (render_schedule_actions(request, row)) }
             }
         }
-        Kind::Consumer => consumer::show(
+        Kind::Consumer => consumer::render_details(
             request,
             state,
             state.consumers().get(&api::parse("name", name)?).ok_or_else(unknown)?,
         ),
         Kind::Target => {
-            let credentials = credentials::below(request, state, kind, name).await?;
-            html! { div.actions id="actions" { (check(request, kind, name)) } (credentials) }
+            let credentials = credentials::render_embedded_list(request, state, kind, name).await?;
+            html! { div.actions id="actions" { (render_check_form(request, kind, name)) } (credentials) }
         }
         Kind::Identity => {
-            let credentials = credentials::below(request, state, kind, name).await?;
+            let credentials = credentials::render_embedded_list(request, state, kind, name).await?;
             let row = state.identities().get(&api::parse("name", name)?).ok_or_else(unknown)?;
-            html! { (of_identity(request, state, row)) (credentials) (evidence::links(request, name)) }
+            html! { (render_identity_details(request, state, row)) (credentials) (evidence::render_evidence_links(request, name)) }
         }
         _ => html! {},
     })
 }
 
-fn of_identity(request: &PageRequest, state: &State, row: &Identity) -> Markup {
+fn render_identity_details(request: &PageRequest, state: &State, row: &Identity) -> Markup {
     let name = row.name.as_str();
-    let lock =
-        state.holds().find(|it| matches!(&it.subject, Subject::Identity(locked) if *locked == row.name));
+    let lock = state
+        .active_holds()
+        .find(|it| matches!(&it.subject, RevocationSubject::Identity(locked) if *locked == row.name));
     html! {
         dl id="facts" {
-            @if let Some(lock) = lock { dt { "Locked" } dd { (hold(request, lock)) } }
+            @if let Some(lock) = lock { dt { "Locked" } dd { (render_hold(request, lock)) } }
             dt { "Purpose" } dd { (row.purpose) }
-            dt { "Review by" } dd { (when(row.review_by.0, request.now)) }
+            dt { "Review by" } dd { (render_time(row.review_by.0, request.now)) }
             dt { "Leases" } dd { a href={ "/ui/leases?q=" (name) } { "Its leases" } }
         }
         div.actions id="actions" {
-            @if lock.is_some() { (button(request, Change::Unlock, name)) }
-            @else { (guarded(request, Change::Lock, name, "Lock it")) }
+            @if lock.is_some() { (change_button(request, Change::Unlock, name)) }
+            @else { (collapsed_change_form(request, Change::Lock, name, "Lock it")) }
         }
     }
 }
 
 /// Renders who placed a hold, when and why.
-fn hold(request: &PageRequest, revocation: &Revocation) -> Markup {
-    html! { "by " (revocation.by) ", " (when(revocation.at.0, request.now)) ": " q { (revocation.reason) } " (" a href={ "/ui/revocations/" (revocation.id) } { (revocation.id) } ")." }
+fn render_hold(request: &PageRequest, revocation: &Revocation) -> Markup {
+    html! { "by " (revocation.by) ", " (render_time(revocation.at.0, request.now)) ": " q { (revocation.reason) } " (" a href={ "/ui/revocations/" (revocation.id) } { (revocation.id) } ")." }
 }
 
-fn check(request: &PageRequest, kind: Kind, name: &str) -> Markup {
-    form(request, Change::Check, name, &html! { input type="hidden" name="kind" value=(kind.as_str()); })
+fn render_check_form(request: &PageRequest, kind: Kind, name: &str) -> Markup {
+    change_form(
+        request,
+        Change::Check,
+        name,
+        &html! { input type="hidden" name="kind" value=(kind.as_str()); },
+    )
 }
 
 /// Renders a schedule's trigger and pause or resume forms. Pausing and resuming redirect back to the current page.
-fn steer(request: &PageRequest, schedule: &Schedule) -> Markup {
+fn render_schedule_actions(request: &PageRequest, schedule: &Schedule) -> Markup {
     let name = schedule.name.as_str();
-    let back = html! { input type="hidden" name="back" value=(request.address.split('?').next().unwrap_or_default()); };
+    let back = html! { input type="hidden" name="back" value=(request.path_and_query.split('?').next().unwrap_or_default()); };
     html! {
-        (button(request, Change::Trigger, name))
-        (form(request, if schedule.paused.is_some() { Change::Resume } else { Change::Pause }, name, &back))
+        (change_button(request, Change::Trigger, name))
+        (change_form(request, if schedule.paused.is_some() { Change::Resume } else { Change::Pause }, name, &back))
     }
 }

@@ -5,48 +5,49 @@ use axum::{
     http::{HeaderValue, StatusCode, header},
     response::{IntoResponse, Redirect, Response},
 };
-use http_api::problem::Problem;
+use http_api::problem::ProblemResponse;
 use maud::{DOCTYPE, Markup, PreEscaped, html};
 use tonic::Status;
 
-pub(super) use crate::live::{live, live_in};
+pub(super) use crate::live::{live_region, live_region_with_stage};
 use crate::{
     HOME,
-    components::prose,
-    findings, guarded,
-    live::{frame_parts, status_line, trouble},
+    components::render_message,
+    findings,
+    live::{render_connection_warnings, render_frame_parts, render_status_line},
     login, menu, notice,
     request::PageRequest,
+    with_security_headers,
 };
 
-pub(super) type Page = Result<Response, PageError>;
+pub(super) type PageResult = Result<Response, PageError>;
 
 /// Renders a full page with navigation. For a live refresh, renders only the parts that can change.
 #[expect(clippy::unnecessary_wraps, reason = "handlers return its result directly")]
-pub(super) fn page(request: &PageRequest, title: &str, body: &Markup) -> Page {
-    let count = findings::count(request);
-    let content = html! { h1 { (title) } (without_repeated_caption(title, body)) };
-    if request.renews {
-        return Ok(respond(
+pub(super) fn render_page(request: &PageRequest, title: &str, body: &Markup) -> PageResult {
+    let count = findings::attention_count(request);
+    let content = html! { h1 { (title) } (hide_repeated_caption(title, body)) };
+    if request.is_refresh {
+        return Ok(html_response(
             StatusCode::OK,
-            html! { (frame_parts(request, count)) div id="content" { (content) } },
+            html! { (render_frame_parts(request, count)) div id="content" { (content) } },
         ));
     }
-    let (notices, cookies) = notice::take(request);
+    let (notices, cookies) = notice::take_notices(request);
     let inner = html! {
         header data-now=(request.now.0) {
             a.brand href=(HOME) { "Revolve" }
-            (menu::menu(request, count))
-            (status_line(request))
+            (menu::render_menu(request, count))
+            (render_status_line(request))
             form.me method="post" action="/ui/leave" {
                 span { (request.caller.principal) " (" (request.caller.role.as_str()) ")" }
                 button { "Sign out" }
             }
         }
-        main id="main" tabindex="-1" { (trouble(request)) (notices) div id="content" { (content) } }
+        main id="main" tabindex="-1" { (render_connection_warnings(request)) (notices) div id="content" { (content) } }
     };
     let title = if count == 0 { title.to_owned() } else { format!("({count}) {title}") };
-    let mut response = whole(StatusCode::OK, &title, &inner);
+    let mut response = render_html_document(StatusCode::OK, &title, &inner);
     for cookie in cookies {
         response.headers_mut().append(header::SET_COOKIE, cookie);
     }
@@ -54,22 +55,22 @@ pub(super) fn page(request: &PageRequest, title: &str, body: &Markup) -> Page {
 }
 
 /// Visually hides a table caption that repeats the page title. Screen readers still read it.
-fn without_repeated_caption(title: &str, body: &Markup) -> Markup {
+fn hide_repeated_caption(title: &str, body: &Markup) -> Markup {
     let title = html! { (title) }.into_string();
     PreEscaped(body.0.replace(&format!("<caption>{title}"), &format!("<caption class=\"hidden\">{title}")))
 }
 
 /// Renders a page without navigation, for sign-in and errors.
-pub(super) fn bare(status: StatusCode, title: &str, body: &Markup) -> Response {
+pub(super) fn render_bare_page(status: StatusCode, title: &str, body: &Markup) -> Response {
     let inner = html! {
         header { a.brand href=(HOME) { "Revolve" } }
         main.narrow id="main" tabindex="-1" { h1 { (title) } (body) }
     };
-    whole(status, title, &inner)
+    render_html_document(status, title, &inner)
 }
 
-fn whole(status: StatusCode, title: &str, inner: &Markup) -> Response {
-    let version = node::version::current();
+fn render_html_document(status: StatusCode, title: &str, inner: &Markup) -> Response {
+    let version = node::version::current_version();
     let page = html! {
         (DOCTYPE)
         html lang="en" {
@@ -88,50 +89,54 @@ fn whole(status: StatusCode, title: &str, inner: &Markup) -> Response {
             }
         }
     };
-    respond(status, page)
+    html_response(status, page)
 }
 
-pub(super) fn respond(status: StatusCode, page: Markup) -> Response {
-    (status, [(header::CONTENT_TYPE, "text/html; charset=utf-8")], with_marks_shown(&page.into_string()))
+pub(super) fn html_response(status: StatusCode, page: Markup) -> Response {
+    (
+        status,
+        [(header::CONTENT_TYPE, "text/html; charset=utf-8")],
+        replace_invisible_chars(&page.into_string()),
+    )
         .into_response()
 }
 
 /// Replaces characters that hide or reorder text, so that a crafted reason cannot mislead an approver.
-fn with_marks_shown(page: &str) -> String {
+fn replace_invisible_chars(page: &str) -> String {
     page.replace(|c| matches!(c, '\u{200b}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}'), "\u{fffd}")
 }
 
 /// The fallback handler for paths that match neither a page nor a gRPC method.
-pub async fn unknown(request: Request) -> Response {
+pub async fn handle_unknown_path(request: Request) -> Response {
     let is_grpc = |content_type: &HeaderValue| content_type.as_bytes().starts_with(b"application/grpc");
     if request.headers().get(header::CONTENT_TYPE).is_some_and(is_grpc) {
         return Status::unimplemented("unknown gRPC method").into_http();
     }
     let path = request.uri().path();
-    guarded(match path.strip_suffix('/').filter(|path| path.starts_with(HOME)) {
+    with_security_headers(match path.strip_suffix('/').filter(|path| path.starts_with(HOME)) {
         Some(path) => Redirect::to(path).into_response(),
-        None => PageError::unknown("page", path).into_response(),
+        None => PageError::not_found("page", path).into_response(),
     })
 }
 
 #[derive(Debug)]
-pub(super) struct PageError(Box<Problem>);
+pub(super) struct PageError(Box<ProblemResponse>);
 
 impl PageError {
     pub(super) fn new(status: StatusCode, message: String) -> Self {
-        Self(Box::new(Problem::new(status, "", message, "")))
+        Self(Box::new(ProblemResponse::new(status, "", message, "")))
     }
 
-    pub(super) fn unknown(kind: &str, name: &str) -> Self {
+    pub(super) fn not_found(kind: &str, name: &str) -> Self {
         Self::new(StatusCode::NOT_FOUND, format!("there is no {kind} `{name}`"))
     }
 
     /// Returns the status, and the rendered message with the suggested next step.
     pub(super) fn into_parts(self) -> (StatusCode, Markup) {
-        let (status, problem) = (self.0.status(), self.0.document());
+        let (status, problem) = (self.0.status(), self.0.into_document());
         let explanation = html! {
-            p role="alert" { (prose(&problem.detail)) }
-            @if !problem.remedy.is_empty() { p { "Next: " (prose(&problem.remedy)) } }
+            p role="alert" { (render_message(&problem.detail)) }
+            @if !problem.remedy.is_empty() { p { "Next: " (render_message(&problem.remedy)) } }
         };
         (status, explanation)
     }
@@ -148,8 +153,8 @@ impl From<Status> for PageError {
     }
 }
 
-impl From<Problem> for PageError {
-    fn from(problem: Problem) -> Self {
+impl From<ProblemResponse> for PageError {
+    fn from(problem: ProblemResponse) -> Self {
         Self(Box::new(problem))
     }
 }
@@ -172,6 +177,6 @@ impl IntoResponse for PageError {
             (explanation)
             p { a href=(HOME) { "Back to the overview" } " · " a href=(login::PATH) { "Sign in as someone else" } }
         };
-        bare(status, title, &body)
+        render_bare_page(status, title, &body)
     }
 }

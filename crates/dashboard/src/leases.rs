@@ -6,19 +6,19 @@ use model::{name::GrantId, process::grant::Grant};
 use node::auth::permission::Action;
 
 use crate::{
-    changes::{Change, button},
-    components::{badge, link, resource, table, when},
-    grants::reaches,
-    layout::{Page, page},
+    changes::{Change, change_button},
+    components::{badge, link, render_time, resource_link, table},
+    grants::token_covers_grant,
+    layout::{PageResult, render_page},
     request::PageRequest,
     search,
 };
 
-const ROWS: usize = 50;
+const MAX_ROWS: usize = 50;
 
-pub(super) async fn list(request: PageRequest) -> Page {
+pub(super) async fn list_page(request: PageRequest) -> PageResult {
     let state = request.state().await?;
-    let (text, only_open) = (request.asked("q").to_lowercase(), request.asked("state") == "open");
+    let (text, only_open) = (request.param("q").to_lowercase(), request.param("state") == "open");
     let leases = state.grants().range(GrantId::FIRST_LEASE..).rev();
     let leases = leases.filter(|(_, row)| !only_open || row.ended.is_none());
     let matches_query = |row: &&Grant| {
@@ -30,26 +30,26 @@ pub(super) async fn list(request: PageRequest) -> Page {
     };
     let mut leases = leases.map(|(_, row)| row).filter(|row| text.is_empty() || matches_query(row));
     let found: Vec<_> =
-        leases.by_ref().take(ROWS).filter_map(|row| Some((row, v1::Lease::of(row)?))).collect();
+        leases.by_ref().take(MAX_ROWS).filter_map(|row| Some((row, v1::Lease::of(row)?))).collect();
     let more = leases.count();
-    let may_end = request.may(Action::EndLease);
+    let may_end = request.is_allowed(Action::EndLease);
     let headers = ["Lease", "Identity", "Where", "Task", "State", "Ends"].into_iter();
     let headers: Vec<&str> = headers.chain(may_end.then_some("Action")).collect();
     let rows = html! {
         @for (row, lease) in &found {
             tr {
                 td { (link(&format!("/ui/leases/{}", lease.id), &lease.id)) }
-                td { (resource(Kind::Identity, &lease.identity)) }
-                td { (lease.role) " at " (resource(Kind::Target, &lease.target)) }
+                td { (resource_link(Kind::Identity, &lease.identity)) }
+                td { (lease.role) " at " (resource_link(Kind::Target, &lease.target)) }
                 td { (lease.task) @if !lease.step.is_empty() { ", " (lease.step) } }
                 td { (badge(if lease.state == "active" { Tone::Good } else { Tone::Plain }, &lease.state)) }
-                td { @if lease.state == "ended" { (lease.end_reason) } @else { (when(lease.expires_ms, request.now)) } }
-                @if may_end { td { @if lease.state == "active" && reaches(&request, &state, row) { (button(&request, Change::EndLease, &lease.id)) } } }
+                td { @if lease.state == "ended" { (lease.end_reason) } @else { (render_time(lease.expires_ms, request.now)) } }
+                @if may_end { td { @if lease.state == "active" && token_covers_grant(&request, &state, row) { (change_button(&request, Change::EndLease, &lease.id)) } } }
             }
         }
     };
     let body = html! {
-        (search::form(&request, &[("state", "State", &["open"])]))
+        (search::render_form(&request, &[("state", "State", &["open"])]))
         @if found.is_empty() && text.is_empty() && !only_open { p { "No lease was issued yet." } }
         @else if found.is_empty() { p { "No leases match." } }
         @else {
@@ -57,5 +57,5 @@ pub(super) async fn list(request: PageRequest) -> Page {
             @if more > 0 { p { "and " (more) " more: search to find them" } }
         }
     };
-    page(&request, "Leases", &body)
+    render_page(&request, "Leases", &body)
 }

@@ -19,18 +19,18 @@ mod history;
 mod inventory;
 mod layout;
 mod leases;
-mod links;
 mod live;
 mod login;
 mod menu;
 mod notice;
+mod oidc;
 mod overview;
 mod owners;
-mod provider;
 mod request;
 mod revocations;
 mod rotations;
 mod search;
+mod sign_in_links;
 #[cfg(test)]
 mod tests;
 mod timeline;
@@ -45,22 +45,22 @@ use axum::{
     response::{Redirect, Response},
     routing::{get, post},
 };
-use causes::SurveyCache;
-use grants::rights::RoleRights;
+use causes::FindingsCache;
+use grants::rights::RoleRightsCache;
 use history::index::AuditIndex;
-pub use layout::unknown;
-use links::Links;
+pub use layout::handle_unknown_path;
 use node::service::context::ServiceContext;
 #[cfg(test)]
 use providers as _;
-use revocations::AnswerTimes;
-use timeline::Calendars;
+use revocations::EnforcementTimes;
+use sign_in_links::PendingSignIns;
+use timeline::CalendarCache;
 
 /// The path of the home page, and the prefix of all other pages.
 const HOME: &str = "/ui";
 
 /// These headers forbid content from other origins, framing by other sites, and caching.
-const HEADERS: [(HeaderName, &str); 5] = [
+const SECURITY_HEADERS: [(HeaderName, &str); 5] = [
     (
         header::CONTENT_SECURITY_POLICY,
         "default-src 'self'; base-uri 'none'; form-action 'self'; frame-ancestors 'none'",
@@ -74,24 +74,24 @@ const HEADERS: [(HeaderName, &str); 5] = [
 /// The node's services, with the dashboard's own in-memory state.
 pub(crate) struct DashboardContext {
     node: Arc<ServiceContext>,
-    links: Links,
-    calendars: Calendars,
-    answer_times: AnswerTimes,
-    surveys: SurveyCache,
+    links: PendingSignIns,
+    calendars: CalendarCache,
+    answer_times: EnforcementTimes,
+    surveys: FindingsCache,
     audit_index: AuditIndex,
-    role_rights: RoleRights,
+    role_rights: RoleRightsCache,
 }
 
 impl DashboardContext {
     fn new(node: &Arc<ServiceContext>) -> Arc<Self> {
         Arc::new(Self {
             node: Arc::clone(node),
-            links: Links::default(),
-            calendars: Calendars::default(),
-            answer_times: AnswerTimes::default(),
-            surveys: SurveyCache::default(),
+            links: PendingSignIns::default(),
+            calendars: CalendarCache::default(),
+            answer_times: EnforcementTimes::default(),
+            surveys: FindingsCache::default(),
             audit_index: AuditIndex::default(),
-            role_rights: RoleRights::default(),
+            role_rights: RoleRightsCache::default(),
         })
     }
 }
@@ -110,47 +110,47 @@ pub fn routes(node: &Arc<ServiceContext>) -> Router {
 
 fn router(context: &Arc<DashboardContext>) -> Router {
     let pages = Router::new()
-        .route("/ui", get(overview::show))
-        .route("/ui/timeline", get(timeline::show))
-        .route("/ui/rotations", get(rotations::list))
-        .route("/ui/rotations/{id}", get(rotations::show))
-        .route("/ui/revocations", get(revocations::list))
-        .route("/ui/revocations/{id}", get(revocations::show))
-        .route("/ui/grants", get(grants::list))
-        .route("/ui/grants/{id}", get(grants::show))
-        .route("/ui/leases", get(leases::list))
-        .route("/ui/leases/{id}", get(grants::show))
-        .route("/ui/findings", get(findings::list))
-        .route("/ui/pulse", get(live::pulse))
-        .route("/ui/cluster", get(cluster::show))
-        .route("/ui/audit", get(audit::show))
-        .route("/ui/evidence", get(evidence::show))
-        .route("/ui/do/{what}", post(changes::make))
-        .route("/ui/done/{id}", get(changes::report))
-        .route("/ui/{kind}", get(inventory::list))
-        .route("/ui/{kind}/{name}", get(inventory::show))
-        .route_layer(from_fn_with_state(Arc::clone(context), history::last_visit::remember))
+        .route("/ui", get(overview::overview_page))
+        .route("/ui/timeline", get(timeline::calendar_page))
+        .route("/ui/rotations", get(rotations::list_page))
+        .route("/ui/rotations/{id}", get(rotations::detail_page))
+        .route("/ui/revocations", get(revocations::list_page))
+        .route("/ui/revocations/{id}", get(revocations::detail_page))
+        .route("/ui/grants", get(grants::list_page))
+        .route("/ui/grants/{id}", get(grants::detail_page))
+        .route("/ui/leases", get(leases::list_page))
+        .route("/ui/leases/{id}", get(grants::detail_page))
+        .route("/ui/findings", get(findings::findings_page))
+        .route("/ui/pulse", get(live::handle_pulse))
+        .route("/ui/cluster", get(cluster::cluster_page))
+        .route("/ui/audit", get(audit::audit_page))
+        .route("/ui/evidence", get(evidence::evidence_page))
+        .route("/ui/do/{what}", post(changes::submit_change))
+        .route("/ui/done/{id}", get(changes::bulk_report_page))
+        .route("/ui/{kind}", get(inventory::list_page))
+        .route("/ui/{kind}/{name}", get(inventory::detail_page))
+        .route_layer(from_fn_with_state(Arc::clone(context), history::last_visit::record_visit))
         .route_layer(from_fn_with_state(Arc::clone(context), request::require_sign_in));
     let public = Router::new()
         .route("/", get(async || Redirect::to(HOME)))
-        .route("/ui/enter", get(login::ask).post(login::with_token))
-        .route("/ui/leave", post(login::leave))
-        .route("/ui/link", post(links::make))
-        .route("/ui/link/{code}", get(links::follow))
-        .route("/ui/sign-in", get(provider::come_back))
-        .route("/ui/sign-in/{name}", get(provider::go))
-        .route("/ui/style.css", get(assets::style))
-        .route("/ui/icon.svg", get(assets::icon))
-        .route("/ui/script.js", get(assets::script));
-    pages.merge(public).layer(from_fn(with_headers)).with_state(Arc::clone(context))
+        .route("/ui/enter", get(login::sign_in_page).post(login::sign_in_with_token))
+        .route("/ui/leave", post(login::sign_out))
+        .route("/ui/link", post(sign_in_links::create_link))
+        .route("/ui/link/{code}", get(sign_in_links::redeem_link))
+        .route("/ui/sign-in", get(oidc::handle_callback))
+        .route("/ui/sign-in/{name}", get(oidc::start_sign_in))
+        .route("/ui/style.css", get(assets::serve_stylesheet))
+        .route("/ui/icon.svg", get(assets::serve_icon))
+        .route("/ui/script.js", get(assets::serve_script));
+    pages.merge(public).layer(from_fn(security_headers_middleware)).with_state(Arc::clone(context))
 }
 
-async fn with_headers(request: Request, next: Next) -> Response {
-    guarded(next.run(request).await)
+async fn security_headers_middleware(request: Request, next: Next) -> Response {
+    with_security_headers(next.run(request).await)
 }
 
-fn guarded(mut response: Response) -> Response {
-    for (name, value) in HEADERS {
+fn with_security_headers(mut response: Response) -> Response {
+    for (name, value) in SECURITY_HEADERS {
         response.headers_mut().entry(name).or_insert(HeaderValue::from_static(value));
     }
     response

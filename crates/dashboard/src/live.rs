@@ -21,52 +21,52 @@ use crate::{
     HOME,
     components::badge,
     findings,
-    layout::{PageError, respond},
+    layout::{PageError, html_response},
     login, menu,
-    request::{PageRequest, said},
+    request::{PageRequest, header_str},
 };
 
 /// The header with the content digest: of the displayed content in a request, and of the new content in a response.
-pub(super) const SHOWN: &str = "revolve-shown";
+pub(super) const DIGEST_HEADER: &str = "revolve-shown";
 /// The header with the cluster's time, because the browser's clock may be wrong.
-const NOW: &str = "revolve-now";
+const CLUSTER_TIME_HEADER: &str = "revolve-now";
 /// The opening tag of a relative time, as `components.rs` renders it.
-const DISTANCE: &str = r#"<small class="distance">"#;
-const PAGE_BYTES: usize = 64 << 20;
+const RELATIVE_TIME_TAG: &str = r#"<small class="distance">"#;
+const MAX_PAGE_BYTES: usize = 64 << 20;
 
 /// Wraps content that is refreshed while the page is open. The script matches rows and sections by their `id`.
-pub(super) fn live(request: &PageRequest, body: &Markup) -> Markup {
-    live_in(request, "", body)
+pub(super) fn live_region(request: &PageRequest, body: &Markup) -> Markup {
+    live_region_with_stage(request, "", body)
 }
 
-/// Like [`live`], but a change of `stage` also refreshes the rest of the page, whose forms depend on the stage.
-pub(super) fn live_in(request: &PageRequest, stage: &str, body: &Markup) -> Markup {
-    html! { @if request.is_posted { (body) } @else { div.live data-stage=(stage) { (body) } } }
+/// Like [`live_region`], but a change of `stage` also refreshes the rest of the page, whose forms depend on the stage.
+pub(super) fn live_region_with_stage(request: &PageRequest, stage: &str, body: &Markup) -> Markup {
+    html! { @if request.is_post { (body) } @else { div.live data-stage=(stage) { (body) } } }
 }
 
 /// Handles the refresh of a hidden tab or of a page without live content.
-pub(super) async fn pulse(request: PageRequest) -> Response {
-    respond(StatusCode::OK, frame_parts(&request, findings::count(&request)))
+pub(super) async fn handle_pulse(request: PageRequest) -> Response {
+    html_response(StatusCode::OK, render_frame_parts(&request, findings::attention_count(&request)))
 }
 
 /// Renders the parts outside the content that every refresh updates.
-pub(super) fn frame_parts(request: &PageRequest, count: usize) -> Markup {
-    html! { (menu::counter(count)) (standing(request)) }
+pub(super) fn render_frame_parts(request: &PageRequest, count: usize) -> Markup {
+    html! { (menu::render_attention_count(count)) (render_no_leader_warning(request)) }
 }
 
 /// Renders the time at which the page was loaded. The script updates it from then on.
-pub(super) fn status_line(request: &PageRequest) -> Markup {
+pub(super) fn render_status_line(request: &PageRequest) -> Markup {
     let now = request.now.to_string();
     html! { span.beat id="beat" { "as of " (now.get(11..19).unwrap_or_default()) " UTC" } }
 }
 
 /// Renders the warnings for a page that may be out of date. The script fills in and shows the `silence` element when
 /// the node stops responding.
-pub(super) fn trouble(request: &PageRequest) -> Markup {
+pub(super) fn render_connection_warnings(request: &PageRequest) -> Markup {
     let (context, state) = (request.context(), request.local_state());
     let view = context.consensus.view();
-    let scheme = if context.tls.speaks_plain_text() { "http" } else { "https" };
-    let address = if request.is_posted { HOME } else { login::own(&request.address) };
+    let scheme = if context.tls.is_plaintext() { "http" } else { "https" };
+    let address = if request.is_post { HOME } else { login::safe_redirect_target(&request.path_and_query) };
     let others = view.members.iter().filter(|member| member.id != view.node);
     let others =
         others.filter_map(|member| Some((member.id, &state.nodes().get(&member.id)?.client_address)));
@@ -74,9 +74,9 @@ pub(super) fn trouble(request: &PageRequest) -> Markup {
     html! {
         div.trouble {
             p id="silence" role="alert" hidden {}
-            (standing(request))
+            (render_no_leader_warning(request))
             p id="signed-out" hidden {
-                a href=(login::address(address)) target="_blank" { "Sign in again in a new tab" } ". What you typed here stays."
+                a href=(login::sign_in_url(address)) target="_blank" { "Sign in again in a new tab" } ". What you typed here stays."
             }
             @if !others.is_empty() {
                 p.others {
@@ -93,7 +93,7 @@ pub(super) fn trouble(request: &PageRequest) -> Markup {
 }
 
 /// Renders the warning for a node that cannot reach a leader. Such a node still serves its local state.
-fn standing(request: &PageRequest) -> Markup {
+fn render_no_leader_warning(request: &PageRequest) -> Markup {
     let is_cut_off = request.is_unconfirmed() || request.context().consensus.view().leader.is_none();
     html! {
         p id="cut-off" role="alert" hidden[!is_cut_off] {
@@ -104,28 +104,35 @@ fn standing(request: &PageRequest) -> Markup {
 
 /// Minimizes an HTML response: returns 204 if a refresh finds no change, and compresses the body if the client allows.
 /// Pages contain no secrets that compression could leak.
-pub(super) async fn deliver(request_headers: &HeaderMap, now: Time, response: Response) -> Response {
-    if !said(response.headers(), "content-type")
+pub(super) async fn finalize_response(
+    request_headers: &HeaderMap,
+    now: Time,
+    response: Response,
+) -> Response {
+    if !header_str(response.headers(), "content-type")
         .is_some_and(|content_type| content_type.starts_with("text/html"))
     {
         return response;
     }
     let (mut head, body) = response.into_parts();
-    let mut page = match to_bytes(body, PAGE_BYTES).await {
+    let mut page = match to_bytes(body, MAX_PAGE_BYTES).await {
         Ok(page) => Vec::from(page),
         Err(error) => {
             let message = format!("failed to send the page ({error}): use a filter to make it smaller");
             return PageError::new(StatusCode::INTERNAL_SERVER_ERROR, message).into_response();
         }
     };
-    if let Some(client_digest) = said(request_headers, SHOWN).filter(|_| head.status == StatusCode::OK) {
-        page = without_distances(&String::from_utf8_lossy(&page)).into_bytes();
+    if let Some(client_digest) =
+        header_str(request_headers, DIGEST_HEADER).filter(|_| head.status == StatusCode::OK)
+    {
+        page = strip_relative_times(&String::from_utf8_lossy(&page)).into_bytes();
         let digest = hex::encode(&Sha256::digest(&page)[..8]);
         if digest == client_digest {
-            return (StatusCode::NO_CONTENT, [(NOW, HeaderValue::from(now.0))]).into_response();
+            return (StatusCode::NO_CONTENT, [(CLUSTER_TIME_HEADER, HeaderValue::from(now.0))])
+                .into_response();
         }
-        head.headers.insert(SHOWN, HeaderValue::from_str(&digest).expect("hex is a header value"));
-        head.headers.insert(NOW, HeaderValue::from(now.0));
+        head.headers.insert(DIGEST_HEADER, HeaderValue::from_str(&digest).expect("hex is a header value"));
+        head.headers.insert(CLUSTER_TIME_HEADER, HeaderValue::from(now.0));
     }
     if accepts_gzip(request_headers) {
         let mut encoder = GzEncoder::new(Vec::new(), Compression::default());
@@ -137,15 +144,15 @@ pub(super) async fn deliver(request_headers: &HeaderMap, now: Time, response: Re
 }
 
 /// Removes the relative times, which the script computes, so that the passage of time alone does not change the digest.
-fn without_distances(page: &str) -> String {
-    let mut parts = page.split(DISTANCE);
+fn strip_relative_times(page: &str) -> String {
+    let mut parts = page.split(RELATIVE_TIME_TAG);
     let mut stripped = parts.next().unwrap_or_default().to_owned();
     for part in parts {
-        stripped.extend([DISTANCE, &part[part.find('<').unwrap_or(0)..]]);
+        stripped.extend([RELATIVE_TIME_TAG, &part[part.find('<').unwrap_or(0)..]]);
     }
     stripped
 }
 
 fn accepts_gzip(headers: &HeaderMap) -> bool {
-    said(headers, "accept-encoding").is_some_and(|all| all.split(',').any(|it| it.trim() == "gzip"))
+    header_str(headers, "accept-encoding").is_some_and(|all| all.split(',').any(|it| it.trim() == "gzip"))
 }

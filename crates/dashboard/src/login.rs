@@ -8,15 +8,17 @@ use axum::{
     response::{IntoResponse as _, Redirect, Response},
 };
 use maud::{Markup, html};
-use model::{access::token::Role, resource::sign_in::Flow};
+use model::{access::token::Role, resource::sign_in::SignInFlow};
 use node::error::CallError;
 
 use crate::{
     DashboardContext, HOME,
-    components::prose,
-    layout::{Page, bare},
+    components::render_message,
+    layout::{PageResult, render_bare_page},
     notice,
-    request::{Form, caller, check_origin, forget, keep, query},
+    request::{
+        FormData, authenticate_token, build_session_cookie, check_origin, clear_session_cookies, query_param,
+    },
 };
 
 pub(super) const PATH: &str = "/ui/enter";
@@ -33,33 +35,44 @@ pub(super) enum SessionTokenError {
 }
 
 /// Returns the URL of the sign-in page, which redirects to `next` afterwards.
-pub(super) fn address(next: &str) -> String {
+pub(super) fn sign_in_url(next: &str) -> String {
     let next = serde_urlencoded::to_string([("next", next)]).unwrap_or_default();
     format!("{PATH}?{next}")
 }
 
 /// Returns `next` if it is a dashboard URL, and the home page otherwise. This prevents open redirects.
-pub(super) fn own(next: &str) -> &str {
+pub(super) fn safe_redirect_target(next: &str) -> &str {
     let is_local = next == HOME || next.starts_with("/ui/") || next.starts_with("/ui?");
     if is_local && next.bytes().all(|byte| byte.is_ascii_graphic() && byte != b'\\') { next } else { HOME }
 }
 
-pub(super) async fn ask(Context(context): Context<Arc<DashboardContext>>, request: Request) -> Response {
-    let message = if notice::is_interrupted(&context, request.headers()) {
+pub(super) async fn sign_in_page(
+    Context(context): Context<Arc<DashboardContext>>,
+    request: Request,
+) -> Response {
+    let message = if notice::has_draft(&context, request.headers()) {
         "Your session has ended, so nothing was done. Sign in, and the form comes back filled in."
     } else {
         ""
     };
-    form(&context, StatusCode::OK, own(&query(request.uri(), "next")), message)
+    render_sign_in_form(
+        &context,
+        StatusCode::OK,
+        safe_redirect_target(&query_param(request.uri(), "next")),
+        message,
+    )
 }
 
-pub(super) async fn with_token(Context(context): Context<Arc<DashboardContext>>, request: Request) -> Page {
+pub(super) async fn sign_in_with_token(
+    Context(context): Context<Arc<DashboardContext>>,
+    request: Request,
+) -> PageResult {
     check_origin(&request)?;
-    let submitted = <Form as axum::extract::FromRequest<_>>::from_request(request, &context).await?;
-    let next = own(submitted.get("next")).to_owned();
+    let submitted = <FormData as axum::extract::FromRequest<_>>::from_request(request, &context).await?;
+    let next = safe_redirect_target(submitted.get("next")).to_owned();
     Ok(match session_cookie(&context, submitted.get("token")).await {
         Ok(cookie) => ([(header::SET_COOKIE, cookie)], Redirect::to(&next)).into_response(),
-        Err(error) => form(&context, StatusCode::UNAUTHORIZED, &next, &error.to_string()),
+        Err(error) => render_sign_in_form(&context, StatusCode::UNAUTHORIZED, &next, &error.to_string()),
     })
 }
 
@@ -68,44 +81,47 @@ pub(super) async fn session_cookie(
     context: &DashboardContext,
     token: &str,
 ) -> Result<header::HeaderValue, SessionTokenError> {
-    let caller = caller(context, token).await?;
+    let caller = authenticate_token(context, token).await?;
     if matches!(caller.role, Role::Consumer | Role::Workload | Role::Worker) {
         return Err(SessionTokenError::MachineRole { role: caller.role });
     }
-    keep(context, token).ok_or(SessionTokenError::InvalidCookieValue)
+    build_session_cookie(context, token).ok_or(SessionTokenError::InvalidCookieValue)
 }
 
-pub(super) async fn leave(Context(context): Context<Arc<DashboardContext>>, request: Request) -> Page {
+pub(super) async fn sign_out(
+    Context(context): Context<Arc<DashboardContext>>,
+    request: Request,
+) -> PageResult {
     check_origin(&request)?;
     let mut response = Redirect::to(PATH).into_response();
-    for cookie in forget(&context) {
+    for cookie in clear_session_cookies(&context) {
         response.headers_mut().append(header::SET_COOKIE, cookie);
     }
     Ok(response)
 }
 
 /// Renders a page that forwards to `next`. That navigation is same-site, so the browser sends the session cookie.
-pub(super) fn again(next: &str) -> Response {
-    let next = own(next);
+pub(super) fn same_site_redirect(next: &str) -> Response {
+    let next = safe_redirect_target(next);
     // A second request without a cookie means that the user is not signed in.
     let (path, separator) = if next.contains('?') { (next, '&') } else { (next, '?') };
-    let next = if next.contains("again=") { address(next) } else { format!("{path}{separator}again=") };
+    let next = if next.contains("again=") { sign_in_url(next) } else { format!("{path}{separator}again=") };
     let body = html! { p { a href=(next) { "Continue" } } };
-    let mut response = bare(StatusCode::OK, "Revolve", &body);
+    let mut response = render_bare_page(StatusCode::OK, "Revolve", &body);
     if let Ok(value) = format!("0; url={next}").parse() {
         response.headers_mut().insert("refresh", value);
     }
     response
 }
 
-fn form(context: &DashboardContext, status: StatusCode, next: &str, alert: &str) -> Response {
+fn render_sign_in_form(context: &DashboardContext, status: StatusCode, next: &str, alert: &str) -> Response {
     let state = context.consensus.local();
-    let providers = state.sign_ins().values().filter(|row| row.offers(Flow::Browser)).map(|row| {
+    let providers = state.sign_ins().values().filter(|row| row.allows_flow(SignInFlow::Browser)).map(|row| {
         let next = serde_urlencoded::to_string([("next", next)]).unwrap_or_default();
         (format!("/ui/sign-in/{}?{next}", row.name), row.name.to_string())
     });
     let body: Markup = html! {
-        @if !alert.is_empty() { p role="alert" { (prose(alert)) } }
+        @if !alert.is_empty() { p role="alert" { (render_message(alert)) } }
         @for (url, name) in providers {
             p { a.button href=(url) { "Sign in with " (name) } }
         }
@@ -117,7 +133,7 @@ fn form(context: &DashboardContext, status: StatusCode, next: &str, alert: &str)
         }
         p { "If you use the command line, " code { "revolve ui" } " signs you in." }
     };
-    bare(status, "Sign in", &body)
+    render_bare_page(status, "Sign in", &body)
 }
 
 #[cfg(test)]
@@ -127,10 +143,10 @@ mod tests {
     #[test]
     fn redirects_to_other_sites_are_not_allowed() {
         for own_page in ["/ui", "/ui/grants/G-1", "/ui?done=approve"] {
-            assert_eq!(own(own_page), own_page);
+            assert_eq!(safe_redirect_target(own_page), own_page);
         }
         for other in ["", "https://elsewhere", "//elsewhere", "/uix", "/ui/\\elsewhere", "/ui/a\r\nx: y"] {
-            assert_eq!(own(other), HOME, "{other}");
+            assert_eq!(safe_redirect_target(other), HOME, "{other}");
         }
     }
 }

@@ -4,45 +4,46 @@ use api::resource::Kind;
 use maud::{Markup, html};
 use node::auth::permission::Action;
 
-use crate::{HOME, components::words, request::PageRequest};
+use crate::{HOME, components::camel_case_to_words, request::PageRequest};
 
 /// These two pages require permission to read the audit log.
-const AUDIT: &str = "/ui/audit";
-const EVIDENCE: &str = "/ui/evidence";
-const WATCH: [(&str, &str); 6] = [
+const AUDIT_PATH: &str = "/ui/audit";
+const EVIDENCE_PATH: &str = "/ui/evidence";
+const WATCH_PAGES: [(&str, &str); 6] = [
     (HOME, "Now"),
     ("/ui/findings", "Findings"),
     ("/ui/timeline", "Calendar"),
-    (AUDIT, "Audit"),
-    (EVIDENCE, "Evidence"),
+    (AUDIT_PATH, "Audit"),
+    (EVIDENCE_PATH, "Evidence"),
     ("/ui/cluster", "Cluster"),
 ];
-const ACTIVITY: [(&str, &str); 4] = [
+const ACTIVITY_PAGES: [(&str, &str); 4] = [
     ("/ui/rotations", "Rotations"),
     ("/ui/revocations", "Revocations"),
     ("/ui/grants", "Break-glass"),
     ("/ui/leases", "Leases"),
 ];
 /// The pages in the top row, to which the current page is added. Narrow screens show only the first and the current.
-const ROW: [&str; 6] = [HOME, "/ui/timeline", AUDIT, "/ui/credentials", "/ui/revocations", "/ui/grants"];
+const TOP_ROW_PATHS: [&str; 6] =
+    [HOME, "/ui/timeline", AUDIT_PATH, "/ui/credentials", "/ui/revocations", "/ui/grants"];
 
-struct Entry {
+struct MenuEntry {
     path: String,
     name: String,
 }
 
-pub(super) fn menu(request: &PageRequest, count: usize) -> Markup {
-    let path = request.address.split('?').next().unwrap_or(HOME);
+pub(super) fn render_menu(request: &PageRequest, count: usize) -> Markup {
+    let path = request.path_and_query.split('?').next().unwrap_or(HOME);
     let is_current =
-        |it: &Entry| it.path == path || it.path != HOME && path.starts_with(&format!("{}/", it.path));
-    let groups = groups(request);
+        |it: &MenuEntry| it.path == path || it.path != HOME && path.starts_with(&format!("{}/", it.path));
+    let groups = menu_groups(request);
     html! {
         nav.menu aria-label="Pages" {
             @for (_, entries) in &groups {
                 span.group {
-                    @for it in entries.iter().filter(|it| is_current(it) || ROW.contains(&it.path.as_str())) {
+                    @for it in entries.iter().filter(|it| is_current(it) || TOP_ROW_PATHS.contains(&it.path.as_str())) {
                         a href=(it.path) aria-current=[is_current(it).then_some("page")] {
-                            (it.name) @if it.path == HOME { (counter(count)) }
+                            (it.name) @if it.path == HOME { (render_attention_count(count)) }
                         }
                     }
                 }
@@ -63,7 +64,7 @@ pub(super) fn menu(request: &PageRequest, count: usize) -> Markup {
 }
 
 /// Renders the number of causes that need attention.
-pub(super) fn counter(count: usize) -> Markup {
+pub(super) fn render_attention_count(count: usize) -> Markup {
     html! {
         span.n id="count" data-count=(count) hidden[count == 0] {
             span.hidden { ", to look into: " } (count)
@@ -71,17 +72,17 @@ pub(super) fn counter(count: usize) -> Markup {
     }
 }
 
-fn groups(request: &PageRequest) -> [(&'static str, Vec<Entry>); 3] {
-    let entries = |pages: &[(&str, &str)]| -> Vec<Entry> {
-        let allowed = pages
-            .iter()
-            .filter(|(path, _)| ![AUDIT, EVIDENCE].contains(path) || request.may(Action::ReadAudit));
-        allowed.map(|(path, name)| Entry { path: (*path).to_owned(), name: (*name).to_owned() }).collect()
+fn menu_groups(request: &PageRequest) -> [(&'static str, Vec<MenuEntry>); 3] {
+    let entries = |pages: &[(&str, &str)]| -> Vec<MenuEntry> {
+        let allowed = pages.iter().filter(|(path, _)| {
+            ![AUDIT_PATH, EVIDENCE_PATH].contains(path) || request.is_allowed(Action::ReadAudit)
+        });
+        allowed.map(|(path, name)| MenuEntry { path: (*path).to_owned(), name: (*name).to_owned() }).collect()
     };
     let kinds = Kind::ALL.map(|kind| {
         let plural = kind.plural();
         let (first, rest) = plural.split_at(1);
-        Entry { path: format!("/ui/{plural}"), name: words(first) + rest }
+        MenuEntry { path: format!("/ui/{plural}"), name: camel_case_to_words(first) + rest }
     });
-    [("Watch", entries(&WATCH)), ("Resources", kinds.into()), ("Activity", entries(&ACTIVITY))]
+    [("Watch", entries(&WATCH_PAGES)), ("Resources", kinds.into()), ("Activity", entries(&ACTIVITY_PAGES))]
 }

@@ -13,40 +13,43 @@ use maud::{Markup, html};
 use crate::{
     DashboardContext, HOME,
     changes::Change,
-    components::{badge, field, words},
+    components::{badge, camel_case_to_words, labelled_field},
     login,
-    request::{Form, PageRequest, cookie, cookie_name, query, said, set},
+    request::{FormData, PageRequest, build_cookie, cookie_name, find_cookie, header_str, query_param},
 };
 
 /// The cookie that names the change this browser just made. Requiring it stops a crafted URL from faking the notice.
-const ACCEPTED: &str = "revolve-accepted";
+const ACCEPTED_COOKIE: &str = "revolve-accepted";
 const ACCEPTED_TTL: Duration = Duration::from_secs(60);
 /// The cookie that holds the code of a draft.
-const DRAFT: &str = "revolve-draft";
+const DRAFT_COOKIE: &str = "revolve-draft";
 const DRAFT_TTL: Duration = Duration::from_secs(1_800);
-const DRAFTS: usize = 200;
+const MAX_DRAFTS: usize = 200;
 
 /// A form that was submitted without a valid session.
-pub(super) struct Draft {
+pub(super) struct FormDraft {
     action: String,
     fields: Vec<(String, String)>,
 }
 
 /// Returns the cookie to set if `response` redirects to the result of a change.
-pub(super) fn accepted(context: &DashboardContext, response: &Response) -> Option<HeaderValue> {
-    let change = query(&said(response.headers(), "location")?.parse().ok()?, "done");
+pub(super) fn accepted_cookie(context: &DashboardContext, response: &Response) -> Option<HeaderValue> {
+    let change = query_param(&header_str(response.headers(), "location")?.parse().ok()?, "done");
     Change::named(&change)?;
-    set(context, &cookie_name(context, ACCEPTED), &change, HOME, "Strict", ACCEPTED_TTL)
+    build_cookie(context, &cookie_name(context, ACCEPTED_COOKIE), &change, HOME, "Strict", ACCEPTED_TTL)
 }
 
 /// Saves the form on this node and redirects to the sign-in page, which then returns to the page that had the form.
-pub(super) async fn interrupt(context: &Arc<DashboardContext>, request: Request) -> Response {
-    let referer: Option<Uri> = said(request.headers(), "referer").and_then(|referer| referer.parse().ok());
+pub(super) async fn save_draft_and_redirect(context: &Arc<DashboardContext>, request: Request) -> Response {
+    let referer: Option<Uri> =
+        header_str(request.headers(), "referer").and_then(|referer| referer.parse().ok());
     let referer = referer.as_ref().and_then(Uri::path_and_query).map(PathAndQuery::as_str);
-    let back = login::own(referer.filter(|referer| !referer.starts_with("/ui/do/")).unwrap_or(HOME));
-    let mut response = Redirect::to(&login::address(back)).into_response();
+    let back = login::safe_redirect_target(
+        referer.filter(|referer| !referer.starts_with("/ui/do/")).unwrap_or(HOME),
+    );
+    let mut response = Redirect::to(&login::sign_in_url(back)).into_response();
     let action = request.uri().path().to_owned();
-    let form = match Form::from_request(request, context).await {
+    let form = match FormData::from_request(request, context).await {
         Ok(form) => form,
         Err(error) => return error.into_response(),
     };
@@ -55,55 +58,64 @@ pub(super) async fn interrupt(context: &Arc<DashboardContext>, request: Request)
     let fields = form.fields().map(|(name, value)| (name, if is_kept(name) { value } else { "" }));
     let fields = fields.map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
     // If the store is full, the cookie gets a code that matches no draft, and the page reports that the form was lost.
-    let code = context.links.drafts.put(Draft { action, fields }, DRAFT_TTL, DRAFTS);
-    let cookie =
-        set(context, &cookie_name(context, DRAFT), code.as_deref().unwrap_or("-"), HOME, "Strict", DRAFT_TTL);
+    let code = context.links.drafts.put(FormDraft { action, fields }, DRAFT_TTL, MAX_DRAFTS);
+    let cookie = build_cookie(
+        context,
+        &cookie_name(context, DRAFT_COOKIE),
+        code.as_deref().unwrap_or("-"),
+        HOME,
+        "Strict",
+        DRAFT_TTL,
+    );
     cookie.map(|cookie| response.headers_mut().append(header::SET_COOKIE, cookie));
     response
 }
 
-pub(super) fn is_interrupted(context: &DashboardContext, headers: &HeaderMap) -> bool {
-    cookie(headers, &cookie_name(context, DRAFT)).is_some()
+pub(super) fn has_draft(context: &DashboardContext, headers: &HeaderMap) -> bool {
+    find_cookie(headers, &cookie_name(context, DRAFT_COOKIE)).is_some()
 }
 
 /// Returns the notices for this page, and the `Set-Cookie` values that stop them from being shown again.
-pub(super) fn take(request: &PageRequest) -> (Markup, Vec<HeaderValue>) {
+pub(super) fn take_notices(request: &PageRequest) -> (Markup, Vec<HeaderValue>) {
     let context = request.context();
-    let (accepted, draft) = (cookie_name(context, ACCEPTED), cookie_name(context, DRAFT));
-    let change = request.cookie(&accepted).filter(|it| *it == request.asked("done")).and_then(Change::named);
+    let (accepted, draft) = (cookie_name(context, ACCEPTED_COOKIE), cookie_name(context, DRAFT_COOKIE));
+    let change = request.cookie(&accepted).filter(|it| *it == request.param("done")).and_then(Change::named);
     let code = request.cookie(&draft);
     let notices = html! {
         @if let Some(change) = change {
             p.done role="status" { (badge(Tone::Good, "accepted")) " “" (change.label()) "”. This page shows what has come of it." }
         }
-        @if let Some(code) = code { (interrupted(context.links.drafts.take(code).as_ref())) }
+        @if let Some(code) = code { (render_draft_notice(context.links.drafts.take(code).as_ref())) }
     };
     let shown = change.map(|_| &accepted).into_iter().chain(code.map(|_| &draft));
-    (notices, shown.filter_map(|name| set(context, name, "", HOME, "Strict", Duration::ZERO)).collect())
+    (
+        notices,
+        shown.filter_map(|name| build_cookie(context, name, "", HOME, "Strict", Duration::ZERO)).collect(),
+    )
 }
 
 /// Renders the notice for an interrupted form. The script moves the values into the page's own form if it still exists.
-fn interrupted(draft: Option<&Draft>) -> Markup {
+fn render_draft_notice(draft: Option<&FormDraft>) -> Markup {
     html! {
         div.cause.warn id="draft" {
             p role="alert" {
                 (badge(Tone::Warn, "Nothing was done:")) " your session had ended. "
                 @if draft.is_some() { "Check the form and send it again." } @else { "The form could not be kept: fill it in again." }
             }
-            @if let Some(draft) = draft { (filled_in(draft)) }
+            @if let Some(draft) = draft { (render_draft_form(draft)) }
         }
     }
 }
 
-fn filled_in(draft: &Draft) -> Markup {
+fn render_draft_form(draft: &FormDraft) -> Markup {
     let change = draft.action.split('/').find_map(Change::named);
     let (editable, fixed): (Vec<_>, Vec<_>) = draft.fields.iter().partition(|(name, _)| name == "text");
     html! {
         form.again method="post" action=(draft.action) {
-            dl { @for (name, value) in &fixed { dt { (words(name)) } dd { (value) } } }
+            dl { @for (name, value) in &fixed { dt { (camel_case_to_words(name)) } dd { (value) } } }
             @for (name, value) in &fixed { input type="hidden" name=(name) value=(value); }
             @if let Some((name, value)) = editable.last() {
-                (field("draft-text", "What you wrote", &html! { input id="draft-text" name=(name) value=(value) required; }))
+                (labelled_field("draft-text", "What you wrote", &html! { input id="draft-text" name=(name) value=(value) required; }))
             }
             button { (change.map_or("Send it again", Change::label)) }
         }

@@ -15,49 +15,50 @@ use node::service::admin::status::may_have_user;
 
 use crate::{
     HOME, causes,
-    causes::{Cause, Survey, counted},
+    causes::{FindingCause, FindingsSummary, pluralize},
     changes::{Change, is_within_limits},
-    components::{badge, count, link, prose, resource, table, when},
+    components::{badge, count_label, link, render_message, render_time, resource_link, table},
     filter, findings, first_steps, history,
-    layout::{Page, live, page},
+    layout::{PageResult, live_region, render_page},
     request::PageRequest,
     rotations::progress,
 };
 
-const CARDS: usize = 20;
+const MAX_CARDS: usize = 20;
 /// Maximum number of rows per list.
-const ROWS: usize = 5;
-const GRANTS: usize = 50;
+const MAX_ROWS: usize = 5;
+const MAX_GRANTS: usize = 50;
 
-pub(super) async fn show(request: PageRequest) -> Page {
+pub(super) async fn overview_page(request: PageRequest) -> PageResult {
     let state = request.state().await?;
-    let summary = causes::current(&request, &state, &filter::selector(&request, &state)).await;
-    let is_new = first_steps::are_open(&state);
+    let summary =
+        causes::current_summary(&request, &state, &filter::requested_selector(&request, &state)).await;
+    let is_new = first_steps::should_show(&state);
     let body = html! {
-        (health(&request, &state))
-        (findings::age(&request, summary.as_deref()))
-        @if is_new { (first_steps::show(&request, &state)) }
+        (render_health(&request, &state))
+        (findings::render_staleness_warning(&request, summary.as_deref()))
+        @if is_new { (first_steps::render_guide(&request, &state)) }
         @if let Some(summary) = &summary {
-            @if !is_new { (tiles(&request, summary)) }
-            (troubles(&request, &state, summary))
-            (paused(&state, summary))
-            (under_way(&request, &state, summary))
+            @if !is_new { (render_tiles(&request, summary)) }
+            (render_causes(&request, &state, summary))
+            (render_paused_schedules(&state, summary))
+            (render_in_progress(&request, &state, summary))
         }
-        (on_hold(&request, &state))
-        (inside(&request, &state))
+        (render_holds(&request, &state))
+        (render_active_grants(&request, &state))
     };
     let body = html! {
-        @if !is_new { (filter::form(&request, HOME, &html! {})) }
-        (live(&request, &body))
-        (history::since_last_visit(&request).await)
+        @if !is_new { (filter::render_form(&request, HOME, &html! {})) }
+        (live_region(&request, &body))
+        (history::render_since_last_visit(&request).await)
     };
-    page(&request, "Now", &body)
+    render_page(&request, "Now", &body)
 }
 
-fn health(request: &PageRequest, state: &State) -> Markup {
+fn render_health(request: &PageRequest, state: &State) -> Markup {
     let view = request.context().consensus.view();
     let voters = view.members.iter().filter(|member| member.voter);
-    let (all, reached) = (voters.clone().count(), voters.filter(|it| view.reaches(state, it.id)).count());
+    let (all, reached) = (voters.clone().count(), voters.filter(|it| view.can_reach(state, it.id)).count());
     let (tone, text) = match view.leader {
         None => (Tone::Bad, "no leader: nothing rotates".to_owned()),
         Some(id) if reached < all => {
@@ -74,7 +75,7 @@ fn health(request: &PageRequest, state: &State) -> Markup {
         ul.facts {
             li { (badge(tone, &text)) }
             @for (size, kind) in sizes {
-                li { a href={ "/ui/" (kind.plural()) } { (count(u32::try_from(size).unwrap_or(u32::MAX), kind)) } }
+                li { a href={ "/ui/" (kind.plural()) } { (count_label(u32::try_from(size).unwrap_or(u32::MAX), kind)) } }
             }
         }
         @if state.is_observing() {
@@ -86,19 +87,30 @@ fn health(request: &PageRequest, state: &State) -> Markup {
     }
 }
 
-fn tiles(request: &PageRequest, summary: &Survey) -> Markup {
-    let rotations = |state| filter::address(request, "/ui/rotations", &[("state", state), ("severity", "")]);
-    let behind = summary.causes.iter().filter(|it| it.needs_person() && it.is_about_consumers());
-    let behind: Vec<&Cause> = behind.collect();
+fn render_tiles(request: &PageRequest, summary: &FindingsSummary) -> Markup {
+    let rotations =
+        |state| filter::filtered_url(request, "/ui/rotations", &[("state", state), ("severity", "")]);
+    let behind = summary.causes.iter().filter(|it| it.needs_attention() && it.is_about_consumers());
+    let behind: Vec<&FindingCause> = behind.collect();
     let activity = &summary.activity;
-    let open = activity.moving.len() + activity.overlapping;
+    let open = activity.in_progress.len() + activity.in_overlap;
     let worst =
-        behind.first().map_or_else(|| "/ui/consumers".to_owned(), |it| findings::address(request, it));
+        behind.first().map_or_else(|| "/ui/consumers".to_owned(), |it| findings::cause_url(request, it));
     let all = [
-        (summary.total(Finding::RotationQuarantined), "rotation(s) stopped", "bad", rotations("stopped")),
-        (summary.total(Finding::RotationFailing), "rotation(s) failing", "warn", rotations("failing")),
+        (
+            summary.total_of_kind(Finding::RotationQuarantined),
+            "rotation(s) stopped",
+            "bad",
+            rotations("stopped"),
+        ),
+        (
+            summary.total_of_kind(Finding::RotationFailing),
+            "rotation(s) failing",
+            "warn",
+            rotations("failing"),
+        ),
         (behind.iter().map(|it| it.total).sum(), "consumer(s) behind", "bad", worst),
-        (summary.total(Finding::GrantWaiting), "access request(s)", "warn", "/ui/grants".to_owned()),
+        (summary.total_of_kind(Finding::GrantWaiting), "access request(s)", "warn", "/ui/grants".to_owned()),
         (open, "rotation(s) under way", "", rotations("open")),
         (activity.settled, "settled in a day", "good", rotations("settled")),
         (activity.aborted, "rolled back in a day", "warn", rotations("aborted")),
@@ -114,9 +126,10 @@ fn tiles(request: &PageRequest, summary: &Survey) -> Markup {
     }
 }
 
-fn troubles(request: &PageRequest, state: &State, summary: &Survey) -> Markup {
-    let matching = summary.causes.iter().filter(|it| filter::takes(request, it.severity()));
-    let (urgent, rest): (Vec<&Cause>, Vec<&Cause>) = matching.partition(|it| it.needs_person());
+fn render_causes(request: &PageRequest, state: &State, summary: &FindingsSummary) -> Markup {
+    let matching = summary.causes.iter().filter(|it| filter::matches_severity(request, it.severity()));
+    let (urgent, rest): (Vec<&FindingCause>, Vec<&FindingCause>) =
+        matching.partition(|it| it.needs_attention());
     html! {
         h2 #causes {
             @match urgent.len() {
@@ -126,73 +139,74 @@ fn troubles(request: &PageRequest, state: &State, summary: &Survey) -> Markup {
             }
             @if filter::is_set(request) { " in this selection" }
         }
-        @for it in urgent.iter().take(CARDS) { (findings::card(request, state, it, ROWS)) }
-        @if urgent.len() > CARDS {
-            p { a href=(filter::address(request, "/ui/findings", &[])) { "And " (urgent.len() - CARDS) " more" } }
+        @for it in urgent.iter().take(MAX_CARDS) { (findings::render_card(request, state, it, MAX_ROWS)) }
+        @if urgent.len() > MAX_CARDS {
+            p { a href=(filter::filtered_url(request, "/ui/findings", &[])) { "And " (urgent.len() - MAX_CARDS) " more" } }
         }
         @if !rest.is_empty() {
             h2 #notices { "Worth knowing" }
-            ul.notices { @for it in rest { li { a href=(findings::address(request, it)) { (prose(&it.title)) } } } }
+            ul.notices { @for it in rest { li { a href=(findings::cause_url(request, it)) { (render_message(&it.title)) } } } }
         }
     }
 }
 
-fn under_way(request: &PageRequest, state: &State, summary: &Survey) -> Markup {
+fn render_in_progress(request: &PageRequest, state: &State, summary: &FindingsSummary) -> Markup {
     let activity = &summary.activity;
-    let moving = activity.moving.iter().take(ROWS).filter_map(|id| state.rotations().get(id));
-    let open = filter::address(request, "/ui/rotations", &[("state", "open"), ("severity", "")]);
+    let moving = activity.in_progress.iter().take(MAX_ROWS).filter_map(|id| state.rotations().get(id));
+    let open = filter::filtered_url(request, "/ui/rotations", &[("state", "open"), ("severity", "")]);
     html! {
-        @if activity.overlapping > 0 || !activity.moving.is_empty() { h2 #under-way { "Under way" } }
-        @for row in moving { (rotation(request, state, row)) }
-        @if activity.moving.len() > ROWS { p { a href=(open) { "And " (activity.moving.len() - ROWS) " more" } } }
-        @if activity.overlapping > 0 {
+        @if activity.in_overlap > 0 || !activity.in_progress.is_empty() { h2 #under-way { "Under way" } }
+        @for row in moving { (render_rotation(request, state, row)) }
+        @if activity.in_progress.len() > MAX_ROWS { p { a href=(open) { "And " (activity.in_progress.len() - MAX_ROWS) " more" } } }
+        @if activity.in_overlap > 0 {
             p {
-                a href=(filter::address(request, "/ui/rotations", &[("state", "drain"), ("severity", "")])) {
-                    (counted(activity.overlapping, "rotation"))
+                a href=(filter::filtered_url(request, "/ui/rotations", &[("state", "drain"), ("severity", "")])) {
+                    (pluralize(activity.in_overlap, "rotation"))
                 }
-                @if activity.overlapping == 1 { " only waits for the end of its overlap" }
+                @if activity.in_overlap == 1 { " only waits for the end of its overlap" }
                 @else { " only wait for the end of their overlap" }
-                @if let Some(end) = activity.next_end { "; the next ends by " (when(end.0, request.now)) }
+                @if let Some(end) = activity.next_overlap_end { "; the next ends by " (render_time(end.0, request.now)) }
                 "."
             }
         }
     }
 }
 
-fn rotation(request: &PageRequest, state: &State, row: &Rotation) -> Markup {
+fn render_rotation(request: &PageRequest, state: &State, row: &Rotation) -> Markup {
     html! {
         section.under-way id=(row.id) {
             h3 { (link(&format!("/ui/rotations/{}", row.id), &format!("{} {}", row.id, row.credential))) }
-            (progress::steps(row))
-            (progress::waits(request, state, row))
+            (progress::render_steps(row))
+            (progress::render_wait_reasons(request, state, row))
         }
     }
 }
 
-fn paused(state: &State, summary: &Survey) -> Markup {
+fn render_paused_schedules(state: &State, summary: &FindingsSummary) -> Markup {
     html! {
-        @if !summary.paused.is_empty() {
+        @if !summary.paused_schedules.is_empty() {
             h2 #paused { "Paused" }
             p {
-                "Nothing rotates by " (counted(summary.paused.len(), "schedule")) ": "
-                @for (at, name) in summary.paused.iter().take(CARDS).enumerate() {
+                "Nothing rotates by " (pluralize(summary.paused_schedules.len(), "schedule")) ": "
+                @for (at, name) in summary.paused_schedules.iter().take(MAX_CARDS).enumerate() {
                     @if at > 0 { ", " }
-                    (resource(Kind::Schedule, name.as_str()))
+                    (resource_link(Kind::Schedule, name.as_str()))
                     @if let Some(reason) = state.schedules().get(name).and_then(|it| it.paused.as_ref()) { " (“" (reason) "”)" }
                 }
-                @if summary.paused.len() > CARDS { " and " (summary.paused.len() - CARDS) " more" }
+                @if summary.paused_schedules.len() > MAX_CARDS { " and " (summary.paused_schedules.len() - MAX_CARDS) " more" }
                 "."
             }
         }
     }
 }
 
-fn on_hold(request: &PageRequest, state: &State) -> Markup {
-    let holds = state.holds().filter(|it| is_within_limits(request, state, Change::Lift, &it.id.to_string()));
+fn render_holds(request: &PageRequest, state: &State) -> Markup {
+    let holds =
+        state.active_holds().filter(|it| is_within_limits(request, state, Change::Lift, &it.id.to_string()));
     let holds: Vec<_> = holds.collect();
     let all = holds.len();
     let rows = html! {
-        @for hold in holds.iter().take(CARDS) {
+        @for hold in holds.iter().take(MAX_CARDS) {
             tr {
                 td { (link(&format!("/ui/revocations/{}", hold.id), &hold.id.to_string())) }
                 td { (hold.subject) }
@@ -202,11 +216,11 @@ fn on_hold(request: &PageRequest, state: &State) -> Markup {
     };
     html! {
         @if all > 0 { h2 #holds { "On hold" } (table("Active holds", &["Hold", "What", "Reason"], &rows)) }
-        @if all > CARDS { p { a href="/ui/revocations" { "And " (all - CARDS) " more" } } }
+        @if all > MAX_CARDS { p { a href="/ui/revocations" { "And " (all - MAX_CARDS) " more" } } }
     }
 }
 
-fn inside(request: &PageRequest, state: &State) -> Markup {
+fn render_active_grants(request: &PageRequest, state: &State) -> Markup {
     let open = state.open_jobs().filter_map(|job| match job {
         Job::Grant(id) => state.grants().get(&id),
         Job::Rotation(_) => None,
@@ -214,12 +228,12 @@ fn inside(request: &PageRequest, state: &State) -> Markup {
     let all: Vec<_> =
         open.filter(|row| row.lease.is_none() && may_have_user(row) && !row.is_sealed()).collect();
     let rows = html! {
-        @for grant in all.iter().take(GRANTS) {
+        @for grant in all.iter().take(MAX_GRANTS) {
             tr {
                 td { (link(&format!("/ui/grants/{}", grant.id), &grant.id.to_string())) }
                 td { (grant.requester) }
-                td { (grant.role) " at " (resource(Kind::Target, grant.target.as_str())) }
-                td { (when(grant.expires.map_or(0, |at| at.0), request.now)) }
+                td { (grant.role) " at " (resource_link(Kind::Target, grant.target.as_str())) }
+                td { (render_time(grant.expires.map_or(0, |at| at.0), request.now)) }
             }
         }
     };
@@ -228,6 +242,6 @@ fn inside(request: &PageRequest, state: &State) -> Markup {
             h2 #inside { "Break-glass access" }
             (table("Active grants", &["Grant", "Who", "Where", "Ends"], &rows))
         }
-        @if all.len() > GRANTS { p { a href="/ui/grants" { "And " (all.len() - GRANTS) " more" } } }
+        @if all.len() > MAX_GRANTS { p { a href="/ui/grants" { "And " (all.len() - MAX_GRANTS) " more" } } }
     }
 }

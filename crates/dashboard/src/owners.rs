@@ -8,9 +8,9 @@ use model::State;
 use crate::{request::PageRequest, search};
 
 /// Returns the owners to show, or `None` for all owners.
-pub(super) fn wanted(request: &PageRequest, state: &State) -> Option<BTreeSet<String>> {
-    let (named, is_mine) = (request.asked("owner"), !request.asked("mine").is_empty());
-    let limit = limit(request, state);
+pub(super) fn selected_owners(request: &PageRequest, state: &State) -> Option<BTreeSet<String>> {
+    let (named, is_mine) = (request.param("owner"), !request.param("mine").is_empty());
+    let limit = token_owners(request, state);
     let mut owners: HashSet<&str> = if !named.is_empty() {
         HashSet::from([named])
     } else if is_mine {
@@ -21,38 +21,39 @@ pub(super) fn wanted(request: &PageRequest, state: &State) -> Option<BTreeSet<St
     } else {
         limit.iter().map(String::as_str).collect()
     };
-    owners
-        .retain(|owner| may_see(request, state, owner) && (!is_mine || search::mine(request, state, owner)));
+    owners.retain(|owner| {
+        may_see(request, state, owner) && (!is_mine || search::belongs_to_user(request, state, owner))
+    });
     Some(owners.into_iter().map(str::to_owned).collect())
 }
 
 pub(super) fn may_see(request: &PageRequest, state: &State, owner: &str) -> bool {
-    let limit = limit(request, state);
+    let limit = token_owners(request, state);
     limit.is_empty() || limit.iter().any(|it| it == owner)
 }
 
 /// Returns the owners that the user's token is limited to. Empty if the token has no such limit.
-pub(super) fn limit<'a>(request: &PageRequest, state: &'a State) -> &'a [String] {
+pub(super) fn token_owners<'a>(request: &PageRequest, state: &'a State) -> &'a [String] {
     state.tokens().get(&request.caller.token).map_or(&[], |token| token.owners.as_slice())
 }
 
 /// Renders the filter form. `preserved` names the query parameters to carry over as hidden fields.
-pub(super) fn form(request: &PageRequest, preserved: &[&str]) -> Markup {
+pub(super) fn render_form(request: &PageRequest, preserved: &[&str]) -> Markup {
     html! {
         form.search role="search" aria-label="Filter by owner" {
-            @for name in preserved.iter().filter(|name| !request.asked(name).is_empty()) {
-                input type="hidden" name=(name) value=(request.asked(name));
+            @for name in preserved.iter().filter(|name| !request.param(name).is_empty()) {
+                input type="hidden" name=(name) value=(request.param(name));
             }
-            label { "Owner " input name="owner" value=(request.asked("owner")); }
-            label { input type="checkbox" name="mine" value="1" checked[!request.asked("mine").is_empty()]; " Mine" }
+            label { "Owner " input name="owner" value=(request.param("owner")); }
+            label { input type="checkbox" name="mine" value="1" checked[!request.param("mine").is_empty()]; " Mine" }
             button { "Show" }
         }
     }
 }
 
 /// Returns the URL of `path` with the user's filter and the `extra` parameters. Empty values are omitted.
-pub(super) fn address(request: &PageRequest, path: &str, extra: &[(&str, &str)]) -> String {
-    let filter = ["owner", "mine"].map(|name| (name, request.asked(name)));
+pub(super) fn filtered_url(request: &PageRequest, path: &str, extra: &[(&str, &str)]) -> String {
+    let filter = ["owner", "mine"].map(|name| (name, request.param(name)));
     let pairs: Vec<_> = extra.iter().copied().chain(filter).filter(|(_, value)| !value.is_empty()).collect();
     let query = serde_urlencoded::to_string(pairs).expect("string pairs can always be encoded");
     if query.is_empty() { path.to_owned() } else { format!("{path}?{query}") }

@@ -35,25 +35,25 @@ use tonic::{Request as Call, metadata::MetadataMap};
 use crate::{DashboardContext, HOME, layout::PageError, live, login, notice};
 
 /// The session cookie's name without the cluster suffix. Earlier releases used this name on its own.
-const COOKIE: &str = "revolve";
+const SESSION_COOKIE: &str = "revolve";
 /// An idle user must sign in again after this long.
-const IDLE: Duration = Duration::from_secs(3_600);
+const SESSION_IDLE_TIMEOUT: Duration = Duration::from_secs(3_600);
 /// How long a page waits for the latest state before it falls back to this node's local state.
-const READ_WITHIN: Duration = Duration::from_secs(2);
-const FORM_BYTES: usize = 64 << 10;
+const STATE_READ_TIMEOUT: Duration = Duration::from_secs(2);
+const MAX_FORM_BYTES: usize = 64 << 10;
 
 /// An authenticated request for a page.
 pub(super) struct PageRequest {
-    pub(super) service: admin::Service,
+    pub(super) service: admin::AdminHandler,
     pub(super) caller: Caller,
     pub(super) query: BTreeMap<String, String>,
     /// The path and query string of the page.
-    pub(super) address: String,
+    pub(super) path_and_query: String,
     pub(super) now: Time,
     /// Whether this is a live refresh of an open page.
-    pub(super) renews: bool,
+    pub(super) is_refresh: bool,
     /// Whether this is a form submission. The resulting page cannot be reloaded from its URL.
-    pub(super) is_posted: bool,
+    pub(super) is_post: bool,
     /// Set when the page shows local state that the cluster has not confirmed.
     is_unconfirmed: AtomicBool,
     headers: HeaderMap,
@@ -61,29 +61,29 @@ pub(super) struct PageRequest {
     extensions: Extensions,
 }
 
-pub(super) struct Form(Vec<(String, String)>);
+pub(super) struct FormData(Vec<(String, String)>);
 
 impl PageRequest {
     /// Wraps `message` in a service request on behalf of the user.
-    pub(super) fn with<M>(&self, message: M) -> Call<M> {
+    pub(super) fn service_request<M>(&self, message: M) -> Call<M> {
         Call::from_parts(MetadataMap::new(), self.extensions.clone(), message)
     }
 
-    pub(super) fn may(&self, action: Action) -> bool {
+    pub(super) fn is_allowed(&self, action: Action) -> bool {
         check_role(self.caller.role, action).is_ok()
     }
 
     /// Returns a trimmed query parameter, or an empty string if it is missing.
-    pub(super) fn asked(&self, name: &str) -> &str {
+    pub(super) fn param(&self, name: &str) -> &str {
         self.query.get(name).map_or("", |value| value.trim())
     }
 
     /// Returns the latest state, or this node's local state if no leader confirms it in time.
     pub(super) async fn state(&self) -> Result<Arc<State>, PageError> {
-        let call = self.context.authorize(&self.with(()), Action::Read).await?;
-        match tokio::time::timeout(READ_WITHIN, call.current_state()).await {
+        let call = self.context.authorize(&self.service_request(()), Action::Read).await?;
+        match tokio::time::timeout(STATE_READ_TIMEOUT, call.current_state()).await {
             Ok(Ok(state)) => Ok(state),
-            Ok(Err(error @ CallError::Refused(_))) => Err(call.refuse(&error).into()),
+            Ok(Err(error @ CallError::Refused(_))) => Err(call.error_status(&error).into()),
             Ok(Err(_)) | Err(_) => {
                 self.is_unconfirmed.store(true, Ordering::Relaxed);
                 Ok(call.local_state())
@@ -105,7 +105,7 @@ impl PageRequest {
     }
 
     pub(super) fn cookie(&self, name: &str) -> Option<&str> {
-        cookie(&self.headers, name)
+        find_cookie(&self.headers, name)
     }
 }
 
@@ -121,13 +121,13 @@ impl FromRequestParts<Arc<DashboardContext>> for PageRequest {
         };
         let query = parts.uri.query().unwrap_or_default();
         Ok(Self {
-            service: admin::Service::new(Arc::clone(&context.node)),
+            service: admin::AdminHandler::new(Arc::clone(&context.node)),
             caller,
             query: serde_urlencoded::from_str(query).unwrap_or_default(),
-            address: address(parts),
+            path_and_query: request_path_and_query(parts),
             now: context.consensus.now(),
-            renews: parts.headers.contains_key(live::SHOWN),
-            is_posted: parts.method == Method::POST,
+            is_refresh: parts.headers.contains_key(live::DIGEST_HEADER),
+            is_post: parts.method == Method::POST,
             is_unconfirmed: AtomicBool::new(false),
             headers: parts.headers.clone(),
             context: Arc::clone(context),
@@ -136,30 +136,31 @@ impl FromRequestParts<Arc<DashboardContext>> for PageRequest {
     }
 }
 
-impl FromRequest<Arc<DashboardContext>> for Form {
+impl FromRequest<Arc<DashboardContext>> for FormData {
     type Rejection = PageError;
 
     async fn from_request(request: Request, _: &Arc<DashboardContext>) -> Result<Self, PageError> {
         let invalid = |reason: &str| {
             PageError::new(StatusCode::BAD_REQUEST, format!("failed to read the form: {reason}"))
         };
-        let body = to_bytes(request.into_body(), FORM_BYTES).await.map_err(|_| invalid("it is too long"))?;
+        let body =
+            to_bytes(request.into_body(), MAX_FORM_BYTES).await.map_err(|_| invalid("it is too long"))?;
         serde_urlencoded::from_bytes(&body).map(Self).map_err(|error| invalid(&error.to_string()))
     }
 }
 
-impl Form {
+impl FormData {
     pub(super) fn fields(&self) -> impl Iterator<Item = (&str, &str)> {
         self.0.iter().map(|(name, value)| (name.as_str(), value.as_str()))
     }
 
     /// Returns the last value of a field, or an empty string if it is missing.
     pub(super) fn get(&self, name: &str) -> &str {
-        self.all(name).pop().unwrap_or_default()
+        self.get_all(name).pop().unwrap_or_default()
     }
 
     /// Returns all values of a repeated field.
-    pub(super) fn all(&self, name: &str) -> Vec<&str> {
+    pub(super) fn get_all(&self, name: &str) -> Vec<&str> {
         self.fields().filter(|(field, _)| *field == name).map(|(_, value)| value.trim()).collect()
     }
 }
@@ -178,35 +179,35 @@ pub(super) async fn require_sign_in(
         // The request comes from a page of an earlier release that is still open. Tell its script to reload the page.
         return [("hx-refresh", "true")].into_response();
     }
-    let token = cookie(&headers, &cookie_name(&context, COOKIE))
-        .or_else(|| cookie(&headers, COOKIE))
+    let token = find_cookie(&headers, &cookie_name(&context, SESSION_COOKIE))
+        .or_else(|| find_cookie(&headers, SESSION_COOKIE))
         .unwrap_or_default();
-    let is_refresh = headers.contains_key(live::SHOWN);
-    let Ok(caller) = caller(&context, token).await else {
+    let is_refresh = headers.contains_key(live::DIGEST_HEADER);
+    let Ok(caller) = authenticate_token(&context, token).await else {
         if is_posted {
-            return notice::interrupt(&context, request).await;
+            return notice::save_draft_and_redirect(&context, request).await;
         }
-        let address = address(&request.into_parts().0);
+        let address = request_path_and_query(&request.into_parts().0);
         return if is_refresh {
             StatusCode::UNAUTHORIZED.into_response()
-        } else if token.is_empty() && said(&headers, "sec-fetch-site") == Some("cross-site") {
+        } else if token.is_empty() && header_str(&headers, "sec-fetch-site") == Some("cross-site") {
             // Browsers withhold the cookie after a cross-site navigation, but send it when this page redirects.
-            login::again(&address)
+            login::same_site_redirect(&address)
         } else {
-            Redirect::to(&login::address(&address)).into_response()
+            Redirect::to(&login::sign_in_url(&address)).into_response()
         };
     };
     let mut response = AUTHENTICATED.scope(Ok(caller), next.run(request)).await;
     let cookie = match (is_posted, is_refresh) {
-        (true, _) => notice::accepted(&context, &response),
-        (false, false) => keep(&context, token),
+        (true, _) => notice::accepted_cookie(&context, &response),
+        (false, false) => build_session_cookie(&context, token),
         (false, true) => None,
     };
     cookie.map(|cookie| response.headers_mut().append(header::SET_COOKIE, cookie));
-    live::deliver(&headers, context.consensus.now(), response).await
+    live::finalize_response(&headers, context.consensus.now(), response).await
 }
 
-pub(super) async fn caller(context: &DashboardContext, token: &str) -> Result<Caller, CallError> {
+pub(super) async fn authenticate_token(context: &DashboardContext, token: &str) -> Result<Caller, CallError> {
     let mut metadata = MetadataMap::new();
     if let Ok(bearer) = format!("Bearer {token}").parse() {
         metadata.insert("authorization", bearer);
@@ -220,8 +221,8 @@ pub(super) fn check_origin(request: &Request) -> Result<(), PageError> {
         return Ok(());
     }
     let headers = request.headers();
-    let host = request.uri().authority().map(Authority::as_str).or_else(|| said(headers, "host"));
-    let is_same_origin = match (said(headers, "sec-fetch-site"), said(headers, "origin")) {
+    let host = request.uri().authority().map(Authority::as_str).or_else(|| header_str(headers, "host"));
+    let is_same_origin = match (header_str(headers, "sec-fetch-site"), header_str(headers, "origin")) {
         (Some(site), _) => site == "same-origin",
         (None, Some(origin)) => origin.split_once("://").map(|(_, from)| from) == host,
         (None, None) => false,
@@ -235,22 +236,22 @@ pub(super) fn check_origin(request: &Request) -> Result<(), PageError> {
     ))
 }
 
-pub(super) fn said<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
+pub(super) fn header_str<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
     headers.get(name)?.to_str().ok()
 }
 
 /// Returns a query parameter, or an empty string if it is missing.
-pub(super) fn query(uri: &Uri, name: &str) -> String {
+pub(super) fn query_param(uri: &Uri, name: &str) -> String {
     let all: BTreeMap<String, String> =
         serde_urlencoded::from_str(uri.query().unwrap_or_default()).unwrap_or_default();
     all.get(name).cloned().unwrap_or_default()
 }
 
-fn address(parts: &Parts) -> String {
+fn request_path_and_query(parts: &Parts) -> String {
     parts.uri.path_and_query().map_or(HOME, PathAndQuery::as_str).to_owned()
 }
 
-pub(super) fn cookie<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
+pub(super) fn find_cookie<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
     let all = headers.get_all(header::COOKIE).into_iter().filter_map(|line| line.to_str().ok());
     all.flat_map(|line| line.split(';'))
         .filter_map(|pair| pair.trim().split_once('='))
@@ -259,20 +260,29 @@ pub(super) fn cookie<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> 
 
 /// Adds a per-cluster suffix to `name`, because browsers share cookies between all ports of a host.
 pub(super) fn cookie_name(context: &DashboardContext, name: &str) -> String {
-    format!("{name}-{:x}", context.consensus.local().founded().0)
+    format!("{name}-{:x}", context.consensus.local().founded_at().0)
 }
 
 /// Builds the session cookie. Returns `None` if the token is not a valid cookie value.
-pub(super) fn keep(context: &DashboardContext, token: &str) -> Option<HeaderValue> {
-    is_plain(token).then(|| set(context, &cookie_name(context, COOKIE), token, HOME, "Strict", IDLE))?
+pub(super) fn build_session_cookie(context: &DashboardContext, token: &str) -> Option<HeaderValue> {
+    is_valid_cookie_value(token).then(|| {
+        build_cookie(
+            context,
+            &cookie_name(context, SESSION_COOKIE),
+            token,
+            HOME,
+            "Strict",
+            SESSION_IDLE_TIMEOUT,
+        )
+    })?
 }
 
-pub(super) fn forget(context: &DashboardContext) -> Vec<HeaderValue> {
-    let names = [cookie_name(context, COOKIE), COOKIE.to_owned()];
-    names.iter().filter_map(|name| set(context, name, "", HOME, "Strict", Duration::ZERO)).collect()
+pub(super) fn clear_session_cookies(context: &DashboardContext) -> Vec<HeaderValue> {
+    let names = [cookie_name(context, SESSION_COOKIE), SESSION_COOKIE.to_owned()];
+    names.iter().filter_map(|name| build_cookie(context, name, "", HOME, "Strict", Duration::ZERO)).collect()
 }
 
-pub(super) fn set(
+pub(super) fn build_cookie(
     context: &DashboardContext,
     name: &str,
     value: &str,
@@ -280,7 +290,7 @@ pub(super) fn set(
     same_site: &str,
     ttl: Duration,
 ) -> Option<HeaderValue> {
-    let secure = if context.tls.speaks_plain_text() { "" } else { "; Secure" };
+    let secure = if context.tls.is_plaintext() { "" } else { "; Secure" };
     let max_age = ttl.as_secs();
     let text =
         format!("{name}={value}; Path={path}; Max-Age={max_age}; HttpOnly; SameSite={same_site}{secure}");
@@ -289,7 +299,7 @@ pub(super) fn set(
     Some(value)
 }
 
-fn is_plain(token: &str) -> bool {
+fn is_valid_cookie_value(token: &str) -> bool {
     !token.is_empty() && token.bytes().all(|byte| byte.is_ascii_graphic() && !b"\";,\\".contains(&byte))
 }
 
@@ -326,7 +336,7 @@ mod tests {
     fn a_cookie_is_found_among_others() {
         let mut headers = HeaderMap::new();
         headers.append("cookie", "a=1; revolve=t.x=y; b=2".parse().unwrap());
-        assert_eq!(cookie(&headers, COOKIE), Some("t.x=y"));
-        assert_eq!(cookie(&headers, "c"), None);
+        assert_eq!(find_cookie(&headers, SESSION_COOKIE), Some("t.x=y"));
+        assert_eq!(find_cookie(&headers, "c"), None);
     }
 }

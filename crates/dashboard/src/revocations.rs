@@ -1,8 +1,8 @@
 //! The revocation pages: proof that the target refuses the login, and each consumer's progress.
 
-mod answer_times;
+mod chart;
+mod enforcement_times;
 mod list;
-mod picture;
 mod proof;
 mod receipts;
 mod report;
@@ -20,34 +20,34 @@ use axum::{
 use maud::{Markup, html};
 use model::{
     State,
-    feed::event::{ReasonCode, Revocation, Subject},
+    feed::event::{ReasonCode, Revocation, RevocationSubject},
     name::{CredentialName, IdentityName, RevocationId},
 };
 
-pub(crate) use self::answer_times::AnswerTimes;
-pub(super) use self::list::list;
+pub(crate) use self::enforcement_times::EnforcementTimes;
+pub(super) use self::list::list_page;
 use self::{
-    receipts::Progress,
-    report::{End, Report},
+    receipts::EnforcementStatus,
+    report::{BarEnd, RevocationReport},
 };
 use crate::{
-    changes::{Change, button},
-    components::{badge, object, resource, table, when},
+    changes::{Change, change_button},
+    components::{badge, object_link, render_time, resource_link, table},
     history,
-    layout::{Page, PageError, live, page},
+    layout::{PageError, PageResult, live_region, render_page},
     owners,
     request::PageRequest,
 };
 
 /// Maximum number of rows per table. The worst rows are shown.
-const ROWS: usize = 100;
+const MAX_ROWS: usize = 100;
 
 /// Shows a revocation. With `?as=svg` or `?as=text`, returns a file to attach to an incident report.
-pub(super) async fn show(request: PageRequest, Path(id): Path<String>) -> Page {
+pub(super) async fn detail_page(request: PageRequest, Path(id): Path<String>) -> PageResult {
     let state = request.state().await?;
     let id: RevocationId = api::parse("id", &id)?;
     let row =
-        state.revocations().get(&id).ok_or_else(|| PageError::unknown("revocation", &id.to_string()))?;
+        state.revocations().get(&id).ok_or_else(|| PageError::not_found("revocation", &id.to_string()))?;
     let mut subject_owners = owners_of(&state, &row.subject).into_iter().chain([""]);
     if !subject_owners.any(|owner| owners::may_see(&request, &state, owner)) {
         let message = format!(
@@ -56,16 +56,16 @@ pub(super) async fn show(request: PageRequest, Path(id): Path<String>) -> Page {
         return Err(PageError::new(StatusCode::FORBIDDEN, message));
     }
     let (row, state) = (row.clone(), Arc::clone(&state));
-    let history = history::of(&request, &format!("revocation/{id}")).await;
-    off_thread(move || {
-        let report = Report::of(&state, &request.context().answer_times, &row, request.now);
-        match request.asked("as") {
-            "svg" => Ok(file("image/svg+xml", &format!("{id}.svg"), picture::file(&report))),
-            "text" => Ok(file("text/plain; charset=utf-8", &format!("{id}.txt"), report.text())),
-            _ => page(
+    let history = history::render_object_history(&request, &format!("revocation/{id}")).await;
+    run_blocking(move || {
+        let report = RevocationReport::build(&state, &request.context().answer_times, &row, request.now);
+        match request.param("as") {
+            "svg" => Ok(download_response("image/svg+xml", &format!("{id}.svg"), chart::render_svg_file(&report))),
+            "text" => Ok(download_response("text/plain; charset=utf-8", &format!("{id}.txt"), report.to_text())),
+            _ => render_page(
                 &request,
                 &report.title(),
-                &html! { (live(&request, &body(&request, &report))) p.copied role="status" {} (history) },
+                &html! { (live_region(&request, &render_report(&request, &report))) p.copied role="status" {} (history) },
             ),
         }
     })
@@ -74,7 +74,7 @@ pub(super) async fn show(request: PageRequest, Path(id): Path<String>) -> Page {
 
 /// Runs `work` on the blocking thread pool, so that a revocation with a thousand credentials and a thousand consumers
 /// does not delay other requests.
-async fn off_thread<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, PageError> {
+async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, PageError> {
     tokio::task::spawn_blocking(work).await.map_err(|error| {
         PageError::new(
             StatusCode::INTERNAL_SERVER_ERROR,
@@ -84,14 +84,16 @@ async fn off_thread<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static
 }
 
 /// Returns the owners of the revoked subject. A break-glass grant is owned by its requester.
-fn owners_of<'a>(state: &'a State, subject: &Subject) -> Vec<&'a str> {
+fn owners_of<'a>(state: &'a State, subject: &RevocationSubject) -> Vec<&'a str> {
     let of_identity = |name: &IdentityName| state.identities().get(name).map(|row| row.owner.as_str());
     let of_credential = |name: &CredentialName| of_identity(&state.credentials().get(name)?.identity);
     match subject {
-        Subject::Credential(name) | Subject::Version(name, _) => of_credential(name).into_iter().collect(),
-        Subject::Credentials(names) => names.iter().filter_map(of_credential).collect(),
-        Subject::Identity(name) => of_identity(name).into_iter().collect(),
-        Subject::Grant(id) => {
+        RevocationSubject::Credential(name) | RevocationSubject::Version(name, _) => {
+            of_credential(name).into_iter().collect()
+        }
+        RevocationSubject::Credentials(names) => names.iter().filter_map(of_credential).collect(),
+        RevocationSubject::Identity(name) => of_identity(name).into_iter().collect(),
+        RevocationSubject::Grant(id) => {
             let owner = state.grants().get(id).and_then(|row| match &row.lease {
                 Some(lease) => of_identity(&lease.identity),
                 None => Some(row.requester.as_str()),
@@ -101,26 +103,26 @@ fn owners_of<'a>(state: &'a State, subject: &Subject) -> Vec<&'a str> {
     }
 }
 
-fn file(content_type: &str, name: &str, content: String) -> Response {
+fn download_response(content_type: &str, name: &str, content: String) -> Response {
     let disposition = format!("attachment; filename=\"{name}\"");
     ([(header::CONTENT_TYPE, content_type.to_owned()), (header::CONTENT_DISPOSITION, disposition)], content)
         .into_response()
 }
 
-fn body(request: &PageRequest, report: &Report<'_>) -> Markup {
-    let row = report.row;
+fn render_report(request: &PageRequest, report: &RevocationReport<'_>) -> Markup {
+    let row = report.revocation;
     let address = |extension: &str| format!("/ui/revocations/{}?as={extension}", row.id);
     html! {
         p id="origin" {
             "Revocation " (row.id) " of "
-            @if let Subject::Credentials(_) = row.subject { (row.subject) } @else { (object(&row.subject.to_string())) }
-            " · " (row.code.as_str()) " · by " (row.by) ", " (when(row.at.0, request.now))
+            @if let RevocationSubject::Credentials(_) = row.subject { (row.subject) } @else { (object_link(&row.subject.to_string())) }
+            " · " (row.code.as_str()) " · by " (row.by) ", " (render_time(row.at.0, request.now))
         }
         p.revoked-why { (row.reason) }
-        @if let Some((at, by)) = &row.lifted { p { "Lifted by " (by) ", " (when(at.0, request.now)) } }
-        (tiles(report))
+        @if let Some((at, by)) = &row.lifted { p { "Lifted by " (by) ", " (render_time(at.0, request.now)) } }
+        (render_tiles(report))
         div.picture-frame id="picture" tabindex="0" role="region" aria-label="Time since the revocation" {
-            (picture::inline(report))
+            (chart::render_inline(report))
         }
         p.copy id="copy" {
             button id="copy-picture" type="button" data-copy="picture" data-from=(address("svg")) { "Copy as picture" }
@@ -128,19 +130,19 @@ fn body(request: &PageRequest, report: &Report<'_>) -> Markup {
             a href=(address("svg")) download { "Download SVG" }
             a href=(address("text")) download { "Download text" }
         }
-        (lift(request, row))
-        (checks(report))
-        (consumers(report))
+        (render_lift_action(request, row))
+        (render_checks(report))
+        (render_consumers(report))
     }
 }
 
-fn tiles(report: &Report<'_>) -> Markup {
-    let places = report.places();
-    let refused = places.iter().filter(|it| it.end != End::Open).count();
+fn render_tiles(report: &RevocationReport<'_>) -> Markup {
+    let places = report.place_bars();
+    let refused = places.iter().filter(|it| it.end != BarEnd::Ongoing).count();
     let required: Vec<_> = report.receipts.iter().filter(|it| it.consumer.required).collect();
-    let enforced = required.iter().filter(|it| it.progress == Progress::Enforced).count();
-    let deadline = required.iter().filter(|it| it.progress.is_open()).map(|it| it.deadline).min();
-    let class = |tone: Tone| picture::look(tone).0;
+    let enforced = required.iter().filter(|it| it.progress == EnforcementStatus::Enforced).count();
+    let deadline = required.iter().filter(|it| it.progress.is_outstanding()).map(|it| it.deadline).min();
+    let class = |tone: Tone| chart::tone_style(tone).0;
     html! {
         ul.tiles id="tiles" {
             @if !places.is_empty() {
@@ -149,74 +151,74 @@ fn tiles(report: &Report<'_>) -> Markup {
             @if !required.is_empty() {
                 li class=(class(if deadline.is_some() { Tone::Warn } else { Tone::Good })) {
                     b { (enforced) " of " (required.len()) } "required consumers enforced it"
-                    @if let Some(at) = deadline { small { "Deadline " (when(at.0, report.now)) } }
+                    @if let Some(at) = deadline { small { "Deadline " (render_time(at.0, report.now)) } }
                 }
             }
-            @for progress in [Progress::Failed, Progress::Overdue] {
-                @let count = receipts::count(&report.receipts, progress);
-                @if count > 0 { li.bad { b { (count) } (progress.status().1) } }
+            @for progress in [EnforcementStatus::Failed, EnforcementStatus::Overdue] {
+                @let count = receipts::count_with_status(&report.receipts, progress);
+                @if count > 0 { li.bad { b { (count) } (progress.tone_and_label().1) } }
             }
         }
     }
 }
 
-fn lift(request: &PageRequest, row: &Revocation) -> Markup {
+fn render_lift_action(request: &PageRequest, row: &Revocation) -> Markup {
     html! {
         @if row.code == ReasonCode::Hold && row.lifted.is_none() {
-            @if let Subject::Identity(name) = &row.subject {
-                p { "It is the lock of an identity: unlock " (resource(Kind::Identity, name.as_str())) "." }
+            @if let RevocationSubject::Identity(name) = &row.subject {
+                p { "It is the lock of an identity: unlock " (resource_link(Kind::Identity, name.as_str())) "." }
             } @else {
-                (button(request, Change::Lift, &row.id.to_string()))
+                (change_button(request, Change::Lift, &row.id.to_string()))
             }
         }
     }
 }
 
-fn checks(report: &Report<'_>) -> Markup {
+fn render_checks(report: &RevocationReport<'_>) -> Markup {
     let all = &report.proof.checks;
     let rows = html! {
-        @for check in all.iter().take(ROWS) {
+        @for check in all.iter().take(MAX_ROWS) {
             @let (tone, status) = check.status();
             tr {
                 td {
                     @match check.version {
-                        Some(version) => { (resource(Kind::Credential, version.credential.as_str())) "@" (version.number) },
-                        None if check.login.parse::<model::name::GrantId>().is_ok() => (object(&format!("grant/{}", check.login))),
+                        Some(version) => { (resource_link(Kind::Credential, version.credential.as_str())) "@" (version.number) },
+                        None if check.login.parse::<model::name::GrantId>().is_ok() => (object_link(&format!("grant/{}", check.login))),
                         None => (check.login),
                     }
                 }
                 td { (check.place) }
                 td { (badge(tone, status)) " " (check.note) }
-                td { (when(check.refused.unwrap_or_default().0, report.now)) }
+                td { (render_time(check.refused_at.unwrap_or_default().0, report.now)) }
             }
         }
     };
     html! {
         @if !all.is_empty() { (table("Checks at the target", &["Login", "Place", "Result", "Seen at"], &rows)) }
-        @if all.len() > ROWS { p { "and " (all.len() - ROWS) " more" } }
+        @if all.len() > MAX_ROWS { p { "and " (all.len() - MAX_ROWS) " more" } }
     }
 }
 
-fn consumers(report: &Report<'_>) -> Markup {
-    let (shown, rest) = report.receipts.split_at(report.receipts.len().min(ROWS));
+fn render_consumers(report: &RevocationReport<'_>) -> Markup {
+    let (shown, rest) = report.receipts.split_at(report.receipts.len().min(MAX_ROWS));
     let rows = html! {
         @for receipt in shown {
-            @let (tone, status) = receipt.progress.status();
+            @let (tone, status) = receipt.progress.tone_and_label();
             tr id={ "receipt-" (receipt.consumer.name) } {
-                td { (resource(Kind::Consumer, receipt.consumer.name.as_str())) }
+                td { (resource_link(Kind::Consumer, receipt.consumer.name.as_str())) }
                 td {
                     (badge(tone, status)) " " (receipt.failure)
-                    @if let Some(at) = receipt.enforced { @if at > receipt.deadline { "late, " } "after " (proof::after(report.row, at)) }
+                    @if let Some(at) = receipt.enforced_at { @if at > receipt.deadline { "late, " } "after " (proof::time_since_revocation(report.revocation, at)) }
                 }
                 td { (receipt.consumer.owner) }
                 td { @if receipt.consumer.required { "yes" } @else { "no" } }
-                td { (when(receipt.deadline.0, report.now)) }
+                td { (render_time(receipt.deadline.0, report.now)) }
             }
         }
     };
     let headers = ["Consumer", "State", "Owner", "Required", "Deadline"];
     html! {
         @if !shown.is_empty() { (table("Enforcement by consumers", &headers, &rows)) }
-        @if !rest.is_empty() { p { "and " (rest.len()) " more: " (receipts::summary(rest)) } }
+        @if !rest.is_empty() { p { "and " (rest.len()) " more: " (receipts::summarize(rest)) } }
     }
 }

@@ -11,116 +11,123 @@ use model::{
     name::RotationId,
     process::{
         attempt::Job,
-        rotation::{Cause, Rotation, Stage},
+        rotation::{Rotation, RotationCause, RotationStage},
     },
-    resource::notification::Selector,
+    resource::notification::ResourceSelector,
 };
 
 use crate::{
-    causes::{counted, selected},
+    causes::{matching_identity, pluralize},
     changes,
-    changes::{Change, button},
-    components::{badge, link, prose, resource, table, when},
+    changes::{Change, change_button},
+    components::{badge, link, render_message, render_time, resource_link, table},
     filter, findings, history as activity,
-    layout::{Page, PageError, live, page},
+    layout::{PageError, PageResult, live_region, render_page},
     request::PageRequest,
 };
 
 const PATH: &str = "/ui/rotations";
-const ROWS: usize = 100;
-/// Maximum number of rotations that one request scans. One that needs an owner lookup counts as [`LOOKUP`] more.
-const SEARCHED: usize = 200_000;
-const LOOKUP: usize = 20;
-const STATES: [&str; 6] = ["open", "stopped", "failing", "drain", "settled", "aborted"];
+const MAX_ROWS: usize = 100;
+/// Maximum number of rotations that one request scans. One that needs an owner lookup counts as [`OWNER_LOOKUP_COST`] more.
+const MAX_SCAN_COST: usize = 200_000;
+const OWNER_LOOKUP_COST: usize = 20;
+const STATE_FILTERS: [&str; 6] = ["open", "stopped", "failing", "drain", "settled", "aborted"];
 
-struct Wanted {
+struct RotationFilter {
     credential: String,
     text: String,
     state: String,
     severity: String,
-    selector: Selector,
+    selector: ResourceSelector,
     before: RotationId,
 }
 
-pub(super) async fn list(request: PageRequest) -> Page {
+pub(super) async fn list_page(request: PageRequest) -> PageResult {
     let state = request.state().await?;
-    let criteria = Wanted {
-        credential: request.asked("credential").to_owned(),
-        text: request.asked("q").to_lowercase(),
-        state: request.asked("state").to_owned(),
-        severity: request.asked("severity").to_owned(),
-        selector: filter::selector(&request, &state),
-        before: match request.asked("before") {
+    let criteria = RotationFilter {
+        credential: request.param("credential").to_owned(),
+        text: request.param("q").to_lowercase(),
+        state: request.param("state").to_owned(),
+        severity: request.param("severity").to_owned(),
+        selector: filter::requested_selector(&request, &state),
+        before: match request.param("before") {
             "" => RotationId(u64::MAX),
             id => api::parse("before", id)?,
         },
     };
     let snapshot = std::sync::Arc::clone(&state);
-    let found = tokio::task::spawn_blocking(move || criteria.find(&snapshot)).await;
+    let found = tokio::task::spawn_blocking(move || criteria.find_rotations(&snapshot)).await;
     let (found, last) =
         found.map_err(|error| PageError::new(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))?;
     let rows: Vec<&Rotation> = found.iter().filter_map(|id| state.rotations().get(id)).collect();
-    let stopped = rows.iter().filter(|row| row.stage == Stage::Quarantined);
+    let stopped = rows.iter().filter(|row| row.stage == RotationStage::Quarantined);
     let stopped: Vec<String> = stopped.map(|row| row.id.to_string()).collect();
-    let rows: Vec<_> = rows.into_iter().map(summary).collect();
-    let credential = request.asked("credential");
+    let rows: Vec<_> = rows.into_iter().map(to_summary).collect();
+    let credential = request.param("credential");
     let older = last.map(|id| {
         let id = id.to_string();
-        let preserved = ["credential", "q", "state"].map(|field| (field, request.asked(field)));
-        filter::address(&request, PATH, &[&preserved[..], &[("before", id.as_str())]].concat())
+        let preserved = ["credential", "q", "state"].map(|field| (field, request.param(field)));
+        filter::filtered_url(&request, PATH, &[&preserved[..], &[("before", id.as_str())]].concat())
     });
     let body = html! {
-        @if !credential.is_empty() { p { "Credential: " (resource(Kind::Credential, credential)) } }
-        @if stopped.len() > 1 { (changes::many(&request, Change::Retry, &stopped, &format!("Retry the {} stopped ones", stopped.len()))) }
+        @if !credential.is_empty() { p { "Credential: " (resource_link(Kind::Credential, credential)) } }
+        @if stopped.len() > 1 { (changes::bulk_button(&request, Change::Retry, &stopped, &format!("Retry the {} stopped ones", stopped.len()))) }
         @if state.rotations().is_empty() { p { "Nothing has rotated yet. " a href="/ui" { "Now" } " shows the first steps." } }
-        @else if !rows.is_empty() { (history(&rows, &request)) }
+        @else if !rows.is_empty() { (render_rotation_table(&rows, &request)) }
         @else if older.is_some() { p { "None of the newest rotations matches." } }
         @else { p { "No rotations match." } }
         @if let Some(older) = older { p { a href=(older) { "Older rotations" } } }
     };
     let fields = html! {
-        label { "Credential " input #search name="q" type="search" value=(request.asked("q")); }
+        label { "Credential " input #search name="q" type="search" value=(request.param("q")); }
         label {
             "State "
             select name="state" {
                 option value="" { "any" }
-                @for it in STATES { option selected[request.asked("state") == it] { (it) } }
+                @for it in STATE_FILTERS { option selected[request.param("state") == it] { (it) } }
             }
         }
     };
-    page(&request, "Rotations", &html! { (filter::form(&request, PATH, &fields)) (live(&request, &body)) })
+    render_page(
+        &request,
+        "Rotations",
+        &html! { (filter::render_form(&request, PATH, &fields)) (live_region(&request, &body)) },
+    )
 }
 
-impl Wanted {
+impl RotationFilter {
     /// Returns the newest matching rotations, and the cursor for the next page if there may be more.
-    fn find(&self, state: &State) -> (Vec<RotationId>, Option<RotationId>) {
+    fn find_rotations(&self, state: &State) -> (Vec<RotationId>, Option<RotationId>) {
         let is_open = matches!(self.state.as_str(), "open" | "stopped" | "failing" | "drain")
             || matches!(self.severity.as_str(), "critical" | "warning");
         if !is_open {
-            return self.first_of(state, state.rotations().range(..self.before).rev().map(|(_, row)| row));
+            return self
+                .collect_page(state, state.rotations().range(..self.before).rev().map(|(_, row)| row));
         }
         let open = state.open_jobs().filter_map(|job| match job {
             Job::Rotation(id) => Some(id).filter(|id| *id < self.before),
             Job::Grant(_) => None,
         });
         let open: Vec<RotationId> = open.collect();
-        self.first_of(state, open.iter().rev().filter_map(|id| state.rotations().get(id)))
+        self.collect_page(state, open.iter().rev().filter_map(|id| state.rotations().get(id)))
     }
 
-    fn first_of<'a>(
+    fn collect_page<'a>(
         &self,
         state: &State,
         rows: impl Iterator<Item = &'a Rotation>,
     ) -> (Vec<RotationId>, Option<RotationId>) {
         let (mut found, mut cost, mut last) = (Vec::new(), 0, None);
         for row in rows {
-            if found.len() == ROWS || cost >= SEARCHED {
+            if found.len() == MAX_ROWS || cost >= MAX_SCAN_COST {
                 return (found, last);
             }
             (cost, last) = (cost + 1, Some(row.id));
-            if self.takes(row) {
-                cost += LOOKUP;
-                if self.selector.is_empty() || selected(state, &self.selector, &row.credential).is_some() {
+            if self.matches_rotation(row) {
+                cost += OWNER_LOOKUP_COST;
+                if self.selector.is_empty()
+                    || matching_identity(state, &self.selector, &row.credential).is_some()
+                {
                     found.push(row.id);
                 }
             }
@@ -128,8 +135,8 @@ impl Wanted {
         (found, None)
     }
 
-    fn takes(&self, row: &Rotation) -> bool {
-        let (name, severity) = (row.credential.as_str(), severity(row));
+    fn matches_rotation(&self, row: &Rotation) -> bool {
+        let (name, severity) = (row.credential.as_str(), rotation_severity(row));
         let matches_state = match self.state.as_str() {
             "stopped" => severity == Severity::Critical,
             "failing" => severity == Severity::Warning,
@@ -143,8 +150,8 @@ impl Wanted {
     }
 }
 
-fn severity(row: &Rotation) -> Severity {
-    if row.stage == Stage::Quarantined {
+fn rotation_severity(row: &Rotation) -> Severity {
+    if row.stage == RotationStage::Quarantined {
         Severity::Critical
     } else if !row.stage.is_terminal() && row.progress.retry.last.is_some() {
         Severity::Warning
@@ -153,13 +160,13 @@ fn severity(row: &Rotation) -> Severity {
     }
 }
 
-/// Converts only the fields that [`history`] shows. The full conversion would scan all consumers.
-fn summary(row: &Rotation) -> v1::Rotation {
+/// Converts only the fields that [`render_rotation_table`] shows. The full conversion would scan all consumers.
+fn to_summary(row: &Rotation) -> v1::Rotation {
     let cause = match row.cause {
-        Cause::Due { .. } => "due",
-        Cause::Triggered { .. } => "triggered",
-        Cause::Revoked => "revoked",
-        Cause::Departure => "departure",
+        RotationCause::Due { .. } => "due",
+        RotationCause::Triggered { .. } => "triggered",
+        RotationCause::Revoked => "revoked",
+        RotationCause::Departure => "departure",
     };
     v1::Rotation {
         id: row.id.to_string(),
@@ -173,16 +180,16 @@ fn summary(row: &Rotation) -> v1::Rotation {
     }
 }
 
-pub(super) fn history(rows: &[v1::Rotation], request: &PageRequest) -> Markup {
+pub(super) fn render_rotation_table(rows: &[v1::Rotation], request: &PageRequest) -> Markup {
     let rows = html! {
         @for rotation in rows {
             tr id={ "row-" (rotation.id) } {
                 td { (link(&format!("{PATH}/{}", rotation.id), &rotation.id)) }
-                td { (resource(Kind::Credential, &rotation.credential)) }
-                td { (standing(rotation)) @if rotation.ended_ms == 0 && !rotation.failure.is_empty() { " " small { (prose(&rotation.failure)) } } }
+                td { (resource_link(Kind::Credential, &rotation.credential)) }
+                td { (stage_badge(rotation)) @if rotation.ended_ms == 0 && !rotation.failure.is_empty() { " " small { (render_message(&rotation.failure)) } } }
                 td { (rotation.cause) }
-                td { (when(rotation.started_ms, request.now)) }
-                td { (when(rotation.ended_ms, request.now)) }
+                td { (render_time(rotation.started_ms, request.now)) }
+                td { (render_time(rotation.ended_ms, request.now)) }
             }
         }
     };
@@ -193,7 +200,7 @@ pub(super) fn history(rows: &[v1::Rotation], request: &PageRequest) -> Markup {
     )
 }
 
-fn standing(rotation: &v1::Rotation) -> Markup {
+fn stage_badge(rotation: &v1::Rotation) -> Markup {
     let tone = match rotation.stage.as_str() {
         "settled" => Tone::Good,
         "quarantined" => Tone::Bad,
@@ -201,56 +208,56 @@ fn standing(rotation: &v1::Rotation) -> Markup {
         _ if !rotation.failure.is_empty() || !rotation.by_hand.is_empty() => Tone::Warn,
         _ => Tone::Plain,
     };
-    badge(tone, word(&rotation.stage))
+    badge(tone, stage_label(&rotation.stage))
 }
 
 /// Returns the label of a stage. Findings call a quarantined rotation "stopped", so all pages use that word.
-fn word(stage: &str) -> &str {
-    if stage == Stage::Quarantined.as_str() { "stopped" } else { stage }
+fn stage_label(stage: &str) -> &str {
+    if stage == RotationStage::Quarantined.as_str() { "stopped" } else { stage }
 }
 
-pub(super) async fn show(request: PageRequest, Path(id): Path<String>) -> Page {
+pub(super) async fn detail_page(request: PageRequest, Path(id): Path<String>) -> PageResult {
     let state = request.state().await?;
-    let unknown = || PageError::unknown("rotation", &id);
+    let unknown = || PageError::not_found("rotation", &id);
     let row = id.parse().ok().and_then(|id| state.rotations().get(&id)).ok_or_else(unknown)?;
     let step_rows = html! {
         @for it in &row.history {
-            tr { td { (when(it.at.0, request.now)) } td { (word(it.stage.as_str())) } td { (prose(&it.note)) } }
+            tr { td { (render_time(it.at.0, request.now)) } td { (stage_label(it.stage.as_str())) } td { (render_message(&it.note)) } }
         }
     };
     let object = format!("rotation/{}", row.id);
     let body = html! {
-        (progress::steps(row))
-        (progress::waits(&request, &state, row))
-        (facts(&request, &state, row))
-        (actions(&request, row))
-        (findings::about(&request, &object).await)
+        (progress::render_steps(row))
+        (progress::render_wait_reasons(&request, &state, row))
+        (render_details(&request, &state, row))
+        (render_actions(&request, row))
+        (findings::render_object_findings(&request, &object).await)
         @if !row.history.is_empty() {
             h2 #steps { "Steps" }
             (table("The oldest step first", &["When", "Stage", "What was seen"], &step_rows))
         }
-        (activity::of(&request, &object).await)
+        (activity::render_object_history(&request, &object).await)
     };
-    page(&request, &format!("Rotation {id}"), &live(&request, &body))
+    render_page(&request, &format!("Rotation {id}"), &live_region(&request, &body))
 }
 
-fn facts(request: &PageRequest, state: &State, row: &Rotation) -> Markup {
+fn render_details(request: &PageRequest, state: &State, row: &Rotation) -> Markup {
     let credential = state.credentials().get(&row.credential);
     let retry = &row.progress.retry;
     html! {
         dl {
-            dt { "Stage" } dd { (standing(&summary(row))) }
+            dt { "Stage" } dd { (stage_badge(&to_summary(row))) }
             @if let Some(failure) = retry.last.as_ref().filter(|_| !row.stage.is_terminal()) {
                 dt { "Error" }
-                dd { (prose(&failure.message)) @if retry.count > 1 { " (" (counted(retry.count as usize, "attempt")) ")" } }
-                @if row.stage != Stage::Quarantined && retry.not_before > request.now {
-                    dt { "Next attempt" } dd { (when(retry.not_before.0, request.now)) }
+                dd { (render_message(&failure.message)) @if retry.count > 1 { " (" (pluralize(retry.count as usize, "attempt")) ")" } }
+                @if row.stage != RotationStage::Quarantined && retry.not_before > request.now {
+                    dt { "Next attempt" } dd { (render_time(retry.not_before.0, request.now)) }
                 }
             }
             dt { "Credential" }
             dd {
-                (resource(Kind::Credential, row.credential.as_str()))
-                @if let Some(it) = credential { " at " (resource(Kind::Target, it.target.as_str())) }
+                (resource_link(Kind::Credential, row.credential.as_str()))
+                @if let Some(it) = credential { " at " (resource_link(Kind::Target, it.target.as_str())) }
                 @if !row.stage.is_terminal() && credential.is_some_and(|it| it.current.is_none()) { " " (badge(Tone::Warn, "has no login")) }
             }
             @if let Some(it) = credential.and_then(|it| state.identities().get(&it.identity)) { dt { "Owner" } dd { (it.owner) } }
@@ -258,28 +265,28 @@ fn facts(request: &PageRequest, state: &State, row: &Rotation) -> Markup {
             @if let Some(to) = row.to { dt { "New version" } dd { (to) } }
             dt { "Started" }
             dd {
-                (when(row.started.0, request.now)) ", "
+                (render_time(row.started.0, request.now)) ", "
                 @match &row.cause {
-                    Cause::Due { schedule, .. } => { "due by schedule " (resource(Kind::Schedule, schedule.as_str())) },
-                    Cause::Triggered { schedule } => { "on request, ahead of schedule " (resource(Kind::Schedule, schedule.as_str())) },
-                    Cause::Revoked => { "by a " a href="/ui/revocations" { "revocation" } },
-                    Cause::Departure => "because somebody who knows the value has left",
+                    RotationCause::Due { schedule, .. } => { "due by schedule " (resource_link(Kind::Schedule, schedule.as_str())) },
+                    RotationCause::Triggered { schedule } => { "on request, ahead of schedule " (resource_link(Kind::Schedule, schedule.as_str())) },
+                    RotationCause::Revoked => { "by a " a href="/ui/revocations" { "revocation" } },
+                    RotationCause::Departure => "because somebody who knows the value has left",
                 }
             }
-            @if let Some(ended) = row.ended { dt { "Ended" } dd { (when(ended.0, request.now)) } }
+            @if let Some(ended) = row.ended { dt { "Ended" } dd { (render_time(ended.0, request.now)) } }
         }
     }
 }
 
 /// Renders only the actions that the model would accept from this user.
-fn actions(request: &PageRequest, row: &Rotation) -> Markup {
+fn render_actions(request: &PageRequest, row: &Rotation) -> Markup {
     let id = row.id.to_string();
     let continue_forms =
-        html! { (button(request, Change::Confirm, &id)) (button(request, Change::Retry, &id)) };
-    let rollback_form = if row.passed.contains(Stage::Rollback) {
+        html! { (change_button(request, Change::Confirm, &id)) (change_button(request, Change::Retry, &id)) };
+    let rollback_form = if row.passed.contains(RotationStage::Rollback) {
         html! {}
     } else {
-        button(request, Change::Abort, &id)
+        change_button(request, Change::Abort, &id)
     };
     html! {
         @if !continue_forms.0.is_empty() || !rollback_form.0.is_empty() { h2 #actions { "What you can do" } div { (continue_forms) } }

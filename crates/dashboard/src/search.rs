@@ -11,14 +11,14 @@ use model::{State, resource::identity::Identity};
 
 use crate::{layout::PageError, owners, request::PageRequest};
 
-const WORDS: usize = 12;
+const MAX_SEARCH_WORDS: usize = 12;
 /// The filter parameters that links from other pages can set.
-const FILTERS: [&str; 5] = ["owner", "environment", "target", "identity", "label"];
+const LINK_FILTER_PARAMS: [&str; 5] = ["owner", "environment", "target", "identity", "label"];
 
 /// The filter of a list page. Empty fields match everything, and every word must match.
 #[derive(Default)]
 pub(super) struct SearchFilter {
-    words: Vec<Word>,
+    words: Vec<SearchWord>,
     /// Lowercase, as is `environment`.
     owner: String,
     environment: String,
@@ -26,12 +26,12 @@ pub(super) struct SearchFilter {
     identity: String,
     state: String,
     /// If set, only these owners match. They come from the token's limits or from the "Mine" checkbox.
-    own: Option<Vec<String>>,
+    allowed_owners: Option<Vec<String>>,
 }
 
-struct Word {
+struct SearchWord {
     /// Restricts the word to one field, as in `owner:payments`.
-    field: Option<Field>,
+    field: Option<SearchField>,
     /// Lowercase.
     text: String,
     /// The key and value of `tier=1`. An empty value matches every value.
@@ -39,7 +39,7 @@ struct Word {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Field {
+enum SearchField {
     Name,
     User,
     Owner,
@@ -49,106 +49,115 @@ enum Field {
 }
 
 /// A bit set with one bit for each search word that matched.
-type Found = u16;
+type MatchedWords = u16;
 
 impl SearchFilter {
-    pub(super) fn of(request: &PageRequest, state: &State) -> Result<Self, PageError> {
-        let mut words: Vec<Word> = request.asked("q").split_whitespace().map(Word::new).collect();
-        if words.len() > WORDS {
-            return Err(PageError::new(StatusCode::BAD_REQUEST, format!("search for at most {WORDS} words")));
+    pub(super) fn from_request(request: &PageRequest, state: &State) -> Result<Self, PageError> {
+        let mut words: Vec<SearchWord> = request.param("q").split_whitespace().map(SearchWord::new).collect();
+        if words.len() > MAX_SEARCH_WORDS {
+            return Err(PageError::new(
+                StatusCode::BAD_REQUEST,
+                format!("search for at most {MAX_SEARCH_WORDS} words"),
+            ));
         }
-        match request.asked("label") {
+        match request.param("label") {
             "" => {}
-            label if label.contains('=') => words.push(Word::new(&format!("label:{label}"))),
-            key => words.push(Word::new(&format!("label:{key}="))),
+            label if label.contains('=') => words.push(SearchWord::new(&format!("label:{label}"))),
+            key => words.push(SearchWord::new(&format!("label:{key}="))),
         }
         Ok(Self {
             words,
-            owner: request.asked("owner").to_lowercase(),
-            environment: request.asked("environment").to_lowercase(),
-            target: request.asked("target").to_owned(),
-            identity: request.asked("identity").to_owned(),
-            state: request.asked("state").to_owned(),
-            own: limit(request, state).or_else(|| {
-                wants_mine(request).then(|| own_names(request, state).map(str::to_owned).collect())
+            owner: request.param("owner").to_lowercase(),
+            environment: request.param("environment").to_lowercase(),
+            target: request.param("target").to_owned(),
+            identity: request.param("identity").to_owned(),
+            state: request.param("state").to_owned(),
+            allowed_owners: token_owner_limit(request, state).or_else(|| {
+                is_mine_checked(request)
+                    .then(|| user_owner_names(request, state).map(str::to_owned).collect())
             }),
         })
     }
 
     /// Returns a filter for the credentials of one target or identity.
-    pub(super) fn below(request: &PageRequest, state: &State, kind: Kind, name: &str) -> Self {
+    pub(super) fn for_parent(request: &PageRequest, state: &State, kind: Kind, name: &str) -> Self {
         let name_if = |expected| if kind == expected { name.to_owned() } else { String::new() };
         Self {
             target: name_if(Kind::Target),
             identity: name_if(Kind::Identity),
-            own: limit(request, state),
+            allowed_owners: token_owner_limit(request, state),
             ..Self::default()
         }
     }
 
     /// Whether the named resource matches. Credentials are searched separately, in [`credentials`].
     #[expect(clippy::wildcard_enum_match_arm, reason = "a new kind needs nothing here")]
-    pub(super) fn takes(&self, state: &State, kind: Kind, name: &str) -> bool {
-        let mut found = self.found_in(Field::Name, name);
+    pub(super) fn matches_resource(&self, state: &State, kind: Kind, name: &str) -> bool {
+        let mut found = self.words_in_field(SearchField::Name, name);
         match kind {
             Kind::Consumer => {
                 let row = name.parse().ok().and_then(|name| state.consumers().get(&name));
-                let Some(row) = row.filter(|row| self.takes_owner(&row.owner)) else { return false };
-                found |= self.found_in(Field::Owner, &row.owner);
+                let Some(row) = row.filter(|row| self.matches_owner(&row.owner)) else { return false };
+                found |= self.words_in_field(SearchField::Owner, &row.owner);
             }
-            Kind::Schedule if !self.words.is_empty() || self.asks_of_identity() => {
+            Kind::Schedule if !self.words.is_empty() || self.filters_by_identity() => {
                 let row = name.parse().ok().and_then(|name| state.schedules().get(&name));
                 let Some(row) = row.and_then(|row| state.credentials().get(&row.credential)) else {
                     return false;
                 };
                 let identity = state.identities().get(&row.identity);
-                let Some(identity) = identity.filter(|it| self.takes_place(it)) else { return false };
-                found |= self.found_in(Field::Name, row.name.as_str())
-                    | self.found_in(Field::Target, row.target.as_str())
-                    | self.found_in(Field::Owner, &identity.owner)
-                    | self.found_in(Field::Environment, &identity.environment);
+                let Some(identity) = identity.filter(|it| self.matches_owner_and_environment(it)) else {
+                    return false;
+                };
+                found |= self.words_in_field(SearchField::Name, row.name.as_str())
+                    | self.words_in_field(SearchField::Target, row.target.as_str())
+                    | self.words_in_field(SearchField::Owner, &identity.owner)
+                    | self.words_in_field(SearchField::Environment, &identity.environment);
             }
             _ => {}
         }
-        self.is_all(found) || self.is_all(found | self.found_in_labels(state, kind, name, 0))
+        self.has_all_words(found) || self.has_all_words(found | self.words_in_labels(state, kind, name, 0))
     }
 
-    pub(super) fn takes_identity(&self, state: &State, row: &Identity) -> bool {
-        self.takes_place(row) && {
-            let (in_fields, in_labels) = self.found_in_identity(state, row);
-            self.is_all(in_fields | in_labels)
+    pub(super) fn matches_identity(&self, state: &State, row: &Identity) -> bool {
+        self.matches_owner_and_environment(row) && {
+            let (in_fields, in_labels) = self.words_in_identity(state, row);
+            self.has_all_words(in_fields | in_labels)
         }
     }
 
-    fn asks_of_identity(&self) -> bool {
-        !self.owner.is_empty() || !self.environment.is_empty() || self.own.is_some()
+    fn filters_by_identity(&self) -> bool {
+        !self.owner.is_empty() || !self.environment.is_empty() || self.allowed_owners.is_some()
     }
 
-    fn takes_owner(&self, owner: &str) -> bool {
-        (self.owner.is_empty() || contains(owner, &self.owner))
-            && self.own.as_ref().is_none_or(|own| own.iter().any(|name| equals(owner, name)))
+    fn matches_owner(&self, owner: &str) -> bool {
+        (self.owner.is_empty() || contains_ignore_case(owner, &self.owner))
+            && self
+                .allowed_owners
+                .as_ref()
+                .is_none_or(|own| own.iter().any(|name| eq_ignore_case(owner, name)))
     }
 
-    fn takes_place(&self, row: &Identity) -> bool {
-        self.takes_owner(&row.owner)
-            && (self.environment.is_empty() || equals(&row.environment, &self.environment))
+    fn matches_owner_and_environment(&self, row: &Identity) -> bool {
+        self.matches_owner(&row.owner)
+            && (self.environment.is_empty() || eq_ignore_case(&row.environment, &self.environment))
     }
 
     /// Returns the words that match the identity's fields, and the words that match its labels.
-    fn found_in_identity(&self, state: &State, row: &Identity) -> (Found, Found) {
-        let in_fields = self.found_in(Field::Name, row.name.as_str())
-            | self.found_in(Field::Owner, &row.owner)
-            | self.found_in(Field::Environment, &row.environment);
-        if self.is_all(in_fields) {
+    fn words_in_identity(&self, state: &State, row: &Identity) -> (MatchedWords, MatchedWords) {
+        let in_fields = self.words_in_field(SearchField::Name, row.name.as_str())
+            | self.words_in_field(SearchField::Owner, &row.owner)
+            | self.words_in_field(SearchField::Environment, &row.environment);
+        if self.has_all_words(in_fields) {
             return (in_fields, 0);
         }
-        (in_fields, self.found_in_labels(state, Kind::Identity, row.name.as_str(), 0))
+        (in_fields, self.words_in_labels(state, Kind::Identity, row.name.as_str(), 0))
     }
 
-    fn found_in(&self, field: Field, text: &str) -> Found {
-        let (mut found, mut bit): (Found, Found) = (0, 1);
+    fn words_in_field(&self, field: SearchField, text: &str) -> MatchedWords {
+        let (mut found, mut bit): (MatchedWords, MatchedWords) = (0, 1);
         for word in &self.words {
-            if word.is_for(field) && contains(text, &word.text) {
+            if word.applies_to(field) && contains_ignore_case(text, &word.text) {
                 found |= bit;
             }
             bit <<= 1;
@@ -157,24 +166,33 @@ impl SearchFilter {
     }
 
     /// Returns the words that match the resource's labels. Its labels override `inherited` ones with the same key.
-    fn found_in_labels(&self, state: &State, kind: Kind, name: &str, inherited: Found) -> Found {
+    fn words_in_labels(
+        &self,
+        state: &State,
+        kind: Kind,
+        name: &str,
+        inherited: MatchedWords,
+    ) -> MatchedWords {
         let labels = state.labels_of(&[kind.as_str(), "/", name].concat());
         if labels.is_empty() {
             return inherited;
         }
         let mut found = inherited;
-        for (at, word) in self.words.iter().enumerate().filter(|(_, word)| word.is_for(Field::Label)) {
+        for (at, word) in
+            self.words.iter().enumerate().filter(|(_, word)| word.applies_to(SearchField::Label))
+        {
             let is_match = match &word.label {
-                Some((label_key, label_value)) => match labels.iter().find(|(key, _)| equals(key, label_key))
-                {
-                    Some((_, value)) => label_value.is_empty() || equals(value, label_value),
-                    None => continue,
-                },
+                Some((label_key, label_value)) => {
+                    match labels.iter().find(|(key, _)| eq_ignore_case(key, label_key)) {
+                        Some((_, value)) => label_value.is_empty() || eq_ignore_case(value, label_value),
+                        None => continue,
+                    }
+                }
                 None => {
                     inherited & (1 << at) != 0
-                        || labels
-                            .iter()
-                            .any(|(key, value)| contains(key, &word.text) || contains(value, &word.text))
+                        || labels.iter().any(|(key, value)| {
+                            contains_ignore_case(key, &word.text) || contains_ignore_case(value, &word.text)
+                        })
                 }
             };
             found = if is_match { found | (1 << at) } else { found & !(1 << at) };
@@ -182,28 +200,29 @@ impl SearchFilter {
         found
     }
 
-    fn is_all(&self, found: Found) -> bool {
+    fn has_all_words(&self, found: MatchedWords) -> bool {
         found == (1 << self.words.len()) - 1
     }
 }
 
-impl Word {
+impl SearchWord {
     fn new(input: &str) -> Self {
         let input = input.to_lowercase();
-        let qualified =
-            input.split_once(':').and_then(|(field, text)| Some((Some(Field::named(field)?), text)));
+        let qualified = input
+            .split_once(':')
+            .and_then(|(field, text)| Some((Some(SearchField::from_name(field)?), text)));
         let (field, text) = qualified.unwrap_or((None, input.as_str()));
         let label = text.split_once('=').map(|(key, value)| (key.trim().to_owned(), value.trim().to_owned()));
         Self { field, text: text.to_owned(), label }
     }
 
-    fn is_for(&self, field: Field) -> bool {
+    fn applies_to(&self, field: SearchField) -> bool {
         self.field.is_none() || self.field == Some(field)
     }
 }
 
-impl Field {
-    fn named(name: &str) -> Option<Self> {
+impl SearchField {
+    fn from_name(name: &str) -> Option<Self> {
         match name {
             "name" => Some(Self::Name),
             "user" => Some(Self::User),
@@ -217,7 +236,7 @@ impl Field {
 }
 
 /// A case-insensitive substring search that allocates only for non-ASCII text. `word` must be lowercase.
-fn contains(text: &str, word: &str) -> bool {
+fn contains_ignore_case(text: &str, word: &str) -> bool {
     if !text.is_ascii() {
         return text.to_lowercase().contains(word);
     }
@@ -235,32 +254,32 @@ fn contains(text: &str, word: &str) -> bool {
     false
 }
 
-fn equals(one: &str, other: &str) -> bool {
+fn eq_ignore_case(one: &str, other: &str) -> bool {
     if one.is_ascii() { one.eq_ignore_ascii_case(other) } else { one.to_lowercase() == other.to_lowercase() }
 }
 
 /// Whether `owner` is the user's name, one of their sign-in groups, or an owner that their token is limited to.
-pub(super) fn mine(request: &PageRequest, state: &State, owner: &str) -> bool {
-    own_names(request, state).any(|name| equals(owner, name))
+pub(super) fn belongs_to_user(request: &PageRequest, state: &State, owner: &str) -> bool {
+    user_owner_names(request, state).any(|name| eq_ignore_case(owner, name))
 }
 
-fn own_names<'a>(request: &'a PageRequest, state: &'a State) -> impl Iterator<Item = &'a str> {
+fn user_owner_names<'a>(request: &'a PageRequest, state: &'a State) -> impl Iterator<Item = &'a str> {
     let token = state.tokens().get(&request.caller.token);
     let others = token.into_iter().flat_map(|token| token.owners.iter().chain(token.groups()));
     std::iter::once(&request.caller.principal).chain(others).map(String::as_str)
 }
 
 /// Returns the owners that the user's token is limited to, if it has such a limit.
-fn limit(request: &PageRequest, state: &State) -> Option<Vec<String>> {
-    Some(owners::limit(request, state).to_vec()).filter(|owners| !owners.is_empty())
+fn token_owner_limit(request: &PageRequest, state: &State) -> Option<Vec<String>> {
+    Some(owners::token_owners(request, state).to_vec()).filter(|owners| !owners.is_empty())
 }
 
-fn wants_mine(request: &PageRequest) -> bool {
-    !matches!(request.asked("mine"), "" | "0")
+fn is_mine_checked(request: &PageRequest) -> bool {
+    !matches!(request.param("mine"), "" | "0")
 }
 
 /// Runs `work` on the blocking thread pool.
-pub(super) async fn scan<T: Send + 'static>(
+pub(super) async fn scan_state<T: Send + 'static>(
     state: &Arc<State>,
     work: impl FnOnce(&State) -> T + Send + 'static,
 ) -> Result<T, PageError> {
@@ -272,14 +291,14 @@ pub(super) async fn scan<T: Send + 'static>(
 }
 
 /// Returns the URL of the list's first page with the `changed` parameters replaced. An empty value removes a parameter.
-pub(super) fn address_with(request: &PageRequest, changed: &[(&str, &str)]) -> String {
+pub(super) fn url_with_params(request: &PageRequest, changed: &[(&str, &str)]) -> String {
     let is_kept = |name: &str| {
         !["after", "from", "done"].contains(&name) && changed.iter().all(|(other, _)| *other != name)
     };
     let current = request.query.iter().map(|(name, value)| (name.as_str(), value.as_str()));
     let all = current.filter(|(name, _)| is_kept(name)).chain(changed.iter().copied());
     let all: Vec<(&str, &str)> = all.filter(|(_, value)| !value.is_empty()).collect();
-    let path = request.address.split('?').next().unwrap_or_default();
+    let path = request.path_and_query.split('?').next().unwrap_or_default();
     match serde_urlencoded::to_string(all).unwrap_or_default().as_str() {
         "" => path.to_owned(),
         query => format!("{path}?{query}"),
@@ -287,34 +306,38 @@ pub(super) fn address_with(request: &PageRequest, changed: &[(&str, &str)]) -> S
 }
 
 /// Renders the search form. `choices` holds the name, label and options of each additional field.
-pub(super) fn form(request: &PageRequest, choices: &[(&str, &str, &[&str])]) -> Markup {
-    form_with(request, "", choices, &html! {})
+pub(super) fn render_form(request: &PageRequest, choices: &[(&str, &str, &[&str])]) -> Markup {
+    render_form_with(request, "", choices, &html! {})
 }
 
 /// Renders the search form of a resource list, including any filters set by the link that led here.
-pub(super) fn form_of(request: &PageRequest, kind: Kind, choices: &[(&str, &str, &[&str])]) -> Markup {
+pub(super) fn render_resource_form(
+    request: &PageRequest,
+    kind: Kind,
+    choices: &[(&str, &str, &[&str])],
+) -> Markup {
     let has_owner = [Kind::Credential, Kind::Identity, Kind::Schedule, Kind::Consumer].contains(&kind);
     let hint = match (kind == Kind::Credential, has_owner) {
         (true, _) => "name, user, owner, target, environment, label=value",
         (false, true) => "name, owner, label=value",
         (false, false) => "name, label=value",
     };
-    let is_set = |name: &&str| !request.asked(name).is_empty();
+    let is_set = |name: &&str| !request.param(name).is_empty();
     let extra_fields = html! {
-        @if has_owner { label { input type="checkbox" name="mine" value="1" checked[wants_mine(request)]; " Mine" } }
-        @for name in FILTERS.into_iter().chain(["sort"]).filter(is_set) {
-            input type="hidden" name=(name) value=(request.asked(name));
+        @if has_owner { label { input type="checkbox" name="mine" value="1" checked[is_mine_checked(request)]; " Mine" } }
+        @for name in LINK_FILTER_PARAMS.into_iter().chain(["sort"]).filter(is_set) {
+            input type="hidden" name=(name) value=(request.param(name));
         }
-        @for name in FILTERS.into_iter().filter(is_set) {
-            a.chip href=(address_with(request, &[(name, "")])) {
-                span.hidden { "Remove the filter " } (name) ": " (request.asked(name)) span aria-hidden="true" { " ✕" }
+        @for name in LINK_FILTER_PARAMS.into_iter().filter(is_set) {
+            a.chip href=(url_with_params(request, &[(name, "")])) {
+                span.hidden { "Remove the filter " } (name) ": " (request.param(name)) span aria-hidden="true" { " ✕" }
             }
         }
     };
-    form_with(request, hint, choices, &extra_fields)
+    render_form_with(request, hint, choices, &extra_fields)
 }
 
-fn form_with(
+fn render_form_with(
     request: &PageRequest,
     hint: &str,
     choices: &[(&str, &str, &[&str])],
@@ -324,17 +347,17 @@ fn form_with(
         form.search role="search" {
             label.find {
                 "Find "
-                input id="search" name="q" type="search" value=(request.asked("q")) placeholder=(hint) aria-keyshortcuts="/";
+                input id="search" name="q" type="search" value=(request.param("q")) placeholder=(hint) aria-keyshortcuts="/";
             }
             @for (field, label, options) in choices {
                 label {
                     (label) " "
-                    @if options.is_empty() { input name=(field) value=(request.asked(field)); }
+                    @if options.is_empty() { input name=(field) value=(request.param(field)); }
                     @else {
                         select name=(field) {
                             option value="" { "any" }
                             @for option in *options {
-                                option selected[request.asked(field) == *option] { (option) }
+                                option selected[request.param(field) == *option] { (option) }
                             }
                         }
                     }
@@ -347,15 +370,15 @@ fn form_with(
 }
 
 /// Renders the message shown instead of an empty list.
-pub(super) fn nothing(request: &PageRequest, state: &State, kind: Kind) -> Markup {
+pub(super) fn render_empty_message(request: &PageRequest, state: &State, kind: Kind) -> Markup {
     let is_filtered = request.query.iter().any(|(name, value)| !value.is_empty() && name != "done");
     html! {
         @if is_filtered {
             p { "Nothing matches. " a href={ "/ui/" (kind.plural()) } { "Show all " (kind.plural()) } }
-            @if wants_mine(request) && limit(request, state).is_none() {
-                p { "“Mine” looks for these owners: " (own_names(request, state).collect::<Vec<_>>().join(", ")) "." }
+            @if is_mine_checked(request) && token_owner_limit(request, state).is_none() {
+                p { "“Mine” looks for these owners: " (user_owner_names(request, state).collect::<Vec<_>>().join(", ")) "." }
             }
-        } @else if let Some(owners) = limit(request, state) {
+        } @else if let Some(owners) = token_owner_limit(request, state) {
             p { "There are none of " (owners.join(", ")) "." }
         } @else {
             p { "No " (kind.plural()) " are declared yet. The " a href="/ui" { "first page" } " shows how to begin." }

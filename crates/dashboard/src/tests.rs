@@ -13,10 +13,10 @@ use model::{
     command::PutConsumer,
     resource::consumer::{Channel, Subscription},
 };
-use node::{testing, testing::Node};
+use node::{testing, testing::TestNode};
 use tower::ServiceExt as _;
 
-use crate::{routes, unknown};
+use crate::{handle_unknown_path, routes};
 
 const PAGES: [&str; 16] = [
     "/ui",
@@ -38,14 +38,14 @@ const PAGES: [&str; 16] = [
 ];
 
 /// Starts a node with no resources and returns it with its dashboard router.
-pub(super) fn empty() -> (Node, Router) {
-    let node = Node::start();
-    node.issue("ann", Role::Admin, None, None);
+pub(super) fn empty() -> (TestNode, Router) {
+    let node = TestNode::start();
+    node.issue_token("ann", Role::Admin, None, None);
     let pages = routes(&node.context);
     (node, pages)
 }
 
-pub(super) fn token(node: &Node, name: &str) -> String {
+pub(super) fn token(node: &TestNode, name: &str) -> String {
     let request = node.request(name, ());
     request.metadata().get("authorization").unwrap().to_str().unwrap().replace("Bearer ", "")
 }
@@ -91,7 +91,7 @@ async fn people_can_sign_in_with_a_token_but_machines_cannot() {
         channel: Channel::default(),
     };
     node.cluster.apply("test", gate.into()).unwrap();
-    node.issue("gate", Role::Consumer, Some("gate"), None);
+    node.issue_token("gate", Role::Consumer, Some("gate"), None);
     let anonymous = get(&pages, "/ui/cluster", "").await;
     assert_eq!(anonymous.headers()["location"], "/ui/enter?next=%2Fui%2Fcluster");
     let enter = async |token: &str| {
@@ -122,7 +122,7 @@ async fn people_can_sign_in_with_a_token_but_machines_cannot() {
 async fn unknown_paths_return_not_found_or_redirect() {
     let send = async |path: &str, kind: &str| {
         let request = Request::get(path).header("content-type", kind).body(Body::empty()).unwrap();
-        unknown(request).await
+        handle_unknown_path(request).await
     };
     let missing = send("/nope", "").await;
     assert!(missing.status() == StatusCode::NOT_FOUND && missing.headers().contains_key("x-frame-options"));
@@ -144,7 +144,11 @@ mod suite_scale {
     #[ignore = "`cargo xtask test scale` runs it"]
     async fn every_page_of_a_large_cluster_responds_within_the_budget() {
         let (node, pages) = empty();
-        testing::declare(&node.cluster, &node.context.keys, (0..100_000).map(|at| format!("login-{at:05}")));
+        testing::declare_credentials(
+            &node.cluster,
+            &node.context.keys,
+            (0..100_000).map(|at| format!("login-{at:05}")),
+        );
         let cookie = format!("revolve={}", token(&node, "ann"));
         let more = ["/ui/credentials?q=99", "/ui/credentials/login-50000", "/ui/targets/db"];
         for path in PAGES.into_iter().chain(more).filter(|path| !path.contains("verify")) {

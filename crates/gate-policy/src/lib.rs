@@ -4,5 +4,5 @@ pub mod judge;
 mod refusal;
 mod request;
 
-pub use refusal::{Cause, Refusal};
-pub use request::{Caller, Database, Request, SqlDepth, Statement};
+pub use refusal::{Refusal, RefusalCause};
+pub use request::{AnalyzedStatement, Caller, GateRequest, QueryDatabase, SqlDepth};

@@ -4,7 +4,7 @@
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
 pub struct Refusal {
-    pub cause: Cause,
+    pub cause: RefusalCause,
     /// Names the rule that was violated.
     pub message: String,
     /// How to fix the problem. May be empty.
@@ -12,16 +12,16 @@ pub struct Refusal {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Cause {
+pub enum RefusalCause {
     /// The caller is not authenticated.
-    Unproven,
+    Unauthenticated,
     /// The request cannot be parsed.
     Malformed,
     Forbidden,
     /// Forbidden, unless a person approves it.
     NeedsApproval,
     /// The task has reached one of its limits.
-    Limit,
+    LimitExceeded,
     /// The session has been closed, or its login is no longer valid.
     Ended,
     /// The cluster, the upstream or the disk is unavailable. A retry may succeed.
@@ -29,13 +29,13 @@ pub enum Cause {
 }
 
 impl Refusal {
-    pub fn new(cause: Cause, message: impl Into<String>, remedy: impl Into<String>) -> Self {
+    pub fn new(cause: RefusalCause, message: impl Into<String>, remedy: impl Into<String>) -> Self {
         Self { cause, message: message.into(), remedy: remedy.into() }
     }
 
     /// Joins the message and the remedy, for protocols whose errors have a single text field.
     #[must_use]
-    pub fn line(&self) -> String {
+    pub fn message_with_remedy(&self) -> String {
         if self.remedy.is_empty() {
             self.message.clone()
         } else {

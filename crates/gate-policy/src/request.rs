@@ -31,9 +31,9 @@ pub struct Caller {
 }
 
 #[derive(Clone, Copy, Debug)]
-pub enum Request<'a> {
+pub enum GateRequest<'a> {
     /// One SQL text, which may contain any number of statements.
-    Query(&'a Arc<Statement>, Database<'a>),
+    Query(&'a Arc<AnalyzedStatement>, QueryDatabase<'a>),
     /// The path is normalised, and the upstream gets that same path.
     Http { method: &'a str, path: &'a str },
     /// `method` is the MCP method, such as `tools/call`, and `name` is the tool, prompt or URI. `arguments` is keyed by
@@ -42,14 +42,14 @@ pub enum Request<'a> {
         method: &'a str,
         name: &'a str,
         arguments: &'a BTreeMap<String, String>,
-        sql: &'a [Arc<Statement>],
+        sql: &'a [Arc<AnalyzedStatement>],
         database: &'a str,
     },
 }
 
 /// The database in which a statement runs.
 #[derive(Clone, Copy, Debug)]
-pub struct Database<'a> {
+pub struct QueryDatabase<'a> {
     pub name: &'a str,
     /// Whether this is the login's database: the credential's own database if it has one, otherwise the target's.
     pub is_default: bool,
@@ -69,7 +69,7 @@ pub enum SqlDepth {
 
 /// The result of analyzing an SQL text.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Statement {
+pub struct AnalyzedStatement {
     /// A cache key that is unique within this process.
     pub id: u64,
     pub depth: SqlDepth,
@@ -90,7 +90,7 @@ pub struct Statement {
     pub opaque: Option<String>,
 }
 
-impl Statement {
+impl AnalyzedStatement {
     /// Whether the text may not have parsed. Its names may then be values, so keep them out of records and refusals.
     #[must_use]
     pub fn may_be_unparsed(&self) -> bool {

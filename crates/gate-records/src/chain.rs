@@ -14,30 +14,30 @@ use sha2::{Digest as _, Sha256};
 
 use crate::{
     segment,
-    segment::{Header, Line, NO_HASH, Seal, Segment},
+    segment::{NO_HASH, SegmentHeader, SegmentLine, SegmentSeal, VerifiedSegment},
 };
 
-const KEY: &str = "key";
-const SEALED: &str = "jsonl";
-const OPEN: &str = "open";
+const KEY_FILE: &str = "key";
+const SEALED_EXTENSION: &str = "jsonl";
+const OPEN_EXTENSION: &str = "open";
 /// A chain's directory is named after this many hex digits of its public key.
 const NAME_DIGITS: usize = 16;
 /// Read limit for one file. Segments are sealed long before they reach it.
-const FILE_BYTES: u64 = 64 << 20;
+const MAX_FILE_BYTES: u64 = 64 << 20;
 
-pub(super) struct Chain {
-    folder: PathBuf,
+pub(super) struct SegmentChain {
+    dir: PathBuf,
     key: Ed25519KeyPair,
     id: String,
     /// The number of the last sealed segment.
-    last: u64,
+    last_number: u64,
     hash: String,
     lock: File,
 }
 
 /// Unlocks explicitly, because a child process that is being spawned has a copy of the descriptor and would keep the
 /// lock.
-impl Drop for Chain {
+impl Drop for SegmentChain {
     fn drop(&mut self) {
         if let Err(error) = self.lock.unlock() {
             tracing::debug!("failed to unlock a chain's key; closing the file will release it: {error}");
@@ -45,13 +45,13 @@ impl Drop for Chain {
     }
 }
 
-impl Chain {
+impl SegmentChain {
     /// Claims an unlocked chain that has segments, or creates a new one.
-    pub(super) fn claim_or_begin(records: &Path) -> io::Result<Self> {
+    pub(super) fn claim_or_create(records: &Path) -> io::Result<Self> {
         DirBuilder::new().recursive(true).mode(0o700).create(records)?;
-        for folder in folders(records)? {
+        for folder in list_chain_dirs(records)? {
             match Self::claim(&folder) {
-                Ok(Some(chain)) if chain.last > 0 => return Ok(chain),
+                Ok(Some(chain)) if chain.last_number > 0 => return Ok(chain),
                 Ok(Some(unused)) => unused.remove()?,
                 Ok(None) => {}
                 Err(error) => {
@@ -62,31 +62,32 @@ impl Chain {
                 }
             }
         }
-        Self::begin(records)
+        Self::create(records)
     }
 
-    pub(super) fn begin(records: &Path) -> io::Result<Self> {
+    pub(super) fn create(records: &Path) -> io::Result<Self> {
         let mut seed = [0; 32];
         aws_lc_rs::rand::fill(&mut seed).map_err(|_| io::Error::other("failed to generate a random key"))?;
-        let (key, id) = key_of(&seed)?;
+        let (key, id) = key_from_seed(&seed)?;
         // Build the directory under a temporary name, so that other processes only see it with its key locked.
-        let folder = folder_of(records, &id);
+        let folder = chain_dir(records, &id);
         let unfinished = folder.with_extension("new");
         DirBuilder::new().mode(0o700).create(&unfinished)?;
-        let mut lock = File::options().write(true).create_new(true).mode(0o600).open(unfinished.join(KEY))?;
+        let mut lock =
+            File::options().write(true).create_new(true).mode(0o600).open(unfinished.join(KEY_FILE))?;
         lock.lock()?;
         lock.write_all(&seed)?;
         lock.sync_all()?;
-        sync_folder(&unfinished)?;
+        sync_dir(&unfinished)?;
         fs::rename(&unfinished, &folder)?;
-        sync_folder(records)?;
-        Ok(Self { folder, key, id, last: 0, hash: NO_HASH.to_owned(), lock })
+        sync_dir(records)?;
+        Ok(Self { dir: folder, key, id, last_number: 0, hash: NO_HASH.to_owned(), lock })
     }
 
     /// Takes over a chain, and seals any segment that a killed process left open. Returns `None` if the chain is in use
     /// or retired.
     pub(super) fn claim(folder: &Path) -> io::Result<Option<Self>> {
-        let Some(lock) = found(File::open(folder.join(KEY)))? else { return Ok(None) };
+        let Some(lock) = ignore_not_found(File::open(folder.join(KEY_FILE)))? else { return Ok(None) };
         match lock.try_lock() {
             Ok(()) if !is_retired(folder) => {}
             Ok(()) | Err(TryLockError::WouldBlock) => return Ok(None),
@@ -94,95 +95,98 @@ impl Chain {
         }
         let mut seed = [0; 32];
         lock.read_exact_at(&mut seed, 0)?;
-        let (key, id) = key_of(&seed)?;
-        let mut chain = Self { folder: folder.to_owned(), key, id, last: 0, hash: NO_HASH.to_owned(), lock };
-        for number in numbers(folder, OPEN)? {
-            chain.recover(number)?;
+        let (key, id) = key_from_seed(&seed)?;
+        let mut chain =
+            Self { dir: folder.to_owned(), key, id, last_number: 0, hash: NO_HASH.to_owned(), lock };
+        for number in segment_numbers(folder, OPEN_EXTENSION)? {
+            chain.recover_segment(number)?;
         }
         if let Some(&last) = sealed_numbers(folder)?.last() {
             // If this segment is damaged, the cluster rejects the next one, and a new chain is started.
-            let hash = Segment::verify(&read(folder, last)?, &chain.id, last).map(|it| it.seal.hash);
-            (chain.last, chain.hash) = (last, hash.unwrap_or_else(|_| NO_HASH.to_owned()));
+            let hash =
+                VerifiedSegment::verify(&read_segment(folder, last)?, &chain.id, last).map(|it| it.seal.hash);
+            (chain.last_number, chain.hash) = (last, hash.unwrap_or_else(|_| NO_HASH.to_owned()));
         }
         Ok(Some(chain))
     }
 
-    pub(super) fn folder(&self) -> &Path {
-        &self.folder
+    pub(super) fn dir(&self) -> &Path {
+        &self.dir
     }
 
     pub(super) fn id(&self) -> &str {
         &self.id
     }
 
-    pub(super) const fn last(&self) -> u64 {
-        self.last
+    pub(super) const fn last_number(&self) -> u64 {
+        self.last_number
     }
 
-    pub(super) fn hash(&self) -> &str {
+    pub(super) fn last_hash(&self) -> &str {
         &self.hash
     }
 
-    pub(super) fn next_header(&self) -> Header {
-        Header { chain: self.id.clone(), number: self.last + 1, previous: self.hash.clone() }
+    pub(super) fn next_header(&self) -> SegmentHeader {
+        SegmentHeader { chain: self.id.clone(), number: self.last_number + 1, previous: self.hash.clone() }
     }
 
-    pub(super) fn seal_of(&self, header: &Header, content: Sha256) -> Seal {
+    pub(super) fn compute_seal(&self, header: &SegmentHeader, content: Sha256) -> SegmentSeal {
         let hash = hex::encode(content.finalize());
         let signed = api::records::signed_text(&self.id, header.number, &header.previous, &hash);
-        Seal { signature: hex::encode(self.key.sign(signed.as_bytes())), hash }
+        SegmentSeal { signature: hex::encode(self.key.sign(signed.as_bytes())), hash }
     }
 
     /// Writes and syncs bytes of an open segment. Safe to retry after a failure.
-    pub(super) fn write(&self, number: u64, offset: u64, bytes: &[u8]) -> io::Result<()> {
+    pub(super) fn write_open_segment(&self, number: u64, offset: u64, bytes: &[u8]) -> io::Result<()> {
         let mut options = File::options();
         let options = options.write(true).create(offset == 0).truncate(offset == 0).mode(0o600);
-        let file = options.open(named(&self.folder, number, OPEN))?;
+        let file = options.open(segment_path(&self.dir, number, OPEN_EXTENSION))?;
         file.write_all_at(bytes, offset)?;
         file.sync_data()?;
-        if offset == 0 { sync_folder(&self.folder) } else { Ok(()) }
+        if offset == 0 { sync_dir(&self.dir) } else { Ok(()) }
     }
 
     /// Marks an open segment as sealed, once its seal is written. If a crash undoes the rename, recovery yields the
     /// same hash.
-    pub(super) fn close(&mut self, number: u64, hash: String) -> io::Result<()> {
-        fs::rename(named(&self.folder, number, OPEN), path_of(&self.folder, number))?;
-        (self.last, self.hash) = (number, hash);
+    pub(super) fn close_segment(&mut self, number: u64, hash: String) -> io::Result<()> {
+        fs::rename(segment_path(&self.dir, number, OPEN_EXTENSION), sealed_path(&self.dir, number))?;
+        (self.last_number, self.hash) = (number, hash);
         Ok(())
     }
 
     /// Appends a complete, sealed segment with this body.
-    pub(super) fn append(&mut self, body: &[u8]) -> io::Result<()> {
+    pub(super) fn append_segment(&mut self, body: &[u8]) -> io::Result<()> {
         let (header, mut bytes) = (self.next_header(), Vec::new());
-        Line::Segment(header.clone()).append_to(&mut bytes);
+        SegmentLine::Segment(header.clone()).append_to(&mut bytes);
         bytes.extend_from_slice(body);
-        let seal = self.seal_of(&header, Sha256::new_with_prefix(&bytes));
-        bytes.extend(seal.line());
-        self.write(header.number, 0, &bytes)?;
-        self.close(header.number, seal.hash)
+        let seal = self.compute_seal(&header, Sha256::new_with_prefix(&bytes));
+        bytes.extend(seal.to_line());
+        self.write_open_segment(header.number, 0, &bytes)?;
+        self.close_segment(header.number, seal.hash)
     }
 
     /// Deletes the key, so that nothing more is appended or committed. The segments stay until they expire.
     pub(super) fn retire(&self) -> io::Result<()> {
-        fs::remove_file(self.folder.join(KEY))
+        fs::remove_file(self.dir.join(KEY_FILE))
     }
 
     /// Removes a chain that has no segments.
     pub(super) fn remove(self) -> io::Result<()> {
         self.retire()?;
-        remove_if_empty(&self.folder)
+        remove_if_empty(&self.dir)
     }
 
-    fn recover(&mut self, number: u64) -> io::Result<()> {
-        let path = named(&self.folder, number, OPEN);
+    fn recover_segment(&mut self, number: u64) -> io::Result<()> {
+        let path = segment_path(&self.dir, number, OPEN_EXTENSION);
         let bytes = read_file(&path)?;
-        if let Ok(whole) = Segment::verify(&bytes, &self.id, number) {
-            return self.close(number, whole.seal.hash);
+        if let Ok(whole) = VerifiedSegment::verify(&bytes, &self.id, number) {
+            return self.close_segment(number, whole.seal.hash);
         }
         if !bytes.contains(&b'\n') {
             return fs::remove_file(&path);
         }
-        let own = segment::unsealed(&bytes).filter(|(it, _)| it.chain == self.id && it.number == number);
+        let own =
+            segment::parse_unsealed(&bytes).filter(|(it, _)| it.chain == self.id && it.number == number);
         let Some((header, valid_len)) = own else {
             tracing::warn!("`{}` has no valid header; renaming it to `.damaged`", path.display());
             return fs::rename(&path, path.with_extension("damaged"));
@@ -192,18 +196,18 @@ impl Chain {
             "sealing `{}`, which a gate left open: its last calls may be missing",
             path.display()
         );
-        let seal = self.seal_of(&header, Sha256::new_with_prefix(&bytes[..valid_len]));
+        let seal = self.compute_seal(&header, Sha256::new_with_prefix(&bytes[..valid_len]));
         File::options().write(true).open(&path)?.set_len(valid_len as u64)?;
-        self.write(number, valid_len as u64, &seal.line())?;
-        self.close(number, seal.hash)
+        self.write_open_segment(number, valid_len as u64, &seal.to_line())?;
+        self.close_segment(number, seal.hash)
     }
 }
 
-pub(super) fn folder_of(records: &Path, chain: &str) -> PathBuf {
+pub(super) fn chain_dir(records: &Path, chain: &str) -> PathBuf {
     records.join(chain.chars().filter(char::is_ascii_hexdigit).take(NAME_DIGITS).collect::<String>())
 }
 
-pub(super) fn folders(records: &Path) -> io::Result<Vec<PathBuf>> {
+pub(super) fn list_chain_dirs(records: &Path) -> io::Result<Vec<PathBuf>> {
     let mut all = Vec::new();
     for entry in fs::read_dir(records)? {
         let entry = entry?;
@@ -217,52 +221,52 @@ pub(super) fn folders(records: &Path) -> io::Result<Vec<PathBuf>> {
 }
 
 pub(super) fn is_retired(folder: &Path) -> bool {
-    matches!(folder.join(KEY).try_exists(), Ok(false))
+    matches!(folder.join(KEY_FILE).try_exists(), Ok(false))
 }
 
-pub(super) fn path_of(folder: &Path, number: u64) -> PathBuf {
-    named(folder, number, SEALED)
+pub(super) fn sealed_path(folder: &Path, number: u64) -> PathBuf {
+    segment_path(folder, number, SEALED_EXTENSION)
 }
 
-pub(super) fn read(folder: &Path, number: u64) -> io::Result<Vec<u8>> {
-    read_file(&path_of(folder, number))
+pub(super) fn read_segment(folder: &Path, number: u64) -> io::Result<Vec<u8>> {
+    read_file(&sealed_path(folder, number))
 }
 
 pub(super) fn sealed_numbers(folder: &Path) -> io::Result<Vec<u64>> {
-    numbers(folder, SEALED)
+    segment_numbers(folder, SEALED_EXTENSION)
 }
 
 /// Removes the segments up to `upto` that are older than `keep`. Returns whether no segment remains.
-pub(super) fn expire(folder: &Path, upto: u64, keep: Duration) -> io::Result<bool> {
+pub(super) fn remove_expired(folder: &Path, upto: u64, keep: Duration) -> io::Result<bool> {
     for number in sealed_numbers(folder)? {
-        let path = path_of(folder, number);
-        let Some(metadata) = found(fs::metadata(&path))? else { continue };
+        let path = sealed_path(folder, number);
+        let Some(metadata) = ignore_not_found(fs::metadata(&path))? else { continue };
         if number > upto || metadata.modified()?.elapsed().unwrap_or_default() < keep {
             return Ok(false);
         }
-        found(fs::remove_file(path))?;
+        ignore_not_found(fs::remove_file(path))?;
     }
     Ok(true)
 }
 
 pub(super) fn remove_if_empty(folder: &Path) -> io::Result<()> {
-    match found(fs::remove_dir(folder)) {
+    match ignore_not_found(fs::remove_dir(folder)) {
         Err(error) if error.kind() != ErrorKind::DirectoryNotEmpty => Err(error),
         Ok(_) | Err(_) => Ok(()),
     }
 }
 
 /// Maps a `NotFound` error to `None`.
-pub(super) fn found<T>(outcome: io::Result<T>) -> io::Result<Option<T>> {
+pub(super) fn ignore_not_found<T>(outcome: io::Result<T>) -> io::Result<Option<T>> {
     match outcome {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
         outcome => outcome.map(Some),
     }
 }
 
-fn numbers(folder: &Path, extension: &str) -> io::Result<Vec<u64>> {
+fn segment_numbers(folder: &Path, extension: &str) -> io::Result<Vec<u64>> {
     let mut all = Vec::new();
-    for entry in found(fs::read_dir(folder))?.into_iter().flatten() {
+    for entry in ignore_not_found(fs::read_dir(folder))?.into_iter().flatten() {
         let name = entry?.file_name();
         let parts = name.to_str().and_then(|name| name.split_once('.')).filter(|parts| parts.1 == extension);
         all.extend(parts.and_then(|(number, _)| number.parse::<u64>().ok()).filter(|it| *it < u64::MAX));
@@ -271,24 +275,25 @@ fn numbers(folder: &Path, extension: &str) -> io::Result<Vec<u64>> {
     Ok(all)
 }
 
-fn named(folder: &Path, number: u64, extension: &str) -> PathBuf {
+fn segment_path(folder: &Path, number: u64, extension: &str) -> PathBuf {
     folder.join(format!("{number:010}.{extension}"))
 }
 
 fn read_file(path: &Path) -> io::Result<Vec<u8>> {
     let file = File::open(path)?;
-    let mut bytes = Vec::with_capacity(usize::try_from(file.metadata()?.len().min(FILE_BYTES)).unwrap_or(0));
-    file.take(FILE_BYTES).read_to_end(&mut bytes)?;
+    let mut bytes =
+        Vec::with_capacity(usize::try_from(file.metadata()?.len().min(MAX_FILE_BYTES)).unwrap_or(0));
+    file.take(MAX_FILE_BYTES).read_to_end(&mut bytes)?;
     Ok(bytes)
 }
 
-fn key_of(seed: &[u8; 32]) -> io::Result<(Ed25519KeyPair, String)> {
+fn key_from_seed(seed: &[u8; 32]) -> io::Result<(Ed25519KeyPair, String)> {
     let key =
         Ed25519KeyPair::from_seed_unchecked(seed).map_err(|_| io::Error::other("the key is damaged"))?;
     let id = hex::encode(key.public_key());
     Ok((key, id))
 }
 
-fn sync_folder(folder: &Path) -> io::Result<()> {
+fn sync_dir(folder: &Path) -> io::Result<()> {
     File::open(folder)?.sync_all()
 }

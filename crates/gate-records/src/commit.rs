@@ -13,20 +13,23 @@ use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    Shared, chain,
-    chain::Chain,
-    lock, millis, now_ms,
-    segment::{Damage, NO_HASH, Segment},
-    summary::summaries,
+    RecorderState, chain,
+    chain::SegmentChain,
+    duration_ms, lock, now_ms,
+    segment::{NO_HASH, SegmentError, VerifiedSegment},
+    summary::summarize_segment,
 };
 
 /// How often old segments are removed and the chains of exited processes are committed.
-const SWEEP_EVERY: Duration = Duration::from_secs(60);
-const RETRY_AFTER: Duration = Duration::from_secs(2);
-const LAST_COMMIT_WITHIN: Duration = Duration::from_secs(4);
+const SWEEP_INTERVAL: Duration = Duration::from_secs(60);
+const RETRY_DELAY: Duration = Duration::from_secs(2);
+const FINAL_COMMIT_TIMEOUT: Duration = Duration::from_secs(4);
 
-pub(super) trait Cluster: Sync {
-    fn head(&self, chain: &str) -> impl Future<Output = Result<v1::GetChainResponse, client::Error>> + Send;
+pub(super) trait CommitClient: Sync {
+    fn chain_head(
+        &self,
+        chain: &str,
+    ) -> impl Future<Output = Result<v1::GetChainResponse, client::Error>> + Send;
     fn commit(
         &self,
         segment: v1::CommitSegmentRequest,
@@ -44,43 +47,43 @@ pub(super) enum CommitError {
     )]
     Forked,
     #[error("the cluster did not respond in time")]
-    Late,
+    Timeout,
 }
 
-pub(super) struct Committer<'a> {
-    shared: &'a Arc<Shared>,
+pub(super) struct SegmentCommitter<'a> {
+    shared: &'a Arc<RecorderState>,
     /// The last segment of this process's chain that a cluster may have. Later segments were never committed.
-    known: u64,
+    last_committed: u64,
 }
 
 /// A snapshot of a chain's sealed segments.
-struct Sealed {
-    folder: PathBuf,
+struct ChainSnapshot {
+    dir: PathBuf,
     id: String,
-    last: u64,
+    last_number: u64,
     hash: String,
     /// The summaries of the last segment, if the writer still had them.
     summaries: Option<Vec<v1::CallSummary>>,
 }
 
 pub(super) async fn run(
-    shared: &Arc<Shared>,
+    shared: &Arc<RecorderState>,
     client: impl Fn() -> Option<client::Client> + Send + Sync,
     stop: CancellationToken,
 ) {
-    let mut committer = Committer::new(shared);
-    stop.run_until_cancelled(committer.go_on(&client)).await;
+    let mut committer = SegmentCommitter::new(shared);
+    stop.run_until_cancelled(committer.commit_loop(&client)).await;
     let last = async {
         let writing = Arc::clone(shared);
-        blocking(move || {
-            writing.write(Instant::now(), true);
+        run_blocking(move || {
+            writing.write_queued(Instant::now(), true);
             Ok(())
         })
         .await?;
         let Some(client) = client() else { return Ok(()) };
-        timeout(LAST_COMMIT_WITHIN, committer.commit_own(&client))
+        timeout(FINAL_COMMIT_TIMEOUT, committer.commit_own_chain(&client))
             .await
-            .unwrap_or(Err(CommitError::Late))
+            .unwrap_or(Err(CommitError::Timeout))
             .map(drop)
     };
     if let Err::<(), CommitError>(error) = last.await {
@@ -88,19 +91,19 @@ pub(super) async fn run(
     }
 }
 
-impl<'a> Committer<'a> {
-    pub(super) fn new(shared: &'a Arc<Shared>) -> Self {
-        Self { shared, known: shared.inherited }
+impl<'a> SegmentCommitter<'a> {
+    pub(super) fn new(shared: &'a Arc<RecorderState>) -> Self {
+        Self { shared, last_committed: shared.inherited_segments }
     }
 
-    async fn go_on(&mut self, client: &(impl Fn() -> Option<client::Client> + Sync)) {
+    async fn commit_loop(&mut self, client: &(impl Fn() -> Option<client::Client> + Sync)) {
         let (mut sweep_at, mut has_failed) = (Instant::now(), false);
         loop {
             let Some(client) = client() else {
-                sleep(RETRY_AFTER).await;
+                sleep(RETRY_DELAY).await;
                 continue;
             };
-            let committed = match self.commit_own(&client).await {
+            let committed = match self.commit_own_chain(&client).await {
                 Ok(committed) => committed,
                 Err(error) => {
                     if !std::mem::replace(&mut has_failed, true) {
@@ -108,7 +111,7 @@ impl<'a> Committer<'a> {
                             "failed to commit records; keeping them on disk and retrying: {error}"
                         );
                     }
-                    sleep(RETRY_AFTER).await;
+                    sleep(RETRY_DELAY).await;
                     continue;
                 }
             };
@@ -119,10 +122,10 @@ impl<'a> Committer<'a> {
                 if let Err(error) = self.sweep(&client, committed).await {
                     tracing::warn!(
                         "failed to clean up the records in `{}`: {error}",
-                        self.shared.folder.display()
+                        self.shared.dir.display()
                     );
                 }
-                sweep_at = Instant::now() + SWEEP_EVERY;
+                sweep_at = Instant::now() + SWEEP_INTERVAL;
             }
             tokio::select! {
                 () = self.shared.sealed.notified() => {}
@@ -132,34 +135,36 @@ impl<'a> Committer<'a> {
     }
 
     /// Commits this process's chain, and returns the number of the last committed segment.
-    pub(super) async fn commit_own(&mut self, cluster: &impl Cluster) -> Result<u64, CommitError> {
-        let mut own = self.own().await?;
-        match own.commit(cluster, &mut self.known).await {
+    pub(super) async fn commit_own_chain(&mut self, cluster: &impl CommitClient) -> Result<u64, CommitError> {
+        let mut own = self.snapshot_own_chain().await?;
+        match own.commit(cluster, &mut self.last_committed).await {
             Err(error @ CommitError::Forked) => {
                 tracing::error!(
                     "starting a new chain of records to replace `{}`: {error}",
-                    own.folder.display()
+                    own.dir.display()
                 );
-                let (shared, last_committed) = (Arc::clone(self.shared), self.known);
-                blocking(move || lock(&shared.writer).begin_anew(&shared.folder, last_committed)).await?;
-                self.known = 0;
-                self.own().await?.commit(cluster, &mut self.known).await
+                let (shared, last_committed) = (Arc::clone(self.shared), self.last_committed);
+                run_blocking(move || lock(&shared.writer).start_new_chain(&shared.dir, last_committed))
+                    .await?;
+                self.last_committed = 0;
+                self.snapshot_own_chain().await?.commit(cluster, &mut self.last_committed).await
             }
             outcome => outcome,
         }
     }
 
     /// Removes old segments, and commits the segments that other processes left behind.
-    pub(super) async fn sweep(&self, cluster: &impl Cluster, committed: u64) -> Result<(), CommitError> {
-        let (own, records, keep) = (self.own().await?.folder, self.shared.folder.clone(), self.shared.keep);
+    pub(super) async fn sweep(&self, cluster: &impl CommitClient, committed: u64) -> Result<(), CommitError> {
+        let (own, records, keep) =
+            (self.snapshot_own_chain().await?.dir, self.shared.dir.clone(), self.shared.retention);
         let mut outcome = Ok(());
-        for folder in blocking(move || chain::folders(&records)).await? {
+        for folder in run_blocking(move || chain::list_chain_dirs(&records)).await? {
             let swept = if folder == own {
-                blocking(move || chain::expire(&folder, committed, keep).map(drop))
+                run_blocking(move || chain::remove_expired(&folder, committed, keep).map(drop))
                     .await
                     .map_err(CommitError::from)
             } else {
-                sweep_other(cluster, folder, keep).await
+                sweep_other_chain(cluster, folder, keep).await
             };
             if matches!(swept, Err(CommitError::Cluster(_))) {
                 return swept;
@@ -169,66 +174,80 @@ impl<'a> Committer<'a> {
         outcome
     }
 
-    async fn own(&self) -> io::Result<Sealed> {
+    async fn snapshot_own_chain(&self) -> io::Result<ChainSnapshot> {
         let shared = Arc::clone(self.shared);
-        blocking(move || {
+        run_blocking(move || {
             let mut writer = lock(&shared.writer);
-            Ok(Sealed { summaries: writer.take_summaries(), ..Sealed::of(writer.chain()) })
+            Ok(ChainSnapshot {
+                summaries: writer.take_summaries(),
+                ..ChainSnapshot::from_chain(writer.chain())
+            })
         })
         .await
     }
 }
 
-async fn sweep_other(cluster: &impl Cluster, folder: PathBuf, keep: Duration) -> Result<(), CommitError> {
-    let claimed = blocking(move || {
-        if chain::is_retired(&folder) && chain::expire(&folder, u64::MAX, keep)? {
+async fn sweep_other_chain(
+    cluster: &impl CommitClient,
+    folder: PathBuf,
+    keep: Duration,
+) -> Result<(), CommitError> {
+    let claimed = run_blocking(move || {
+        if chain::is_retired(&folder) && chain::remove_expired(&folder, u64::MAX, keep)? {
             chain::remove_if_empty(&folder)?;
         }
-        Chain::claim(&folder)
+        SegmentChain::claim(&folder)
     });
     let Some(chain) = claimed.await? else { return Ok(()) };
-    let committed = match Sealed::of(&chain).commit(cluster, &mut 0).await {
+    let committed = match ChainSnapshot::from_chain(&chain).commit(cluster, &mut 0).await {
         Ok(committed) => committed,
         Err(error @ CommitError::Forked) => {
-            if chain.last() > 0 {
-                tracing::error!("stopped committing the records in `{}`: {error}", chain.folder().display());
+            if chain.last_number() > 0 {
+                tracing::error!("stopped committing the records in `{}`: {error}", chain.dir().display());
             }
-            return Ok(blocking(move || chain.retire()).await?);
+            return Ok(run_blocking(move || chain.retire()).await?);
         }
         Err(error) => return Err(error),
     };
-    Ok(blocking(
-        move || if chain::expire(chain.folder(), committed, keep)? { chain.remove() } else { Ok(()) },
-    )
+    Ok(run_blocking(move || {
+        if chain::remove_expired(chain.dir(), committed, keep)? { chain.remove() } else { Ok(()) }
+    })
     .await?)
 }
 
-impl Sealed {
-    fn of(chain: &Chain) -> Self {
-        let (id, hash) = (chain.id().to_owned(), chain.hash().to_owned());
-        Self { folder: chain.folder().to_owned(), id, last: chain.last(), hash, summaries: None }
+impl ChainSnapshot {
+    fn from_chain(chain: &SegmentChain) -> Self {
+        let (id, hash) = (chain.id().to_owned(), chain.last_hash().to_owned());
+        Self { dir: chain.dir().to_owned(), id, last_number: chain.last_number(), hash, summaries: None }
     }
 
     /// Returns the number of the last committed segment. Advances `last_committed` after each one.
-    async fn commit(&mut self, cluster: &impl Cluster, last_committed: &mut u64) -> Result<u64, CommitError> {
-        let v1::GetChainResponse { mut number, mut hash } = cluster.head(&self.id).await?;
+    async fn commit(
+        &mut self,
+        cluster: &impl CommitClient,
+        last_committed: &mut u64,
+    ) -> Result<u64, CommitError> {
+        let v1::GetChainResponse { mut number, mut hash } = cluster.chain_head(&self.id).await?;
         if number == 0 {
             NO_HASH.clone_into(&mut hash);
         }
-        if number > self.last || number == self.last && hash != self.hash {
+        if number > self.last_number || number == self.last_number && hash != self.hash {
             return Err(CommitError::Forked);
         }
-        let folder = self.folder.clone();
-        let numbers = match self.last - number {
+        let folder = self.dir.clone();
+        let numbers = match self.last_number - number {
             0 => Vec::new(),
-            1 => vec![self.last],
-            _ => blocking(move || chain::sealed_numbers(&folder)).await?,
+            1 => vec![self.last_number],
+            _ => run_blocking(move || chain::sealed_numbers(&folder)).await?,
         };
-        let uncommitted = number + 1..=self.last;
+        let uncommitted = number + 1..=self.last_number;
         for next in numbers.into_iter().filter(|it| uncommitted.contains(it)) {
-            let (folder, id) = (self.folder.clone(), self.id.clone());
-            let cached = self.summaries.take_if(|_| next == self.last).map(|it| (self.hash.clone(), it));
-            let Some(mut request) = blocking(move || request_for(&folder, &id, next, cached)).await? else {
+            let (folder, id) = (self.dir.clone(), self.id.clone());
+            let cached =
+                self.summaries.take_if(|_| next == self.last_number).map(|it| (self.hash.clone(), it));
+            let Some(mut request) =
+                run_blocking(move || build_commit_request(&folder, &id, next, cached)).await?
+            else {
                 continue;
             };
             (request.after_loss, request.sent_ms) = (next > number + 1, now_ms());
@@ -251,38 +270,40 @@ impl Sealed {
 
 /// Builds the commit request, or returns `None` if the segment is missing or damaged. `cached` holds the summaries
 /// computed while writing, with the hash of their segment.
-fn request_for(
+fn build_commit_request(
     folder: &Path,
     id: &str,
     number: u64,
     cached: Option<(String, Vec<v1::CallSummary>)>,
 ) -> io::Result<Option<v1::CommitSegmentRequest>> {
-    let path = chain::path_of(folder, number);
-    let Some(bytes) = chain::found(chain::read(folder, number))? else { return Ok(None) };
+    let path = chain::sealed_path(folder, number);
+    let Some(bytes) = chain::ignore_not_found(chain::read_segment(folder, number))? else { return Ok(None) };
     let sealed = path.metadata()?.modified()?.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
     let read = || {
-        let Segment { header, seal, body } = Segment::verify(&bytes, id, number)?;
+        let VerifiedSegment { header, seal, body } = VerifiedSegment::verify(&bytes, id, number)?;
         let cached = cached.filter(|(hash, _)| *hash == seal.hash);
-        Ok::<_, Damage>(v1::CommitSegmentRequest {
+        Ok::<_, SegmentError>(v1::CommitSegmentRequest {
             chain: header.chain,
             number,
             previous: header.previous,
             hash: seal.hash,
             signature: seal.signature,
-            sealed_ms: millis(sealed),
-            summaries: cached.map_or_else(|| summaries(body), |(_, summaries)| Ok(summaries))?,
+            sealed_ms: duration_ms(sealed),
+            summaries: cached.map_or_else(|| summarize_segment(body), |(_, summaries)| Ok(summaries))?,
             ..Default::default()
         })
     };
     Ok(read().inspect_err(|damage| tracing::error!("cannot commit `{}`: {damage}", path.display())).ok())
 }
 
-async fn blocking<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
+async fn run_blocking<T: Send + 'static>(
+    work: impl FnOnce() -> io::Result<T> + Send + 'static,
+) -> io::Result<T> {
     tokio::task::spawn_blocking(work).await.map_err(io::Error::other)?
 }
 
-impl Cluster for client::Client {
-    async fn head(&self, chain: &str) -> Result<v1::GetChainResponse, client::Error> {
+impl CommitClient for client::Client {
+    async fn chain_head(&self, chain: &str) -> Result<v1::GetChainResponse, client::Error> {
         self.get_chain(v1::GetChainRequest { chain: chain.to_owned() }).await
     }
 

@@ -24,42 +24,42 @@ use std::{
     time::{Duration, Instant, SystemTime},
 };
 
-use gate_policy::{Caller, Cause, Refusal};
+use gate_policy::{Caller, Refusal, RefusalCause};
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
-use self::{chain::Chain, queue::Queue, writer::Writer};
+use self::{chain::SegmentChain, queue::CallQueue, writer::SegmentWriter};
 pub use self::{
-    listing::{ListedCall, ListingError, Wanted, list},
-    segment::{CallOutcome, Damage, RecordedCall, RecordedCaller},
+    listing::{CallQuery, ListedCall, ListingError, list_calls},
+    segment::{CallOutcome, RecordedCall, RecordedCaller, SegmentError},
 };
 
 /// How long records are kept, unless `keep` is set.
-pub const KEEP: Duration = Duration::from_secs(30 * 24 * 3600);
+pub const DEFAULT_RECORD_RETENTION: Duration = Duration::from_secs(30 * 24 * 3600);
 /// The subdirectory of the state directory that contains the chains.
-const FOLDER: &str = "records";
+const RECORDS_DIR: &str = "records";
 /// How often queued calls are written.
-const TICK: Duration = Duration::from_millis(100);
+const WRITE_INTERVAL: Duration = Duration::from_millis(100);
 /// The SQLSTATEs of a syntax error, and of invalid bytes and escapes.
 const SYNTAX_ERRORS: [&str; 5] = ["42601", "22021", "22025", "22P05", "22P06"];
 
 #[derive(Debug)]
-pub struct Call {
-    pub began: Instant,
+pub struct GateCall {
+    pub started_at: Instant,
     /// `postgres`, `http` or `mcp`.
     pub protocol: &'static str,
     /// The request text, without literals.
-    pub what: Arc<str>,
+    pub text: Arc<str>,
     /// Set only if the listener enables `literals`. They are stored in the segments and never sent to the cluster.
     pub literals: Option<String>,
-    pub outcome: Outcome,
+    pub outcome: RequestOutcome,
     pub rows: u64,
     pub bytes: u64,
     pub approved_by: Option<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Outcome {
+pub enum RequestOutcome {
     Done,
     /// Holds the SQLSTATE or status code, never a message, which could contain values.
     Failed(String),
@@ -72,57 +72,57 @@ pub enum Outcome {
     Summed(u64),
 }
 
-impl Call {
+impl GateCall {
     /// Whether PostgreSQL failed to tokenize or parse the text.
     pub fn is_syntax_error(&self) -> bool {
-        matches!(&self.outcome, Outcome::Failed(code) if SYNTAX_ERRORS.contains(&code.as_str()))
+        matches!(&self.outcome, RequestOutcome::Failed(code) if SYNTAX_ERRORS.contains(&code.as_str()))
     }
 
     /// Whether the outcome proves that the text is valid SQL. PostgreSQL parses a whole text before it runs any of it.
     pub fn was_parsed_upstream(&self) -> bool {
         match self.outcome {
-            Outcome::Done | Outcome::Passed(_) | Outcome::Summed(_) => true,
-            Outcome::Failed(_) => !self.is_syntax_error(),
-            Outcome::Refused(_) | Outcome::Cut(_) => self.rows > 0,
+            RequestOutcome::Done | RequestOutcome::Passed(_) | RequestOutcome::Summed(_) => true,
+            RequestOutcome::Failed(_) => !self.is_syntax_error(),
+            RequestOutcome::Refused(_) | RequestOutcome::Cut(_) => self.rows > 0,
         }
     }
 }
 
 #[derive(Clone)]
-pub struct Recorder(Arc<Shared>);
+pub struct CallRecorder(Arc<RecorderState>);
 
-struct Shared {
-    folder: PathBuf,
-    keep: Duration,
-    queue: Queue,
-    writer: Mutex<Writer>,
+struct RecorderState {
+    dir: PathBuf,
+    retention: Duration,
+    queue: CallQueue,
+    writer: Mutex<SegmentWriter>,
     /// The number of segments that the chain had when this process claimed it.
-    inherited: u64,
+    inherited_segments: u64,
     is_failing: AtomicBool,
     sealed: Notify,
 }
 
-impl Recorder {
+impl CallRecorder {
     /// Continues a chain that no other process is writing to, or starts a new one.
     pub fn open(state: &Path, keep: Duration) -> io::Result<Self> {
         let recorder = Self::without_thread(state, keep)?;
         let shared = Arc::downgrade(&recorder.0);
-        thread::Builder::new().name("records".to_owned()).spawn(move || write_on(&shared))?;
+        thread::Builder::new().name("records".to_owned()).spawn(move || run_writer(&shared))?;
         Ok(recorder)
     }
 
     /// Queues a call for writing.
-    pub fn record(&self, caller: &Arc<Caller>, call: Call) {
-        self.record_in(caller, None, call);
+    pub fn record(&self, caller: &Arc<Caller>, call: GateCall) {
+        self.record_with_database(caller, None, call);
     }
 
     /// Like [`Self::record`], with the database in which the call's SQL runs.
-    pub fn record_in(&self, caller: &Arc<Caller>, database: Option<Arc<str>>, call: Call) {
+    pub fn record_with_database(&self, caller: &Arc<Caller>, database: Option<Arc<str>>, call: GateCall) {
         self.0.queue.push(caller, database, call);
     }
 
     /// Refuses while records cannot be written, so that nothing passes unrecorded.
-    pub fn ready(&self) -> Result<(), Refusal> {
+    pub fn check_ready(&self) -> Result<(), Refusal> {
         let message = if self.0.is_failing.load(Ordering::Relaxed) {
             "the gate cannot write its records"
         } else if self.0.queue.is_full() {
@@ -131,14 +131,14 @@ impl Recorder {
             return Ok(());
         };
         Err(Refusal::new(
-            Cause::Unavailable,
+            RefusalCause::Unavailable,
             message,
             "try again; the gate's operator must check its `state` directory",
         ))
     }
 
     /// Queues the end of a session. It is recorded after the session's last calls, and committed soon after.
-    pub fn session_ended(&self, caller: &Arc<Caller>) {
+    pub fn record_session_end(&self, caller: &Arc<Caller>) {
         self.0.queue.push_end(caller);
     }
 
@@ -157,39 +157,47 @@ impl Recorder {
     }
 
     fn without_thread(state: &Path, keep: Duration) -> io::Result<Self> {
-        let folder = state.join(FOLDER);
-        let chain = Chain::claim_or_begin(&folder)?;
-        let (inherited, writer) = (chain.last(), Mutex::new(Writer::new(chain)));
-        let (queue, is_failing, sealed) = (Queue::default(), AtomicBool::new(false), Notify::new());
-        Ok(Self(Arc::new(Shared { folder, keep, queue, writer, inherited, is_failing, sealed })))
+        let folder = state.join(RECORDS_DIR);
+        let chain = SegmentChain::claim_or_create(&folder)?;
+        let (inherited, writer) = (chain.last_number(), Mutex::new(SegmentWriter::new(chain)));
+        let (queue, is_failing, sealed) = (CallQueue::default(), AtomicBool::new(false), Notify::new());
+        Ok(Self(Arc::new(RecorderState {
+            dir: folder,
+            retention: keep,
+            queue,
+            writer,
+            inherited_segments: inherited,
+            is_failing,
+            sealed,
+        })))
     }
 }
 
-impl Shared {
+impl RecorderState {
     /// Writes the queued calls. With `is_last`, also ends all sessions and seals the segment.
-    fn write(&self, now: Instant, is_last: bool) {
+    fn write_queued(&self, now: Instant, is_last: bool) {
         let mut writer = lock(&self.writer);
-        let before = writer.chain().last();
+        let before = writer.chain().last_number();
         let outcome = writer.write(&self.queue, now, is_last);
         match (&outcome, self.is_failing.swap(outcome.is_err(), Ordering::Relaxed)) {
             (Err(error), false) => tracing::error!(
                 "requests are refused until records can be written to `{}` again: {error}",
-                writer.chain().folder().display()
+                writer.chain().dir().display()
             ),
             (Ok(()), true) => tracing::info!("records are written again"),
             (Err(_), true) | (Ok(()), false) => {}
         }
-        if writer.chain().last() != before {
+        if writer.chain().last_number() != before {
             self.sealed.notify_one();
         }
     }
 }
 
-fn write_on(shared: &Weak<Shared>) {
+fn run_writer(shared: &Weak<RecorderState>) {
     loop {
-        thread::sleep(TICK);
+        thread::sleep(WRITE_INTERVAL);
         let Some(shared) = shared.upgrade() else { return };
-        shared.write(Instant::now(), false);
+        shared.write_queued(Instant::now(), false);
     }
 }
 
@@ -198,14 +206,14 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 fn now_ms() -> u64 {
-    millis(SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default())
+    duration_ms(SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default())
 }
 
-fn millis(span: Duration) -> u64 {
+fn duration_ms(span: Duration) -> u64 {
     u64::try_from(span.as_millis()).unwrap_or(u64::MAX)
 }
 
 /// Returns the longest prefix of `text` that fits into `bytes`.
-fn clip(text: &str, bytes: usize) -> &str {
+fn truncate_to_bytes(text: &str, bytes: usize) -> &str {
     text.get(..text.floor_char_boundary(bytes)).unwrap_or_default()
 }

@@ -7,13 +7,13 @@ use std::{
 };
 
 use crate::{
-    FOLDER, chain,
-    segment::{Damage, Entries, Entry, RecordedCall, RecordedCaller, Segment},
+    RECORDS_DIR, chain,
+    segment::{EntryReader, RecordedCall, RecordedCaller, SegmentEntry, SegmentError, VerifiedSegment},
 };
 
 /// The calls of one run in one chain, as the cluster describes them.
 #[derive(Debug)]
-pub struct Wanted<'a> {
+pub struct CallQuery<'a> {
     pub identity: &'a str,
     pub task: &'a str,
     pub chain: &'a str,
@@ -35,23 +35,23 @@ pub enum ListingError {
     #[error("segment `{}` is missing", .0.display())]
     Missing(PathBuf),
     #[error("segment `{}` was changed: {damage}", .path.display())]
-    Changed { path: PathBuf, damage: Damage },
+    Changed { path: PathBuf, damage: SegmentError },
     #[error("segment `{}` cannot be read: {error}", .path.display())]
     Unreadable { path: PathBuf, error: io::Error },
 }
 
 /// Passes the calls to `each`, in order. `folders` are gate state directories or their `records` subdirectories. If a
 /// segment is missing or modified, only the calls after it are listed, because only those can be verified.
-pub fn list<E: From<ListingError>>(
+pub fn list_calls<E: From<ListingError>>(
     folders: &[PathBuf],
-    query: &Wanted<'_>,
+    query: &CallQuery<'_>,
     mut each: impl FnMut(ListedCall<'_>) -> Result<(), E>,
 ) -> Result<(), E> {
-    let folder = folder_of(folders, query.chain);
+    let folder = find_chain_dir(folders, query.chain);
     let (mut proven, mut hash, mut fault) = (Vec::new(), query.hash.to_owned(), None);
     for number in query.segments.clone().rev() {
-        let previous = read(&folder, number)
-            .and_then(|bytes| Ok(verified(&bytes, &folder, query, number, &hash)?.header.previous));
+        let previous = read_segment_file(&folder, number)
+            .and_then(|bytes| Ok(verify_segment(&bytes, &folder, query, number, &hash)?.header.previous));
         match previous {
             Ok(previous) => proven.push((number, std::mem::replace(&mut hash, previous))),
             Err(error) => {
@@ -61,10 +61,12 @@ pub fn list<E: From<ListingError>>(
         }
     }
     for (number, hash) in proven.into_iter().rev() {
-        let bytes = read(&folder, number)?;
-        let mut entries = Entries::of(verified(&bytes, &folder, query, number, &hash)?.body);
-        while let Some(entry) = entries.next().map_err(|damage| changed(&folder, number, damage))? {
-            let Entry::Call(call) = entry else { continue };
+        let bytes = read_segment_file(&folder, number)?;
+        let mut entries = EntryReader::new(verify_segment(&bytes, &folder, query, number, &hash)?.body);
+        while let Some(entry) =
+            entries.next_entry().map_err(|damage| changed_error(&folder, number, damage))?
+        {
+            let SegmentEntry::Call(call) = entry else { continue };
             let caller = &entries.callers[call.caller];
             if caller.identity == query.identity
                 && caller.task == query.task
@@ -78,34 +80,35 @@ pub fn list<E: From<ListingError>>(
 }
 
 /// Returns the chain's directory, or its expected location if it does not exist.
-fn folder_of(folders: &[PathBuf], id: &str) -> PathBuf {
-    let records =
-        |given: &PathBuf| Some(given.join(FOLDER)).filter(|it| it.is_dir()).unwrap_or_else(|| given.clone());
-    let all = || folders.iter().map(|given| chain::folder_of(&records(given), id));
+fn find_chain_dir(folders: &[PathBuf], id: &str) -> PathBuf {
+    let records = |given: &PathBuf| {
+        Some(given.join(RECORDS_DIR)).filter(|it| it.is_dir()).unwrap_or_else(|| given.clone())
+    };
+    let all = || folders.iter().map(|given| chain::chain_dir(&records(given), id));
     all().find(|it| it.is_dir()).or_else(|| all().next()).unwrap_or_default()
 }
 
-fn read(folder: &Path, number: u64) -> Result<Vec<u8>, ListingError> {
-    let path = chain::path_of(folder, number);
-    match chain::found(chain::read(folder, number)) {
+fn read_segment_file(folder: &Path, number: u64) -> Result<Vec<u8>, ListingError> {
+    let path = chain::sealed_path(folder, number);
+    match chain::ignore_not_found(chain::read_segment(folder, number)) {
         Ok(bytes) => bytes.ok_or(ListingError::Missing(path)),
         Err(error) => Err(ListingError::Unreadable { path, error }),
     }
 }
 
-fn verified<'a>(
+fn verify_segment<'a>(
     bytes: &'a [u8],
     folder: &Path,
-    query: &Wanted<'_>,
+    query: &CallQuery<'_>,
     number: u64,
     hash: &str,
-) -> Result<Segment<'a>, ListingError> {
-    let segment = Segment::verify(bytes, query.chain, number);
+) -> Result<VerifiedSegment<'a>, ListingError> {
+    let segment = VerifiedSegment::verify(bytes, query.chain, number);
     let committed =
-        segment.and_then(|it| if it.seal.hash == hash { Ok(it) } else { Err(Damage::NotCommitted) });
-    committed.map_err(|damage| changed(folder, number, damage))
+        segment.and_then(|it| if it.seal.hash == hash { Ok(it) } else { Err(SegmentError::NotCommitted) });
+    committed.map_err(|damage| changed_error(folder, number, damage))
 }
 
-fn changed(folder: &Path, number: u64, damage: Damage) -> ListingError {
-    ListingError::Changed { path: chain::path_of(folder, number), damage }
+fn changed_error(folder: &Path, number: u64, damage: SegmentError) -> ListingError {
+    ListingError::Changed { path: chain::sealed_path(folder, number), damage }
 }

@@ -12,61 +12,66 @@ use std::{
 
 use gate_policy::Caller;
 
-use crate::{Call, Outcome, lock};
+use crate::{GateCall, RequestOutcome, lock};
 
 /// At this size, new requests are refused.
 const FULL_BYTES: usize = 32 << 20;
 /// At this size, requests that were already in flight are only counted.
-const MOST_BYTES: usize = 2 * FULL_BYTES;
-const COUNTED: &str = "(only counted: the disk did not keep up)";
+const MAX_QUEUE_BYTES: usize = 2 * FULL_BYTES;
+const OVERFLOW_TEXT: &str = "(only counted: the disk did not keep up)";
 
 #[derive(Default)]
-pub(super) struct Queue {
-    batch: Mutex<Batch>,
+pub(super) struct CallQueue {
+    batch: Mutex<QueuedBatch>,
     is_full: AtomicBool,
 }
 
 #[derive(Default)]
-pub(super) struct Batch {
-    pub(super) calls: Vec<Finished>,
+pub(super) struct QueuedBatch {
+    pub(super) calls: Vec<FinishedCall>,
     pub(super) ended: Vec<Arc<Caller>>,
     bytes: usize,
     /// The index in `calls` of each aggregate entry for overflowing calls, by caller and outcome.
-    sums: HashMap<(usize, mem::Discriminant<Outcome>), usize>,
+    overflow_indexes: HashMap<(usize, mem::Discriminant<RequestOutcome>), usize>,
 }
 
-pub(super) struct Finished {
+pub(super) struct FinishedCall {
     pub(super) caller: Arc<Caller>,
     pub(super) database: Option<Arc<str>>,
-    pub(super) call: Call,
-    pub(super) at: Instant,
+    pub(super) call: GateCall,
+    pub(super) finished_at: Instant,
     pub(super) count: u64,
 }
 
-impl Queue {
-    pub(super) fn push(&self, caller: &Arc<Caller>, database: Option<Arc<str>>, call: Call) {
+impl CallQueue {
+    pub(super) fn push(&self, caller: &Arc<Caller>, database: Option<Arc<str>>, call: GateCall) {
         let (count, reason) = match &call.outcome {
-            Outcome::Done => (1, 0),
-            Outcome::Failed(reason) | Outcome::Refused(reason) | Outcome::Cut(reason) => (1, reason.len()),
-            Outcome::Passed(count) | Outcome::Summed(count) => (*count, 0),
+            RequestOutcome::Done => (1, 0),
+            RequestOutcome::Failed(reason)
+            | RequestOutcome::Refused(reason)
+            | RequestOutcome::Cut(reason) => (1, reason.len()),
+            RequestOutcome::Passed(count) | RequestOutcome::Summed(count) => (*count, 0),
         };
-        let bytes =
-            size_of::<Finished>() + call.what.len() + call.literals.as_ref().map_or(0, String::len) + reason;
-        let finished = Finished { caller: Arc::clone(caller), database, call, at: Instant::now(), count };
+        let bytes = size_of::<FinishedCall>()
+            + call.text.len()
+            + call.literals.as_ref().map_or(0, String::len)
+            + reason;
+        let finished =
+            FinishedCall { caller: Arc::clone(caller), database, call, finished_at: Instant::now(), count };
         let mut batch = lock(&self.batch);
-        if batch.bytes >= MOST_BYTES {
-            return batch.count(finished);
+        if batch.bytes >= MAX_QUEUE_BYTES {
+            return batch.aggregate_overflow(finished);
         }
         batch.calls.push(finished);
-        self.grow(&mut batch, bytes);
+        self.add_bytes(&mut batch, bytes);
     }
 
     pub(super) fn push_end(&self, caller: &Arc<Caller>) {
         let mut batch = lock(&self.batch);
         // If the end is dropped, the task receipt reports that calls may be outstanding.
-        if batch.bytes < MOST_BYTES {
+        if batch.bytes < MAX_QUEUE_BYTES {
             batch.ended.push(Arc::clone(caller));
-            self.grow(&mut batch, size_of::<Caller>());
+            self.add_bytes(&mut batch, size_of::<Caller>());
         }
     }
 
@@ -74,15 +79,15 @@ impl Queue {
         self.is_full.load(Ordering::Relaxed)
     }
 
-    pub(super) fn take(&self) -> Batch {
+    pub(super) fn take_batch(&self) -> QueuedBatch {
         let mut batch = lock(&self.batch);
         self.is_full.store(false, Ordering::Relaxed);
         // The next batch is likely to be as large, and should not grow while requests wait for the lock.
         let calls = Vec::with_capacity(batch.calls.len());
-        mem::replace(&mut *batch, Batch { calls, ..Batch::default() })
+        mem::replace(&mut *batch, QueuedBatch { calls, ..QueuedBatch::default() })
     }
 
-    fn grow(&self, batch: &mut Batch, bytes: usize) {
+    fn add_bytes(&self, batch: &mut QueuedBatch, bytes: usize) {
         batch.bytes += bytes;
         if batch.bytes >= FULL_BYTES {
             self.is_full.store(true, Ordering::Relaxed);
@@ -90,23 +95,24 @@ impl Queue {
     }
 }
 
-impl Batch {
-    fn count(&mut self, mut more: Finished) {
+impl QueuedBatch {
+    fn aggregate_overflow(&mut self, mut more: FinishedCall) {
         let key = (Arc::as_ptr(&more.caller).addr(), mem::discriminant(&more.call.outcome));
-        let index = *self.sums.entry(key).or_insert(self.calls.len());
+        let index = *self.overflow_indexes.entry(key).or_insert(self.calls.len());
         if let Some(sum) = self.calls.get_mut(index) {
             sum.count = sum.count.saturating_add(more.count);
             sum.call.rows = sum.call.rows.saturating_add(more.call.rows);
             sum.call.bytes = sum.call.bytes.saturating_add(more.call.bytes);
             return;
         }
-        if let Outcome::Failed(reason) | Outcome::Refused(reason) | Outcome::Cut(reason) =
-            &mut more.call.outcome
+        if let RequestOutcome::Failed(reason)
+        | RequestOutcome::Refused(reason)
+        | RequestOutcome::Cut(reason) = &mut more.call.outcome
         {
             reason.clear();
         }
         more.database = None;
-        more.call = Call { what: COUNTED.into(), literals: None, approved_by: None, ..more.call };
+        more.call = GateCall { text: OVERFLOW_TEXT.into(), literals: None, approved_by: None, ..more.call };
         self.calls.push(more);
     }
 }

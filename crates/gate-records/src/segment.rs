@@ -12,18 +12,18 @@ pub(super) const NO_HASH: &str = "0000000000000000000000000000000000000000000000
 
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(super) enum Line<'a> {
-    Segment(Header),
+pub(super) enum SegmentLine<'a> {
+    Segment(SegmentHeader),
     /// Callers are numbered from 0 in each segment.
     Caller(Box<RecordedCaller>),
     #[serde(borrow)]
     Call(RecordedCall<'a>),
-    End(End),
-    Seal(Seal),
+    End(SessionEnd),
+    Seal(SegmentSeal),
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) struct Header {
+pub(super) struct SegmentHeader {
     /// The public signing key, in hex.
     pub(super) chain: String,
     pub(super) number: u64,
@@ -88,7 +88,7 @@ pub enum CallOutcome {
 /// A session has ended.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(super) struct End {
+pub(super) struct SessionEnd {
     pub(super) caller: usize,
     pub(super) at_ms: u64,
     /// Whether the task has other open sessions.
@@ -96,13 +96,13 @@ pub(super) struct End {
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) struct Seal {
+pub(super) struct SegmentSeal {
     pub(super) hash: String,
     pub(super) signature: String,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Damage {
+pub enum SegmentError {
     #[error("it lacks its header or its seal")]
     Unsealed,
     #[error("its content does not match the hash in its seal")]
@@ -118,35 +118,35 @@ pub enum Damage {
 }
 
 /// A segment whose hash and signature have been verified.
-pub(super) struct Segment<'a> {
-    pub(super) header: Header,
-    pub(super) seal: Seal,
+pub(super) struct VerifiedSegment<'a> {
+    pub(super) header: SegmentHeader,
+    pub(super) seal: SegmentSeal,
     /// The lines between the header and the seal.
     pub(super) body: &'a [u8],
 }
 
 /// A body line that refers to a caller.
-pub(super) enum Entry<'a> {
+pub(super) enum SegmentEntry<'a> {
     Call(RecordedCall<'a>),
-    End(End),
+    End(SessionEnd),
 }
 
-impl<'a> Segment<'a> {
-    pub(super) fn verify(bytes: &'a [u8], chain: &str, number: u64) -> Result<Self, Damage> {
-        let whole = bytes.strip_suffix(b"\n").ok_or(Damage::Unsealed)?;
+impl<'a> VerifiedSegment<'a> {
+    pub(super) fn verify(bytes: &'a [u8], chain: &str, number: u64) -> Result<Self, SegmentError> {
+        let whole = bytes.strip_suffix(b"\n").ok_or(SegmentError::Unsealed)?;
         let ends = memchr::memchr(b'\n', whole).zip(memchr::memrchr(b'\n', whole));
-        let (first, last) = ends.ok_or(Damage::Unsealed)?;
-        let (Some(Line::Segment(header)), Some(Line::Seal(seal))) =
-            (parse(&whole[..first]), parse(&whole[last + 1..]))
+        let (first, last) = ends.ok_or(SegmentError::Unsealed)?;
+        let (Some(SegmentLine::Segment(header)), Some(SegmentLine::Seal(seal))) =
+            (parse_line(&whole[..first]), parse_line(&whole[last + 1..]))
         else {
-            return Err(Damage::Unsealed);
+            return Err(SegmentError::Unsealed);
         };
         // The hash does not cover the seal line, so only its canonical encoding is accepted.
-        if bytes[last + 1..] != seal.line() || hex::encode(Sha256::digest(&whole[..=last])) != seal.hash {
-            return Err(Damage::Hash);
+        if bytes[last + 1..] != seal.to_line() || hex::encode(Sha256::digest(&whole[..=last])) != seal.hash {
+            return Err(SegmentError::Hash);
         }
         if header.chain != chain || header.number != number {
-            return Err(Damage::Misplaced);
+            return Err(SegmentError::Misplaced);
         }
         let signed = api::records::signed_text(chain, number, &header.previous, &seal.hash);
         let is_signed =
@@ -157,37 +157,40 @@ impl<'a> Segment<'a> {
         if is_signed {
             Ok(Self { header, seal, body: &whole[first + 1..=last] })
         } else {
-            Err(Damage::Signature)
+            Err(SegmentError::Signature)
         }
     }
 }
 
 /// Reads a body up to its end or its first invalid line, and collects the callers on the way.
-pub(super) struct Entries<'a> {
+pub(super) struct EntryReader<'a> {
     rest: &'a [u8],
     line: usize,
     pub(super) callers: Vec<RecordedCaller>,
 }
 
-impl<'a> Entries<'a> {
-    pub(super) const fn of(body: &'a [u8]) -> Self {
+impl<'a> EntryReader<'a> {
+    pub(super) const fn new(body: &'a [u8]) -> Self {
         Self { rest: body, line: 1, callers: Vec::new() }
     }
 
     /// Returns the next entry. Its `caller` is an index into `callers`.
-    pub(super) fn next(&mut self) -> Result<Option<Entry<'a>>, Damage> {
+    pub(super) fn next_entry(&mut self) -> Result<Option<SegmentEntry<'a>>, SegmentError> {
         while !self.rest.is_empty() {
             self.line += 1;
-            let bad = Damage::Line(self.line);
+            let bad = SegmentError::Line(self.line);
             let (line, rest) = self.rest.split_at(memchr::memchr(b'\n', self.rest).ok_or(bad)? + 1);
-            let entry = match parse(line).ok_or(bad)? {
-                Line::Caller(caller) => {
+            let entry = match parse_line(line).ok_or(bad)? {
+                SegmentLine::Caller(caller) => {
                     self.callers.push(*caller);
                     None
                 }
-                Line::Call(call) if call.caller < self.callers.len() => Some(Entry::Call(call)),
-                Line::End(end) if end.caller < self.callers.len() => Some(Entry::End(end)),
-                Line::Call(_) | Line::End(_) | Line::Segment(_) | Line::Seal(_) => return Err(bad),
+                SegmentLine::Call(call) if call.caller < self.callers.len() => Some(SegmentEntry::Call(call)),
+                SegmentLine::End(end) if end.caller < self.callers.len() => Some(SegmentEntry::End(end)),
+                SegmentLine::Call(_)
+                | SegmentLine::End(_)
+                | SegmentLine::Segment(_)
+                | SegmentLine::Seal(_) => return Err(bad),
             };
             self.rest = rest;
             if entry.is_some() {
@@ -199,25 +202,26 @@ impl<'a> Entries<'a> {
 }
 
 /// Returns the header of an unsealed segment, and its length up to the last valid line.
-pub(super) fn unsealed(bytes: &[u8]) -> Option<(Header, usize)> {
+pub(super) fn parse_unsealed(bytes: &[u8]) -> Option<(SegmentHeader, usize)> {
     let (first, body) = bytes.split_at(memchr::memchr(b'\n', bytes)? + 1);
-    let Line::Segment(header) = parse(first)? else { return None };
-    let mut entries = Entries::of(body);
-    while let Ok(Some(_)) = entries.next() {}
+    let SegmentLine::Segment(header) = parse_line(first)? else { return None };
+    let mut entries = EntryReader::new(body);
+    while let Ok(Some(_)) = entries.next_entry() {}
     Some((header, bytes.len() - entries.rest.len()))
 }
 
-impl Line<'_> {
+impl SegmentLine<'_> {
     pub(super) fn append_to(&self, bytes: &mut Vec<u8>) {
         serde_json::to_writer(&mut *bytes, self).expect("plain data always encodes into memory");
         bytes.push(b'\n');
     }
 }
 
-impl Seal {
-    pub(super) fn line(&self) -> Vec<u8> {
+impl SegmentSeal {
+    pub(super) fn to_line(&self) -> Vec<u8> {
         let mut bytes = Vec::new();
-        Line::Seal(Self { hash: self.hash.clone(), signature: self.signature.clone() }).append_to(&mut bytes);
+        SegmentLine::Seal(Self { hash: self.hash.clone(), signature: self.signature.clone() })
+            .append_to(&mut bytes);
         bytes
     }
 }
@@ -262,7 +266,7 @@ impl CallOutcome {
     }
 }
 
-fn parse(line: &[u8]) -> Option<Line<'_>> {
+fn parse_line(line: &[u8]) -> Option<SegmentLine<'_>> {
     serde_json::from_slice(line).ok()
 }
 

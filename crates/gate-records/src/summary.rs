@@ -8,85 +8,87 @@ use api::{
 };
 
 use crate::{
-    clip,
-    segment::{CallOutcome, Damage, End, Entries, Entry, RecordedCall, RecordedCaller},
+    segment::{
+        CallOutcome, EntryReader, RecordedCall, RecordedCaller, SegmentEntry, SegmentError, SessionEnd,
+    },
+    truncate_to_bytes,
 };
 
 const DAY_MS: u64 = 24 * 60 * 60 * 1_000;
 /// The size budget for the distinct requests in one commit, and the overhead of each request beyond its texts.
-const REQUESTS_BYTES: usize = 384 << 10;
-const REQUEST_BYTES: usize = 64;
+const REQUESTS_BUDGET_BYTES: usize = 384 << 10;
+const REQUEST_OVERHEAD_BYTES: usize = 64;
 /// The cluster lists at most this many requests per category.
-const OF_A_SORT: usize = 32;
+const MAX_PER_CATEGORY: usize = 32;
 
 #[derive(Clone, PartialEq, Eq, Hash)]
-struct Key {
+struct RequestKey {
     outcome: CallOutcome,
     /// The database, the request, the reason and the approver.
     texts: [String; 4],
 }
 
 #[derive(Default)]
-pub(super) struct SegmentSums {
-    all: Vec<Sum>,
+pub(super) struct SegmentSummarizer {
+    summaries: Vec<CallerSummary>,
     /// Indexes into `all`, by caller and day.
-    places: HashMap<(usize, u64), usize>,
+    indexes: HashMap<(usize, u64), usize>,
     /// Reused, so that a repeated request needs no allocation.
-    key: Option<Key>,
+    key: Option<RequestKey>,
     entries: usize,
 }
 
-struct Sum {
+struct CallerSummary {
     wire: v1::CallSummary,
     listener: String,
     requests: Vec<v1::CallGroup>,
-    places: HashMap<Key, usize>,
+    indexes: HashMap<RequestKey, usize>,
     /// The position of its last entry in the segment.
     latest: usize,
 }
 
-pub(super) fn summaries(body: &[u8]) -> Result<Vec<v1::CallSummary>, Damage> {
-    let (mut entries, mut sums) = (Entries::of(body), SegmentSums::default());
-    while let Some(entry) = entries.next()? {
+pub(super) fn summarize_segment(body: &[u8]) -> Result<Vec<v1::CallSummary>, SegmentError> {
+    let (mut entries, mut sums) = (EntryReader::new(body), SegmentSummarizer::default());
+    while let Some(entry) = entries.next_entry()? {
         match entry {
-            Entry::Call(call) => sums.add_call(&entries.callers, &call),
-            Entry::End(end) => sums.add_end(&entries.callers, &end),
+            SegmentEntry::Call(call) => sums.add_call(&entries.callers, &call),
+            SegmentEntry::End(end) => sums.add_end(&entries.callers, &end),
         }
     }
     Ok(sums.finish())
 }
 
-impl SegmentSums {
+impl SegmentSummarizer {
     pub(super) fn add_call(&mut self, callers: &[RecordedCaller], call: &RecordedCall<'_>) {
-        let at = self.place_of(callers, call.caller, call.at_ms);
+        let at = self.summary_index(callers, call.caller, call.at_ms);
         self.entries += 1;
-        let sum = &mut self.all[at];
+        let sum = &mut self.summaries[at];
         sum.add(call, &mut self.key);
         (sum.latest, sum.wire.open) = (self.entries, true);
     }
 
-    pub(super) fn add_end(&mut self, callers: &[RecordedCaller], end: &End) {
-        let at = self.place_of(callers, end.caller, end.at_ms);
+    pub(super) fn add_end(&mut self, callers: &[RecordedCaller], end: &SessionEnd) {
+        let at = self.summary_index(callers, end.caller, end.at_ms);
         self.entries += 1;
-        let sum = &mut self.all[at];
+        let sum = &mut self.summaries[at];
         (sum.latest, sum.wire.open, sum.wire.ended) = (self.entries, end.others, true);
         sum.wire.last_ms = sum.wire.last_ms.max(end.at_ms);
     }
 
     /// Returns the index of the caller's summary, creating it if needed. Callers with a fixed password share one per
     /// day.
-    fn place_of(&mut self, callers: &[RecordedCaller], number: usize, at_ms: u64) -> usize {
+    fn summary_index(&mut self, callers: &[RecordedCaller], number: usize, at_ms: u64) -> usize {
         let caller = &callers[number];
         let day = if caller.has_fixed_password() { at_ms / DAY_MS } else { 0 };
-        *self.places.entry((number, day)).or_insert_with(|| {
-            let is_shared = |it: &Sum| {
+        *self.indexes.entry((number, day)).or_insert_with(|| {
+            let is_shared = |it: &CallerSummary| {
                 let v1::CallSummary { daily, identity, task, first_ms, .. } = &it.wire;
                 *daily && first_ms / DAY_MS == day && *identity == caller.identity && *task == caller.task
             };
-            let shared = self.all.iter().position(|it| caller.has_fixed_password() && is_shared(it));
+            let shared = self.summaries.iter().position(|it| caller.has_fixed_password() && is_shared(it));
             shared.unwrap_or_else(|| {
-                self.all.push(Sum::new(caller, at_ms));
-                self.all.len() - 1
+                self.summaries.push(CallerSummary::new(caller, at_ms));
+                self.summaries.len() - 1
             })
         })
     }
@@ -95,32 +97,32 @@ impl SegmentSums {
     pub(super) fn finish(mut self) -> Vec<v1::CallSummary> {
         // A task's last entry determines whether it still has an open session.
         let mut latest = HashMap::new();
-        for Sum { wire, latest: position, .. } in &self.all {
+        for CallerSummary { wire, latest: position, .. } in &self.summaries {
             let last =
                 latest.entry((wire.identity.clone(), wire.task.clone())).or_insert((*position, wire.open));
             *last = (*last).max((*position, wire.open));
         }
         let mut ranked = Vec::new();
-        for (at, sum) in self.all.iter_mut().enumerate() {
+        for (at, sum) in self.summaries.iter_mut().enumerate() {
             sum.wire.open = latest[&(sum.wire.identity.clone(), sum.wire.task.clone())].1;
             let mut taken = 0;
-            for group in by_rank(std::mem::take(&mut sum.requests)) {
-                taken += REQUEST_BYTES + api::wire_size(&group);
+            for group in rank_requests(std::mem::take(&mut sum.requests)) {
+                taken += REQUEST_OVERHEAD_BYTES + api::wire_size(&group);
                 ranked.push((taken, at, group));
             }
         }
         ranked.sort_by_key(|(taken, ..)| *taken);
-        let mut room = REQUESTS_BYTES;
+        let mut room = REQUESTS_BUDGET_BYTES;
         for (_, at, group) in ranked {
-            let Some(left) = room.checked_sub(REQUEST_BYTES + api::wire_size(&group)) else { break };
+            let Some(left) = room.checked_sub(REQUEST_OVERHEAD_BYTES + api::wire_size(&group)) else { break };
             room = left;
-            self.all[at].wire.requests.push(group);
+            self.summaries[at].wire.requests.push(group);
         }
-        self.all.into_iter().map(|sum| sum.wire).collect()
+        self.summaries.into_iter().map(|sum| sum.wire).collect()
     }
 }
 
-impl Sum {
+impl CallerSummary {
     fn new(caller: &RecordedCaller, at_ms: u64) -> Self {
         let wire = v1::CallSummary {
             identity: caller.identity.clone(),
@@ -131,11 +133,11 @@ impl Sum {
             last_ms: at_ms,
             ..Default::default()
         };
-        let listener = clip(&caller.listener, NAME_BYTES).to_owned();
-        Self { wire, listener, requests: Vec::new(), places: HashMap::new(), latest: 0 }
+        let listener = truncate_to_bytes(&caller.listener, NAME_BYTES).to_owned();
+        Self { wire, listener, requests: Vec::new(), indexes: HashMap::new(), latest: 0 }
     }
 
-    fn add(&mut self, call: &RecordedCall<'_>, key: &mut Option<Key>) {
+    fn add(&mut self, call: &RecordedCall<'_>, key: &mut Option<RequestKey>) {
         let add = |sum: &mut u64, more: u64| *sum = sum.saturating_add(more);
         (self.wire.first_ms, self.wire.last_ms) =
             (self.wire.first_ms.min(call.at_ms), self.wire.last_ms.max(call.at_ms));
@@ -152,19 +154,19 @@ impl Sum {
         add(&mut totals.rows, call.rows);
         add(&mut totals.bytes, call.bytes);
 
-        let key = key.get_or_insert_with(|| Key { outcome: call.outcome, texts: Default::default() });
+        let key = key.get_or_insert_with(|| RequestKey { outcome: call.outcome, texts: Default::default() });
         key.outcome = call.outcome;
         for (part, text) in
             key.texts.iter_mut().zip([&call.database, &call.what, &call.reason, &call.approved_by])
         {
-            clip(text, TEXT_BYTES).clone_into(part);
+            truncate_to_bytes(text, TEXT_BYTES).clone_into(part);
         }
-        let index = self.places.get(key).copied().unwrap_or_else(|| {
-            self.places.insert(key.clone(), self.requests.len());
+        let index = self.indexes.get(key).copied().unwrap_or_else(|| {
+            self.indexes.insert(key.clone(), self.requests.len());
             let [database, what, reason, approved_by] = key.texts.clone();
             self.requests.push(v1::CallGroup {
                 listener: self.listener.clone(),
-                protocol: clip(&call.protocol, NAME_BYTES).to_owned(),
+                protocol: truncate_to_bytes(&call.protocol, NAME_BYTES).to_owned(),
                 database,
                 what,
                 outcome: call.outcome.as_str().to_owned(),
@@ -183,7 +185,7 @@ impl Sum {
 
 /// Orders requests round-robin by category (stopped, approved, other), and by reason within each category. A flood in
 /// one category, or against one rule, therefore cannot hide the others.
-fn by_rank(requests: Vec<v1::CallGroup>) -> impl Iterator<Item = v1::CallGroup> {
+fn rank_requests(requests: Vec<v1::CallGroup>) -> impl Iterator<Item = v1::CallGroup> {
     let stopped = [CallOutcome::Refused, CallOutcome::Cut].map(CallOutcome::as_str);
     let mut turns = HashMap::new();
     let mut all = Vec::<(usize, usize, _)>::new();
@@ -204,5 +206,5 @@ fn by_rank(requests: Vec<v1::CallGroup>) -> impl Iterator<Item = v1::CallGroup> 
         *turn = counts[*category];
     }
     all.sort_by_key(|(turn, category, _)| (*turn, *category));
-    all.into_iter().take_while(|(turn, ..)| *turn <= OF_A_SORT).map(|(.., group)| group)
+    all.into_iter().take_while(|(turn, ..)| *turn <= MAX_PER_CATEGORY).map(|(.., group)| group)
 }

@@ -4,28 +4,28 @@ use api::v1;
 use tempfile::TempDir;
 
 use super::*;
-use crate::commit::{Cluster, Committer};
+use crate::commit::{CommitClient, SegmentCommitter};
 
 const KEEP: Duration = Duration::from_secs(3_600);
 
 #[tokio::test]
 async fn calls_are_written_at_once_sealed_in_time_and_summed_up_without_literals() {
-    let (state, cluster) = (TempDir::new().unwrap(), Fake::default());
+    let (state, cluster) = (TempDir::new().unwrap(), FakeCommitClient::default());
     let (recorder, app) = (open(&state), with_password());
-    recorder.record(&app, Call { literals: Some("4711".into()), ..call("select ?") });
+    recorder.record(&app, GateCall { literals: Some("4711".into()), ..call("select ?") });
     recorder.record(&with_password(), call("select ?"));
-    recorder.record(&app, Call { outcome: Outcome::Passed(5), ..call("") });
+    recorder.record(&app, GateCall { outcome: RequestOutcome::Passed(5), ..call("") });
     let began = Instant::now();
-    recorder.0.write(began, false);
+    recorder.0.write_queued(began, false);
     let [open] = &files(&state, "open")[..] else { panic!("one is open") };
     assert!(fs::read_to_string(open).unwrap().contains("4711"));
     for path in [open, &open.with_file_name("key")] {
         assert_eq!(fs::metadata(path).unwrap().permissions().mode() & 0o777, 0o600);
     }
-    recorder.0.write(began + Duration::from_secs(29), false);
+    recorder.0.write_queued(began + Duration::from_secs(29), false);
     assert!(files(&state, "jsonl").is_empty());
-    recorder.0.write(began + Duration::from_secs(30), false);
-    recorder.0.write(began + Duration::from_secs(90), false);
+    recorder.0.write_queued(began + Duration::from_secs(30), false);
+    recorder.0.write_queued(began + Duration::from_secs(90), false);
 
     commit(&recorder, &cluster).await;
     let [segment] = &cluster.segments()[..] else { panic!("one is sealed") };
@@ -38,30 +38,30 @@ async fn calls_are_written_at_once_sealed_in_time_and_summed_up_without_literals
     assert!(!format!("{:?}", summary.requests).contains("4711"));
 
     // The second time, the summaries are computed from the file.
-    let restored = Fake::default();
+    let restored = FakeCommitClient::default();
     commit(&recorder, &restored).await;
     assert_eq!(restored.segments()[0].summaries, segment.summaries);
 }
 
 #[tokio::test]
 async fn the_end_of_a_session_is_sealed_soon_and_after_its_last_call() {
-    let (state, cluster) = (TempDir::new().unwrap(), Fake::default());
+    let (state, cluster) = (TempDir::new().unwrap(), FakeCommitClient::default());
     let (recorder, first, silent) = (open(&state), agent("t"), agent("t"));
     let mut now = Instant::now();
     let mut a_second_later = async || {
-        recorder.0.write(now, false);
+        recorder.0.write_queued(now, false);
         now += Duration::from_secs(1);
-        recorder.0.write(now, false);
+        recorder.0.write_queued(now, false);
         commit(&recorder, &cluster).await;
         let last = cluster.segments().pop().unwrap();
         last.summaries.iter().map(|it| (it.requests.len(), it.ended, it.open)).collect::<Vec<_>>()
     };
     recorder.record(&first, call("a"));
-    recorder.session_ended(&first);
-    recorder.session_ended(&silent);
+    recorder.record_session_end(&first);
+    recorder.record_session_end(&silent);
     drop(silent);
     assert_eq!(a_second_later().await, [(1, false, true), (0, true, true)]);
-    recorder.record(&first, Call { outcome: Outcome::Cut("locked".into()), ..call("b") });
+    recorder.record(&first, GateCall { outcome: RequestOutcome::Cut("locked".into()), ..call("b") });
     drop(first);
     assert_eq!(a_second_later().await, [(1, true, false)]);
 }
@@ -70,23 +70,23 @@ async fn the_end_of_a_session_is_sealed_soon_and_after_its_last_call() {
 async fn the_complete_calls_of_a_truncated_segment_are_committed_once() {
     let state = TempDir::new().unwrap();
     let recorder = open(&state);
-    sealed(&recorder, &["a", "b"]);
+    record_and_seal(&recorder, &["a", "b"]);
     drop(recorder);
     let path = files(&state, "jsonl").remove(0);
     let whole = fs::read(&path).unwrap();
     let ends = memchr::memchr_iter(b'\n', &whole).flat_map(|at| [at - 9, at, at + 1]);
     for length in ends.chain([0]) {
-        chain::found(fs::remove_file(&path)).unwrap();
+        chain::ignore_not_found(fs::remove_file(&path)).unwrap();
         fs::write(path.with_extension("open"), &whole[..length]).unwrap();
         let lines = whole[..length].split_inclusive(|byte| *byte == b'\n');
         let calls = lines.filter(|line| line.starts_with(b"{\"call\"") && line.ends_with(b"\n")).count();
-        let last = Chain::claim(path.parent().unwrap()).unwrap().unwrap().last();
+        let last = SegmentChain::claim(path.parent().unwrap()).unwrap().unwrap().last_number();
         assert!(files(&state, "open").is_empty());
         if last > 0 {
-            let (recorder, cluster) = (open(&state), Fake::default());
+            let (recorder, cluster) = (open(&state), FakeCommitClient::default());
             commit(&recorder, &cluster).await;
             commit(&recorder, &cluster).await;
-            assert_eq!(cluster.whats().len(), calls, "at {length}");
+            assert_eq!(cluster.request_texts().len(), calls, "at {length}");
         } else {
             assert!(!whole[..length].contains(&b'\n'));
         }
@@ -95,16 +95,16 @@ async fn the_complete_calls_of_a_truncated_segment_are_committed_once() {
 
 #[tokio::test]
 async fn a_lost_response_and_a_restored_cluster_leave_each_segment_committed_once() {
-    let (state, cluster) = (TempDir::new().unwrap(), Fake::default());
+    let (state, cluster) = (TempDir::new().unwrap(), FakeCommitClient::default());
     let recorder = open(&state);
-    ["a", "b", "c"].into_iter().for_each(|what| sealed(&recorder, &[what]));
-    cluster.loses_answer.store(true, Ordering::Relaxed);
-    assert!(Committer::new(&recorder.0).commit_own(&cluster).await.is_err());
+    ["a", "b", "c"].into_iter().for_each(|what| record_and_seal(&recorder, &[what]));
+    cluster.loses_response.store(true, Ordering::Relaxed);
+    assert!(SegmentCommitter::new(&recorder.0).commit_own_chain(&cluster).await.is_err());
     commit(&recorder, &cluster).await;
-    assert_eq!(cluster.whats(), ["a", "b", "c"]);
+    assert_eq!(cluster.request_texts(), ["a", "b", "c"]);
     lock(&cluster.segments).truncate(1);
     commit(&recorder, &cluster).await;
-    assert_eq!(cluster.whats(), ["a", "b", "c"]);
+    assert_eq!(cluster.request_texts(), ["a", "b", "c"]);
 
     lock(&cluster.segments).clear();
     fs::remove_file(&files(&state, "jsonl")[0]).unwrap();
@@ -115,25 +115,26 @@ async fn a_lost_response_and_a_restored_cluster_leave_each_segment_committed_onc
 #[tokio::test]
 async fn a_copied_state_directory_continues_in_a_new_chain() {
     for (by_original, by_copy) in [(1, 1), (2, 1), (1, 2)] {
-        let (state, copy, cluster) = (TempDir::new().unwrap(), TempDir::new().unwrap(), Fake::default());
+        let (state, copy, cluster) =
+            (TempDir::new().unwrap(), TempDir::new().unwrap(), FakeCommitClient::default());
         let original = open(&state);
-        sealed(&original, &["shared"]);
+        record_and_seal(&original, &["shared"]);
         assert!(
             Command::new("cp")
                 .arg("-r")
-                .arg(state.path().join(FOLDER))
+                .arg(state.path().join(RECORDS_DIR))
                 .arg(copy.path())
                 .status()
                 .unwrap()
                 .success()
         );
         let copied = open(&copy);
-        (0..by_original).for_each(|_| sealed(&original, &["original"]));
-        (0..by_copy).for_each(|_| sealed(&copied, &["copy"]));
+        (0..by_original).for_each(|_| record_and_seal(&original, &["original"]));
+        (0..by_copy).for_each(|_| record_and_seal(&copied, &["copy"]));
         commit(&original, &cluster).await;
         commit(&copied, &cluster).await;
         assert_eq!(
-            cluster.whats(),
+            cluster.request_texts(),
             [vec!["shared"], vec!["original"; by_original], vec!["copy"; by_copy]].concat()
         );
     }
@@ -141,38 +142,38 @@ async fn a_copied_state_directory_continues_in_a_new_chain() {
 
 #[tokio::test]
 async fn processes_share_a_directory_and_only_committed_segments_expire() {
-    let (state, cluster) = (TempDir::new().unwrap(), Fake::default());
+    let (state, cluster) = (TempDir::new().unwrap(), FakeCommitClient::default());
     let (gone, busy) = (open(&state), open(&state));
-    let hasty = Recorder::without_thread(state.path(), Duration::ZERO).unwrap();
-    sealed(&busy, &["busy"]);
-    sealed(&hasty, &["own"]);
+    let hasty = CallRecorder::without_thread(state.path(), Duration::ZERO).unwrap();
+    record_and_seal(&busy, &["busy"]);
+    record_and_seal(&hasty, &["own"]);
     gone.record(&agent("t"), call("left"));
-    gone.0.write(Instant::now(), false);
+    gone.0.write_queued(Instant::now(), false);
     drop(gone);
-    Committer::new(&busy.0).sweep(&cluster, 0).await.unwrap();
-    assert_eq!((cluster.whats(), files(&state, "jsonl").len()), (vec!["left".to_owned()], 3));
-    Committer::new(&hasty.0).sweep(&cluster, 0).await.unwrap();
+    SegmentCommitter::new(&busy.0).sweep(&cluster, 0).await.unwrap();
+    assert_eq!((cluster.request_texts(), files(&state, "jsonl").len()), (vec!["left".to_owned()], 3));
+    SegmentCommitter::new(&hasty.0).sweep(&cluster, 0).await.unwrap();
     assert_eq!((files(&state, "key").len(), files(&state, "jsonl").len()), (2, 2));
-    let mut committer = Committer::new(&hasty.0);
-    let committed = committer.commit_own(&cluster).await.unwrap();
+    let mut committer = SegmentCommitter::new(&hasty.0);
+    let committed = committer.commit_own_chain(&cluster).await.unwrap();
     committer.sweep(&cluster, committed).await.unwrap();
-    assert_eq!((cluster.whats().len(), files(&state, "jsonl").len()), (2, 1));
+    assert_eq!((cluster.request_texts().len(), files(&state, "jsonl").len()), (2, 1));
 }
 
 #[tokio::test]
 async fn while_the_disk_is_full_requests_are_refused_and_no_call_is_lost() {
-    let (state, cluster) = (TempDir::new().unwrap(), Fake::default());
+    let (state, cluster) = (TempDir::new().unwrap(), FakeCommitClient::default());
     let recorder = open(&state);
     let full = files(&state, "key")[0].with_file_name("0000000001.open");
     std::os::unix::fs::symlink("/dev/full", &full).unwrap();
-    sealed(&recorder, &["a"]);
-    assert_eq!(recorder.ready().unwrap_err().message, "the gate cannot write its records");
-    sealed(&recorder, &["b"]);
+    record_and_seal(&recorder, &["a"]);
+    assert_eq!(recorder.check_ready().unwrap_err().message, "the gate cannot write its records");
+    record_and_seal(&recorder, &["b"]);
     fs::remove_file(full).unwrap();
-    sealed(&recorder, &[]);
-    assert_eq!(recorder.ready(), Ok(()));
+    record_and_seal(&recorder, &[]);
+    assert_eq!(recorder.check_ready(), Ok(()));
     commit(&recorder, &cluster).await;
-    assert_eq!(cluster.whats(), ["a", "b"]);
+    assert_eq!(cluster.request_texts(), ["a", "b"]);
 }
 
 #[test]
@@ -180,19 +181,20 @@ fn a_disk_that_stalls_refuses_requests_and_bounds_the_queue() {
     let state = TempDir::new().unwrap();
     let (recorder, caller, large) = (open(&state), agent("t"), Arc::<str>::from("x".repeat(1 << 20)));
     for _ in 0..1_000 {
-        recorder.record(&caller, Call { what: Arc::clone(&large), ..call("") });
+        recorder.record(&caller, GateCall { text: Arc::clone(&large), ..call("") });
     }
-    assert!(recorder.ready().unwrap_err().message.contains("does not keep up"));
-    let calls = recorder.0.queue.take().calls;
+    assert!(recorder.check_ready().unwrap_err().message.contains("does not keep up"));
+    let calls = recorder.0.queue.take_batch().calls;
     assert_eq!((calls.len(), calls.iter().map(|it| it.count).sum::<u64>()), (65, 1_000));
-    assert_eq!(recorder.ready(), Ok(()));
+    assert_eq!(recorder.check_ready(), Ok(()));
 }
 
 #[tokio::test]
 async fn floods_hide_no_refusal_and_commits_stay_small() {
-    let (state, cluster) = (TempDir::new().unwrap(), Fake::default());
+    let (state, cluster) = (TempDir::new().unwrap(), FakeCommitClient::default());
     let (recorder, noisy) = (open(&state), agent("noisy"));
-    let refused = |what: &str, rule: &str| Call { outcome: Outcome::Refused(rule.into()), ..call(what) };
+    let refused =
+        |what: &str, rule: &str| GateCall { outcome: RequestOutcome::Refused(rule.into()), ..call(what) };
     for number in 0..300 {
         recorder.record(&noisy, call(&format!("select {number}")));
         recorder.record(&noisy, refused(&format!("select {number}"), "noise"));
@@ -203,7 +205,7 @@ async fn floods_hide_no_refusal_and_commits_stay_small() {
         (0..2)
             .for_each(|number| recorder.record(caller, refused(&format!("{number:<300}"), &"r".repeat(300))));
     }
-    recorder.0.write(Instant::now(), true);
+    recorder.0.write_queued(Instant::now(), true);
     commit(&recorder, &cluster).await;
     let segments = cluster.segments();
     assert!(segments.iter().all(|it| api::wire_size(it) < 700 << 10));
@@ -214,17 +216,17 @@ async fn floods_hide_no_refusal_and_commits_stay_small() {
 
 #[tokio::test]
 async fn a_changed_missing_or_newly_signed_segment_is_reported() {
-    let (state, cluster) = (TempDir::new().unwrap(), Fake::default());
+    let (state, cluster) = (TempDir::new().unwrap(), FakeCommitClient::default());
     let recorder = open(&state);
     recorder.record(&agent("other"), call("not its own"));
-    ["a", "b", "c"].into_iter().for_each(|what| sealed(&recorder, &[what]));
+    ["a", "b", "c"].into_iter().for_each(|what| record_and_seal(&recorder, &[what]));
     commit(&recorder, &cluster).await;
     let head = cluster.segments().pop().unwrap();
     let listed = || {
         let (chain, hash, mut whats) = (head.chain.as_str(), head.hash.as_str(), String::new());
         let query =
-            Wanted { identity: "agent", task: "t", chain, segments: 1..=3, hash, began_ms: 0..=u64::MAX };
-        let outcome = list::<ListingError>(&[state.path().to_owned()], &query, |it| {
+            CallQuery { identity: "agent", task: "t", chain, segments: 1..=3, hash, began_ms: 0..=u64::MAX };
+        let outcome = list_calls::<ListingError>(&[state.path().to_owned()], &query, |it| {
             whats.push_str(&it.call.what);
             Ok(())
         });
@@ -236,18 +238,18 @@ async fn a_changed_missing_or_newly_signed_segment_is_reported() {
     for at in 0..whole.len() {
         let mut altered = whole.clone();
         altered[at] ^= 0x20;
-        assert!(segment::Segment::verify(&altered, &head.chain, 2).is_err(), "byte {at}");
+        assert!(segment::VerifiedSegment::verify(&altered, &head.chain, 2).is_err(), "byte {at}");
     }
     let forged = String::from_utf8(whole).unwrap().replace("\"b\"", "\"x\"");
     fs::write(&path, &forged).unwrap();
-    assert_eq!(listed(), ("c".to_owned(), format!("{changed}{}", Damage::Hash)));
+    assert_eq!(listed(), ("c".to_owned(), format!("{changed}{}", SegmentError::Hash)));
 
     // Anyone with access to the directory has the signing key.
-    let (header, valid_len) = segment::unsealed(forged.as_bytes()).unwrap();
+    let (header, valid_len) = segment::parse_unsealed(forged.as_bytes()).unwrap();
     let content = &forged.as_bytes()[..valid_len];
-    let seal = lock(&recorder.0.writer).chain().seal_of(&header, sha2::Digest::new_with_prefix(content));
-    fs::write(&path, [content, &seal.line()].concat()).unwrap();
-    assert_eq!(listed().1, format!("{changed}{}", Damage::NotCommitted));
+    let seal = lock(&recorder.0.writer).chain().compute_seal(&header, sha2::Digest::new_with_prefix(content));
+    fs::write(&path, [content, &seal.to_line()].concat()).unwrap();
+    assert_eq!(listed().1, format!("{changed}{}", SegmentError::NotCommitted));
     fs::remove_file(&path).unwrap();
     assert_eq!(listed().1, format!("segment `{}` is missing", path.display()));
 }
@@ -256,24 +258,24 @@ async fn a_changed_missing_or_newly_signed_segment_is_reported() {
 fn the_reader_survives_any_segment() {
     let state = TempDir::new().unwrap();
     let recorder = open(&state);
-    recorder.record(&with_password(), Call { outcome: Outcome::Passed(u64::MAX), ..call("é\n") });
-    sealed(&recorder, &["a"]);
+    recorder.record(&with_password(), GateCall { outcome: RequestOutcome::Passed(u64::MAX), ..call("é\n") });
+    record_and_seal(&recorder, &["a"]);
     fuzzing::survives(fuzzing::INPUTS, vec![fs::read(&files(&state, "jsonl")[0]).unwrap()], fuzz::segment);
 }
 
 /// A fake cluster that accepts segments by the same rules as the model.
 #[derive(Default)]
-struct Fake {
+struct FakeCommitClient {
     segments: Mutex<Vec<v1::CommitSegmentRequest>>,
-    loses_answer: AtomicBool,
+    loses_response: AtomicBool,
 }
 
-impl Fake {
+impl FakeCommitClient {
     fn segments(&self) -> Vec<v1::CommitSegmentRequest> {
         lock(&self.segments).clone()
     }
 
-    fn whats(&self) -> Vec<String> {
+    fn request_texts(&self) -> Vec<String> {
         self.segments()
             .into_iter()
             .flat_map(|it| it.summaries)
@@ -283,8 +285,8 @@ impl Fake {
     }
 }
 
-impl Cluster for Fake {
-    async fn head(&self, chain: &str) -> Result<v1::GetChainResponse, client::Error> {
+impl CommitClient for FakeCommitClient {
+    async fn chain_head(&self, chain: &str) -> Result<v1::GetChainResponse, client::Error> {
         let mut heads: BTreeMap<_, _> =
             self.segments().into_iter().map(|it| (it.chain, (it.number, it.hash))).collect();
         let (number, hash) = heads.remove(chain).unwrap_or_default();
@@ -295,34 +297,34 @@ impl Cluster for Fake {
         &self,
         segment: v1::CommitSegmentRequest,
     ) -> Result<v1::CommitSegmentResponse, client::Error> {
-        let head = self.head(&segment.chain).await?;
+        let head = self.chain_head(&segment.chain).await?;
         let follows =
             segment.number == head.number + 1 && (head.number == 0 || segment.previous == head.hash);
         assert!(follows || segment.after_loss && segment.number > head.number + 1, "{head:?} {segment:?}");
         lock(&self.segments).push(segment);
-        if self.loses_answer.swap(false, Ordering::Relaxed) {
+        if self.loses_response.swap(false, Ordering::Relaxed) {
             return Err(client::Error::Unknown { message: "lost".into() });
         }
         Ok(v1::CommitSegmentResponse::default())
     }
 }
 
-fn open(state: &TempDir) -> Recorder {
-    Recorder::without_thread(state.path(), KEEP).unwrap()
+fn open(state: &TempDir) -> CallRecorder {
+    CallRecorder::without_thread(state.path(), KEEP).unwrap()
 }
 
-fn sealed(recorder: &Recorder, whats: &[&str]) {
+fn record_and_seal(recorder: &CallRecorder, whats: &[&str]) {
     let caller = agent("t");
     whats.iter().for_each(|what| recorder.record(&caller, call(what)));
-    recorder.0.write(Instant::now(), true);
+    recorder.0.write_queued(Instant::now(), true);
 }
 
-async fn commit(recorder: &Recorder, cluster: &Fake) {
-    Committer::new(&recorder.0).commit_own(cluster).await.unwrap();
+async fn commit(recorder: &CallRecorder, cluster: &FakeCommitClient) {
+    SegmentCommitter::new(&recorder.0).commit_own_chain(cluster).await.unwrap();
 }
 
 fn files(state: &TempDir, ending: &str) -> Vec<PathBuf> {
-    let folders = chain::folders(&state.path().join(FOLDER)).unwrap();
+    let folders = chain::list_chain_dirs(&state.path().join(RECORDS_DIR)).unwrap();
     let all =
         folders.iter().flat_map(|folder| fs::read_dir(folder).unwrap()).map(|entry| entry.unwrap().path());
     let mut found: Vec<_> = all.filter(|path| path.to_str().unwrap().ends_with(ending)).collect();
@@ -352,13 +354,13 @@ fn with_password() -> Arc<Caller> {
     Arc::new(Caller { proof: "password".into(), ..(*agent("orders")).clone() })
 }
 
-fn call(what: &str) -> Call {
-    Call {
-        began: Instant::now(),
+fn call(what: &str) -> GateCall {
+    GateCall {
+        started_at: Instant::now(),
         protocol: "postgres",
-        what: what.into(),
+        text: what.into(),
         literals: None,
-        outcome: Outcome::Done,
+        outcome: RequestOutcome::Done,
         rows: 2,
         bytes: 30,
         approved_by: None,

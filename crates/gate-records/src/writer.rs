@@ -14,40 +14,43 @@ use gate_policy::Caller;
 use sha2::{Digest as _, Sha256};
 
 use crate::{
-    Outcome, chain,
-    chain::Chain,
-    clip, millis, now_ms,
-    queue::{Finished, Queue},
-    segment::{CallOutcome, End, Header, Line, RecordedCall, RecordedCaller, Segment},
-    summary::SegmentSums,
+    RequestOutcome, chain,
+    chain::SegmentChain,
+    duration_ms, now_ms,
+    queue::{CallQueue, FinishedCall},
+    segment::{
+        CallOutcome, RecordedCall, RecordedCaller, SegmentHeader, SegmentLine, SessionEnd, VerifiedSegment,
+    },
+    summary::SegmentSummarizer,
+    truncate_to_bytes,
 };
 
-const SEALED_AFTER: Duration = Duration::from_secs(30);
+const SEAL_DELAY: Duration = Duration::from_secs(30);
 /// A segment is sealed this soon after a task begins or ends, so that the cluster is notified promptly.
-const SEALED_SOON: Duration = Duration::from_millis(700);
-const SEGMENT_BYTES: u64 = 16 << 20;
+const FAST_SEAL_DELAY: Duration = Duration::from_millis(700);
+const MAX_SEGMENT_BYTES: u64 = 16 << 20;
 /// The size budget for a segment's callers in its commit, and the overhead of each caller beyond its task name.
-const CALLERS_BYTES: usize = 256 << 10;
-const CALLER_BYTES: usize = 256;
+const CALLERS_BUDGET_BYTES: usize = 256 << 10;
+const CALLER_OVERHEAD_BYTES: usize = 256;
 /// Maximum length of a request's text, and of its literals.
-const TEXT_BYTES: usize = 1 << 20;
-const REASON_BYTES: usize = 4 << 10;
+const MAX_TEXT_BYTES: usize = 1 << 20;
+const MAX_REASON_BYTES: usize = 4 << 10;
 /// How long a session that was cut may take to record its in-flight calls.
-const LAST_CALLS_WITHIN: Duration = Duration::from_secs(5);
+const SESSION_END_GRACE: Duration = Duration::from_secs(5);
 
-pub(super) struct Writer {
-    chain: Chain,
+pub(super) struct SegmentWriter {
+    chain: SegmentChain,
     /// The segments that are not yet closed on disk, oldest first. All but the last have their seal.
-    drafts: VecDeque<Draft>,
+    drafts: VecDeque<DraftSegment>,
     /// The sessions whose end is not recorded yet, keyed by the memory address of their `Caller`.
-    sessions: HashMap<usize, Session>,
+    sessions: HashMap<usize, OpenSession>,
     /// The number of those sessions per identity and task.
     tasks: HashMap<(String, String), usize>,
     /// The hash and summaries of the last sealed segment, kept to avoid parsing it again for its commit.
     last_summaries: Option<(String, Vec<v1::CallSummary>)>,
 }
 
-struct Session {
+struct OpenSession {
     /// Prevents reuse of the memory address, and shows when no more calls can arrive.
     alive: Weak<Caller>,
     caller: RecordedCaller,
@@ -56,22 +59,22 @@ struct Session {
     number: Option<usize>,
 }
 
-struct Draft {
-    header: Header,
+struct DraftSegment {
+    header: SegmentHeader,
     written: u64,
     unwritten: Vec<u8>,
     /// The running hash of the bytes written so far.
     content: Sha256,
     /// Known once the seal is added.
     hash: Option<String>,
-    due: Instant,
+    seal_at: Instant,
     callers: Vec<RecordedCaller>,
     callers_bytes: usize,
-    sums: SegmentSums,
+    summarizer: SegmentSummarizer,
 }
 
-impl Writer {
-    pub(super) fn new(chain: Chain) -> Self {
+impl SegmentWriter {
+    pub(super) fn new(chain: SegmentChain) -> Self {
         Self {
             chain,
             drafts: VecDeque::new(),
@@ -81,53 +84,56 @@ impl Writer {
         }
     }
 
-    pub(super) const fn chain(&self) -> &Chain {
+    pub(super) const fn chain(&self) -> &SegmentChain {
         &self.chain
     }
 
     /// The summaries of the last segment on the disk, if this process wrote it.
     pub(super) fn take_summaries(&mut self) -> Option<Vec<v1::CallSummary>> {
-        self.last_summaries.take_if(|(hash, _)| hash == self.chain.hash()).map(|(_, summaries)| summaries)
+        self.last_summaries
+            .take_if(|(hash, _)| hash == self.chain.last_hash())
+            .map(|(_, summaries)| summaries)
     }
 
     /// Writes the queued calls. Leaves the queue untouched while earlier lines cannot be written.
-    pub(super) fn write(&mut self, queue: &Queue, now: Instant, is_last: bool) -> io::Result<()> {
+    pub(super) fn write(&mut self, queue: &CallQueue, now: Instant, is_last: bool) -> io::Result<()> {
         self.flush()?;
-        let batch = queue.take();
+        let batch = queue.take_batch();
         let clock = (Instant::now(), now_ms());
         for finished in batch.calls {
             self.add_call(&finished, now, clock);
         }
         for caller in batch.ended {
-            self.session_of(&caller, now).ends_by.get_or_insert(now + LAST_CALLS_WITHIN);
+            self.track_session(&caller, now).ends_by.get_or_insert(now + SESSION_END_GRACE);
         }
-        let is_over =
-            |it: &Session| is_last || it.alive.strong_count() == 0 || it.ends_by.is_some_and(|at| at <= now);
+        let is_over = |it: &OpenSession| {
+            is_last || it.alive.strong_count() == 0 || it.ends_by.is_some_and(|at| at <= now)
+        };
         let over: Vec<usize> =
             self.sessions.iter().filter(|(_, it)| is_over(it)).map(|(key, _)| *key).collect();
         for key in over {
             self.add_end(key, now, clock.1);
         }
-        if self.filling().is_some_and(|draft| is_last || draft.due <= now) {
+        if self.current_draft().is_some_and(|draft| is_last || draft.seal_at <= now) {
             self.seal();
         }
         self.flush()
     }
 
     /// Starts a new chain when ours has diverged from the cluster's, and copies the segments after `committed` into it.
-    pub(super) fn begin_anew(&mut self, records: &Path, committed: u64) -> io::Result<()> {
+    pub(super) fn start_new_chain(&mut self, records: &Path, committed: u64) -> io::Result<()> {
         self.seal();
         self.flush()?;
-        let mut new = Chain::begin(records)?;
+        let mut new = SegmentChain::create(records)?;
         let old = &self.chain;
-        let copied = (committed + 1..=old.last()).try_for_each(|number| {
-            let bytes = chain::found(chain::read(old.folder(), number))?.unwrap_or_default();
-            match Segment::verify(&bytes, old.id(), number) {
-                Ok(segment) => new.append(segment.body),
+        let copied = (committed + 1..=old.last_number()).try_for_each(|number| {
+            let bytes = chain::ignore_not_found(chain::read_segment(old.dir(), number))?.unwrap_or_default();
+            match VerifiedSegment::verify(&bytes, old.id(), number) {
+                Ok(segment) => new.append_segment(segment.body),
                 Err(damage) => {
                     tracing::error!(
                         "failed to copy `{}` to the new chain: {damage}",
-                        chain::path_of(old.folder(), number).display()
+                        chain::sealed_path(old.dir(), number).display()
                     );
                     Ok(())
                 }
@@ -136,61 +142,65 @@ impl Writer {
         // Exactly one of the two chains may be committed.
         if let Err(error) = copied.and_then(|()| old.retire()) {
             new.retire()?;
-            chain::expire(new.folder(), u64::MAX, Duration::ZERO)?;
+            chain::remove_expired(new.dir(), u64::MAX, Duration::ZERO)?;
             return Err(error);
         }
         self.chain = new;
         Ok(())
     }
 
-    fn add_call(&mut self, finished: &Finished, now: Instant, clock: (Instant, u64)) {
-        let Finished { caller, database, call, at, count } = finished;
-        let existing = self.session_of(caller, now).number;
-        let number = existing.unwrap_or_else(|| self.introduce(Arc::as_ptr(caller).addr(), now));
+    fn add_call(&mut self, finished: &FinishedCall, now: Instant, clock: (Instant, u64)) {
+        let FinishedCall { caller, database, call, finished_at: at, count } = finished;
+        let existing = self.track_session(caller, now).number;
+        let number = existing.unwrap_or_else(|| self.add_caller(Arc::as_ptr(caller).addr(), now));
         let (outcome, reason) = match &call.outcome {
-            Outcome::Done | Outcome::Summed(_) => (CallOutcome::Done, ""),
-            Outcome::Failed(code) => (CallOutcome::Failed, code.as_str()),
-            Outcome::Refused(reason) => (CallOutcome::Refused, reason.as_str()),
-            Outcome::Cut(reason) => (CallOutcome::Cut, reason.as_str()),
-            Outcome::Passed(_) => (CallOutcome::Passed, ""),
+            RequestOutcome::Done | RequestOutcome::Summed(_) => (CallOutcome::Done, ""),
+            RequestOutcome::Failed(code) => (CallOutcome::Failed, code.as_str()),
+            RequestOutcome::Refused(reason) => (CallOutcome::Refused, reason.as_str()),
+            RequestOutcome::Cut(reason) => (CallOutcome::Cut, reason.as_str()),
+            RequestOutcome::Passed(_) => (CallOutcome::Passed, ""),
         };
-        let line = Line::Call(RecordedCall {
+        let line = SegmentLine::Call(RecordedCall {
             caller: number,
-            at_ms: clock.1.saturating_sub(millis(clock.0.saturating_duration_since(call.began))),
-            took_us: u64::try_from(at.saturating_duration_since(call.began).as_micros()).unwrap_or(u64::MAX),
+            at_ms: clock.1.saturating_sub(duration_ms(clock.0.saturating_duration_since(call.started_at))),
+            took_us: u64::try_from(at.saturating_duration_since(call.started_at).as_micros())
+                .unwrap_or(u64::MAX),
             protocol: call.protocol.into(),
-            database: shortened(database.as_deref().unwrap_or_default(), REASON_BYTES),
-            what: shortened(&call.what, TEXT_BYTES),
-            literals: call.literals.as_deref().map(|text| shortened(text, TEXT_BYTES)),
+            database: truncate_with_note(database.as_deref().unwrap_or_default(), MAX_REASON_BYTES),
+            what: truncate_with_note(&call.text, MAX_TEXT_BYTES),
+            literals: call.literals.as_deref().map(|text| truncate_with_note(text, MAX_TEXT_BYTES)),
             outcome,
-            reason: shortened(reason, REASON_BYTES),
-            approved_by: shortened(call.approved_by.as_deref().unwrap_or_default(), REASON_BYTES),
+            reason: truncate_with_note(reason, MAX_REASON_BYTES),
+            approved_by: truncate_with_note(
+                call.approved_by.as_deref().unwrap_or_default(),
+                MAX_REASON_BYTES,
+            ),
             count: *count,
             rows: call.rows,
             bytes: call.bytes,
         });
-        self.add(&line, now);
+        self.add_line(&line, now);
     }
 
     fn add_end(&mut self, key: usize, now: Instant, at_ms: u64) {
         let existing = self.sessions.get(&key).and_then(|session| session.number);
-        let number = existing.unwrap_or_else(|| self.introduce(key, now));
-        let Some(Session { caller, .. }) = self.sessions.remove(&key) else { return };
+        let number = existing.unwrap_or_else(|| self.add_caller(key, now));
+        let Some(OpenSession { caller, .. }) = self.sessions.remove(&key) else { return };
         if !caller.has_fixed_password() {
-            self.hasten(now);
+            self.schedule_fast_seal(now);
         }
         let task = (caller.identity, caller.task);
         let others = self.tasks.remove(&task).unwrap_or(1) - 1;
         if others > 0 {
             self.tasks.insert(task, others);
         }
-        self.add(&Line::End(End { caller: number, at_ms, others: others > 0 }), now);
+        self.add_line(&SegmentLine::End(SessionEnd { caller: number, at_ms, others: others > 0 }), now);
     }
 
-    fn session_of(&mut self, caller: &Arc<Caller>, now: Instant) -> &mut Session {
+    fn track_session(&mut self, caller: &Arc<Caller>, now: Instant) -> &mut OpenSession {
         let key = Arc::as_ptr(caller).addr();
         if !self.sessions.contains_key(&key) {
-            let session = Session {
+            let session = OpenSession {
                 alive: Arc::downgrade(caller),
                 caller: (&**caller).into(),
                 ends_by: None,
@@ -199,7 +209,7 @@ impl Writer {
             let count = self.tasks.entry((caller.identity.clone(), caller.task.clone())).or_default();
             *count += 1;
             if *count == 1 && !session.caller.has_fixed_password() {
-                self.hasten(now);
+                self.schedule_fast_seal(now);
             }
             self.sessions.insert(key, session);
         }
@@ -207,13 +217,13 @@ impl Writer {
     }
 
     /// Adds the session's caller to the current draft, and returns its number.
-    fn introduce(&mut self, key: usize, now: Instant) -> usize {
+    fn add_caller(&mut self, key: usize, now: Instant) -> usize {
         let caller = self.sessions[&key].caller.clone();
-        let draft = self.draft(now);
+        let draft = self.ensure_draft(now);
         let existing = draft.callers.iter().position(|it| caller.has_fixed_password() && *it == caller);
         let number = existing.unwrap_or_else(|| {
-            draft.callers_bytes += CALLER_BYTES + caller.task.len();
-            Line::Caller(Box::new(caller.clone())).append_to(&mut draft.unwritten);
+            draft.callers_bytes += CALLER_OVERHEAD_BYTES + caller.task.len();
+            SegmentLine::Caller(Box::new(caller.clone())).append_to(&mut draft.unwritten);
             draft.callers.push(caller);
             draft.callers.len() - 1
         });
@@ -221,54 +231,54 @@ impl Writer {
         number
     }
 
-    fn add(&mut self, line: &Line<'_>, now: Instant) {
-        let draft = self.draft(now);
+    fn add_line(&mut self, line: &SegmentLine<'_>, now: Instant) {
+        let draft = self.ensure_draft(now);
         line.append_to(&mut draft.unwritten);
         match line {
-            Line::Call(call) => draft.sums.add_call(&draft.callers, call),
-            Line::End(end) => draft.sums.add_end(&draft.callers, end),
-            Line::Segment(_) | Line::Caller(_) | Line::Seal(_) => {}
+            SegmentLine::Call(call) => draft.summarizer.add_call(&draft.callers, call),
+            SegmentLine::End(end) => draft.summarizer.add_end(&draft.callers, end),
+            SegmentLine::Segment(_) | SegmentLine::Caller(_) | SegmentLine::Seal(_) => {}
         }
-        if draft.written + draft.unwritten.len() as u64 >= SEGMENT_BYTES
-            || draft.callers_bytes >= CALLERS_BYTES
+        if draft.written + draft.unwritten.len() as u64 >= MAX_SEGMENT_BYTES
+            || draft.callers_bytes >= CALLERS_BUDGET_BYTES
         {
             self.seal();
         }
     }
 
     pub(super) fn seal_soon(&mut self, now: Instant) {
-        if self.filling().is_some() {
-            self.hasten(now);
+        if self.current_draft().is_some() {
+            self.schedule_fast_seal(now);
         }
     }
 
-    fn hasten(&mut self, now: Instant) {
-        let draft = self.draft(now);
-        draft.due = draft.due.min(now + SEALED_SOON);
+    fn schedule_fast_seal(&mut self, now: Instant) {
+        let draft = self.ensure_draft(now);
+        draft.seal_at = draft.seal_at.min(now + FAST_SEAL_DELAY);
     }
 
-    fn filling(&self) -> Option<&Draft> {
+    fn current_draft(&self) -> Option<&DraftSegment> {
         self.drafts.back().filter(|draft| draft.hash.is_none())
     }
 
-    fn draft(&mut self, now: Instant) -> &mut Draft {
-        if self.filling().is_none() {
+    fn ensure_draft(&mut self, now: Instant) -> &mut DraftSegment {
+        if self.current_draft().is_none() {
             let mut header = self.chain.next_header();
-            if let Some(Draft { header: before, hash: Some(hash), .. }) = self.drafts.back() {
+            if let Some(DraftSegment { header: before, hash: Some(hash), .. }) = self.drafts.back() {
                 (header.number, header.previous) = (before.number + 1, hash.clone());
             }
             let mut unwritten = Vec::new();
-            Line::Segment(header.clone()).append_to(&mut unwritten);
-            self.drafts.push_back(Draft {
+            SegmentLine::Segment(header.clone()).append_to(&mut unwritten);
+            self.drafts.push_back(DraftSegment {
                 header,
                 written: 0,
                 unwritten,
                 content: Sha256::new(),
                 hash: None,
-                due: now + SEALED_AFTER,
+                seal_at: now + SEAL_DELAY,
                 callers: Vec::new(),
                 callers_bytes: 0,
-                sums: SegmentSums::default(),
+                summarizer: SegmentSummarizer::default(),
             });
         }
         self.drafts.back_mut().expect("there is one now")
@@ -276,10 +286,11 @@ impl Writer {
 
     fn seal(&mut self) {
         let Some(draft) = self.drafts.back_mut().filter(|draft| draft.hash.is_none()) else { return };
-        let seal =
-            self.chain.seal_of(&draft.header, mem::take(&mut draft.content).chain_update(&draft.unwritten));
-        draft.unwritten.extend(seal.line());
-        self.last_summaries = Some((seal.hash.clone(), mem::take(&mut draft.sums).finish()));
+        let seal = self
+            .chain
+            .compute_seal(&draft.header, mem::take(&mut draft.content).chain_update(&draft.unwritten));
+        draft.unwritten.extend(seal.to_line());
+        self.last_summaries = Some((seal.hash.clone(), mem::take(&mut draft.summarizer).finish()));
         draft.hash = Some(seal.hash);
         self.sessions.values_mut().for_each(|session| session.number = None);
     }
@@ -287,21 +298,21 @@ impl Writer {
     fn flush(&mut self) -> io::Result<()> {
         while let Some(draft) = self.drafts.front_mut() {
             if !draft.unwritten.is_empty() {
-                self.chain.write(draft.header.number, draft.written, &draft.unwritten)?;
+                self.chain.write_open_segment(draft.header.number, draft.written, &draft.unwritten)?;
                 draft.written += draft.unwritten.len() as u64;
                 draft.content.update(&draft.unwritten);
                 draft.unwritten.clear();
             }
             let Some(hash) = draft.hash.clone() else { break };
-            self.chain.close(draft.header.number, hash)?;
+            self.chain.close_segment(draft.header.number, hash)?;
             self.drafts.pop_front();
         }
         Ok(())
     }
 }
 
-fn shortened(text: &str, bytes: usize) -> Cow<'_, str> {
-    let kept = clip(text, bytes);
+fn truncate_with_note(text: &str, bytes: usize) -> Cow<'_, str> {
+    let kept = truncate_to_bytes(text, bytes);
     if kept.len() == text.len() {
         text.into()
     } else {

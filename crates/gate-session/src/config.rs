@@ -8,16 +8,16 @@ use secrecy::SecretString;
 pub type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
 #[derive(Clone, Debug)]
-pub struct Listener {
+pub struct ListenerConfig {
     pub name: String,
     /// `None` for a listener that is only used with `--stdio`.
     pub listen: Option<SocketAddr>,
     pub login: LoginSource,
-    pub callers: Callers,
-    pub limits: Limits,
+    pub callers: CallerAuth,
+    pub limits: TaskLimits,
     /// Whether records include literals, query strings and arguments.
-    pub literals: bool,
-    pub tls: Option<Tls>,
+    pub record_literals: bool,
+    pub tls: Option<ListenerTls>,
     /// How long the listener keeps serving while the cluster is unreachable. `None` means no limit.
     pub max_stale: Option<Duration>,
 }
@@ -31,39 +31,39 @@ pub enum LoginSource {
 }
 
 #[derive(Clone, Debug)]
-pub enum Callers {
+pub enum CallerAuth {
     /// `username` is empty where the protocol needs none.
     Password { username: String, password: SecretString },
     /// With a lease, an empty list means the identities of the lease's template.
-    Proven { identities: Vec<String> },
+    Identities { identities: Vec<String> },
 }
 
 /// Limits that apply to each task.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Limits {
+pub struct TaskLimits {
     pub rows: Option<u64>,
     pub bytes: Option<u64>,
     pub requests_per_minute: Option<u64>,
 }
 
 #[derive(Clone, Debug)]
-pub struct Tls {
-    pub files: tls::Files,
+pub struct ListenerTls {
+    pub files: tls::CertificateFiles,
     /// Whether the listener requests a client certificate.
     pub client_certificates: bool,
 }
 
-impl Listener {
+impl ListenerConfig {
     /// Creates a listener without TLS or limits.
     #[must_use]
-    pub fn new(name: &str, login: LoginSource, callers: Callers) -> Self {
+    pub fn new(name: &str, login: LoginSource, callers: CallerAuth) -> Self {
         Self {
             name: name.to_owned(),
             listen: None,
             login,
             callers,
-            limits: Limits::default(),
-            literals: false,
+            limits: TaskLimits::default(),
+            record_literals: false,
             tls: None,
             max_stale: None,
         }
@@ -79,7 +79,7 @@ impl Listener {
 
     /// Whether a connection to this host and port would reach this listener, as far as can be told without DNS.
     #[must_use]
-    pub fn is_at(&self, host: &str, port: u16) -> bool {
+    pub fn listens_on(&self, host: &str, port: u16) -> bool {
         let Some(own) = self.listen.filter(|own| own.port() == port) else { return false };
         let is_wildcard = own.ip().is_unspecified();
         match host.trim_matches(['[', ']']).parse::<std::net::IpAddr>() {

@@ -17,8 +17,8 @@ use tokio::{
 };
 
 use crate::{
-    Shared,
-    credential::{Condition, Credential},
+    GateContext,
+    credential::{EnforcementCondition, TrackedCredential},
     lock, switch,
     switch::VerifyLogin,
 };
@@ -26,83 +26,85 @@ use crate::{
 /// After three missed heartbeats, the next node is tried.
 const HEARTBEAT: Duration = Duration::from_secs(2);
 /// Initial and maximum retry delay.
-const AGAIN: [Duration; 2] = [Duration::from_millis(250), Duration::from_secs(30)];
+const RETRY_BACKOFF: [Duration; 2] = [Duration::from_millis(250), Duration::from_secs(30)];
 /// Delay before the first warning about a blocked event, and the interval between further warnings.
-const TELL: [Duration; 2] = [Duration::from_secs(3), Duration::from_secs(60)];
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const BLOCKED_WARNING_DELAYS: [Duration; 2] = [Duration::from_secs(3), Duration::from_secs(60)];
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// A login must fail for this long before it is reported, so that a brief failure does not halt the rollout.
-const REPORT_AFTER: Duration = Duration::from_secs(1);
+const FAILURE_REPORT_DELAY: Duration = Duration::from_secs(1);
 /// Maximum length of the detail that is sent with a failure.
-const DETAIL_BYTES: usize = 1_024;
+const MAX_DETAIL_BYTES: usize = 1_024;
 /// After a start, the feed replays rotations that ended long ago, so only this many of the newest events are reported
 /// as failed.
-const REPORTED_EVENTS: usize = 8;
+const MAX_REPORTED_EVENTS: usize = 8;
 
 /// Never returns.
-pub async fn follow(gate: Arc<Shared>, verify: VerifyLogin) -> Infallible {
+pub async fn follow_feed(gate: Arc<GateContext>, verify: VerifyLogin) -> Infallible {
     if gate.instance.is_none() && gate.credentials.is_empty() {
         return std::future::pending().await;
     }
-    gate.reviewed().await;
-    let follower = Follower { gate: &gate, owed: Mutex::default(), is_caught_up: watch::Sender::new(false) };
-    let fetching = join_all(gate.credentials.values().map(|credential| follower.fetch(credential, &verify)));
-    let (never, ..) = tokio::join!(follower.listen(), follower.acknowledge(), fetching);
+    gate.wait_for_first_review().await;
+    let follower =
+        GateFeedFollower { gate: &gate, pending: Mutex::default(), is_caught_up: watch::Sender::new(false) };
+    let fetching =
+        join_all(gate.credentials.values().map(|credential| follower.run_fetch_loop(credential, &verify)));
+    let (never, ..) = tokio::join!(follower.run_subscription(), follower.run_ack_loop(), fetching);
     never
 }
 
-struct Follower<'a> {
-    gate: &'a Shared,
-    owed: Mutex<Owed>,
+struct GateFeedFollower<'a> {
+    gate: &'a GateContext,
+    pending: Mutex<PendingAcks>,
     /// Fetches wait for this, because until then the feed replays holds that were lifted long ago.
     is_caught_up: watch::Sender<bool>,
 }
 
 /// The revisions that are not acknowledged yet.
 #[derive(Default)]
-pub(super) struct Owed {
+pub(super) struct PendingAcks {
     /// The revision of the last event or snapshot received.
-    heard: u64,
+    last_revision: u64,
     /// Ordered by revision.
-    debts: Vec<Debt>,
+    entries: Vec<PendingRevisions>,
 }
 
-struct Debt {
+struct PendingRevisions {
     revisions: RangeInclusive<u64>,
     /// The unmet conditions, by credential. The revisions are enforced once this is empty.
-    conditions: Vec<(String, Condition)>,
-    tell_at: Instant,
-    heard_at: Instant,
+    conditions: Vec<(String, EnforcementCondition)>,
+    warn_at: Instant,
+    received_at: Instant,
     /// The failure that was last reported to the cluster.
-    reported: Option<String>,
+    reported_failure: Option<String>,
 }
 
-impl Follower<'_> {
-    async fn listen(&self) -> Infallible {
-        let (mut route, mut after, mut wait) = (self.gate.link.route(), 0, AGAIN[0]);
+impl GateFeedFollower<'_> {
+    async fn run_subscription(&self) -> Infallible {
+        let (mut route, mut after, mut wait) = (self.gate.link.watch_route(), 0, RETRY_BACKOFF[0]);
         loop {
             let (client, before) = (route.borrow_and_update().client(), after);
             let error = tokio::select! {
-                error = self.read(&client, &mut after) => error,
+                error = self.read_updates(&client, &mut after) => error,
                 _ = route.changed() => continue,
             };
             if after > 0 && error.refused().is_some_and(|refused| refused.code == "unknown_revision") {
                 tracing::warn!("the cluster was restored or replaced: checking all logins again");
                 after = 0;
-                *lock(&self.owed) = Owed::default();
+                *lock(&self.pending) = PendingAcks::default();
                 self.is_caught_up.send_replace(false);
-                self.gate.credentials.values().for_each(Credential::doubt);
+                self.gate.credentials.values().for_each(TrackedCredential::invalidate);
                 continue;
             }
-            if self.gate.logged.is_news(None, "feed") {
+            if self.gate.log_throttle.should_log(None, "feed") {
                 tracing::error!(%error, "failed to follow the feed");
             }
-            wait = if after == before { (wait * 2).min(AGAIN[1]) } else { AGAIN[0] };
+            wait = if after == before { (wait * 2).min(RETRY_BACKOFF[1]) } else { RETRY_BACKOFF[0] };
             // A route change ends the wait early.
             drop(timeout(wait, route.changed()).await);
         }
     }
 
-    async fn read(&self, client: &Client, after: &mut u64) -> Error {
+    async fn read_updates(&self, client: &Client, after: &mut u64) -> Error {
         let options = SubscribeOptions { after: *after, heartbeat: HEARTBEAT, ..SubscribeOptions::default() };
         let mut feed = client.subscribe(options);
         loop {
@@ -110,63 +112,67 @@ impl Follower<'_> {
                 Ok(Update::CaughtUp { .. }) => {
                     self.is_caught_up.send_if_modified(|is| !std::mem::replace(is, true));
                 }
-                Ok(Update::Event(event)) => lock(&self.owed).observe(self.gate, &event),
-                Ok(Update::Snapshot(snapshot)) => lock(&self.owed).observe_snapshot(self.gate, &snapshot),
+                Ok(Update::Event(event)) => lock(&self.pending).apply_event(self.gate, &event),
+                Ok(Update::Snapshot(snapshot)) => lock(&self.pending).apply_snapshot(self.gate, &snapshot),
                 Err(error) => return error,
             }
             *after = feed.progress().position();
-            *lock(&self.gate.feed_heard_at) = Instant::now();
+            *lock(&self.gate.feed_updated_at) = Instant::now();
         }
     }
 
-    async fn fetch(&self, credential: &Credential, verify: &VerifyLogin) -> Infallible {
-        let (mut wait, mut last_logged) = (AGAIN[0], String::new());
+    async fn run_fetch_loop(&self, credential: &TrackedCredential, verify: &VerifyLogin) -> Infallible {
+        let (mut wait, mut last_logged) = (RETRY_BACKOFF[0], String::new());
         loop {
-            credential.unsettled().await;
+            credential.wait_until_stale().await;
             drop(self.is_caught_up.subscribe().wait_for(|is| *is).await);
-            let (generation, mut route) = (credential.unsettled().await, self.gate.link.route());
+            let (generation, mut route) = (credential.wait_until_stale().await, self.gate.link.watch_route());
             let request = || v1::GetSecretRequest { credential: credential.name.clone() };
             let fetching = self.gate.link.call(|client| async move { client.get_secret(request()).await });
             let error = match fetching.await {
                 Ok(secret) => {
                     tokio::select! {
                         biased;
-                        () = credential.news_after(generation) => {}
+                        () = credential.wait_for_invalidation(generation) => {}
                         () = switch::switch_when_verified(self.gate, credential, verify, generation, secret) => {}
                     }
-                    (wait, last_logged) = (AGAIN[0], String::new());
+                    (wait, last_logged) = (RETRY_BACKOFF[0], String::new());
                     continue;
                 }
                 Err(error) => error,
             };
             let refused = error.refused().filter(|_| !error.is_transient());
             let reason = refused.map_or("the cluster is unreachable", |refused| &refused.message);
-            credential.miss(generation, reason, refused.is_some_and(|refused| refused.code == "no_secret"));
+            credential.record_fetch_failure(
+                generation,
+                reason,
+                refused.is_some_and(|refused| refused.code == "no_secret"),
+            );
             if last_logged != reason {
                 tracing::warn!(credential = credential.name, %error, "failed to read the newest version");
                 last_logged = reason.to_owned();
             }
             tokio::select! {
-                () = credential.news_after(generation) => wait = AGAIN[0],
+                () = credential.wait_for_invalidation(generation) => wait = RETRY_BACKOFF[0],
                 _ = route.changed() => {}
-                () = sleep(wait) => wait = (wait * 2).min(AGAIN[1]),
+                () = sleep(wait) => wait = (wait * 2).min(RETRY_BACKOFF[1]),
             }
             // A value can appear without an event.
             if !credential.has_login() {
-                credential.doubt();
+                credential.invalidate();
             }
         }
     }
 
-    async fn acknowledge(&self) -> Infallible {
+    async fn run_ack_loop(&self) -> Infallible {
         loop {
-            self.gate.credentials.values().for_each(Credential::forget_unused);
+            self.gate.credentials.values().for_each(TrackedCredential::drop_unused_versions);
             // Waiting until the feed has caught up lets one call acknowledge everything replayed at startup.
             let is_caught_up = *self.is_caught_up.borrow();
-            let enforced = lock(&self.owed).enforced(self.gate).filter(|_| is_caught_up);
+            let enforced = lock(&self.pending).next_enforced_range(self.gate).filter(|_| is_caught_up);
             let Some(revisions) = enforced else {
                 self.report_failure().await;
-                drop(timeout(LOOK_EVERY, self.gate.progress.notified()).await);
+                drop(timeout(CHECK_INTERVAL, self.gate.progress.notified()).await);
                 continue;
             };
             let ranges = || [revisions.clone()];
@@ -186,21 +192,21 @@ impl Follower<'_> {
                     tracing::warn!(?revisions, %error, "the cluster refused an acknowledgement");
                 }
                 Err(error) => {
-                    if self.gate.logged.is_news(None, "acknowledge") {
+                    if self.gate.log_throttle.should_log(None, "acknowledge") {
                         tracing::warn!(?revisions, %error, "failed to send an acknowledgement; retrying");
                     }
-                    sleep(LOOK_EVERY).await;
+                    sleep(CHECK_INTERVAL).await;
                     continue;
                 }
             }
-            lock(&self.owed).settle(&revisions);
+            lock(&self.pending).mark_acknowledged(&revisions);
         }
     }
 
     /// Sends a `failed` receipt for revisions that are blocked by a failing login. This halts the rollout and shows up
     /// in `revolve status`.
     async fn report_failure(&self) {
-        let failed = lock(&self.owed).unreported_failure(self.gate, Instant::now());
+        let failed = lock(&self.pending).unreported_failure(self.gate, Instant::now());
         let (Some(name), Some((revisions, detail))) = (&self.gate.instance, failed) else { return };
         let send = |client: Client| {
             let (ranges, detail) = ([revisions.clone()], &detail);
@@ -214,35 +220,35 @@ impl Follower<'_> {
             }
             Err(error) => return tracing::debug!(?revisions, %error, "failed to report a login failure"),
         }
-        lock(&self.owed).mark_reported(&revisions, detail);
+        lock(&self.pending).mark_reported(&revisions, detail);
     }
 }
 
-impl Owed {
+impl PendingAcks {
     /// Applies an event. One about a lease or another credential has no condition: the gate holds no version for it,
     /// and sessions are cut by reviews.
-    pub fn observe(&mut self, gate: &Shared, event: &v1::Event) {
+    pub fn apply_event(&mut self, gate: &GateContext, event: &v1::Event) {
         let credential = gate.credentials.get(&event.credential);
         self.add(
             event.revision,
-            credential.map(|it| (it.name.clone(), it.observe(event))).into_iter().collect(),
+            credential.map(|it| (it.name.clone(), it.apply_event(event))).into_iter().collect(),
         );
         gate.progress.notify_one();
     }
 
-    pub fn observe_snapshot(&mut self, gate: &Shared, snapshot: &v1::Snapshot) {
-        let conditions = gate.credentials.values().map(|it| (it.name.clone(), it.observe_snapshot(snapshot)));
+    pub fn apply_snapshot(&mut self, gate: &GateContext, snapshot: &v1::Snapshot) {
+        let conditions = gate.credentials.values().map(|it| (it.name.clone(), it.apply_snapshot(snapshot)));
         self.add(snapshot.revision, conditions.collect());
         gate.progress.notify_one();
     }
 
     /// Returns the first range of revisions that can be acknowledged, and logs what blocks the others.
-    pub fn enforced(&mut self, gate: &Shared) -> Option<RangeInclusive<u64>> {
+    pub fn next_enforced_range(&mut self, gate: &GateContext) -> Option<RangeInclusive<u64>> {
         let now = Instant::now();
-        for entry in &mut self.debts {
-            let is_due = now >= entry.tell_at;
+        for entry in &mut self.entries {
+            let is_due = now >= entry.warn_at;
             entry.conditions.retain(|(credential, condition)| {
-                let blocker = gate.credential(credential).obstacle(*condition);
+                let blocker = gate.credential(credential).describe_blocker(*condition);
                 if let Some(blocker) = blocker.as_ref().filter(|_| is_due) {
                     let revision = entry.revisions.end();
                     tracing::warn!(
@@ -254,68 +260,80 @@ impl Owed {
                 blocker.is_some()
             });
             if is_due {
-                entry.tell_at = now + TELL[1];
+                entry.warn_at = now + BLOCKED_WARNING_DELAYS[1];
             }
         }
-        self.debts.dedup_by(|next, entry| entry.absorb(next));
-        self.debts.iter().find(|entry| entry.conditions.is_empty()).map(|entry| entry.revisions.clone())
+        self.entries.dedup_by(|next, entry| entry.try_merge(next));
+        self.entries.iter().find(|entry| entry.conditions.is_empty()).map(|entry| entry.revisions.clone())
     }
 
     /// Returns the newest revisions that are blocked by an unreported login failure, and that failure.
-    pub fn unreported_failure(&self, gate: &Shared, now: Instant) -> Option<(RangeInclusive<u64>, String)> {
-        let failed = self.debts.iter().rev().filter_map(|entry| {
+    pub fn unreported_failure(
+        &self,
+        gate: &GateContext,
+        now: Instant,
+    ) -> Option<(RangeInclusive<u64>, String)> {
+        let failed = self.entries.iter().rev().filter_map(|entry| {
             let mut waiting =
                 entry.conditions.iter().filter(|(_, condition)| condition.needs_newest_version());
-            let failure = waiting.find_map(|(credential, _)| gate.credential(credential).failure())?;
+            let failure =
+                waiting.find_map(|(credential, _)| gate.credential(credential).failure_message())?;
             let mut detail = failure.replace(char::is_control, " ");
-            while detail.len() > DETAIL_BYTES {
+            while detail.len() > MAX_DETAIL_BYTES {
                 detail.pop();
             }
             Some((entry, detail))
         });
         failed
-            .take(REPORTED_EVENTS)
+            .take(MAX_REPORTED_EVENTS)
             .find(|(entry, detail)| {
-                now >= entry.heard_at + REPORT_AFTER && entry.reported.as_ref() != Some(detail)
+                now >= entry.received_at + FAILURE_REPORT_DELAY
+                    && entry.reported_failure.as_ref() != Some(detail)
             })
             .map(|(entry, detail)| (entry.revisions.clone(), detail))
     }
 
     pub fn mark_reported(&mut self, revisions: &RangeInclusive<u64>, detail: String) {
-        if let Some(entry) = self.debts.iter_mut().find(|entry| entry.revisions == *revisions) {
-            entry.reported = Some(detail);
+        if let Some(entry) = self.entries.iter_mut().find(|entry| entry.revisions == *revisions) {
+            entry.reported_failure = Some(detail);
         }
     }
 
     /// Removes acknowledged revisions. If the range grew while the call was in flight, the new part stays pending.
-    pub fn settle(&mut self, acknowledged: &RangeInclusive<u64>) {
-        let is_acknowledged = |entry: &&mut Debt| {
+    pub fn mark_acknowledged(&mut self, acknowledged: &RangeInclusive<u64>) {
+        let is_acknowledged = |entry: &&mut PendingRevisions| {
             entry.conditions.is_empty() && entry.revisions.start() == acknowledged.start()
         };
-        if let Some(entry) = self.debts.iter_mut().find(is_acknowledged) {
+        if let Some(entry) = self.entries.iter_mut().find(is_acknowledged) {
             entry.revisions = acknowledged.end() + 1..=*entry.revisions.end();
         }
-        self.debts.retain(|entry| !entry.revisions.is_empty());
+        self.entries.retain(|entry| !entry.revisions.is_empty());
     }
 
     /// An acknowledged range only covers the consumer's own events in it, so each range can start right after the
     /// previous one.
-    fn add(&mut self, revision: u64, conditions: Vec<(String, Condition)>) {
-        if revision <= self.heard {
+    fn add(&mut self, revision: u64, conditions: Vec<(String, EnforcementCondition)>) {
+        if revision <= self.last_revision {
             return;
         }
-        let (revisions, now) = (self.heard + 1..=revision, Instant::now());
-        let entry = Debt { revisions, conditions, tell_at: now + TELL[0], heard_at: now, reported: None };
-        self.heard = revision;
-        if !self.debts.last_mut().is_some_and(|last| last.absorb(&entry)) {
-            self.debts.push(entry);
+        let (revisions, now) = (self.last_revision + 1..=revision, Instant::now());
+        let entry = PendingRevisions {
+            revisions,
+            conditions,
+            warn_at: now + BLOCKED_WARNING_DELAYS[0],
+            received_at: now,
+            reported_failure: None,
+        };
+        self.last_revision = revision;
+        if !self.entries.last_mut().is_some_and(|last| last.try_merge(&entry)) {
+            self.entries.push(entry);
         }
     }
 }
 
-impl Debt {
+impl PendingRevisions {
     /// Extends this range by `next` if both are enforced and adjacent. Returns whether it did.
-    fn absorb(&mut self, next: &Self) -> bool {
+    fn try_merge(&mut self, next: &Self) -> bool {
         let can_merge = self.conditions.is_empty()
             && next.conditions.is_empty()
             && self.revisions.end() + 1 == *next.revisions.start();

@@ -3,29 +3,33 @@
 use std::{sync::Arc, time::Duration};
 
 use api::v1;
-use gate_policy::{Cause, Refusal};
+use gate_policy::{Refusal, RefusalCause};
 use tokio::time::{sleep, timeout};
 
-use crate::{Shared, registry::Admitted};
+use crate::{GateContext, registry::AdmittedSession};
 
 /// Minimum delay between two renewal attempts.
-const EXTEND_AGAIN: Duration = Duration::from_millis(250);
+const MIN_RENEWAL_DELAY: Duration = Duration::from_millis(250);
 /// Initial and maximum delay between attempts to end a lease.
-const LEAVE_AGAIN: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(10)];
+const END_LEASE_BACKOFF: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(10)];
 
-pub(super) async fn keep(gate: Arc<Shared>, admitted: Arc<Admitted>, mut expires_ms: u64) {
+pub(super) async fn maintain_lease(
+    gate: Arc<GateContext>,
+    admitted: Arc<AdmittedSession>,
+    mut expires_ms: u64,
+) {
     let lease = &admitted.wire.lease;
     let reason = tokio::select! {
         biased;
-        reason = admitted.end.reached() => reason,
-        reason = extend(&gate, lease, &mut expires_ms) => return gate.cut(admitted.wire.id, reason),
+        reason = admitted.end.wait() => reason,
+        reason = renew_until_expired(&gate, lease, &mut expires_ms) => return gate.cut_session(admitted.wire.id, reason),
     };
     let (lease, request) = (lease.clone(), v1::LeaveRequest { lease: lease.clone(), reason: reason.message });
     // Do not keep the lease's password in memory while the cluster is unreachable.
     drop(admitted);
-    let mut wait = LEAVE_AGAIN[0];
+    let mut wait = END_LEASE_BACKOFF[0];
     while gate.now_ms() < expires_ms {
-        let permit = gate.lease_calls.acquire().await;
+        let permit = gate.lease_permits.acquire().await;
         let request = &request;
         let outcome = gate.link.call(|client| async move { client.leave(request.clone()).await }).await;
         drop(permit);
@@ -39,22 +43,26 @@ pub(super) async fn keep(gate: Arc<Shared>, admitted: Arc<Admitted>, mut expires
             }
         }
         sleep(wait).await;
-        wait = (wait * 2).min(LEAVE_AGAIN[1]);
+        wait = (wait * 2).min(END_LEASE_BACKOFF[1]);
     }
 }
 
 /// Renews the lease whenever half of its remaining time has passed. Returns once it has expired.
-async fn extend(gate: &Shared, lease: &str, expires_ms: &mut u64) -> Refusal {
+async fn renew_until_expired(gate: &GateContext, lease: &str, expires_ms: &mut u64) -> Refusal {
     let mut problem = None;
     loop {
         let remaining = || Duration::from_millis(expires_ms.saturating_sub(gate.now_ms()));
-        sleep((remaining() / 2).max(EXTEND_AGAIN).min(remaining())).await;
+        sleep((remaining() / 2).max(MIN_RENEWAL_DELAY).min(remaining())).await;
         if remaining().is_zero() {
             let reason = problem.unwrap_or_else(|| "it reached its maximum lifetime".to_owned());
-            return Refusal::new(Cause::Ended, format!("{lease} has expired: {reason}"), "connect again");
+            return Refusal::new(
+                RefusalCause::Ended,
+                format!("{lease} has expired: {reason}"),
+                "connect again",
+            );
         }
         let renewal = async {
-            let _permit = gate.lease_calls.acquire().await;
+            let _permit = gate.lease_permits.acquire().await;
             let request = || v1::ExtendRequest { lease: lease.to_owned() };
             gate.link.call(|client| async move { client.extend_gate_lease(request()).await }).await
         };

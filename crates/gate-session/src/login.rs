@@ -11,37 +11,38 @@ use std::{
 
 use api::v1;
 use base64::{Engine as _, engine::general_purpose::STANDARD};
-use gate_policy::{Caller, Cause, Refusal};
+use gate_policy::{Caller, Refusal, RefusalCause};
 use secrecy::{ExposeSecret as _, SecretString};
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
-use crate::{end::End, lock};
+use crate::end_signal::EndSignal;
+use crate::lock;
 
 /// A handle to an upstream login. The rotation that replaces it is not acknowledged while a clone exists, so hold it
 /// for as long as the upstream uses it.
 #[derive(Clone)]
-pub struct Login(Arc<Hold>);
+pub struct UpstreamLogin(Arc<LoginHolder>);
 
-struct Hold {
+struct LoginHolder {
     id: u64,
-    version: Arc<Version>,
+    version: Arc<LoginVersion>,
 }
 
 /// One version of a credential, or the login of a lease.
-pub(super) struct Version {
+pub(super) struct LoginVersion {
     /// 0 for a lease.
     pub number: u32,
-    fields: Fields,
+    fields: UpstreamLoginFields,
     pub superseded: CancellationToken,
-    pub end: End,
+    pub end: EndSignal,
     holders: Mutex<BTreeMap<u64, Arc<Caller>>>,
     next_holder: AtomicU64,
     /// Notified when the last holder of an ended or superseded version is dropped.
     released: Arc<Notify>,
 }
 
-pub(super) struct Fields {
+pub(super) struct UpstreamLoginFields {
     pub username: String,
     pub password: SecretString,
     /// Host, port and the like.
@@ -52,17 +53,20 @@ pub(super) struct Fields {
 /// Why a login does not work at an upstream.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
-pub struct LoginFailure {
+pub struct VerifyLoginError {
     pub message: String,
     /// Whether some callers could still use it.
     pub works_elsewhere: bool,
 }
 
-impl Login {
+impl UpstreamLogin {
     /// Creates a login for a test connection. Holding it does not delay any rotation.
     #[must_use]
     pub fn for_verification(secret: v1::GetSecretResponse) -> Self {
-        Self(Arc::new(Hold { id: 0, version: Version::new(secret.version, secret.into(), Arc::default()) }))
+        Self(Arc::new(LoginHolder {
+            id: 0,
+            version: LoginVersion::new(secret.version, secret.into(), Arc::default()),
+        }))
     }
 
     #[must_use]
@@ -78,19 +82,19 @@ impl Login {
     /// Returns a field by name: `username`, `password`, `host`, `port`, `dbname`, `engine`, or an additional secret.
     #[must_use]
     pub fn field(&self, name: &str) -> Option<&str> {
-        self.0.version.fields.all().find(|(field, _)| *field == name).map(|(_, text)| text)
+        self.0.version.fields.iter().find(|(field, _)| *field == name).map(|(_, text)| text)
     }
 
     /// Returns the password and the additional secrets, which must not reach a caller.
     pub fn secrets(&self) -> impl Iterator<Item = &SecretString> {
-        let Fields { password, secrets, .. } = &self.0.version.fields;
+        let UpstreamLoginFields { password, secrets, .. } = &self.0.version.fields;
         std::iter::once(password).chain(secrets.values()).filter(|it| !it.expose_secret().is_empty())
     }
 
     /// Whether both are the same version, or the same lease.
     #[must_use]
     pub fn is_same_as(&self, other: &Self) -> bool {
-        self.is_of(&other.0.version)
+        self.has_version(&other.0.version)
     }
 
     /// Whether a newer version is ready. If so, connections should move to it when idle.
@@ -106,85 +110,86 @@ impl Login {
     /// Resolves when the version is revoked, put on hold or retired, or `overlapMax` after it was replaced. Everything
     /// that uses it must then be closed.
     pub async fn ended(&self) -> Refusal {
-        self.0.version.end.reached().await
+        self.0.version.end.wait().await
     }
 
     /// Replaces `{{field}}`, `{{field|url}}`, `{{field|json}}`, and `{{basic}}` for base64 of `username:password`.
-    pub fn fill(&self, template: &str) -> Result<SecretString, Refusal> {
+    pub fn fill_template(&self, template: &str) -> Result<SecretString, Refusal> {
         let field = |name: &str| match self.field(name) {
             Some(text) => Ok(text.to_owned()),
             None if name == "basic" => {
                 Ok(STANDARD.encode(format!("{}:{}", self.username(), self.password().expose_secret())))
             }
             None => {
-                let known: Vec<&str> = self.0.version.fields.all().map(|(name, _)| name).collect();
+                let known: Vec<&str> = self.0.version.fields.iter().map(|(name, _)| name).collect();
                 Err(format!("the login has no field `{name}`; it has {}", known.join(", ")))
             }
         };
-        let to_refusal = |message| Refusal::new(Cause::Unavailable, message, "fix the gate's configuration");
+        let to_refusal =
+            |message| Refusal::new(RefusalCause::Unavailable, message, "fix the gate's configuration");
         api::placeholder::fill(template, field)
             .map(SecretString::from)
             .map_err(|error| to_refusal(error.to_string()))
     }
 
-    pub(super) fn is_of(&self, version: &Arc<Version>) -> bool {
+    pub(super) fn has_version(&self, version: &Arc<LoginVersion>) -> bool {
         Arc::ptr_eq(&self.0.version, version)
     }
 }
 
-impl fmt::Debug for Login {
+impl fmt::Debug for UpstreamLogin {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "a login of `{}`", self.username())
     }
 }
 
-impl Drop for Hold {
+impl Drop for LoginHolder {
     fn drop(&mut self) {
         let version = &self.version;
         let mut holders = lock(&version.holders);
         holders.remove(&self.id);
-        if holders.is_empty() && (version.end.why().is_some() || version.superseded.is_cancelled()) {
+        if holders.is_empty() && (version.end.reason().is_some() || version.superseded.is_cancelled()) {
             version.released.notify_one();
         }
     }
 }
 
-impl Version {
-    pub fn new(number: u32, fields: Fields, released: Arc<Notify>) -> Arc<Self> {
+impl LoginVersion {
+    pub fn new(number: u32, fields: UpstreamLoginFields, released: Arc<Notify>) -> Arc<Self> {
         Arc::new(Self {
             number,
             fields,
             superseded: CancellationToken::new(),
-            end: End::default(),
+            end: EndSignal::default(),
             holders: Mutex::default(),
             next_holder: AtomicU64::new(0),
             released,
         })
     }
 
-    pub fn lend(self: &Arc<Self>, caller: &Arc<Caller>) -> Login {
+    pub fn acquire_login(self: &Arc<Self>, caller: &Arc<Caller>) -> UpstreamLogin {
         let id = self.next_holder.fetch_add(1, Ordering::Relaxed);
         lock(&self.holders).insert(id, Arc::clone(caller));
-        Login(Arc::new(Hold { id, version: Arc::clone(self) }))
+        UpstreamLogin(Arc::new(LoginHolder { id, version: Arc::clone(self) }))
     }
 
     /// Returns the number of holders and the oldest one, or `None` if there are none.
-    pub fn holders(&self) -> Option<(usize, Arc<Caller>)> {
+    pub fn holder_summary(&self) -> Option<(usize, Arc<Caller>)> {
         let holders = lock(&self.holders);
         holders.values().next().map(|first| (holders.len(), Arc::clone(first)))
     }
 
     /// Whether this version can replace the login with `fields`, which requires a different user at the same servers.
-    pub fn is_fallback_for(&self, fields: &Fields) -> bool {
+    pub fn is_fallback_for(&self, fields: &UpstreamLoginFields) -> bool {
         self.fields.username != fields.username && self.fields.connection == fields.connection
     }
 
-    pub fn is(&self, number: u32, fields: &Fields) -> bool {
-        self.number == number && self.fields.all().eq(fields.all())
+    pub fn matches(&self, number: u32, fields: &UpstreamLoginFields) -> bool {
+        self.number == number && self.fields.iter().eq(fields.iter())
     }
 }
 
-impl From<v1::GetSecretResponse> for Fields {
+impl From<v1::GetSecretResponse> for UpstreamLoginFields {
     fn from(secret: v1::GetSecretResponse) -> Self {
         let v1::GetSecretResponse { username, password, connection, secrets, .. } = secret;
         let secrets = secrets.into_iter().map(|(name, text)| (name, text.into())).collect();
@@ -192,8 +197,8 @@ impl From<v1::GetSecretResponse> for Fields {
     }
 }
 
-impl Fields {
-    fn all(&self) -> impl Iterator<Item = (&str, &str)> {
+impl UpstreamLoginFields {
+    fn iter(&self) -> impl Iterator<Item = (&str, &str)> {
         let password = Some(("password", self.password.expose_secret())).filter(|(_, text)| !text.is_empty());
         let connection = self.connection.iter().map(|(name, text)| (name.as_str(), text.as_str()));
         let secrets = self.secrets.iter().map(|(name, text)| (name.as_str(), text.expose_secret()));

@@ -5,11 +5,11 @@ use std::{collections::BTreeMap, num::NonZeroU32, sync::Mutex};
 
 use api::v1;
 use aws_lc_rs::pbkdf2;
-use gate_policy::{Cause, Refusal};
+use gate_policy::{Refusal, RefusalCause};
 use secrecy::ExposeSecret as _;
 
 use crate::{
-    config::{Callers, Listener},
+    config::{CallerAuth, ListenerConfig},
     lock,
 };
 
@@ -19,7 +19,7 @@ const FINGERPRINT_SALT: &[u8] = b"revolve gate fixed password";
 const FINGERPRINT_ROUNDS: NonZeroU32 = NonZeroU32::new(50_000).expect("it is not zero");
 
 /// The warning for a cluster that is too old to remember fingerprints.
-pub const UNTRACKED_PASSWORDS: &str = "a revocation cannot end a fixed password until the cluster is at feature level 4; finish upgrading the nodes";
+pub const UNTRACKED_PASSWORDS_WARNING: &str = "a revocation cannot end a fixed password until the cluster is at feature level 4; finish upgrading the nodes";
 
 /// The fixed passwords of a gate, by listener.
 #[derive(Default)]
@@ -33,8 +33,8 @@ struct FixedPassword {
 
 impl FixedPasswords {
     /// Adds the listener's password, if it has one.
-    pub fn register(&self, listener: &Listener) {
-        let (Callers::Password { password, .. }, Some(credential)) =
+    pub fn register(&self, listener: &ListenerConfig) {
+        let (CallerAuth::Password { password, .. }, Some(credential)) =
             (&listener.callers, listener.credential())
         else {
             return;
@@ -52,13 +52,13 @@ impl FixedPasswords {
     }
 
     /// Refuses if the listener's password was ended.
-    pub(super) fn check(&self, listener: &Listener) -> Result<(), Refusal> {
+    pub(super) fn check_not_revoked(&self, listener: &ListenerConfig) -> Result<(), Refusal> {
         lock(&self.0).get(&listener.name).and_then(|it| it.refusal.clone()).map_or(Ok(()), Err)
     }
 
     /// Returns the fingerprints to send to the cluster.
     #[must_use]
-    pub fn report(&self) -> Vec<v1::FixedPassword> {
+    pub fn fingerprints(&self) -> Vec<v1::FixedPassword> {
         let describe = |(listener, password): (&String, &FixedPassword)| v1::FixedPassword {
             listener: listener.clone(),
             credential: password.credential.clone(),
@@ -69,15 +69,15 @@ impl FixedPasswords {
     }
 
     /// Refuses the listener's password for as long as the process runs, even if the cluster is restored from a backup.
-    pub(super) fn end(&self, listener: &str, revocation: &str) {
+    pub(super) fn revoke(&self, listener: &str, revocation: &str) {
         let mut passwords = lock(&self.0);
         let Some(password) = passwords.get_mut(listener).filter(|it| it.refusal.is_none()) else { return };
         let refusal = Refusal::new(
-            Cause::Unproven,
+            RefusalCause::Unauthenticated,
             format!("the fixed password of listener `{listener}` was revoked as compromised ({revocation})"),
             "give the application and the listener's `password.file` a new password, and restart the gate",
         );
-        tracing::error!(listener, "{}", refusal.line());
+        tracing::error!(listener, "{}", refusal.message_with_remedy());
         password.refusal = Some(refusal);
     }
 }
@@ -88,26 +88,29 @@ mod tests {
 
     use super::*;
     use crate::{
-        review::Reviewer,
-        testing::{Scene, listener, review},
+        review::ReviewLoop,
+        testing::{TestGate, listener, review},
     };
 
     #[tokio::test]
     async fn an_ended_password_is_cut_refused_and_reported_even_if_the_cluster_forgets_it() {
-        let scene = Scene::ready(listener()).await;
+        let scene = TestGate::ready(listener()).await;
         let reported =
-            || Reviewer::new(&scene.gate).question(0).1.fixed_passwords.unwrap().passwords.remove(0);
+            || ReviewLoop::new(&scene.gate).build_request(0).1.fixed_passwords.unwrap().passwords.remove(0);
         let session = scene.admit().await.unwrap();
         assert!(!reported().refused);
         assert_eq!(hex::encode(reported().fingerprint), "8febfaec1f62f9f1e103ab1aa6b662ea");
 
         let ended_passwords = [("orders".to_owned(), "rev-3".to_owned())].into();
-        scene.hear(v1::ReviewResponse { ended_passwords, ..review() }).await;
+        scene.apply_review(v1::ReviewResponse { ended_passwords, ..review() }).await;
         assert!(session.ended().now_or_never().unwrap().message.contains("rev-3"));
         assert!(reported().refused);
-        scene.hear(review()).await;
-        assert!(scene.entrance.check_ready().is_err());
+        scene.apply_review(review()).await;
+        assert!(scene.listener.check_ready().is_err());
         let refusal = scene.admit().await.unwrap_err();
-        assert!(refusal.cause == Cause::Unproven && refusal.remedy.contains("`password.file`"), "{refusal}");
+        assert!(
+            refusal.cause == RefusalCause::Unauthenticated && refusal.remedy.contains("`password.file`"),
+            "{refusal}"
+        );
     }
 }

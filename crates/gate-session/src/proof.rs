@@ -2,17 +2,17 @@
 
 use std::fmt;
 
-use gate_policy::{Cause, Refusal};
+use gate_policy::{Refusal, RefusalCause};
 use rustls_pki_types::CertificateDer;
 use secrecy::{ExposeSecret as _, SecretString};
 use sha2::{Digest as _, Sha256};
 
-const PROOF_BYTES: usize = 32 << 10;
+const MAX_PROOF_BYTES: usize = 32 << 10;
 /// A shorter secret is not a token, and could well be part of an ordinary name.
-const SECRET_BYTES_MIN: usize = 16;
+const MIN_SECRET_BYTES: usize = 16;
 
 #[derive(Clone)]
-pub enum Proof {
+pub enum CallerProof {
     /// The listener's fixed password, which the protocol has already checked.
     Password,
     Token(SecretString),
@@ -20,14 +20,14 @@ pub enum Proof {
     Certificate(Vec<CertificateDer<'static>>),
 }
 
-pub(super) type Digest = [u8; 32];
+pub(super) type ProofDigest = [u8; 32];
 
-impl Proof {
+impl CallerProof {
     /// Refuses a name that contains a token, because names are stored and logged. `label` describes the name in the
     /// error, for example `the user name`.
     pub fn check_name(&self, label: &str, name: &str) -> Result<(), Refusal> {
         if api::contains_token(name) && !matches!(self, Self::Password) {
-            return Err(token_in(label));
+            return Err(leaked_token_refusal(label));
         }
         self.check_absent_from(label, name)
     }
@@ -36,7 +36,11 @@ impl Proof {
     pub fn check_absent_from(&self, label: &str, text: &str) -> Result<(), Refusal> {
         let Self::Token(token) = self else { return Ok(()) };
         let secret = token.expose_secret().trim().rsplit('.').next().unwrap_or_default();
-        if secret.len() >= SECRET_BYTES_MIN && text.contains(secret) { Err(token_in(label)) } else { Ok(()) }
+        if secret.len() >= MIN_SECRET_BYTES && text.contains(secret) {
+            Err(leaked_token_refusal(label))
+        } else {
+            Ok(())
+        }
     }
 
     pub(super) fn check_size(&self) -> Result<(), Refusal> {
@@ -45,14 +49,14 @@ impl Proof {
             Self::Token(token) => token.expose_secret().len(),
             Self::Certificate(chain) => chain.iter().map(|certificate| certificate.len()).sum(),
         };
-        if (1..=PROOF_BYTES).contains(&bytes) {
+        if (1..=MAX_PROOF_BYTES).contains(&bytes) {
             return Ok(());
         }
-        let message = format!("the proof is empty, or longer than {PROOF_BYTES} bytes");
-        Err(Refusal::new(Cause::Unproven, message, "provide a token or a client certificate"))
+        let message = format!("the proof is empty, or longer than {MAX_PROOF_BYTES} bytes");
+        Err(Refusal::new(RefusalCause::Unauthenticated, message, "provide a token or a client certificate"))
     }
 
-    pub(super) fn digest(&self) -> Digest {
+    pub(super) fn digest(&self) -> ProofDigest {
         let mut hash = Sha256::new();
         match self {
             Self::Password => {}
@@ -71,12 +75,12 @@ impl Proof {
     }
 }
 
-fn token_in(label: &str) -> Refusal {
+fn leaked_token_refusal(label: &str) -> Refusal {
     let message = format!("{label} contains a token, which would be stored in logs and records");
-    Refusal::new(Cause::Malformed, message, "send the token only as the password or bearer token")
+    Refusal::new(RefusalCause::Malformed, message, "send the token only as the password or bearer token")
 }
 
-impl fmt::Debug for Proof {
+impl fmt::Debug for CallerProof {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Password => "a password",
@@ -94,12 +98,13 @@ mod tests {
     fn a_name_must_not_contain_a_token_or_the_callers_secret() {
         let secret = "q83vEjRWeJA_q83vEjRWeJA-q83vEjRWeJAq83vEjRW";
         let token = format!("rvlt_agent.{secret}");
-        let (own, swapped) = (Proof::Token(token.as_str().into()), Proof::Token("nightly".into()));
+        let (own, swapped) =
+            (CallerProof::Token(token.as_str().into()), CallerProof::Token("nightly".into()));
         for (proof, name) in
-            [(&own, &*token), (&own, secret), (&swapped, &token), (&Proof::Certificate(vec![]), &token)]
+            [(&own, &*token), (&own, secret), (&swapped, &token), (&CallerProof::Certificate(vec![]), &token)]
         {
             let refusal = proof.check_name("the name", name).unwrap_err();
-            assert!(!refusal.line().contains(secret), "{refusal}");
+            assert!(!refusal.message_with_remedy().contains(secret), "{refusal}");
         }
         for proof in [own, swapped] {
             proof.check_name("the name", "nightly").unwrap();

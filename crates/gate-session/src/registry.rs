@@ -3,46 +3,51 @@
 use std::{collections::HashMap, net::IpAddr, sync::Arc, time::Duration};
 
 use api::v1;
-use gate_policy::{Caller, Cause, Refusal};
+use gate_policy::{Caller, Refusal, RefusalCause};
 use tokio::{sync::watch, time::Instant};
 
-use crate::{Session, config::Listener, end::End, login::Version, proof::Digest, usage::Usage};
+use crate::CallerSession;
+use crate::config::ListenerConfig;
+use crate::end_signal::EndSignal;
+use crate::login::LoginVersion;
+use crate::proof::ProofDigest;
+use crate::usage::TaskUsage;
 
 /// Bounded because every review lists all sessions.
-const SESSIONS: usize = 10_000;
+const MAX_SESSIONS: usize = 10_000;
 /// Maximum number of admissions that are waiting for the cluster.
-const ASKING: usize = 1_000;
+const MAX_PENDING_ADMISSIONS: usize = 1_000;
 
 /// Callers with the same key share a session.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(super) struct Key {
+pub(super) struct SessionKey {
     pub listener: String,
-    pub proof: Digest,
+    pub proof: ProofDigest,
     pub task: String,
     pub from: IpAddr,
 }
 
-pub(super) struct Admitted {
+pub(super) struct AdmittedSession {
     pub wire: v1::GateSession,
     pub caller: Arc<Caller>,
-    pub listener: Arc<Listener>,
-    pub lease: Option<Arc<Version>>,
-    pub usage: Arc<Usage>,
-    pub end: End,
+    pub listener: Arc<ListenerConfig>,
+    pub lease: Option<Arc<LoginVersion>>,
+    pub usage: Arc<TaskUsage>,
+    pub end: EndSignal,
 }
 
-pub(super) type Answer = Option<Result<Session, Refusal>>;
+pub(super) type AdmissionResult = Option<Result<CallerSession, Refusal>>;
 
 #[derive(Default)]
-pub(super) struct Registry {
-    open: HashMap<u64, Entry>,
-    by_key: HashMap<Key, u64>,
-    pub asking: HashMap<Key, watch::Receiver<Answer>>,
+pub(super) struct SessionRegistry {
+    open: HashMap<u64, RegistryEntry>,
+    by_key: HashMap<SessionKey, u64>,
+    pub pending_admissions: HashMap<SessionKey, watch::Receiver<AdmissionResult>>,
 }
 
-struct Entry {
-    admitted: Arc<Admitted>,
-    key: Key,
+struct RegistryEntry {
+    admitted: Arc<AdmittedSession>,
+    key: SessionKey,
     handles: usize,
     linger: Duration,
     idle_since: Instant,
@@ -51,23 +56,25 @@ struct Entry {
 }
 
 /// The reason recorded for a session that ends without being cut.
-pub(super) fn left() -> Refusal {
-    Refusal::new(Cause::Ended, "the caller has left the gate", "connect again")
+pub(super) fn caller_left_reason() -> Refusal {
+    Refusal::new(RefusalCause::Ended, "the caller has left the gate", "connect again")
 }
 
-impl Registry {
-    pub fn check_room(&self) -> Result<(), Refusal> {
-        if self.open.len() + self.asking.len() < SESSIONS && self.asking.len() < ASKING {
+impl SessionRegistry {
+    pub fn check_capacity(&self) -> Result<(), Refusal> {
+        if self.open.len() + self.pending_admissions.len() < MAX_SESSIONS
+            && self.pending_admissions.len() < MAX_PENDING_ADMISSIONS
+        {
             return Ok(());
         }
-        Err(Refusal::new(Cause::Unavailable, "the gate has too many callers", "try again later"))
+        Err(Refusal::new(RefusalCause::Unavailable, "the gate has too many callers", "try again later"))
     }
 
     /// Adds a session with one handle.
     pub fn insert(
         &mut self,
-        key: Key,
-        admitted: &Arc<Admitted>,
+        key: SessionKey,
+        admitted: &Arc<AdmittedSession>,
         linger: Duration,
         proof_ttl: Option<Duration>,
     ) {
@@ -75,11 +82,12 @@ impl Registry {
         self.by_key.insert(key.clone(), id);
         let joinable_until = proof_ttl.and_then(|ttl| now.checked_add(ttl));
         let admitted = Arc::clone(admitted);
-        self.open.insert(id, Entry { admitted, key, handles: 1, linger, idle_since: now, joinable_until });
+        self.open
+            .insert(id, RegistryEntry { admitted, key, handles: 1, linger, idle_since: now, joinable_until });
     }
 
     /// Returns the joinable session with this key, and counts a new handle for it.
-    pub fn join(&mut self, key: &Key, linger: Duration) -> Option<Arc<Admitted>> {
+    pub fn join(&mut self, key: &SessionKey, linger: Duration) -> Option<Arc<AdmittedSession>> {
         let entry = self.open.get_mut(self.by_key.get(key)?)?;
         if entry.joinable_until.is_some_and(|until| until <= Instant::now()) {
             return None;
@@ -98,13 +106,13 @@ impl Registry {
         entry.handles == 0 && entry.linger.is_zero() && self.remove(id).is_some()
     }
 
-    pub fn close(&mut self, id: u64) {
+    pub fn disable_linger(&mut self, id: u64) {
         if let Some(entry) = self.open.get_mut(&id) {
             entry.linger = Duration::ZERO;
         }
     }
 
-    pub fn remove(&mut self, id: u64) -> Option<Arc<Admitted>> {
+    pub fn remove(&mut self, id: u64) -> Option<Arc<AdmittedSession>> {
         let entry = self.open.remove(&id)?;
         if self.by_key.get(&entry.key) == Some(&id) {
             self.by_key.remove(&entry.key);
@@ -113,14 +121,14 @@ impl Registry {
     }
 
     /// Removes and returns the sessions that have been idle for their whole linger time.
-    pub fn remove_idle(&mut self) -> Vec<Arc<Admitted>> {
+    pub fn remove_idle(&mut self) -> Vec<Arc<AdmittedSession>> {
         let now = Instant::now();
         let idle = self.open.iter().filter(|(_, it)| it.handles == 0 && now - it.idle_since >= it.linger);
         let idle: Vec<u64> = idle.map(|(id, _)| *id).collect();
         idle.into_iter().filter_map(|id| self.remove(id)).collect()
     }
 
-    pub fn all(&self) -> Vec<Arc<Admitted>> {
+    pub fn open_sessions(&self) -> Vec<Arc<AdmittedSession>> {
         self.open.values().map(|entry| Arc::clone(&entry.admitted)).collect()
     }
 }

@@ -12,10 +12,10 @@ use std::{
 use api::{document::Span, v1};
 use arc_swap::ArcSwap;
 use gate_policy::{
-    Cause, Refusal,
-    judge::{Policies, Rules},
+    Refusal, RefusalCause,
+    judge::{AccessRules, GatePolicies},
 };
-use gate_records::Recorder;
+use gate_records::CallRecorder;
 use tokio::{
     sync::{Notify, Semaphore, watch},
     time::Instant,
@@ -23,109 +23,110 @@ use tokio::{
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use crate::{
-    Link,
-    config::Listener,
-    credential::{Credential, CredentialStats},
+    ClusterLink,
+    config::ListenerConfig,
+    credential::{CredentialStats, TrackedCredential},
     lock,
     password::FixedPasswords,
     registry,
-    registry::{Admitted, Registry},
-    tasks::Tasks,
-    throttle::Throttle,
+    registry::{AdmittedSession, SessionRegistry},
+    tasks::UsageTracker,
+    throttle::AdmissionThrottle,
 };
 
 /// Maximum concurrent admission calls, and separately lease calls, to the cluster.
-const CALLS: usize = 32;
+const MAX_CONCURRENT_CALLS: usize = 32;
 /// Extra age allowed for the feed, which confirms that it is up to date less often than reviews do.
 const FEED_SLACK: Duration = Duration::from_secs(10);
 
-pub struct Shared {
-    pub link: Link,
-    pub recorder: Recorder,
+pub struct GateContext {
+    pub link: ClusterLink,
+    pub recorder: CallRecorder,
     pub stopping: CancellationToken,
     /// None for a gate that acknowledges nothing.
     pub(super) instance: Option<String>,
-    pub(super) credentials: BTreeMap<String, Credential>,
+    pub(super) credentials: BTreeMap<String, TrackedCredential>,
     /// Woken when an event may have become enforced.
     pub(super) progress: Arc<Notify>,
     /// None before the first review.
-    pub(super) standing: watch::Sender<Option<Standing>>,
-    pub(super) feed_heard_at: Mutex<Instant>,
-    pub(super) tasks: Mutex<Tasks>,
+    pub(super) last_review: watch::Sender<Option<LastReview>>,
+    pub(super) feed_updated_at: Mutex<Instant>,
+    pub(super) tasks: Mutex<UsageTracker>,
     pub(super) passwords: FixedPasswords,
-    pub(super) throttle: Mutex<Throttle>,
+    pub(super) throttle: Mutex<AdmissionThrottle>,
     /// Keeps refused callers from filling the log.
-    pub(super) logged: tls::Throttle,
-    pub(super) admissions: Semaphore,
-    pub(super) lease_calls: Semaphore,
+    pub(super) log_throttle: tls::LogThrottle,
+    pub(super) admission_permits: Semaphore,
+    pub(super) lease_permits: Semaphore,
     /// The tasks that request, renew or end leases.
-    pub(super) leases: TaskTracker,
-    sessions: Mutex<Registry>,
+    pub(super) lease_tasks: TaskTracker,
+    sessions: Mutex<SessionRegistry>,
     next_session: AtomicU64,
-    rules: watch::Sender<Arc<Rules>>,
+    rules: watch::Sender<Arc<AccessRules>>,
     /// A lock-free copy of `rules`, which is read for every request.
-    rules_now: ArcSwap<Rules>,
+    current_rules: ArcSwap<AccessRules>,
     started: Instant,
     /// The cluster's clock at `started`.
     started_ms: AtomicU64,
 }
 
 /// The result of the last successful review.
-pub(super) struct Standing {
-    pub asked_at: Instant,
+pub(super) struct LastReview {
+    pub sent_at: Instant,
     pub gate: String,
     pub credentials: Vec<v1::GateCredential>,
     /// Why the cluster no longer accepts the gate.
-    pub dismissed: Option<Refusal>,
+    pub rejection: Option<Refusal>,
 }
 
-impl Shared {
+impl GateContext {
     pub fn new<'a>(
-        link: Link,
-        recorder: Recorder,
+        link: ClusterLink,
+        recorder: CallRecorder,
         instance: Option<String>,
         credentials: impl Iterator<Item = &'a str>,
     ) -> Arc<Self> {
         let progress = Arc::new(Notify::new());
         // No session exists before the first review has replaced these.
-        let rules = Arc::new(Rules::new(Arc::new(Policies::read(&BTreeMap::new())), BTreeMap::new()));
+        let rules =
+            Arc::new(AccessRules::new(Arc::new(GatePolicies::parse(&BTreeMap::new())), BTreeMap::new()));
         Arc::new(Self {
             link,
             recorder,
             stopping: CancellationToken::new(),
             instance,
             credentials: credentials
-                .map(|name| (name.to_owned(), Credential::new(name, &progress)))
+                .map(|name| (name.to_owned(), TrackedCredential::new(name, &progress)))
                 .collect(),
             progress,
-            standing: watch::Sender::new(None),
-            feed_heard_at: Mutex::new(Instant::now()),
+            last_review: watch::Sender::new(None),
+            feed_updated_at: Mutex::new(Instant::now()),
             tasks: Mutex::default(),
             passwords: FixedPasswords::default(),
             throttle: Mutex::default(),
-            logged: tls::Throttle::default(),
-            admissions: Semaphore::new(CALLS),
-            lease_calls: Semaphore::new(CALLS),
-            leases: TaskTracker::new(),
+            log_throttle: tls::LogThrottle::default(),
+            admission_permits: Semaphore::new(MAX_CONCURRENT_CALLS),
+            lease_permits: Semaphore::new(MAX_CONCURRENT_CALLS),
+            lease_tasks: TaskTracker::new(),
             sessions: Mutex::default(),
             next_session: AtomicU64::new(1),
-            rules_now: ArcSwap::new(Arc::clone(&rules)),
+            current_rules: ArcSwap::new(Arc::clone(&rules)),
             rules: watch::Sender::new(rules),
             started: Instant::now(),
             started_ms: AtomicU64::new(0),
         })
     }
 
-    pub async fn ready(&self) {
-        self.reviewed().await;
+    pub async fn wait_until_ready(&self) {
+        self.wait_for_first_review().await;
         for credential in self.credentials.values() {
-            credential.asked().await;
+            credential.wait_for_first_fetch().await;
         }
     }
 
     /// Returns the time since the last successful review was sent.
     pub fn review_age(&self) -> Option<Duration> {
-        self.standing.borrow().as_ref().map(|standing| standing.asked_at.elapsed())
+        self.last_review.borrow().as_ref().map(|standing| standing.sent_at.elapsed())
     }
 
     pub fn credential_stats(&self) -> impl Iterator<Item = (&str, CredentialStats)> {
@@ -136,74 +137,80 @@ impl Shared {
         self.cut_where(|_| Some(reason.clone()));
     }
 
-    pub async fn leases_ended(&self) {
-        self.leases.close();
-        self.leases.wait().await;
+    pub async fn wait_for_lease_tasks(&self) {
+        self.lease_tasks.close();
+        self.lease_tasks.wait().await;
     }
 
-    pub(super) async fn reviewed(&self) {
-        drop(self.standing.subscribe().wait_for(Option::is_some).await);
+    pub(super) async fn wait_for_first_review(&self) {
+        drop(self.last_review.subscribe().wait_for(Option::is_some).await);
     }
 
-    pub(super) fn sessions(&self) -> MutexGuard<'_, Registry> {
+    pub(super) fn sessions(&self) -> MutexGuard<'_, SessionRegistry> {
         lock(&self.sessions)
     }
 
-    pub(super) fn next_session(&self) -> u64 {
+    pub(super) fn next_session_id(&self) -> u64 {
         self.next_session.fetch_add(1, Ordering::Relaxed)
     }
 
-    pub(super) fn credential(&self, name: &str) -> &Credential {
+    pub(super) fn credential(&self, name: &str) -> &TrackedCredential {
         self.credentials.get(name).expect("the gate was created with the credentials of its listeners")
     }
 
-    pub(super) fn rules(&self) -> arc_swap::Guard<Arc<Rules>> {
-        self.rules_now.load()
+    pub(super) fn rules(&self) -> arc_swap::Guard<Arc<AccessRules>> {
+        self.current_rules.load()
     }
 
-    pub(super) fn watch_rules(&self) -> watch::Receiver<Arc<Rules>> {
+    pub(super) fn watch_rules(&self) -> watch::Receiver<Arc<AccessRules>> {
         self.rules.subscribe()
     }
 
     /// Publishes new rules if the policies or an identity changed, and drops unused identities at the same time.
-    pub(super) fn update_rules(&self, policies: Option<Arc<Policies>>, identities: Vec<v1::GateIdentity>) {
+    pub(super) fn update_rules(
+        &self,
+        policies: Option<Arc<GatePolicies>>,
+        identities: Vec<v1::GateIdentity>,
+    ) {
         self.rules.send_if_modified(|rules| {
             if policies.is_none() && identities.iter().all(|it| rules.identities().get(&it.name) == Some(it))
             {
                 return false;
             }
             let mut used: BTreeSet<String> =
-                self.sessions().all().iter().map(|it| it.wire.identity.clone()).collect();
-            let standing = self.standing.borrow();
+                self.sessions().open_sessions().iter().map(|it| it.wire.identity.clone()).collect();
+            let standing = self.last_review.borrow();
             used.extend(standing.iter().flat_map(|it| &it.credentials).map(|it| it.identity.clone()));
             let mut all = rules.identities().clone();
             all.retain(|name, _| used.contains(name));
             all.extend(identities.into_iter().map(|it| (it.name.clone(), it)));
-            *rules = Arc::new(Rules::new(policies.unwrap_or_else(|| Arc::clone(rules.policies())), all));
-            self.rules_now.store(Arc::clone(rules));
+            *rules =
+                Arc::new(AccessRules::new(policies.unwrap_or_else(|| Arc::clone(rules.policies())), all));
+            self.current_rules.store(Arc::clone(rules));
             true
         });
     }
 
     pub(super) fn now_ms(&self) -> u64 {
-        self.started_ms.load(Ordering::Relaxed).saturating_add(self.running_ms())
+        self.started_ms.load(Ordering::Relaxed).saturating_add(self.uptime_ms())
     }
 
     pub(super) fn set_now_ms(&self, now_ms: u64) {
-        self.started_ms.store(now_ms.saturating_sub(self.running_ms()), Ordering::Relaxed);
+        self.started_ms.store(now_ms.saturating_sub(self.uptime_ms()), Ordering::Relaxed);
     }
 
     /// Refuses if the gate was rejected, or if its view of the cluster is too old for the listener.
-    pub(super) fn check_standing(&self, listener: &Listener) -> Result<(), Refusal> {
-        let unavailable =
-            |message| Err(Refusal::new(Cause::Unavailable, message, "try again when the cluster is back"));
-        let mut age = match &*self.standing.borrow() {
+    pub(super) fn check_cluster_contact(&self, listener: &ListenerConfig) -> Result<(), Refusal> {
+        let unavailable = |message| {
+            Err(Refusal::new(RefusalCause::Unavailable, message, "try again when the cluster is back"))
+        };
+        let mut age = match &*self.last_review.borrow() {
             None => return unavailable("the gate has not reached its cluster yet".to_owned()),
-            Some(Standing { dismissed: Some(reason), .. }) => return Err(reason.clone()),
-            Some(standing) => standing.asked_at.elapsed(),
+            Some(LastReview { rejection: Some(reason), .. }) => return Err(reason.clone()),
+            Some(standing) => standing.sent_at.elapsed(),
         };
         if listener.credential().is_some() {
-            age = age.max(lock(&self.feed_heard_at).elapsed().saturating_sub(FEED_SLACK));
+            age = age.max(lock(&self.feed_updated_at).elapsed().saturating_sub(FEED_SLACK));
         }
         match listener.max_stale {
             Some(max_stale) if age > max_stale => unavailable(format!(
@@ -218,44 +225,44 @@ impl Shared {
     /// Ends idle sessions, sessions whose listener is past its `maxStale`, and logins past `overlapMax`.
     pub(super) fn sweep(&self) {
         let idle = self.sessions().remove_idle();
-        idle.iter().for_each(|admitted| self.finish(admitted, registry::left()));
-        self.cut_where(|admitted| self.check_standing(&admitted.listener).err());
-        let (all, now_ms) = (self.sessions().all(), self.now_ms());
-        all.iter().for_each(|admitted| admitted.usage.turn_day(&admitted.listener, now_ms));
+        idle.iter().for_each(|admitted| self.finish_session(admitted, registry::caller_left_reason()));
+        self.cut_where(|admitted| self.check_cluster_contact(&admitted.listener).err());
+        let (all, now_ms) = (self.sessions().open_sessions(), self.now_ms());
+        all.iter().for_each(|admitted| admitted.usage.reset_on_new_day(&admitted.listener, now_ms));
         lock(&self.throttle).sweep(Instant::now());
-        for reviewed in self.standing.borrow().iter().flat_map(|standing| &standing.credentials) {
+        for reviewed in self.last_review.borrow().iter().flat_map(|standing| &standing.credentials) {
             if let Some(credential) = self.credentials.get(&reviewed.name) {
                 credential.end_overdue(&reviewed.overdue_versions);
             }
         }
     }
 
-    pub(super) fn cut_where(&self, reason_for: impl Fn(&Admitted) -> Option<Refusal>) {
-        let all = self.sessions().all();
+    pub(super) fn cut_where(&self, reason_for: impl Fn(&AdmittedSession) -> Option<Refusal>) {
+        let all = self.sessions().open_sessions();
         for admitted in all {
             if let Some(reason) = reason_for(&admitted) {
-                self.cut(admitted.wire.id, reason);
+                self.cut_session(admitted.wire.id, reason);
             }
         }
     }
 
-    pub(super) fn cut(&self, id: u64, reason: Refusal) {
+    pub(super) fn cut_session(&self, id: u64, reason: Refusal) {
         let Some(admitted) = self.sessions().remove(id) else { return };
         let gate_policy::Caller { listener, identity, task, .. } = &*admitted.caller;
         tracing::info!(listener, identity, task, "a session is cut: {reason}");
-        self.finish(&admitted, reason);
+        self.finish_session(&admitted, reason);
     }
 
     /// Ends a session that was removed from the registry. The task that renews its lease then ends the lease.
-    pub(super) fn finish(&self, admitted: &Admitted, reason: Refusal) {
+    pub(super) fn finish_session(&self, admitted: &AdmittedSession, reason: Refusal) {
         admitted.end.set(reason.clone());
         if let Some(lease) = &admitted.lease {
             lease.end.set(reason);
         }
-        self.recorder.session_ended(&admitted.caller);
+        self.recorder.record_session_end(&admitted.caller);
     }
 
-    fn running_ms(&self) -> u64 {
+    fn uptime_ms(&self) -> u64 {
         u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX)
     }
 }

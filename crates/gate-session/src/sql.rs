@@ -2,14 +2,14 @@
 
 use std::sync::Arc;
 
-use gate_policy::{SqlDepth, Statement};
-use gate_records::Call;
+use gate_policy::{AnalyzedStatement, SqlDepth};
+use gate_records::GateCall;
 
-use crate::Session;
+use crate::CallerSession;
 
-impl Session {
+impl CallerSession {
     /// Whether a policy, or the built-in rule for `execute`, could refuse some SQL of this caller. If not, use
-    /// [`gate_sql::Reader::read_without_catalog`]. The result is cached, and changes only with [`Self::rules_changed`].
+    /// [`gate_sql::Reader::strip_only`]. The result is cached, and changes only with [`Self::rules_changed`].
     #[must_use]
     pub fn needs_sql_verdict(&self) -> bool {
         self.sql_depth() > SqlDepth::Stripped
@@ -25,7 +25,7 @@ impl Session {
     /// [`Self::judge`] refuses such a statement, so analyze its original text again. Do not use `Statement::text`,
     /// which may be truncated.
     #[must_use]
-    pub fn can_judge(&self, statement: &Statement) -> bool {
+    pub fn can_authorize(&self, statement: &AnalyzedStatement) -> bool {
         statement.depth >= self.sql_depth()
     }
 
@@ -33,23 +33,23 @@ impl Session {
     /// no database.
     #[must_use]
     pub fn is_default_database(&self, database: &str) -> Option<bool> {
-        let (name, standing) = (self.0.admitted.listener.credential()?, self.0.gate.standing.borrow());
+        let (name, standing) = (self.0.state.listener.credential()?, self.0.gate.last_review.borrow());
         let credential = standing.as_ref()?.credentials.iter().find(|it| it.name == name)?;
         credential.connection.get("dbname").map(|default| default == database)
     }
 
-    /// Records a call of the PostgreSQL protocol, whose `what` is the text of a [`Statement`].
-    pub fn record_sql(&self, database: &Arc<str>, mut call: Call) {
+    /// Records a call of the PostgreSQL protocol, whose `what` is the text of a [`AnalyzedStatement`].
+    pub fn record_sql(&self, database: &Arc<str>, mut call: GateCall) {
         // If a verdict was needed, the gate's own parser has already truncated the text where necessary.
         if call.is_syntax_error() || !call.was_parsed_upstream() && !self.needs_sql_verdict() {
-            call.what = gate_sql::before_first_value(&call.what);
+            call.text = gate_sql::truncate_before_first_value(&call.text);
         }
-        self.record_in(Some(Arc::clone(database)), call);
+        self.record_with_database(Some(Arc::clone(database)), call);
     }
 
     /// Records a call with the database in which its SQL runs, if it has any.
-    pub fn record_in(&self, database: Option<Arc<str>>, call: Call) {
-        self.0.gate.recorder.record_in(self.caller(), database, call);
+    pub fn record_with_database(&self, database: Option<Arc<str>>, call: GateCall) {
+        self.0.gate.recorder.record_with_database(self.caller(), database, call);
     }
 
     fn sql_depth(&self) -> SqlDepth {

@@ -7,26 +7,28 @@ use api::v1;
 use futures::future::BoxFuture;
 use tokio::time::sleep;
 
-use crate::{Login, LoginFailure, Shared, credential::Credential};
+use crate::{GateContext, UpstreamLogin, VerifyLoginError, credential::TrackedCredential};
 
 /// Initial and maximum delay before a login is verified again.
-const RETRY: [Duration; 2] = [Duration::from_millis(250), Duration::from_secs(5)];
+const VERIFY_BACKOFF: [Duration; 2] = [Duration::from_millis(250), Duration::from_secs(5)];
 
 /// Tries a login of the named credential wherever callers will need it.
-pub type VerifyLogin = Box<dyn Fn(&str, Login) -> BoxFuture<'static, Result<(), LoginFailure>> + Send + Sync>;
+pub type VerifyLogin =
+    Box<dyn Fn(&str, UpstreamLogin) -> BoxFuture<'static, Result<(), VerifyLoginError>> + Send + Sync>;
 
 /// Verifies `newest` until it works, then switches to it. Drop the future when the credential is invalidated after
 /// `generation`.
 pub(super) async fn switch_when_verified(
-    gate: &Shared,
-    credential: &Credential,
+    gate: &GateContext,
+    credential: &TrackedCredential,
     verify: &VerifyLogin,
     generation: u64,
     newest: v1::GetSecretResponse,
 ) {
     let name = credential.name.as_str();
-    let try_login = |secret: &v1::GetSecretResponse| verify(name, Login::for_verification(secret.clone()));
-    let (mut wait, mut previous) = (RETRY[0], None);
+    let try_login =
+        |secret: &v1::GetSecretResponse| verify(name, UpstreamLogin::for_verification(secret.clone()));
+    let (mut wait, mut previous) = (VERIFY_BACKOFF[0], None);
     while !credential.is_verified(&newest)
         && let Err(mut failure) = try_login(&newest).await
     {
@@ -34,7 +36,7 @@ pub(super) async fn switch_when_verified(
         if !has_fallback {
             // A gate that has restarted during a rotation no longer holds the previous version.
             if previous.is_none() {
-                previous = read_previous(gate, name, &newest).await;
+                previous = fetch_previous_version(gate, name, &newest).await;
             }
             let previous = previous.as_ref().filter(|it| it.version != 0);
             if let Some(previous) = previous {
@@ -42,7 +44,7 @@ pub(super) async fn switch_when_verified(
             }
             fallback = Some(previous.filter(|_| has_fallback).unwrap_or(&newest).clone());
         }
-        if credential.failure().as_ref() != Some(&failure.message) {
+        if credential.failure_message().as_ref() != Some(&failure.message) {
             let outcome = if has_fallback { "the previous one stays in use" } else { "there is no other" };
             let version = newest.version;
             tracing::error!(
@@ -52,17 +54,17 @@ pub(super) async fn switch_when_verified(
             );
         }
         failure.works_elsewhere |= has_fallback;
-        credential.reject(generation, failure, fallback);
+        credential.reject_version(generation, failure, fallback);
         sleep(wait).await;
-        wait = (wait * 2).min(RETRY[1]);
+        wait = (wait * 2).min(VERIFY_BACKOFF[1]);
     }
-    credential.take(generation, newest);
+    credential.accept_version(generation, newest);
 }
 
 /// Fetches the version that a rotation is replacing with `newest`. Its number is 0 if there is none. Returns `None` if
 /// the call fails.
-async fn read_previous(
-    gate: &Shared,
+async fn fetch_previous_version(
+    gate: &GateContext,
     name: &str,
     newest: &v1::GetSecretResponse,
 ) -> Option<v1::GetSecretResponse> {
@@ -92,29 +94,29 @@ mod tests {
 
     use super::*;
     use crate::{
-        feed::Owed,
-        testing::{CREDENTIAL, Scene, event, listener, review, secret},
+        feed::PendingAcks,
+        testing::{CREDENTIAL, TestGate, event, listener, review, secret},
     };
 
     #[tokio::test]
     async fn a_login_that_fails_is_reported_once_and_neither_used_nor_acknowledged_until_it_works() {
-        let (scene, mut pending) = (Scene::ready(listener()).await, Owed::default());
+        let (scene, mut pending) = (TestGate::ready(listener()).await, PendingAcks::default());
         let (session, credential) = (scene.admit().await.unwrap(), scene.gate.credential(CREDENTIAL));
         let works = Arc::new(AtomicBool::new(false));
         let verify: VerifyLogin = Box::new({
             let works = Arc::clone(&works);
             move |_, _| {
-                let failure = LoginFailure { message: "no\nentry".into(), works_elsewhere: false };
+                let failure = VerifyLoginError { message: "no\nentry".into(), works_elsewhere: false };
                 std::future::ready(works.load(Ordering::Relaxed).then_some(()).ok_or(failure)).boxed()
             }
         });
-        pending.observe(&scene.gate, &event(1, CredentialRotated, 2));
-        let generation = credential.unsettled().await;
+        pending.apply_event(&scene.gate, &event(1, CredentialRotated, 2));
+        let generation = credential.wait_until_stale().await;
         let mut switching =
             Box::pin(switch_when_verified(&scene.gate, credential, &verify, generation, secret(2)));
         assert!((&mut switching).now_or_never().is_none());
         assert_eq!(session.login().await.unwrap().unwrap().username(), "app_1");
-        assert_eq!((pending.enforced(&scene.gate), scene.entrance.check_ready()), (None, Ok(())));
+        assert_eq!((pending.next_enforced_range(&scene.gate), scene.listener.check_ready()), (None, Ok(())));
 
         let later = Instant::now() + Duration::from_secs(1);
         let (revisions, detail) = pending.unreported_failure(&scene.gate, later).unwrap();
@@ -125,21 +127,21 @@ mod tests {
         works.store(true, Ordering::Relaxed);
         switching.await;
         assert_eq!(session.login().await.unwrap().unwrap().username(), "app_2");
-        assert_eq!(pending.enforced(&scene.gate), Some(1..=1));
+        assert_eq!(pending.next_enforced_range(&scene.gate), Some(1..=1));
     }
 
     #[tokio::test]
     async fn only_a_replaced_login_ends_at_overlap_max() {
-        let scene = Scene::ready(listener()).await;
+        let scene = TestGate::ready(listener()).await;
         let session = scene.admit().await.unwrap();
         let old = session.login().await.unwrap().unwrap();
         let mut overdue = review();
         overdue.credentials[0].overdue_versions = vec![1];
-        scene.hear(overdue).await;
+        scene.apply_review(overdue).await;
         scene.gate.sweep();
         assert!(old.ended().now_or_never().is_none(), "the gate has no other");
 
-        scene.fetch(2).await;
+        scene.complete_fetch(2).await;
         let new = session.login().await.unwrap().unwrap();
         scene.gate.sweep();
         assert!(old.ended().now_or_never().unwrap().message.contains("`overlapMax` has passed"));
@@ -148,16 +150,16 @@ mod tests {
 
     #[tokio::test]
     async fn an_abort_is_acknowledged_once_the_aborted_version_is_unused() {
-        let (scene, mut pending) = (Scene::ready(listener()).await, Owed::default());
+        let (scene, mut pending) = (TestGate::ready(listener()).await, PendingAcks::default());
         let session = scene.admit().await.unwrap();
         let _unmoved = session.login().await.unwrap();
-        pending.observe(&scene.gate, &event(1, CredentialRotated, 2));
-        scene.fetch(2).await;
+        pending.apply_event(&scene.gate, &event(1, CredentialRotated, 2));
+        scene.complete_fetch(2).await;
         let aborted = session.login().await.unwrap();
-        pending.observe(&scene.gate, &event(2, CredentialRestored, 1));
-        scene.fetch(1).await;
-        assert_eq!(pending.enforced(&scene.gate), Some(1..=1));
+        pending.apply_event(&scene.gate, &event(2, CredentialRestored, 1));
+        scene.complete_fetch(1).await;
+        assert_eq!(pending.next_enforced_range(&scene.gate), Some(1..=1));
         drop(aborted);
-        assert_eq!(pending.enforced(&scene.gate), Some(1..=2));
+        assert_eq!(pending.next_enforced_range(&scene.gate), Some(1..=2));
     }
 }

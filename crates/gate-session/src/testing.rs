@@ -4,29 +4,29 @@ use std::sync::Arc;
 
 use api::v1::{self, EventKind};
 use gate_policy::Refusal;
-use gate_records::{KEEP, Recorder};
+use gate_records::{CallRecorder, DEFAULT_RECORD_RETENTION};
 use tempfile::TempDir;
 
 use crate::{
-    Entrance, Link, Proof, Session, Shared,
-    config::{Callers, Listener, LoginSource},
-    review::Reviewer,
+    CallerProof, CallerSession, ClusterLink, GateContext, ListenerHandle,
+    config::{CallerAuth, ListenerConfig, LoginSource},
+    review::ReviewLoop,
 };
 
 pub const CREDENTIAL: &str = "orders-db";
 pub const IDENTITY: &str = "orders-service";
 
-pub struct Scene {
-    pub gate: Arc<Shared>,
-    pub entrance: Entrance,
+pub struct TestGate {
+    pub gate: Arc<GateContext>,
+    pub listener: ListenerHandle,
     _state: TempDir,
     /// A listening socket that never responds.
     _node: std::net::TcpListener,
 }
 
-pub fn listener() -> Listener {
-    let callers = Callers::Password { username: "orders".into(), password: "old".into() };
-    Listener::new("orders", LoginSource::Credential(CREDENTIAL.into()), callers)
+pub fn listener() -> ListenerConfig {
+    let callers = CallerAuth::Password { username: "orders".into(), password: "old".into() };
+    ListenerConfig::new("orders", LoginSource::Credential(CREDENTIAL.into()), callers)
 }
 
 pub fn review() -> v1::ReviewResponse {
@@ -54,38 +54,38 @@ pub fn secret(version: u32) -> v1::GetSecretResponse {
     v1::GetSecretResponse { version, username, password, ..Default::default() }
 }
 
-impl Scene {
+impl TestGate {
     /// Creates a gate that has not been reviewed yet.
-    pub fn new(listener: Listener) -> Self {
+    pub fn new(listener: ListenerConfig) -> Self {
         let (state, node) =
             (tempfile::tempdir().unwrap(), std::net::TcpListener::bind("127.0.0.1:0").unwrap());
         let url = format!("http://{}", node.local_addr().unwrap());
-        let link = Link::new(move || Ok(client::Options::new([url.clone()]))).unwrap();
-        let recorder = Recorder::open(state.path(), KEEP).unwrap();
-        let gate = Shared::new(link, recorder, Some("here".into()), [CREDENTIAL].into_iter());
-        Self { entrance: Entrance::new(&gate, listener, "").unwrap(), gate, _state: state, _node: node }
+        let link = ClusterLink::new(move || Ok(client::Options::new([url.clone()]))).unwrap();
+        let recorder = CallRecorder::open(state.path(), DEFAULT_RECORD_RETENTION).unwrap();
+        let gate = GateContext::new(link, recorder, Some("here".into()), [CREDENTIAL].into_iter());
+        Self { listener: ListenerHandle::new(&gate, listener, "").unwrap(), gate, _state: state, _node: node }
     }
 
     /// Creates a gate that has been reviewed and holds version 1.
-    pub async fn ready(listener: Listener) -> Self {
+    pub async fn ready(listener: ListenerConfig) -> Self {
         let scene = Self::new(listener);
-        scene.hear(review()).await;
-        scene.fetch(1).await;
+        scene.apply_review(review()).await;
+        scene.complete_fetch(1).await;
         scene
     }
 
-    pub async fn hear(&self, response: v1::ReviewResponse) {
-        let mut reviewer = Reviewer::new(&self.gate);
-        reviewer.take(&reviewer.question(0).0, response).await;
+    pub async fn apply_review(&self, response: v1::ReviewResponse) {
+        let mut reviewer = ReviewLoop::new(&self.gate);
+        reviewer.handle_response(&reviewer.build_request(0).0, response).await;
     }
 
     /// Completes the gate's pending fetch with this version.
-    pub async fn fetch(&self, version: u32) {
+    pub async fn complete_fetch(&self, version: u32) {
         let credential = self.gate.credential(CREDENTIAL);
-        credential.take(credential.unsettled().await, secret(version));
+        credential.accept_version(credential.wait_until_stale().await, secret(version));
     }
 
-    pub async fn admit(&self) -> Result<Session, Refusal> {
-        self.entrance.admit(Proof::Password, "", [127, 0, 0, 1].into(), std::time::Duration::ZERO).await
+    pub async fn admit(&self) -> Result<CallerSession, Refusal> {
+        self.listener.admit(CallerProof::Password, "", [127, 0, 0, 1].into(), std::time::Duration::ZERO).await
     }
 }

@@ -4,81 +4,81 @@
 
 use std::{collections::HashMap, net::IpAddr, time::Duration};
 
-use gate_policy::{Cause, Refusal};
+use gate_policy::{Refusal, RefusalCause};
 use tokio::time::Instant;
 
-use crate::{proof::Digest, registry::Key};
+use crate::{proof::ProofDigest, registry::SessionKey};
 
 /// The cost of one refusal. The budget refills over time, which allows a burst of 20 and then 5 per second.
-const COST: Duration = Duration::from_millis(200);
-const BUDGET: Duration = Duration::from_secs(4);
-const LONGEST_WAIT: Duration = Duration::from_secs(2);
+const REFUSAL_COST: Duration = Duration::from_millis(200);
+const REFUSAL_BUDGET: Duration = Duration::from_secs(4);
+const MAX_WAIT: Duration = Duration::from_secs(2);
 /// How long a refusal is cached.
-const REMEMBERED: Duration = Duration::from_secs(1);
+const REFUSAL_CACHE_TTL: Duration = Duration::from_secs(1);
 /// Maximum size of each of the three maps.
-const ENTRIES: usize = 10_000;
+const MAX_ENTRIES: usize = 10_000;
 
 #[derive(Default)]
-pub(super) struct Throttle {
+pub(super) struct AdmissionThrottle {
     /// When each address's budget is full again. Addresses that do not fit into the map share the key `None`.
-    whole_at: HashMap<Option<IpAddr>, Instant>,
-    refused: HashMap<Key, (Instant, Refusal)>,
-    accepted: HashMap<Digest, Instant>,
+    refilled_at: HashMap<Option<IpAddr>, Instant>,
+    refused: HashMap<SessionKey, (Instant, Refusal)>,
+    accepted: HashMap<ProofDigest, Instant>,
 }
 
-impl Throttle {
+impl AdmissionThrottle {
     /// Reserves a slot, and returns how long to wait before calling the cluster.
-    pub fn turn(&mut self, key: &Key, now: Instant) -> Result<Duration, Refusal> {
-        let wait = self.whole_at(key.from, now).saturating_duration_since(now + BUDGET);
+    pub fn reserve_slot(&mut self, key: &SessionKey, now: Instant) -> Result<Duration, Refusal> {
+        let wait = self.refilled_at_mut(key.from, now).saturating_duration_since(now + REFUSAL_BUDGET);
         if wait.is_zero() || self.accepted.contains_key(&key.proof) {
             return Ok(Duration::ZERO);
         }
-        if let Some((_, refusal)) = self.refused.get(key).filter(|(at, _)| now - *at < REMEMBERED) {
+        if let Some((_, refusal)) = self.refused.get(key).filter(|(at, _)| now - *at < REFUSAL_CACHE_TTL) {
             return Err(refusal.clone());
         }
-        if wait > LONGEST_WAIT {
+        if wait > MAX_WAIT {
             let message = format!("too many callers from {} were refused", key.from);
-            return Err(Refusal::new(Cause::Limit, message, "try again in a few seconds"));
+            return Err(Refusal::new(RefusalCause::LimitExceeded, message, "try again in a few seconds"));
         }
-        *self.whole_at(key.from, now) += COST;
+        *self.refilled_at_mut(key.from, now) += REFUSAL_COST;
         Ok(wait)
     }
 
-    pub fn note_accepted(&mut self, key: &Key, now: Instant) {
-        if self.accepted.len() >= ENTRIES {
+    pub fn record_accepted(&mut self, key: &SessionKey, now: Instant) {
+        if self.accepted.len() >= MAX_ENTRIES {
             let mut seen: Vec<Instant> = self.accepted.values().copied().collect();
-            let (_, &mut median, _) = seen.select_nth_unstable(ENTRIES / 2);
+            let (_, &mut median, _) = seen.select_nth_unstable(MAX_ENTRIES / 2);
             self.accepted.retain(|_, at| *at > median);
         }
         self.accepted.insert(key.proof, now);
         self.refused.remove(key);
     }
 
-    pub fn note_refused(&mut self, key: &Key, refusal: &Refusal, now: Instant) {
+    pub fn record_refused(&mut self, key: &SessionKey, refusal: &Refusal, now: Instant) {
         self.accepted.remove(&key.proof);
-        let refilled_at = self.whole_at(key.from, now);
+        let refilled_at = self.refilled_at_mut(key.from, now);
         // Once the budget is used up, the cost was already charged when the slot was reserved.
-        if *refilled_at <= now + BUDGET {
-            *refilled_at = (*refilled_at).max(now) + COST;
+        if *refilled_at <= now + REFUSAL_BUDGET {
+            *refilled_at = (*refilled_at).max(now) + REFUSAL_COST;
         }
-        if self.refused.len() < ENTRIES {
+        if self.refused.len() < MAX_ENTRIES {
             self.refused.insert(key.clone(), (now, refusal.clone()));
         }
     }
 
     pub fn sweep(&mut self, now: Instant) {
-        self.whole_at.retain(|_, refilled_at| *refilled_at > now);
-        self.refused.retain(|_, (at, _)| now - *at < REMEMBERED);
+        self.refilled_at.retain(|_, refilled_at| *refilled_at > now);
+        self.refused.retain(|_, (at, _)| now - *at < REFUSAL_CACHE_TTL);
     }
 
-    fn whole_at(&mut self, from: IpAddr, now: Instant) -> &mut Instant {
+    fn refilled_at_mut(&mut self, from: IpAddr, now: Instant) -> &mut Instant {
         // One host can own a whole /64.
         let network = Some(match from {
             IpAddr::V4(_) => from,
             IpAddr::V6(ip) => IpAddr::V6((ip.to_bits() >> 64 << 64).into()),
         });
-        let has_room = self.whole_at.len() < ENTRIES || self.whole_at.contains_key(&network);
-        self.whole_at.entry(network.filter(|_| has_room)).or_insert(now)
+        let has_room = self.refilled_at.len() < MAX_ENTRIES || self.refilled_at.contains_key(&network);
+        self.refilled_at.entry(network.filter(|_| has_room)).or_insert(now)
     }
 }
 
@@ -86,21 +86,25 @@ impl Throttle {
 mod tests {
     use super::*;
 
-    fn key(proof: u32, from: &str) -> Key {
+    fn key(proof: u32, from: &str) -> SessionKey {
         let mut digest = [0; 32];
         digest[..4].copy_from_slice(&proof.to_be_bytes());
-        Key { listener: "orders".into(), proof: digest, task: "t".into(), from: from.parse().unwrap() }
+        SessionKey { listener: "orders".into(), proof: digest, task: "t".into(), from: from.parse().unwrap() }
     }
 
     /// Simulates 100 refused callers per second for a minute, and returns how many reach the cluster.
-    fn count_cluster_calls(throttle: &mut Throttle, now: &mut Instant, caller: impl Fn(u32) -> Key) -> usize {
+    fn count_cluster_calls(
+        throttle: &mut AdmissionThrottle,
+        now: &mut Instant,
+        caller: impl Fn(u32) -> SessionKey,
+    ) -> usize {
         let mut calls = 0;
         for number in 0..6000 {
-            if throttle.turn(&caller(number), *now).is_ok() {
+            if throttle.reserve_slot(&caller(number), *now).is_ok() {
                 calls += 1;
-                throttle.note_refused(
+                throttle.record_refused(
                     &caller(number),
-                    &Refusal::new(Cause::Unproven, "unknown token", ""),
+                    &Refusal::new(RefusalCause::Unauthenticated, "unknown token", ""),
                     *now,
                 );
             }
@@ -112,25 +116,25 @@ mod tests {
 
     #[test]
     fn bad_proofs_reach_the_cluster_five_times_a_second_and_delay_no_accepted_caller() {
-        let (mut throttle, mut now) = (Throttle::default(), Instant::now());
+        let (mut throttle, mut now) = (AdmissionThrottle::default(), Instant::now());
         let good = key(1_000_000, "2001:db8::1");
-        throttle.note_accepted(&good, now);
+        throttle.record_accepted(&good, now);
         let calls = count_cluster_calls(&mut throttle, &mut now, |number| {
             key(number, &format!("2001:db8::{number}"))
         });
         assert!((300..=335).contains(&calls), "{calls}");
-        assert_eq!(throttle.turn(&good, now), Ok(Duration::ZERO));
-        assert_eq!(throttle.turn(&key(1_000_001, "192.0.2.1"), now), Ok(Duration::ZERO));
+        assert_eq!(throttle.reserve_slot(&good, now), Ok(Duration::ZERO));
+        assert_eq!(throttle.reserve_slot(&key(1_000_001, "192.0.2.1"), now), Ok(Duration::ZERO));
     }
 
     #[test]
     fn a_retrying_caller_gets_its_cached_refusal_and_does_not_block_others() {
-        let (mut throttle, mut now) = (Throttle::default(), Instant::now());
+        let (mut throttle, mut now) = (AdmissionThrottle::default(), Instant::now());
         let calls = count_cluster_calls(&mut throttle, &mut now, |_| key(1, "127.0.0.1"));
         assert!(calls <= 335, "{calls}");
-        let refusal = Refusal::new(Cause::Unproven, "unknown token", "");
-        throttle.note_refused(&key(1, "127.0.0.1"), &refusal, now);
-        assert_eq!(throttle.turn(&key(1, "127.0.0.1"), now), Err(refusal));
-        assert!(throttle.turn(&key(2, "127.0.0.1"), now).unwrap() <= COST);
+        let refusal = Refusal::new(RefusalCause::Unauthenticated, "unknown token", "");
+        throttle.record_refused(&key(1, "127.0.0.1"), &refusal, now);
+        assert_eq!(throttle.reserve_slot(&key(1, "127.0.0.1"), now), Err(refusal));
+        assert!(throttle.reserve_slot(&key(2, "127.0.0.1"), now).unwrap() <= REFUSAL_COST);
     }
 }

@@ -21,11 +21,11 @@ use rustls::{
     },
 };
 use rustls_pki_types::{CertificateDer, UnixTime, pem::PemObject as _};
-use tls::{Files, Own, TlsError};
+use tls::{CertificateFiles, CertificateResolver, TlsError};
 use tokio_rustls::TlsAcceptor;
 use x509_parser::{parse_x509_certificate, signature_algorithm::SignatureAlgorithm};
 
-use crate::config::Tls;
+use crate::config::ListenerTls;
 
 /// The TLS configuration of a listener or an upstream is unusable.
 #[derive(Debug, thiserror::Error)]
@@ -44,7 +44,7 @@ pub enum TlsConfigError {
 
 impl From<TlsError> for TlsConfigError {
     fn from(error: TlsError) -> Self {
-        if matches!(error, TlsError::Use(rustls::Error::InconsistentKeys(_))) {
+        if matches!(error, TlsError::Rustls(rustls::Error::InconsistentKeys(_))) {
             return Self::KeyMismatch;
         }
         Self::Load(error)
@@ -52,12 +52,12 @@ impl From<TlsError> for TlsConfigError {
 }
 
 /// Builds a client configuration that trusts the CAs in `cacert`, or the system's CAs by default.
-pub fn upstream_tls(cacert: Option<&Path>) -> Result<ClientConfig, TlsConfigError> {
+pub fn upstream_tls_config(cacert: Option<&Path>) -> Result<ClientConfig, TlsConfigError> {
     let mut roots = RootCertStore::empty();
     if let Some(path) = cacert {
         let pem = fs::read(path).map_err(|error| TlsConfigError::ReadCa { path: path.to_owned(), error })?;
         let invalid = || TlsConfigError::InvalidCa(path.to_owned());
-        for certificate in CertificateDer::pem_slice_iter(&tls::tidy_pem(&pem)) {
+        for certificate in CertificateDer::pem_slice_iter(&tls::normalize_pem(&pem)) {
             roots.add(certificate.map_err(|_| invalid())?).map_err(|_| invalid())?;
         }
         if roots.is_empty() {
@@ -99,20 +99,20 @@ pub fn channel_binding(certificate: &CertificateDer<'_>) -> Option<Vec<u8>> {
 }
 
 /// A listener's certificate, which can be reloaded while the listener runs.
-pub struct Certificate {
-    files: Files,
-    own: Own,
+pub struct ListenerCertificate {
+    files: CertificateFiles,
+    resolver: CertificateResolver,
     acceptor: TlsAcceptor,
     binding: ArcSwapOption<Vec<u8>>,
 }
 
-impl Certificate {
-    pub fn load(tls: &Tls, alpn: &str) -> Result<Self, TlsConfigError> {
+impl ListenerCertificate {
+    pub fn load(tls: &ListenerTls, alpn: &str) -> Result<Self, TlsConfigError> {
         let certified = tls.files.load()?;
         let binding = ArcSwapOption::from_pointee(certified.cert.first().and_then(channel_binding));
-        let own = Own::new(certified)?;
+        let own = CertificateResolver::new(certified)?;
         let provider = default_provider();
-        let verifier = AnyKeyHolder(provider.signature_verification_algorithms);
+        let verifier = KeyPossessionVerifier(provider.signature_verification_algorithms);
         let builder = ServerConfig::builder_with_provider(Arc::new(provider));
         let builder = builder.with_safe_default_protocol_versions()?;
         let builder = if tls.client_certificates {
@@ -125,7 +125,7 @@ impl Certificate {
         // Disable session resumption, so that every connection proves possession of its key.
         config.session_storage = Arc::new(NoServerSessionStorage {});
         config.send_tls13_tickets = 0;
-        Ok(Self { files: tls.files.clone(), own, acceptor: Arc::new(config).into(), binding })
+        Ok(Self { files: tls.files.clone(), resolver: own, acceptor: Arc::new(config).into(), binding })
     }
 
     pub fn acceptor(&self) -> TlsAcceptor {
@@ -139,7 +139,7 @@ impl Certificate {
     pub fn reload(&self) -> Result<(), TlsConfigError> {
         let certified = self.files.load()?;
         let binding = certified.cert.first().and_then(channel_binding);
-        self.own.replace(certified)?;
+        self.resolver.replace(certified)?;
         self.binding.store(binding.map(Arc::new));
         Ok(())
     }
@@ -147,9 +147,9 @@ impl Certificate {
 
 /// Accepts any certificate whose key signs the handshake. Only the cluster knows the identities' CAs.
 #[derive(Debug)]
-struct AnyKeyHolder(WebPkiSupportedAlgorithms);
+struct KeyPossessionVerifier(WebPkiSupportedAlgorithms);
 
-impl ClientCertVerifier for AnyKeyHolder {
+impl ClientCertVerifier for KeyPossessionVerifier {
     fn client_auth_mandatory(&self) -> bool {
         false
     }

@@ -3,101 +3,105 @@
 use std::{collections::VecDeque, sync::Mutex, time::Duration};
 
 use api::v1;
-use gate_policy::{Cause, Refusal};
+use gate_policy::{Refusal, RefusalCause};
 use tokio::time::Instant;
 
 use crate::{
-    config::{Callers, Limits, Listener},
+    config::{CallerAuth, ListenerConfig, TaskLimits},
     lock,
 };
 
 const MINUTE: Duration = Duration::from_secs(60);
 const DAY_MS: u64 = 24 * 60 * 60 * 1_000;
 /// Requests within this interval share a bucket, and leave the one-minute window together.
-const GRAIN: Duration = Duration::from_secs(1);
+const BUCKET_WIDTH: Duration = Duration::from_secs(1);
 
-pub(super) struct Usage {
+pub(super) struct TaskUsage {
     /// Distinguishes these counters from those of other gates and of earlier runs of this gate.
     pub id: u64,
-    counts: Mutex<Counts>,
+    counts: Mutex<TaskUsageCounters>,
 }
 
 #[derive(Default)]
-struct Counts {
+struct TaskUsageCounters {
     /// For a fixed password, the UTC day that `rows` and `bytes` belong to.
     day: u64,
     rows: u64,
     bytes: u64,
     /// The last minute's requests as buckets of expiry time and count, followed by their sum.
     requests: VecDeque<(Instant, u64)>,
-    in_minute: u64,
+    requests_in_window: u64,
     /// The usage at other gates and in earlier runs of this gate, and when the cluster last reported it.
     elsewhere: v1::LimitUse,
     elsewhere_at: Option<Instant>,
 }
 
-impl Default for Usage {
+impl Default for TaskUsage {
     fn default() -> Self {
         Self { id: rand::random::<u64>().max(1), counts: Mutex::default() }
     }
 }
 
-impl Usage {
+impl TaskUsage {
     /// Returns the usage at this gate.
     pub fn local_usage(&self, now: Instant) -> v1::LimitUse {
-        lock(&self.counts).own(now)
+        lock(&self.counts).local_usage(now)
     }
 
     /// Applies the usage at other gates.
     pub fn set_remote_usage(&self, elsewhere: v1::LimitUse, now: Instant) {
-        lock(&self.counts).learn(elsewhere, now);
+        lock(&self.counts).set_remote_usage(elsewhere, now);
     }
 
     /// Applies the cluster's total for all gates, including this one.
-    pub fn raise_to(&self, total: v1::LimitUse, now: Instant) {
+    pub fn apply_cluster_total(&self, total: v1::LimitUse, now: Instant) {
         let mut counts = lock(&self.counts);
-        let own = counts.own(now);
+        let own = counts.local_usage(now);
         let elsewhere = v1::LimitUse {
             rows: total.rows.saturating_sub(own.rows),
             bytes: total.bytes.saturating_sub(own.bytes),
             requests: total.requests.saturating_sub(own.requests).max(counts.elsewhere.requests),
         };
-        counts.learn(elsewhere, now);
+        counts.set_remote_usage(elsewhere, now);
     }
 
     /// The task of a fixed password never ends, so its row and byte counters reset each day, when its next run starts.
-    pub fn turn_day(&self, listener: &Listener, now_ms: u64) {
+    pub fn reset_on_new_day(&self, listener: &ListenerConfig, now_ms: u64) {
         let mut counts = lock(&self.counts);
-        if matches!(listener.callers, Callers::Password { .. }) && now_ms / DAY_MS > counts.day {
+        if matches!(listener.callers, CallerAuth::Password { .. }) && now_ms / DAY_MS > counts.day {
             (counts.day, counts.rows, counts.bytes) = (now_ms / DAY_MS, 0, 0);
         }
     }
 
-    pub fn count_request(&self, listener: &Listener, now: Instant) -> Result<(), Refusal> {
+    pub fn count_request(&self, listener: &ListenerConfig, now: Instant) -> Result<(), Refusal> {
         let Some(limit) = listener.limits.requests_per_minute else { return Ok(()) };
         let mut counts = lock(&self.counts);
-        counts.advance(now);
-        if counts.in_minute.saturating_add(counts.elsewhere.requests) >= limit {
+        counts.expire_requests(now);
+        if counts.requests_in_window.saturating_add(counts.elsewhere.requests) >= limit {
             let wait = counts.requests.front().map_or(MINUTE, |(expires_at, _)| *expires_at - now);
             let message = format!(
                 "the task has reached the limit of {limit} requests a minute (`limits.requestsPerMinute` of listener `{}`)",
                 listener.name
             );
-            return Err(Refusal::new(Cause::Limit, message, format!("try again in {}s", wait.as_secs() + 1)));
+            return Err(Refusal::new(
+                RefusalCause::LimitExceeded,
+                message,
+                format!("try again in {}s", wait.as_secs() + 1),
+            ));
         }
-        counts.in_minute += 1;
+        counts.requests_in_window += 1;
         match counts.requests.back_mut() {
             Some((expires_at, count)) if *expires_at >= now + MINUTE => *count += 1,
-            Some(_) | None => counts.requests.push_back((now + MINUTE + GRAIN, 1)),
+            Some(_) | None => counts.requests.push_back((now + MINUTE + BUCKET_WIDTH, 1)),
         }
         Ok(())
     }
 
-    pub fn spend(&self, listener: &Listener, rows: u64, bytes: u64) -> Result<(), Refusal> {
+    pub fn charge(&self, listener: &ListenerConfig, rows: u64, bytes: u64) -> Result<(), Refusal> {
         let mut counts = lock(&self.counts);
         let within = |unit: &str, limit: Option<u64>, used: u64, elsewhere: u64, more: u64| match limit {
             Some(limit) if more > limit.saturating_sub(used).saturating_sub(elsewhere) => Err(Refusal::new(
-                Cause::Limit,
+                RefusalCause::LimitExceeded,
                 format!(
                     "the task would exceed the limit of {limit} {unit} (`limits.{unit}` of listener `{}`)",
                     listener.name
@@ -112,28 +116,28 @@ impl Usage {
         Ok(())
     }
 
-    pub fn left(&self, limits: Limits, now: Instant) -> Limits {
+    pub fn remaining(&self, limits: TaskLimits, now: Instant) -> TaskLimits {
         let mut counts = lock(&self.counts);
-        counts.advance(now);
+        counts.expire_requests(now);
         let remaining = |limit: Option<u64>, used, elsewhere| {
             limit.map(|it| it.saturating_sub(used).saturating_sub(elsewhere))
         };
-        Limits {
+        TaskLimits {
             rows: remaining(limits.rows, counts.rows, counts.elsewhere.rows),
             bytes: remaining(limits.bytes, counts.bytes, counts.elsewhere.bytes),
             requests_per_minute: remaining(
                 limits.requests_per_minute,
-                counts.in_minute,
+                counts.requests_in_window,
                 counts.elsewhere.requests,
             ),
         }
     }
 }
 
-impl Counts {
-    fn advance(&mut self, now: Instant) {
+impl TaskUsageCounters {
+    fn expire_requests(&mut self, now: Instant) {
         while let Some(&(_, count)) = self.requests.front().filter(|(expires_at, _)| *expires_at <= now) {
-            self.in_minute -= count;
+            self.requests_in_window -= count;
             self.requests.pop_front();
         }
         if self.elsewhere_at.is_some_and(|at| now - at >= MINUTE) {
@@ -141,12 +145,12 @@ impl Counts {
         }
     }
 
-    fn own(&mut self, now: Instant) -> v1::LimitUse {
-        self.advance(now);
-        v1::LimitUse { rows: self.rows, bytes: self.bytes, requests: self.in_minute }
+    fn local_usage(&mut self, now: Instant) -> v1::LimitUse {
+        self.expire_requests(now);
+        v1::LimitUse { rows: self.rows, bytes: self.bytes, requests: self.requests_in_window }
     }
 
-    fn learn(&mut self, elsewhere: v1::LimitUse, now: Instant) {
+    fn set_remote_usage(&mut self, elsewhere: v1::LimitUse, now: Instant) {
         let (rows, bytes) =
             (self.elsewhere.rows.max(elsewhere.rows), self.elsewhere.bytes.max(elsewhere.bytes));
         (self.elsewhere, self.elsewhere_at) = (v1::LimitUse { rows, bytes, ..elsewhere }, Some(now));
@@ -158,14 +162,14 @@ mod tests {
     use super::*;
     use crate::testing;
 
-    fn listener(limits: Limits) -> Listener {
-        Listener { limits, ..testing::listener() }
+    fn listener(limits: TaskLimits) -> ListenerConfig {
+        ListenerConfig { limits, ..testing::listener() }
     }
 
     #[test]
     fn no_minute_has_more_requests_than_the_limit() {
-        let listener = listener(Limits { requests_per_minute: Some(10), ..Limits::default() });
-        let (usage, mut passed, mut now) = (Usage::default(), Vec::new(), Instant::now());
+        let listener = listener(TaskLimits { requests_per_minute: Some(10), ..TaskLimits::default() });
+        let (usage, mut passed, mut now) = (TaskUsage::default(), Vec::new(), Instant::now());
         for _ in 0..1000 {
             if usage.count_request(&listener, now).is_ok() {
                 passed.push(now);
@@ -179,15 +183,15 @@ mod tests {
 
     #[test]
     fn use_at_other_gates_counts_and_their_requests_expire() {
-        let listener = listener(Limits { rows: Some(10), bytes: None, requests_per_minute: Some(3) });
-        let (usage, now) = (Usage::default(), Instant::now());
-        usage.spend(&listener, 2, 0).unwrap();
-        lock(&usage.counts).learn(v1::LimitUse { rows: 7, bytes: 0, requests: 2 }, now);
-        assert!(usage.spend(&listener, 2, 0).is_err());
+        let listener = listener(TaskLimits { rows: Some(10), bytes: None, requests_per_minute: Some(3) });
+        let (usage, now) = (TaskUsage::default(), Instant::now());
+        usage.charge(&listener, 2, 0).unwrap();
+        lock(&usage.counts).set_remote_usage(v1::LimitUse { rows: 7, bytes: 0, requests: 2 }, now);
+        assert!(usage.charge(&listener, 2, 0).is_err());
         usage.count_request(&listener, now).unwrap();
         assert!(usage.count_request(&listener, now).is_err());
-        assert_eq!(lock(&usage.counts).own(now), v1::LimitUse { rows: 2, bytes: 0, requests: 1 });
-        let left = usage.left(listener.limits, now + MINUTE * 2);
+        assert_eq!(lock(&usage.counts).local_usage(now), v1::LimitUse { rows: 2, bytes: 0, requests: 1 });
+        let left = usage.remaining(listener.limits, now + MINUTE * 2);
         assert_eq!((left.rows, left.requests_per_minute), (Some(1), Some(3)));
     }
 }

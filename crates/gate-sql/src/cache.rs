@@ -8,30 +8,30 @@ use std::{
     },
 };
 
-use gate_policy::Statement;
+use gate_policy::AnalyzedStatement;
 
-use crate::outline::Outline;
+use crate::outline::SqlOutline;
 
-/// Measured by the estimate in [`Entry::new`].
+/// Measured by the estimate in [`CachedStatement::new`].
 const MAX_BYTES: usize = 32 << 20;
 
 #[derive(Default)]
-pub struct Cache {
-    entries: HashMap<Arc<str>, Entry>,
+pub struct StatementCache {
+    entries: HashMap<Arc<str>, CachedStatement>,
     bytes: usize,
 }
 
-pub struct Entry {
-    pub outline: Arc<Outline>,
-    pub statement: Arc<Statement>,
-    pub validity: Validity,
+pub struct CachedStatement {
+    pub outline: Arc<SqlOutline>,
+    pub statement: Arc<AnalyzedStatement>,
+    pub validity: CacheValidity,
     bytes: usize,
     was_used: AtomicBool,
 }
 
 /// How long a cached statement stays correct.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Validity {
+pub enum CacheValidity {
     Always,
     /// As long as the catalog has this version.
     Catalog(u64),
@@ -39,8 +39,8 @@ pub enum Validity {
     Once,
 }
 
-impl Cache {
-    pub fn get(&self, stripped: &str) -> Option<&Entry> {
+impl StatementCache {
+    pub fn get(&self, stripped: &str) -> Option<&CachedStatement> {
         let entry = self.entries.get(stripped)?;
         if !entry.was_used.load(Ordering::Relaxed) {
             entry.was_used.store(true, Ordering::Relaxed);
@@ -48,7 +48,7 @@ impl Cache {
         Some(entry)
     }
 
-    pub fn insert(&mut self, stripped: Arc<str>, mut entry: Entry) {
+    pub fn insert(&mut self, stripped: Arc<str>, mut entry: CachedStatement) {
         entry.bytes += 4 * stripped.len();
         if entry.bytes > MAX_BYTES / 4 {
             return;
@@ -67,8 +67,8 @@ impl Cache {
     }
 }
 
-impl Entry {
-    pub fn new(outline: Arc<Outline>, statement: Arc<Statement>, validity: Validity) -> Self {
+impl CachedStatement {
+    pub fn new(outline: Arc<SqlOutline>, statement: Arc<AnalyzedStatement>, validity: CacheValidity) -> Self {
         let sets = [&statement.tables, &statement.writes, &statement.columns, &statement.functions];
         let names: usize = sets.into_iter().flatten().map(|it| it.len() + 64).sum();
         let parts =
@@ -84,8 +84,8 @@ mod tests {
 
     #[test]
     fn a_flood_of_texts_neither_grows_the_cache_nor_evicts_what_is_in_use() {
-        let entry = || Entry::new(Arc::default(), Arc::default(), Validity::Always);
-        let mut cache = Cache::default();
+        let entry = || CachedStatement::new(Arc::default(), Arc::default(), CacheValidity::Always);
+        let mut cache = StatementCache::default();
         cache.insert("often".into(), entry());
         for number in 0..5_000 {
             assert!(cache.get("often").is_some());

@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use serde::Deserialize;
 
-use crate::outline::Outline;
+use crate::outline::SqlOutline;
 
 /// A statement that any role may run, whatever its `search_path`. It returns two columns of text for
-/// [`Catalog::from_rows`].
+/// [`SqlCatalog::from_rows`].
 #[derive(Debug)]
 pub struct CatalogQuery {
     pub sql: &'static str,
@@ -16,12 +16,12 @@ pub struct CatalogQuery {
 }
 
 #[derive(Debug, Default, PartialEq, Eq)]
-pub struct Catalog {
+pub struct SqlCatalog {
     /// `None` if the rows were not a valid result of a [`CatalogQuery`].
-    pub(super) database: Option<Database>,
-    pub(super) tables: BTreeMap<Oid, Table>,
+    pub(super) database: Option<CatalogDatabase>,
+    pub(super) tables: BTreeMap<Oid, CatalogTable>,
     /// Tables by name. The name of an index maps to its table.
-    named: HashMap<String, Vec<Oid>>,
+    by_name: HashMap<String, Vec<Oid>>,
     children: HashMap<Oid, Vec<Oid>>,
     /// The views that read a table, and the tables with foreign keys to it.
     dependents: HashMap<Oid, Vec<Oid>>,
@@ -30,7 +30,7 @@ pub struct Catalog {
 pub type Oid = u32;
 
 #[derive(Debug, Deserialize, PartialEq, Eq)]
-pub struct Database {
+pub struct CatalogDatabase {
     pub encoding: String,
     /// The functions that can be called with one argument, and can therefore be written as `value.function`.
     pub functions: BTreeSet<String>,
@@ -39,7 +39,7 @@ pub struct Database {
 /// A table, view or sequence.
 #[derive(Debug, Default, Deserialize, PartialEq, Eq)]
 #[serde(default)]
-pub struct Table {
+pub struct CatalogTable {
     pub oid: Oid,
     pub schema: String,
     pub name: String,
@@ -48,19 +48,19 @@ pub struct Table {
     parents: Vec<Oid>,
     referenced: Vec<Oid>,
     /// The tables that a view or a table's rules read, followed by the functions they call.
-    pub reads: Vec<Read>,
+    pub reads: Vec<ViewDependency>,
     pub calls: Vec<String>,
 }
 
 #[derive(Debug, Deserialize, PartialEq, Eq)]
-pub struct Read {
+pub struct ViewDependency {
     pub oid: Oid,
     pub is_whole: bool,
     pub columns: Vec<String>,
 }
 
 impl CatalogQuery {
-    pub(super) const fn whole() -> Self {
+    pub(super) const fn full() -> Self {
         let sql = concat!(
             "WITH relations AS (SELECT tableoid, * FROM pg_catalog.pg_class), routines AS (TABLE pg_catalog.pg_proc)\n",
             include_str!("catalog.sql")
@@ -69,7 +69,7 @@ impl CatalogQuery {
     }
 
     /// Loads just enough to resolve one text: the objects it names, and everything reachable from those tables.
-    pub(super) fn for_outline(outline: &Outline) -> Self {
+    pub(super) fn for_outline(outline: &SqlOutline) -> Self {
         let names = serde_json::json!(outline.catalog_names()).to_string();
         let cascades = outline.mentions.iter().any(|it| it.cascades);
         let sql = concat!(include_str!("catalog_named.sql"), include_str!("catalog.sql"));
@@ -77,7 +77,7 @@ impl CatalogQuery {
     }
 }
 
-impl Catalog {
+impl SqlCatalog {
     /// Builds a catalog from query results. If the rows are invalid, every statement that names a table becomes opaque.
     #[must_use]
     pub fn from_rows(rows: Vec<Vec<String>>) -> Self {
@@ -86,7 +86,9 @@ impl Catalog {
             match &row[..] {
                 [kind, json] if kind == "database" => catalog.database = serde_json::from_str(json).ok(),
                 [_, json] => {
-                    let Ok(table) = serde_json::from_str::<Table>(json) else { return Self::default() };
+                    let Ok(table) = serde_json::from_str::<CatalogTable>(json) else {
+                        return Self::default();
+                    };
                     catalog.tables.insert(table.oid, table);
                 }
                 _ => return Self::default(),
@@ -94,7 +96,7 @@ impl Catalog {
         }
         for (&oid, table) in &catalog.tables {
             for name in table.indexes.iter().chain([&table.name]) {
-                catalog.named.entry(name.clone()).or_default().push(oid);
+                catalog.by_name.entry(name.clone()).or_default().push(oid);
             }
             for parent in &table.parents {
                 catalog.children.entry(*parent).or_default().push(oid);
@@ -107,20 +109,20 @@ impl Catalog {
     }
 
     /// Returns the tables with this name. Without a schema, all schemas are searched.
-    pub(super) fn find(&self, schema: Option<&str>, name: &str) -> Vec<&Table> {
-        let tables = self.named.get(name).into_iter().flatten().filter_map(|oid| self.tables.get(oid));
+    pub(super) fn find_tables(&self, schema: Option<&str>, name: &str) -> Vec<&CatalogTable> {
+        let tables = self.by_name.get(name).into_iter().flatten().filter_map(|oid| self.tables.get(oid));
         tables.filter(|it| schema.is_none_or(|schema| it.schema == schema)).collect()
     }
 
     /// Returns the table and all tables that share rows with it through partitioning or inheritance.
-    pub(super) fn family(&self, oid: Oid) -> BTreeSet<Oid> {
+    pub(super) fn inheritance_family(&self, oid: Oid) -> BTreeSet<Oid> {
         let below = reachable([oid].into(), |it| self.children.get(&it));
         reachable(below, |it| self.tables.get(&it).map(|table| &table.parents))
     }
 
     /// Returns the tables that `CASCADE` may affect, starting from this one.
-    pub(super) fn cascade(&self, oid: Oid) -> BTreeSet<Oid> {
-        let mut reached = self.family(oid);
+    pub(super) fn cascade_targets(&self, oid: Oid) -> BTreeSet<Oid> {
+        let mut reached = self.inheritance_family(oid);
         loop {
             let dependents = reachable(reached.clone(), |it| self.dependents.get(&it));
             let wider = reachable(dependents, |it| self.children.get(&it));

@@ -1,11 +1,12 @@
 //! Fuzz entry point for SQL analysis.
 
 use crate::{
-    Catalog, STACK_BYTES, before_first_value,
-    lexer::{Connection, Kind, Lexer},
-    outline::Outline,
-    resolve::resolve,
-    strip::strip,
+    STACK_BYTES, SqlCatalog,
+    lexer::{SettingsTracking, SqlLexer, SqlTokenKind},
+    outline::SqlOutline,
+    resolve::resolve_outline,
+    strip::strip_literals,
+    truncate_before_first_value,
 };
 
 /// Checks that stripping keeps every token except literals, and that the result can be parsed and resolved.
@@ -16,16 +17,18 @@ use crate::{
 pub fn sql(data: &[u8]) {
     let text = String::from_utf8_lossy(data);
     let (mut stripped, mut cautious) = (String::new(), String::new());
-    let outcome = strip(&text, Connection::Watched, &mut stripped);
-    if strip(&text, Connection::Unseen, &mut cautious).is_ok() {
+    let outcome = strip_literals(&text, SettingsTracking::Tracked, &mut stripped);
+    if strip_literals(&text, SettingsTracking::Untracked, &mut cautious).is_ok() {
         assert_eq!((outcome, &stripped), (Ok(()), &cautious));
     }
-    assert!(stripped.starts_with(before_first_value(&stripped).trim_end_matches('…')));
+    assert!(stripped.starts_with(truncate_before_first_value(&stripped).trim_end_matches('…')));
     if outcome.is_err() {
         return;
     }
     assert_eq!(tokens(&text), tokens(&stripped), "{stripped}");
-    let read = move || resolve(&Outline::read(&stripped, Connection::Watched), Some(&catalog())).statement;
+    let read = move || {
+        resolve_outline(&SqlOutline::parse(&stripped, SettingsTracking::Tracked), Some(&catalog())).statement
+    };
     let thread = std::thread::Builder::new().stack_size(STACK_BYTES).spawn(read).expect("a thread starts");
     let statement = thread.join().expect("reading does not panic");
     assert!(statement.writes.is_subset(&statement.tables));
@@ -34,15 +37,15 @@ pub fn sql(data: &[u8]) {
     }
 }
 
-fn tokens(text: &str) -> Vec<(Kind, String)> {
-    let mut lexer = Lexer::new(text, Connection::Watched).expect("it was split before");
-    let tokens = std::iter::from_fn(|| lexer.token().expect("it was split before"));
-    let is_literal = |kind| matches!(kind, Kind::String | Kind::Number);
+fn tokens(text: &str) -> Vec<(SqlTokenKind, String)> {
+    let mut lexer = SqlLexer::new(text, SettingsTracking::Tracked).expect("it was split before");
+    let tokens = std::iter::from_fn(|| lexer.next_token().expect("it was split before"));
+    let is_literal = |kind| matches!(kind, SqlTokenKind::String | SqlTokenKind::Number);
     tokens.map(|it| (it.kind, if is_literal(it.kind) { String::new() } else { it.value() })).collect()
 }
 
-pub(super) fn catalog() -> Catalog {
-    Catalog::from_rows(rows())
+pub(super) fn catalog() -> SqlCatalog {
+    SqlCatalog::from_rows(rows())
 }
 
 pub(super) fn rows() -> Vec<Vec<String>> {

@@ -1,9 +1,9 @@
 //! Functions and tables of PostgreSQL and its bundled extensions that access data which the statement does not name.
 
-use gate_policy::Statement;
+use gate_policy::AnalyzedStatement;
 
 /// Name prefixes of the functions that run SQL, or read a table or file, given as an argument.
-const FUNCTIONS: [&str; 27] = [
+const INDIRECT_FUNCTION_PREFIXES: [&str; 27] = [
     "bt_page_items",
     "connectby",
     "crosstab",
@@ -33,15 +33,15 @@ const FUNCTIONS: [&str; 27] = [
     "xpath_table",
 ];
 /// These tables contain values from other tables.
-const STATISTICS: [&str; 5] =
+const STATISTICS_TABLES: [&str; 5] =
     ["pg_statistic", "pg_statistic_ext_data", "pg_stats", "pg_stats_ext", "pg_stats_ext_exprs"];
 
 /// Returns why the statement may access more than its sets of tables and columns list.
-pub fn reason(statement: &Statement) -> Option<String> {
+pub fn opaque_reason(statement: &AnalyzedStatement) -> Option<String> {
     if let Some(function) = statement.functions.iter().find(|it| is_indirect(it)) {
         return Some(format!("`{function}` runs SQL, or reads tables or files, that a value names"));
     }
-    if let Some(table) = statement.tables.iter().find(|it| shows_others(it)) {
+    if let Some(table) = statement.tables.iter().find(|it| exposes_other_tables(it)) {
         return Some(format!("`{table}` shows values of other tables"));
     }
     let table = statement.writes.iter().find(|it| it.starts_with("pg_catalog."))?;
@@ -49,15 +49,15 @@ pub fn reason(statement: &Statement) -> Option<String> {
 }
 
 pub fn is_indirect(function: &str) -> bool {
-    FUNCTIONS.iter().any(|it| function.starts_with(it))
+    INDIRECT_FUNCTION_PREFIXES.iter().any(|it| function.starts_with(it))
 }
 
 /// Whether an unqualified name is assumed to be a `pg_catalog` table when no catalog is loaded.
 pub fn is_system_table(name: &str) -> bool {
-    name == "pg_authid" || STATISTICS.contains(&name) || policy::SCHEMA_CATALOGS.contains(&name)
+    name == "pg_authid" || STATISTICS_TABLES.contains(&name) || policy::SCHEMA_CATALOGS.contains(&name)
 }
 
-fn shows_others(table: &str) -> bool {
+fn exposes_other_tables(table: &str) -> bool {
     table.contains(".pg_toast_")
-        || table.strip_prefix("pg_catalog.").is_some_and(|it| STATISTICS.contains(&it))
+        || table.strip_prefix("pg_catalog.").is_some_and(|it| STATISTICS_TABLES.contains(&it))
 }

@@ -4,21 +4,21 @@
 use std::borrow::Cow;
 
 /// PostgreSQL truncates longer names, and rejects longer operators.
-const NAME_BYTES: usize = 63;
+const MAX_NAME_BYTES: usize = 63;
 /// Replaces a number in a stripped text. It is not valid SQL, so it cannot be confused with anything else.
-pub const NUMBER: &str = "$?";
+pub const NUMBER_PLACEHOLDER: &str = "$?";
 
 /// Whether the gate tracks `client_encoding` and `standard_conforming_strings` on the connection that runs the SQL.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Connection {
+pub enum SettingsTracking {
     #[default]
-    Unseen,
+    Untracked,
     /// A text that depends on these settings only runs while they are `UTF8` and `on`.
-    Watched,
+    Tracked,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
+pub enum SqlTokenKind {
     /// A keyword or an unquoted identifier.
     Word,
     Quoted,
@@ -26,16 +26,16 @@ pub enum Kind {
     Number,
     Parameter,
     /// An operator or punctuation.
-    Mark,
+    Symbol,
 }
 
 #[derive(Clone, Debug)]
-pub struct Token<'a> {
-    pub kind: Kind,
+pub struct SqlToken<'a> {
+    pub kind: SqlTokenKind,
     /// As written, except that a name with Unicode escapes is decoded.
     pub text: Cow<'a, str>,
     /// Whether whitespace or a comment precedes the token.
-    pub is_spaced: bool,
+    pub has_leading_space: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -43,92 +43,99 @@ pub enum LexError {
     #[error("a string, a quoted name or a comment does not end")]
     Unterminated,
     #[error("a letter follows a number or a parameter without a space")]
-    Junk,
+    TrailingJunk,
     #[error("it has a character or an operator that SQL does not have")]
-    Stray,
+    InvalidCharacter,
     #[error("a quoted name is empty, or a Unicode escape is invalid")]
-    Name,
+    InvalidName,
     #[error("where a string ends depends on settings of the connection; write its backslash as `chr(92)`")]
     Ambiguous,
 }
 
-pub struct Lexer<'a> {
+pub struct SqlLexer<'a> {
     text: &'a str,
-    at: usize,
-    connection: Connection,
+    position: usize,
+    connection: SettingsTracking,
 }
 
-impl<'a> Lexer<'a> {
-    pub fn new(text: &'a str, connection: Connection) -> Result<Self, LexError> {
+impl<'a> SqlLexer<'a> {
+    pub fn new(text: &'a str, connection: SettingsTracking) -> Result<Self, LexError> {
         // A driver written in C would truncate the text at a NUL byte.
         if memchr::memchr(0, text.as_bytes()).is_some() {
-            return Err(LexError::Stray);
+            return Err(LexError::InvalidCharacter);
         }
-        Ok(Self { text, at: 0, connection })
+        Ok(Self { text, position: 0, connection })
     }
 
-    pub fn token(&mut self) -> Result<Option<Token<'a>>, LexError> {
-        let before = self.at;
+    pub fn next_token(&mut self) -> Result<Option<SqlToken<'a>>, LexError> {
+        let before = self.position;
         self.skip_space()?;
-        let (start, is_spaced) = (self.at, self.at > before);
-        let kind = match (self.byte(0), self.byte(1)) {
+        let (start, is_spaced) = (self.position, self.position > before);
+        let kind = match (self.peek(0), self.peek(1)) {
             (0, _) => return Ok(None),
-            (b'\'', _) => self.string(0, false)?,
-            (b'e' | b'E', b'\'') => self.string(1, true)?,
-            (b'b' | b'B' | b'x' | b'X' | b'n' | b'N', b'\'') => self.string(1, false)?,
-            (b'u' | b'U', b'&') if self.byte(2) == b'\'' => {
-                self.string(2, false)?;
+            (b'\'', _) => self.lex_string(0, false)?,
+            (b'e' | b'E', b'\'') => self.lex_string(1, true)?,
+            (b'b' | b'B' | b'x' | b'X' | b'n' | b'N', b'\'') => self.lex_string(1, false)?,
+            (b'u' | b'U', b'&') if self.peek(2) == b'\'' => {
+                self.lex_string(2, false)?;
                 self.escape_character()?;
-                Kind::String
+                SqlTokenKind::String
             }
-            (b'u' | b'U', b'&') if self.byte(2) == b'"' => {
-                self.at += 2;
-                self.quoted()?;
-                let inside = self.text[start + 3..self.at - 1].replace("\"\"", "\"");
-                let name = decode(&inside, self.escape_character()?).ok_or(LexError::Name)?;
+            (b'u' | b'U', b'&') if self.peek(2) == b'"' => {
+                self.position += 2;
+                self.lex_quoted_name()?;
+                let inside = self.text[start + 3..self.position - 1].replace("\"\"", "\"");
+                let name =
+                    decode_unicode_escapes(&inside, self.escape_character()?).ok_or(LexError::InvalidName)?;
                 let text = format!("\"{}\"", name.replace('"', "\"\"")).into();
-                return Ok(Some(Token { kind: Kind::Quoted, text, is_spaced }));
+                return Ok(Some(SqlToken { kind: SqlTokenKind::Quoted, text, has_leading_space: is_spaced }));
             }
-            (b'"', _) => self.quoted()?,
-            (b'0'..=b'9', _) | (b'.', b'0'..=b'9') => self.number()?,
+            (b'"', _) => self.lex_quoted_name()?,
+            (b'0'..=b'9', _) | (b'.', b'0'..=b'9') => self.lex_number()?,
             (b'$', b'0'..=b'9') => {
-                self.at += 1;
-                self.skip(|it| it.is_ascii_digit());
-                self.end_of_digits(Kind::Parameter)?
+                self.position += 1;
+                self.skip_while(|it| it.is_ascii_digit());
+                self.reject_trailing_junk(SqlTokenKind::Parameter)?
             }
-            (b'$', b'?') => self.take(NUMBER.len(), Kind::Number),
-            (b'$', _) => self.dollar_string()?,
-            (b'.', b'.') => return Err(LexError::Stray),
-            (b':', b':' | b'=') => self.take(2, Kind::Mark),
-            (b',' | b'(' | b')' | b'[' | b']' | b'.' | b';' | b':', _) => self.take(1, Kind::Mark),
+            (b'$', b'?') => self.consume(NUMBER_PLACEHOLDER.len(), SqlTokenKind::Number),
+            (b'$', _) => self.lex_dollar_string()?,
+            (b'.', b'.') => return Err(LexError::InvalidCharacter),
+            (b':', b':' | b'=') => self.consume(2, SqlTokenKind::Symbol),
+            (b',' | b'(' | b')' | b'[' | b']' | b'.' | b';' | b':', _) => {
+                self.consume(1, SqlTokenKind::Symbol)
+            }
             (first, _) if begins_word(first) => {
-                self.skip(continues_word);
-                Kind::Word
+                self.skip_while(continues_word);
+                SqlTokenKind::Word
             }
-            _ => self.operator()?,
+            _ => self.lex_operator()?,
         };
-        Ok(Some(Token { kind, text: self.text[start..self.at].into(), is_spaced }))
+        Ok(Some(SqlToken {
+            kind,
+            text: self.text[start..self.position].into(),
+            has_leading_space: is_spaced,
+        }))
     }
 
     /// Returns the offset where the last token ends.
     pub const fn offset(&self) -> usize {
-        self.at
+        self.position
     }
 
     fn skip_space(&mut self) -> Result<(), LexError> {
         loop {
             self.skip_blanks();
-            if (self.byte(0), self.byte(1)) != (b'/', b'*') {
+            if (self.peek(0), self.peek(1)) != (b'/', b'*') {
                 return Ok(());
             }
-            self.at += 2;
+            self.position += 2;
             let mut depth = 1_usize;
             while depth > 0 {
-                match (self.byte(0), self.byte(1)) {
+                match (self.peek(0), self.peek(1)) {
                     (0, _) => return Err(LexError::Unterminated),
-                    (b'/', b'*') => (depth, self.at) = (depth + 1, self.at + 2),
-                    (b'*', b'/') => (depth, self.at) = (depth - 1, self.at + 2),
-                    _ => self.at += 1,
+                    (b'/', b'*') => (depth, self.position) = (depth + 1, self.position + 2),
+                    (b'*', b'/') => (depth, self.position) = (depth - 1, self.position + 2),
+                    _ => self.position += 1,
                 }
             }
         }
@@ -138,45 +145,45 @@ impl<'a> Lexer<'a> {
     fn skip_blanks(&mut self) -> bool {
         let mut has_newline = false;
         loop {
-            match self.byte(0) {
-                b' ' | b'\t' | 0x0b | 0x0c => self.at += 1,
-                b'\n' | b'\r' => (has_newline, self.at) = (true, self.at + 1),
-                b'-' if self.byte(1) == b'-' => self.skip(|it| !matches!(it, b'\n' | b'\r')),
+            match self.peek(0) {
+                b' ' | b'\t' | 0x0b | 0x0c => self.position += 1,
+                b'\n' | b'\r' => (has_newline, self.position) = (true, self.position + 1),
+                b'-' if self.peek(1) == b'-' => self.skip_while(|it| !matches!(it, b'\n' | b'\r')),
                 _ => return has_newline,
             }
         }
     }
 
-    fn string(&mut self, prefix: usize, has_escapes: bool) -> Result<Kind, LexError> {
-        let start = self.at + prefix;
+    fn lex_string(&mut self, prefix: usize, has_escapes: bool) -> Result<SqlTokenKind, LexError> {
+        let start = self.position + prefix;
         let end = self.end_of_string(start, has_escapes).ok_or(LexError::Unterminated)?;
         let inside = &self.text.as_bytes()[start..end];
-        if self.connection == Connection::Unseen && memchr::memchr(b'\\', inside).is_some() {
+        if self.connection == SettingsTracking::Untracked && memchr::memchr(b'\\', inside).is_some() {
             // In encodings such as SJIS, a backslash may be the second half of a character.
             let may_be_swallowed = inside.windows(2).any(|pair| !pair[0].is_ascii() && pair[1] == b'\\');
             if may_be_swallowed || self.end_of_string(start, true) != Some(end) {
                 return Err(LexError::Ambiguous);
             }
         }
-        self.at = end;
-        Ok(Kind::String)
+        self.position = end;
+        Ok(SqlTokenKind::String)
     }
 
     fn end_of_string(&self, quote: usize, has_escapes: bool) -> Option<usize> {
-        let mut ahead = Self { at: quote + 1, ..*self };
+        let mut ahead = Self { position: quote + 1, ..*self };
         loop {
-            ahead.at += memchr::memchr2(b'\'', b'\\', self.text.as_bytes().get(ahead.at..)?)?;
-            match (ahead.byte(0), ahead.byte(1)) {
-                (b'\\', _) => ahead.at += 1 + usize::from(has_escapes),
-                (_, b'\'') => ahead.at += 2,
+            ahead.position += memchr::memchr2(b'\'', b'\\', self.text.as_bytes().get(ahead.position..)?)?;
+            match (ahead.peek(0), ahead.peek(1)) {
+                (b'\\', _) => ahead.position += 1 + usize::from(has_escapes),
+                (_, b'\'') => ahead.position += 2,
                 _ => {
-                    ahead.at += 1;
-                    let end = ahead.at;
+                    ahead.position += 1;
+                    let end = ahead.position;
                     // A string can continue on a later line, with the same kind of escapes.
-                    if !ahead.skip_blanks() || ahead.byte(0) != b'\'' {
+                    if !ahead.skip_blanks() || ahead.peek(0) != b'\'' {
                         return Some(end);
                     }
-                    ahead.at += 1;
+                    ahead.position += 1;
                 }
             }
         }
@@ -186,91 +193,95 @@ impl<'a> Lexer<'a> {
     fn escape_character(&mut self) -> Result<char, LexError> {
         let mut ahead = Self { ..*self };
         ahead.skip_space()?;
-        let start = ahead.at;
-        ahead.skip(continues_word);
-        if !self.text[start..ahead.at].eq_ignore_ascii_case("uescape") {
+        let start = ahead.position;
+        ahead.skip_while(continues_word);
+        if !self.text[start..ahead.position].eq_ignore_ascii_case("uescape") {
             return Ok('\\');
         }
         ahead.skip_space()?;
-        let (start, escape) = (ahead.at, ahead.byte(1));
+        let (start, escape) = (ahead.position, ahead.peek(1));
         let is_allowed =
             escape.is_ascii_graphic() && !escape.is_ascii_hexdigit() && !b"+'\"".contains(&escape);
-        if ahead.byte(0) != b'\'' || !is_allowed {
-            return Err(LexError::Name);
+        if ahead.peek(0) != b'\'' || !is_allowed {
+            return Err(LexError::InvalidName);
         }
-        ahead.string(0, false)?;
-        self.at = ahead.at;
-        if ahead.at == start + 3 { Ok(char::from(escape)) } else { Err(LexError::Name) }
+        ahead.lex_string(0, false)?;
+        self.position = ahead.position;
+        if ahead.position == start + 3 { Ok(char::from(escape)) } else { Err(LexError::InvalidName) }
     }
 
-    fn quoted(&mut self) -> Result<Kind, LexError> {
-        let start = self.at;
-        while self.byte(0) == b'"' {
-            let rest = &self.text.as_bytes()[self.at + 1..];
-            self.at += memchr::memchr(b'"', rest).ok_or(LexError::Unterminated)? + 2;
+    fn lex_quoted_name(&mut self) -> Result<SqlTokenKind, LexError> {
+        let start = self.position;
+        while self.peek(0) == b'"' {
+            let rest = &self.text.as_bytes()[self.position + 1..];
+            self.position += memchr::memchr(b'"', rest).ok_or(LexError::Unterminated)? + 2;
         }
-        if self.at == start + 2 { Err(LexError::Name) } else { Ok(Kind::Quoted) }
+        if self.position == start + 2 { Err(LexError::InvalidName) } else { Ok(SqlTokenKind::Quoted) }
     }
 
-    fn dollar_string(&mut self) -> Result<Kind, LexError> {
-        let start = self.at;
-        self.at += 1;
-        self.skip(|it| it != b'$' && continues_word(it));
-        if self.byte(0) != b'$' {
-            return Err(LexError::Stray);
+    fn lex_dollar_string(&mut self) -> Result<SqlTokenKind, LexError> {
+        let start = self.position;
+        self.position += 1;
+        self.skip_while(|it| it != b'$' && continues_word(it));
+        if self.peek(0) != b'$' {
+            return Err(LexError::InvalidCharacter);
         }
-        let (tag, rest) = self.text.as_bytes()[start..].split_at(self.at + 1 - start);
+        let (tag, rest) = self.text.as_bytes()[start..].split_at(self.position + 1 - start);
         let inside = memchr::memmem::find(rest, tag).ok_or(LexError::Unterminated)?;
-        Ok(self.take(1 + inside + tag.len(), Kind::String))
+        Ok(self.consume(1 + inside + tag.len(), SqlTokenKind::String))
     }
 
-    fn number(&mut self) -> Result<Kind, LexError> {
-        let radix = match (self.byte(0), self.byte(1).to_ascii_lowercase()) {
+    fn lex_number(&mut self) -> Result<SqlTokenKind, LexError> {
+        let radix = match (self.peek(0), self.peek(1).to_ascii_lowercase()) {
             (b'0', b'x') => 16,
             (b'0', b'o') => 8,
             (b'0', b'b') => 2,
             _ => 10,
         };
         if radix != 10 {
-            self.at += 2;
-            return if self.digits(radix) { self.end_of_digits(Kind::Number) } else { Err(LexError::Junk) };
+            self.position += 2;
+            return if self.skip_digits(radix) {
+                self.reject_trailing_junk(SqlTokenKind::Number)
+            } else {
+                Err(LexError::TrailingJunk)
+            };
         }
-        self.digits(10);
-        if self.byte(0) == b'.' && self.byte(1) != b'.' {
-            self.at += 1;
-            if self.byte(0).is_ascii_digit() {
-                self.digits(10);
+        self.skip_digits(10);
+        if self.peek(0) == b'.' && self.peek(1) != b'.' {
+            self.position += 1;
+            if self.peek(0).is_ascii_digit() {
+                self.skip_digits(10);
             }
         }
-        let sign = usize::from(matches!(self.byte(1), b'+' | b'-'));
-        if matches!(self.byte(0), b'e' | b'E') && self.byte(1 + sign).is_ascii_digit() {
-            self.at += 1 + sign;
-            self.digits(10);
+        let sign = usize::from(matches!(self.peek(1), b'+' | b'-'));
+        if matches!(self.peek(0), b'e' | b'E') && self.peek(1 + sign).is_ascii_digit() {
+            self.position += 1 + sign;
+            self.skip_digits(10);
         }
-        self.end_of_digits(Kind::Number)
+        self.reject_trailing_junk(SqlTokenKind::Number)
     }
 
     /// Consumes digits, and returns whether there were any.
-    fn digits(&mut self, radix: u32) -> bool {
-        let start = self.at;
+    fn skip_digits(&mut self, radix: u32) -> bool {
+        let start = self.position;
         loop {
-            let underscore = usize::from(self.byte(0) == b'_');
-            if !char::from(self.byte(underscore)).is_digit(radix) {
-                return self.at > start;
+            let underscore = usize::from(self.peek(0) == b'_');
+            if !char::from(self.peek(underscore)).is_digit(radix) {
+                return self.position > start;
             }
-            self.at += underscore + 1;
+            self.position += underscore + 1;
         }
     }
 
     /// Rejects input such as `1from`, which is two tokens only up to PostgreSQL 14.
-    fn end_of_digits(&self, kind: Kind) -> Result<Kind, LexError> {
-        if continues_word(self.byte(0)) { Err(LexError::Junk) } else { Ok(kind) }
+    fn reject_trailing_junk(&self, kind: SqlTokenKind) -> Result<SqlTokenKind, LexError> {
+        if continues_word(self.peek(0)) { Err(LexError::TrailingJunk) } else { Ok(kind) }
     }
 
-    fn operator(&mut self) -> Result<Kind, LexError> {
+    fn lex_operator(&mut self) -> Result<SqlTokenKind, LexError> {
         let (mut length, mut may_end_in_sign) = (0, false);
         loop {
-            match (self.byte(length), self.byte(length + 1)) {
+            match (self.peek(length), self.peek(length + 1)) {
                 (b'-', b'-') | (b'/', b'*') => break,
                 (b'+' | b'-' | b'*' | b'/' | b'<' | b'>' | b'=', _) => {}
                 (b'~' | b'!' | b'@' | b'#' | b'%' | b'^' | b'&' | b'|' | b'`' | b'?', _) => {
@@ -280,40 +291,42 @@ impl<'a> Lexer<'a> {
             }
             length += 1;
         }
-        if !(1..=NAME_BYTES).contains(&length) {
-            return Err(LexError::Stray);
+        if !(1..=MAX_NAME_BYTES).contains(&length) {
+            return Err(LexError::InvalidCharacter);
         }
-        while !may_end_in_sign && length > 1 && matches!(self.byte(length - 1), b'+' | b'-') {
+        while !may_end_in_sign && length > 1 && matches!(self.peek(length - 1), b'+' | b'-') {
             length -= 1;
         }
-        Ok(self.take(length, Kind::Mark))
+        Ok(self.consume(length, SqlTokenKind::Symbol))
     }
 
-    fn take(&mut self, length: usize, kind: Kind) -> Kind {
-        self.at += length;
+    fn consume(&mut self, length: usize, kind: SqlTokenKind) -> SqlTokenKind {
+        self.position += length;
         kind
     }
 
-    fn skip(&mut self, predicate: impl Fn(u8) -> bool) {
-        let rest = &self.text.as_bytes()[self.at..];
-        self.at += rest.iter().position(|it| !predicate(*it)).unwrap_or(rest.len());
+    fn skip_while(&mut self, predicate: impl Fn(u8) -> bool) {
+        let rest = &self.text.as_bytes()[self.position..];
+        self.position += rest.iter().position(|it| !predicate(*it)).unwrap_or(rest.len());
     }
 
     /// Returns 0 past the end of the text.
-    fn byte(&self, ahead: usize) -> u8 {
-        self.text.as_bytes().get(self.at + ahead).copied().unwrap_or(0)
+    fn peek(&self, ahead: usize) -> u8 {
+        self.text.as_bytes().get(self.position + ahead).copied().unwrap_or(0)
     }
 }
 
-impl Token<'_> {
+impl SqlToken<'_> {
     /// Returns an identifier as the catalog stores it, and any other token unchanged.
     pub fn value(&self) -> String {
         let mut name = match self.kind {
-            Kind::Word => self.text.to_ascii_lowercase(),
-            Kind::Quoted => self.text[1..self.text.len() - 1].replace("\"\"", "\""),
-            Kind::String | Kind::Number | Kind::Parameter | Kind::Mark => return self.text.to_string(),
+            SqlTokenKind::Word => self.text.to_ascii_lowercase(),
+            SqlTokenKind::Quoted => self.text[1..self.text.len() - 1].replace("\"\"", "\""),
+            SqlTokenKind::String | SqlTokenKind::Number | SqlTokenKind::Parameter | SqlTokenKind::Symbol => {
+                return self.text.to_string();
+            }
         };
-        while name.len() > NAME_BYTES {
+        while name.len() > MAX_NAME_BYTES {
             name.pop();
         }
         name
@@ -329,7 +342,7 @@ fn continues_word(byte: u8) -> bool {
 }
 
 /// Decodes the content of `U&"…"`, where two escapes may form a surrogate pair.
-fn decode(mut rest: &str, escape: char) -> Option<String> {
+fn decode_unicode_escapes(mut rest: &str, escape: char) -> Option<String> {
     let mut units = Vec::new();
     while let Some((before, after)) = rest.split_once(escape) {
         units.extend(before.encode_utf16());

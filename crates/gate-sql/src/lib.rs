@@ -1,7 +1,7 @@
 //! Analyzes what a SQL text does: `strip` removes the literals, `outline` parses the rest, and `resolve` looks up its
 //! names.
 //!
-//! The sets of a [`Statement`] may contain too much, but never too little. Where that cannot be guaranteed, the
+//! The sets of a [`AnalyzedStatement`] may contain too much, but never too little. Where that cannot be guaranteed, the
 //! statement is opaque. Implicit work of the database is not analyzed: function bodies, triggers, defaults and foreign
 //! key actions.
 
@@ -10,11 +10,11 @@ mod catalog;
 #[cfg(any(test, feature = "fuzz"))]
 pub mod fuzz;
 mod indirect;
-mod lasting;
 mod lexer;
 mod outline;
 mod redact;
 mod resolve;
+mod resumable;
 mod shorten;
 mod strip;
 #[cfg(test)]
@@ -30,14 +30,14 @@ use std::{
     time::Duration,
 };
 
-use cache::{Cache, Entry, Validity};
-pub use catalog::{Catalog, CatalogQuery};
-use gate_policy::{Cause, Refusal, SqlDepth, Statement};
-pub use lasting::Lasting;
-use lexer::Connection;
-use outline::Outline;
+use cache::{CacheValidity, CachedStatement, StatementCache};
+pub use catalog::{CatalogQuery, SqlCatalog};
+use gate_policy::{AnalyzedStatement, Refusal, RefusalCause, SqlDepth};
+use lexer::SettingsTracking;
+use outline::SqlOutline;
 use redact::ELLIPSIS;
-pub use redact::before_first_value;
+pub use redact::truncate_before_first_value;
+pub use resumable::ResumableStatements;
 use tokio::{
     sync::{Mutex, Semaphore, oneshot},
     time::Instant,
@@ -50,86 +50,86 @@ const SHORT_TEXT_BYTES: usize = 64 << 10;
 const CATALOG_TTL: Duration = Duration::from_secs(10);
 /// A catalog is used up to this age while a newer one is loading or fails to load.
 const CATALOG_MAX_AGE: Duration = Duration::from_secs(60);
-const LOAD_RETRY: Duration = Duration::from_secs(1);
+const CATALOG_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Enough for the deepest tree that `shorten` allows. Only the pages that are touched use memory.
 const STACK_BYTES: usize = 128 << 20;
 
-static THREADS: Semaphore = Semaphore::const_new(4);
+static PARSER_PERMITS: Semaphore = Semaphore::const_new(4);
 static NEXT_ID: AtomicU64 = AtomicU64::new(1);
 
 thread_local!(static STRIPPED: RefCell<String> = const { RefCell::new(String::new()) });
 
 /// Analyzes and caches the SQL of one database. By default it assumes nothing about the connection that runs the SQL.
 #[derive(Default)]
-pub struct Reader {
-    connection: Connection,
-    state: RwLock<State>,
+pub struct SqlAnalyzer {
+    connection: SettingsTracking,
+    state: RwLock<AnalyzerState>,
     /// Held while the whole catalog is loaded.
     loading: Mutex<()>,
 }
 
 #[derive(Default)]
-struct State {
-    /// The results of [`Reader::read`].
-    resolved: Cache,
-    /// The results of [`Reader::parse`].
-    parsed: Cache,
-    loaded: Option<Loaded>,
+struct AnalyzerState {
+    /// The results of [`SqlAnalyzer::read`].
+    resolved: StatementCache,
+    /// The results of [`SqlAnalyzer::parse`].
+    parsed: StatementCache,
+    loaded: Option<LoadedCatalog>,
 }
 
 #[derive(Clone)]
-struct Loaded {
-    catalog: Arc<Catalog>,
+struct LoadedCatalog {
+    catalog: Arc<SqlCatalog>,
     /// Changes only when the catalog does.
     version: u64,
-    began: Instant,
-    due: Instant,
+    requested_at: Instant,
+    refresh_at: Instant,
 }
 
-impl Reader {
+impl SqlAnalyzer {
     /// Creates an analyzer for connections with one caller each, where a text that depends on `client_encoding` or
     /// `standard_conforming_strings` only runs while they are `UTF8` and `on`. On such connections, `'\'`, changes to
-    /// the two settings, `EXECUTE` and `FETCH` are not opaque. See [`Lasting`].
+    /// the two settings, `EXECUTE` and `FETCH` are not opaque. See [`ResumableStatements`].
     #[must_use]
-    pub fn watched() -> Self {
-        Self { connection: Connection::Watched, ..Self::default() }
+    pub fn for_tracked_connections() -> Self {
+        Self { connection: SettingsTracking::Tracked, ..Self::default() }
     }
 
     /// Only strips the literals, for records that need no verdict. Sets only `text`, never fails and takes no lock. The
     /// text is not parsed, so record it with `Session::record_sql`, which truncates what the server
     /// could not parse.
     #[must_use]
-    pub fn read_without_catalog(&self, text: &str) -> Arc<Statement> {
+    pub fn strip_only(&self, text: &str) -> Arc<AnalyzedStatement> {
         let text = STRIPPED.with_borrow_mut(|stripped| {
             stripped.clear();
             // Without a verdict, nothing checks the connection's encoding or `standard_conforming_strings`.
-            match strip::strip_up_to(SHORT_TEXT_BYTES, text, Connection::Unseen, stripped) {
+            match strip::strip_up_to(SHORT_TEXT_BYTES, text, SettingsTracking::Untracked, stripped) {
                 Ok(()) if stripped.len() <= SHORT_TEXT_BYTES => stripped.as_str().into(),
-                Ok(()) => truncated(&std::mem::take(stripped)),
-                Err(_) => before_first_value(&truncated(stripped)),
+                Ok(()) => truncate_text(&std::mem::take(stripped)),
+                Err(_) => truncate_before_first_value(&truncate_text(stripped)),
             }
         });
-        Arc::new(Statement { depth: SqlDepth::Stripped, text, ..Statement::default() })
+        Arc::new(AnalyzedStatement { depth: SqlDepth::Stripped, text, ..AnalyzedStatement::default() })
     }
 
-    /// Returns the cached result of [`Self::read`], or `None` if there is none or the catalog is due for a refresh.
-    pub fn known(&self, text: &str) -> Option<Arc<Statement>> {
+    /// Returns the cached result of [`Self::analyze`], or `None` if there is none or the catalog is due for a refresh.
+    pub fn cached_analysis(&self, text: &str) -> Option<Arc<AnalyzedStatement>> {
         self.find_cached(text, |state| &state.resolved)
     }
 
     /// The cached result of [`Self::parse`].
-    pub fn known_parsed(&self, text: &str) -> Option<Arc<Statement>> {
+    pub fn cached_parse(&self, text: &str) -> Option<Arc<AnalyzedStatement>> {
         self.find_cached(text, |state| &state.parsed)
     }
 
-    /// Like [`Self::read`], but without a catalog. The result shows whether the text is opaque, but not which tables it
+    /// Like [`Self::analyze`], but without a catalog. The result shows whether the text is opaque, but not which tables it
     /// accesses.
     ///
     /// # Errors
     ///
     /// When the text is too long.
-    pub async fn parse(&self, text: &str) -> Result<Arc<Statement>, Refusal> {
-        let (stripped, outline) = match self.outline(text).await? {
+    pub async fn parse(&self, text: &str) -> Result<Arc<AnalyzedStatement>, Refusal> {
+        let (stripped, outline) = match self.strip_and_outline(text).await? {
             Ok(parsed) => parsed,
             Err(opaque) => return Ok(opaque),
         };
@@ -148,13 +148,13 @@ impl Reader {
     /// # Errors
     ///
     /// When the text is too long, or a catalog is needed and cannot be loaded.
-    pub async fn read<F: Future<Output = Result<Catalog, Refusal>>>(
+    pub async fn analyze<F: Future<Output = Result<SqlCatalog, Refusal>>>(
         &self,
         text: &str,
         load: impl Fn(CatalogQuery) -> F,
-    ) -> Result<Arc<Statement>, Refusal> {
+    ) -> Result<Arc<AnalyzedStatement>, Refusal> {
         let requested_at = Instant::now();
-        let (stripped, outline) = match self.outline(text).await? {
+        let (stripped, outline) = match self.strip_and_outline(text).await? {
             Ok(parsed) => parsed,
             Err(opaque) => return Ok(opaque),
         };
@@ -163,47 +163,55 @@ impl Reader {
         }
         let loaded = self.recent_catalog(&load).await?;
         let (statement, validity) = self.resolve(&stripped, &outline, Some(&loaded)).await?;
-        if validity != Validity::Once || loaded.began >= requested_at {
+        if validity != CacheValidity::Once || loaded.requested_at >= requested_at {
             return Ok(statement);
         }
         // The result is cached until the full catalog changes, which happens when its next load includes these names.
         let catalog = Arc::new(load(CatalogQuery::for_outline(&outline)).await?);
-        Ok(self.resolve(&stripped, &outline, Some(&Loaded { catalog, ..loaded })).await?.0)
+        Ok(self.resolve(&stripped, &outline, Some(&LoadedCatalog { catalog, ..loaded })).await?.0)
     }
 
-    fn find_cached(&self, text: &str, cache: fn(&State) -> &Cache) -> Option<Arc<Statement>> {
+    fn find_cached(
+        &self,
+        text: &str,
+        cache: fn(&AnalyzerState) -> &StatementCache,
+    ) -> Option<Arc<AnalyzedStatement>> {
         if text.len() > SHORT_TEXT_BYTES {
             return None;
         }
         STRIPPED.with_borrow_mut(|stripped| {
             stripped.clear();
-            strip::strip(text, self.connection, stripped).ok()?;
+            strip::strip_literals(text, self.connection, stripped).ok()?;
             let state = self.state();
             let entry = cache(&state).get(stripped)?;
-            let is_current =
-                |it: &Loaded| entry.validity == Validity::Catalog(it.version) && Instant::now() < it.due;
+            let is_current = |it: &LoadedCatalog| {
+                entry.validity == CacheValidity::Catalog(it.version) && Instant::now() < it.refresh_at
+            };
             let is_valid =
-                entry.validity == Validity::Always || state.loaded.as_ref().is_some_and(is_current);
+                entry.validity == CacheValidity::Always || state.loaded.as_ref().is_some_and(is_current);
             is_valid.then(|| Arc::clone(&entry.statement))
         })
     }
 
     /// Returns the stripped text and its outline, or an opaque statement if the text cannot be tokenized.
-    async fn outline(&self, text: &str) -> Result<Result<(Arc<str>, Arc<Outline>), Arc<Statement>>, Refusal> {
+    async fn strip_and_outline(
+        &self,
+        text: &str,
+    ) -> Result<Result<(Arc<str>, Arc<SqlOutline>), Arc<AnalyzedStatement>>, Refusal> {
         let connection = self.connection;
         if text.len() > MAX_TEXT_BYTES {
             let message = format!("the SQL text is longer than {} MiB", MAX_TEXT_BYTES >> 20);
             return Err(Refusal::new(
-                Cause::Malformed,
+                RefusalCause::Malformed,
                 message,
                 "send it in parts, or use parameters or `COPY`",
             ));
         }
         let stripped = if text.len() > SHORT_TEXT_BYTES {
             let text = text.to_owned();
-            aside(move || stripped(&text, connection)).await?
+            run_on_parser_thread(move || strip_or_opaque(&text, connection)).await?
         } else {
-            stripped(text, connection)
+            strip_or_opaque(text, connection)
         };
         let stripped = match stripped {
             Ok(stripped) => stripped,
@@ -214,53 +222,54 @@ impl Reader {
             Some(outline) => outline,
             None => {
                 let stripped = Arc::clone(&stripped);
-                aside(move || Arc::new(Outline::read(&stripped, connection))).await?
+                run_on_parser_thread(move || Arc::new(SqlOutline::parse(&stripped, connection))).await?
             }
         };
         Ok(Ok((stripped, outline)))
     }
 
-    async fn recent_catalog<F: Future<Output = Result<Catalog, Refusal>>>(
+    async fn recent_catalog<F: Future<Output = Result<SqlCatalog, Refusal>>>(
         &self,
         load: &impl Fn(CatalogQuery) -> F,
-    ) -> Result<Loaded, Refusal> {
+    ) -> Result<LoadedCatalog, Refusal> {
         let now = Instant::now();
-        let old = self.state().loaded.clone().filter(|it| now < it.began + CATALOG_MAX_AGE);
+        let old = self.state().loaded.clone().filter(|it| now < it.requested_at + CATALOG_MAX_AGE);
         let Some(old) = old else {
             let _loading = self.loading.lock().await;
-            return self.load(now.checked_sub(CATALOG_TTL).unwrap_or(now), load).await;
+            return self.load_catalog(now.checked_sub(CATALOG_TTL).unwrap_or(now), load).await;
         };
-        if now < old.due {
+        if now < old.refresh_at {
             return Ok(old);
         }
         let Ok(_loading) = self.loading.try_lock() else { return Ok(old) };
-        self.load(now, load).await.or_else(|refusal| {
+        self.load_catalog(now, load).await.or_else(|refusal| {
             tracing::warn!(%refusal, "failed to load the catalog; using the previous one");
             if let Some(loaded) = &mut self.state_mut().loaded {
-                loaded.due = (Instant::now() + LOAD_RETRY).min(loaded.began + CATALOG_MAX_AGE);
+                loaded.refresh_at =
+                    (Instant::now() + CATALOG_RETRY_DELAY).min(loaded.requested_at + CATALOG_MAX_AGE);
             }
             Ok(old)
         })
     }
 
     /// Returns a catalog no older than `since`, reusing one that another caller loaded if possible.
-    async fn load<F: Future<Output = Result<Catalog, Refusal>>>(
+    async fn load_catalog<F: Future<Output = Result<SqlCatalog, Refusal>>>(
         &self,
         since: Instant,
         load: &impl Fn(CatalogQuery) -> F,
-    ) -> Result<Loaded, Refusal> {
+    ) -> Result<LoadedCatalog, Refusal> {
         let old = self.state().loaded.clone();
-        if let Some(old) = old.as_ref().filter(|it| it.began >= since) {
+        if let Some(old) = old.as_ref().filter(|it| it.requested_at >= since) {
             return Ok(old.clone());
         }
         let began = Instant::now();
-        let catalog = load(CatalogQuery::whole()).await?;
+        let catalog = load(CatalogQuery::full()).await?;
         let (catalog, version) = match old {
             Some(old) if *old.catalog == catalog => (old.catalog, old.version),
             Some(old) => (Arc::new(catalog), old.version + 1),
             None => (Arc::new(catalog), 0),
         };
-        let loaded = Loaded { catalog, version, began, due: began + CATALOG_TTL };
+        let loaded = LoadedCatalog { catalog, version, requested_at: began, refresh_at: began + CATALOG_TTL };
         self.state_mut().loaded = Some(loaded.clone());
         Ok(loaded)
     }
@@ -268,9 +277,9 @@ impl Reader {
     async fn resolve(
         &self,
         stripped: &Arc<str>,
-        outline: &Arc<Outline>,
-        loaded: Option<&Loaded>,
-    ) -> Result<(Arc<Statement>, Validity), Refusal> {
+        outline: &Arc<SqlOutline>,
+        loaded: Option<&LoadedCatalog>,
+    ) -> Result<(Arc<AnalyzedStatement>, CacheValidity), Refusal> {
         let validity = validity_with(loaded);
         if let Some(entry) = self.state().resolved.get(stripped).filter(|it| it.validity == validity) {
             return Ok((Arc::clone(&entry.statement), validity));
@@ -283,73 +292,77 @@ impl Reader {
         Ok(resolved)
     }
 
-    fn state(&self) -> RwLockReadGuard<'_, State> {
+    fn state(&self) -> RwLockReadGuard<'_, AnalyzerState> {
         self.state.read().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn state_mut(&self) -> RwLockWriteGuard<'_, State> {
+    fn state_mut(&self) -> RwLockWriteGuard<'_, AnalyzerState> {
         self.state.write().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 async fn resolve_entry(
     stripped: &Arc<str>,
-    outline: &Arc<Outline>,
-    loaded: Option<&Loaded>,
-) -> Result<Entry, Refusal> {
+    outline: &Arc<SqlOutline>,
+    loaded: Option<&LoadedCatalog>,
+) -> Result<CachedStatement, Refusal> {
     let (catalog, shared) = (loaded.map(|it| Arc::clone(&it.catalog)), Arc::clone(outline));
     // Other encodings case-fold and truncate non-ASCII names differently.
     let database = catalog.as_ref().and_then(|it| it.database.as_ref());
     let has_encoding_mismatch = !stripped.is_ascii() && database.is_some_and(|it| it.encoding != "UTF8");
-    let mut resolved = aside(move || resolve::resolve(&shared, catalog.as_deref())).await?;
+    let mut resolved =
+        run_on_parser_thread(move || resolve::resolve_outline(&shared, catalog.as_deref())).await?;
     if has_encoding_mismatch {
         resolved.statement.opaque = Some("a name is not ASCII, and the database is not in UTF-8".to_owned());
     }
     let text = if outline.is_unparsed {
-        before_first_value(&truncated(stripped))
+        truncate_before_first_value(&truncate_text(stripped))
     } else if stripped.len() > SHORT_TEXT_BYTES {
-        truncated(stripped)
+        truncate_text(stripped)
     } else {
         Arc::clone(stripped)
     };
-    let validity = if resolved.lacks_name { Validity::Once } else { validity_with(loaded) };
-    Ok(Entry::new(Arc::clone(outline), finish(resolved.statement, text), validity))
+    let validity = if resolved.lacks_name { CacheValidity::Once } else { validity_with(loaded) };
+    Ok(CachedStatement::new(Arc::clone(outline), finish_statement(resolved.statement, text), validity))
 }
 
-fn validity_with(loaded: Option<&Loaded>) -> Validity {
-    loaded.map_or(Validity::Always, |it| Validity::Catalog(it.version))
+fn validity_with(loaded: Option<&LoadedCatalog>) -> CacheValidity {
+    loaded.map_or(CacheValidity::Always, |it| CacheValidity::Catalog(it.version))
 }
 
 /// Strips a text, or returns an opaque statement if it cannot be tokenized.
-fn stripped(text: &str, connection: Connection) -> Result<Arc<str>, Arc<Statement>> {
+fn strip_or_opaque(text: &str, connection: SettingsTracking) -> Result<Arc<str>, Arc<AnalyzedStatement>> {
     let mut stripped = String::new();
-    match strip::strip(text, connection, &mut stripped) {
+    match strip::strip_literals(text, connection, &mut stripped) {
         Ok(()) => Ok(stripped.into()),
         Err(error) => {
-            let opaque = Statement { opaque: Some(error.to_string()), ..Statement::default() };
-            Err(finish(opaque, before_first_value(&truncated(&stripped))))
+            let opaque =
+                AnalyzedStatement { opaque: Some(error.to_string()), ..AnalyzedStatement::default() };
+            Err(finish_statement(opaque, truncate_before_first_value(&truncate_text(&stripped))))
         }
     }
 }
 
-fn truncated(stripped: &str) -> Arc<str> {
+fn truncate_text(stripped: &str) -> Arc<str> {
     format!("{}{ELLIPSIS}", &stripped[..stripped.floor_char_boundary(SHORT_TEXT_BYTES)]).into()
 }
 
-fn finish(statement: Statement, text: Arc<str>) -> Arc<Statement> {
-    Arc::new(Statement { id: NEXT_ID.fetch_add(1, Ordering::Relaxed), text, ..statement })
+fn finish_statement(statement: AnalyzedStatement, text: Arc<str>) -> Arc<AnalyzedStatement> {
+    Arc::new(AnalyzedStatement { id: NEXT_ID.fetch_add(1, Ordering::Relaxed), text, ..statement })
 }
 
 /// Runs `work` on a thread with a large stack. Only a few such threads run at a time.
-async fn aside<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, Refusal> {
+async fn run_on_parser_thread<T: Send + 'static>(
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, Refusal> {
     let failed = |reason: String| {
         Refusal::new(
-            Cause::Unavailable,
+            RefusalCause::Unavailable,
             format!("the gate failed to analyze the SQL: {reason}"),
             "see its log",
         )
     };
-    let permit = THREADS.acquire().await.map_err(|error| failed(error.to_string()))?;
+    let permit = PARSER_PERMITS.acquire().await.map_err(|error| failed(error.to_string()))?;
     let (sender, receiver) = oneshot::channel();
     let thread =
         std::thread::Builder::new().name("sql".to_owned()).stack_size(STACK_BYTES).spawn(move || {

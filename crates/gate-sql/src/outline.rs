@@ -8,17 +8,17 @@ mod query;
 
 use std::collections::BTreeSet;
 
-use crate::{lexer::Connection, shorten, tree::Node};
+use crate::{lexer::SettingsTracking, shorten, tree::SyntaxNode};
 
 /// The schema of temporary tables, for every session.
-pub const TEMPORARY: &str = "pg_temp";
+pub const TEMP_SCHEMA: &str = "pg_temp";
 
 #[derive(Debug, Default)]
-pub struct Outline {
+pub struct SqlOutline {
     pub kinds: BTreeSet<&'static str>,
-    pub mentions: Vec<Mention>,
-    pub scopes: Vec<Scope>,
-    pub references: BTreeSet<Reference>,
+    pub mentions: Vec<TableMention>,
+    pub scopes: Vec<QueryScope>,
+    pub references: BTreeSet<ColumnReference>,
     /// Column aliases that the text defines.
     pub labels: BTreeSet<String>,
     pub functions: BTreeSet<String>,
@@ -31,22 +31,22 @@ pub struct Outline {
 
 /// One occurrence of a table name.
 #[derive(Debug, Default)]
-pub struct Mention {
+pub struct TableMention {
     pub schema: Option<String>,
     pub name: String,
-    pub existence: Existence,
+    pub existence: TableExistence,
     pub is_written: bool,
     /// Objects that depend on the table are changed too.
     pub cascades: bool,
     /// Every column is used.
-    pub is_whole: bool,
+    pub uses_all_columns: bool,
     /// The number of leading columns that an alias list renames.
-    pub renamed: usize,
-    pub assigned: Vec<String>,
+    pub renamed_columns: usize,
+    pub assigned_columns: Vec<String>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Existence {
+pub enum TableExistence {
     #[default]
     Expected,
     /// The statement creates the table. If the name is unqualified, the gate does not know in which schema.
@@ -55,14 +55,14 @@ pub enum Existence {
 
 /// The sources that a query's expressions can refer to, in addition to those of its parent scope.
 #[derive(Debug, Default)]
-pub struct Scope {
+pub struct QueryScope {
     pub parent: Option<usize>,
-    pub sources: Vec<Source>,
+    pub sources: Vec<RowSource>,
 }
 
 /// An item of `FROM`, or the table that is written.
 #[derive(Debug)]
-pub struct Source {
+pub struct RowSource {
     pub name: String,
     /// One mention for a table, and several for a join. None for a subquery or a function, which account for their own
     /// columns.
@@ -71,35 +71,35 @@ pub struct Source {
 
 /// `source.column`, `column`, `source.*` or `*`.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Reference {
+pub struct ColumnReference {
     pub scope: usize,
     pub source: Option<String>,
     pub column: Option<String>,
 }
 
-struct Walker {
-    found: Outline,
-    connection: Connection,
+struct OutlineBuilder {
+    outline: SqlOutline,
+    connection: SettingsTracking,
     /// The names of the `WITH` queries that shadow tables at this point.
-    queries: Vec<String>,
+    cte_names: Vec<String>,
 }
 
-impl Outline {
+impl SqlOutline {
     /// Parses a stripped text. Needs a large stack.
-    pub fn read(stripped: &str, connection: Connection) -> Self {
-        let mut walker = Walker { found: Self::default(), connection, queries: Vec::new() };
-        match shorten::statements(stripped) {
+    pub fn parse(stripped: &str, connection: SettingsTracking) -> Self {
+        let mut walker = OutlineBuilder { outline: Self::default(), connection, cte_names: Vec::new() };
+        match shorten::distinct_statements(stripped) {
             Ok(statements) => {
                 for tokens in statements {
-                    match Node::parse(&tokens) {
-                        Some(root) => walker.root(&root),
-                        None => walker.give_up_parsing("the grammar of PostgreSQL 17 does not accept it"),
+                    match SyntaxNode::parse(&tokens) {
+                        Some(root) => walker.visit_root(&root),
+                        None => walker.mark_unparsed("the grammar of PostgreSQL 17 does not accept it"),
                     }
                 }
             }
-            Err(error) => walker.give_up_parsing(&error.to_string()),
+            Err(error) => walker.mark_unparsed(&error.to_string()),
         }
-        walker.found
+        walker.outline
     }
 
     pub fn needs_catalog(&self) -> bool {
@@ -116,54 +116,54 @@ impl Outline {
     }
 }
 
-impl Walker {
-    fn give_up(&mut self, reason: &str) {
-        self.found.opaque.get_or_insert_with(|| reason.to_owned());
+impl OutlineBuilder {
+    fn mark_opaque(&mut self, reason: &str) {
+        self.outline.opaque.get_or_insert_with(|| reason.to_owned());
     }
 
-    fn give_up_parsing(&mut self, reason: &str) {
-        self.found.is_unparsed = true;
-        self.give_up(reason);
+    fn mark_unparsed(&mut self, reason: &str) {
+        self.outline.is_unparsed = true;
+        self.mark_opaque(reason);
     }
 
     /// Marks the statement opaque, unless the relay tracks the connection and handles this case itself.
-    fn give_up_if_unseen(&mut self, reason: &str) {
-        if self.connection == Connection::Unseen {
-            self.give_up(reason);
+    fn mark_opaque_if_untracked(&mut self, reason: &str) {
+        if self.connection == SettingsTracking::Untracked {
+            self.mark_opaque(reason);
         }
     }
 
-    fn kind(&mut self, kind: &'static str) {
-        self.found.kinds.insert(kind);
+    fn add_kind(&mut self, kind: &'static str) {
+        self.outline.kinds.insert(kind);
     }
 
-    fn scope(&mut self, parent: Option<usize>) -> usize {
-        self.found.scopes.push(Scope { parent, sources: Vec::new() });
-        self.found.scopes.len() - 1
+    fn add_scope(&mut self, parent: Option<usize>) -> usize {
+        self.outline.scopes.push(QueryScope { parent, sources: Vec::new() });
+        self.outline.scopes.len() - 1
     }
 
     /// Adds a table mention. The name may be qualified with a database.
-    fn mention(&mut self, name: &[&str]) -> &mut Mention {
+    fn add_mention(&mut self, name: &[&str]) -> &mut TableMention {
         let mut parts = name.iter().rev();
         let name = parts.next().copied().unwrap_or_default().to_owned();
         let schema =
-            parts.next().map(|it| if it.starts_with("pg_temp_") { TEMPORARY } else { it }.to_owned());
-        self.found.mentions.push(Mention { schema, name, ..Mention::default() });
-        self.found.mentions.last_mut().expect("one was just added")
+            parts.next().map(|it| if it.starts_with("pg_temp_") { TEMP_SCHEMA } else { it }.to_owned());
+        self.outline.mentions.push(TableMention { schema, name, ..TableMention::default() });
+        self.outline.mentions.last_mut().expect("one was just added")
     }
 
     /// Makes the mentions from index `first` onward available in `scope` under `name`.
-    fn source(&mut self, scope: usize, name: &str, first: usize) {
-        let source = Source { name: name.to_owned(), mentions: first..self.found.mentions.len() };
-        self.found.scopes[scope].sources.push(source);
+    fn add_source(&mut self, scope: usize, name: &str, first: usize) {
+        let source = RowSource { name: name.to_owned(), mentions: first..self.outline.mentions.len() };
+        self.outline.scopes[scope].sources.push(source);
     }
 
-    fn refer(&mut self, scope: usize, source: Option<&str>, column: Option<&str>) {
+    fn add_reference(&mut self, scope: usize, source: Option<&str>, column: Option<&str>) {
         let (source, column) = (source.map(str::to_owned), column.map(str::to_owned));
-        self.found.references.insert(Reference { scope, source, column });
+        self.outline.references.insert(ColumnReference { scope, source, column });
     }
 
-    fn since(&mut self, first: usize) -> impl Iterator<Item = &mut Mention> {
-        self.found.mentions[first..].iter_mut()
+    fn mentions_from(&mut self, first: usize) -> impl Iterator<Item = &mut TableMention> {
+        self.outline.mentions[first..].iter_mut()
     }
 }

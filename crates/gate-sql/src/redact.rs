@@ -3,16 +3,16 @@
 
 use std::sync::Arc;
 
-use crate::lexer::{Connection, Kind, Lexer};
+use crate::lexer::{SettingsTracking, SqlLexer, SqlTokenKind};
 
 /// Marks a truncated text.
 pub const ELLIPSIS: char = '…';
-const MARKS_BETWEEN_NAMES: [&str; 4] = [".", ",", "*", ";"];
+const SYMBOLS_BETWEEN_NAMES: [&str; 4] = [".", ",", "*", ";"];
 const WORDS_BEFORE_VALUES: [&str; 5] = ["password", "like", "ilike", "to", "stdin"];
 
 /// Truncates a stripped text at the first position where a value could appear.
 #[must_use]
-pub fn before_first_value(stripped: &str) -> Arc<str> {
+pub fn truncate_before_first_value(stripped: &str) -> Arc<str> {
     if stripped.is_empty() {
         return Arc::default();
     }
@@ -21,14 +21,14 @@ pub fn before_first_value(stripped: &str) -> Arc<str> {
 }
 
 fn safe_length(stripped: &str) -> usize {
-    let Ok(mut lexer) = Lexer::new(stripped, Connection::Watched) else { return 0 };
+    let Ok(mut lexer) = SqlLexer::new(stripped, SettingsTracking::Tracked) else { return 0 };
     let mut length = 0;
-    while let Ok(Some(token)) = lexer.token() {
+    while let Ok(Some(token)) = lexer.next_token() {
         let is_last = match token.kind {
-            Kind::String | Kind::Number => break,
-            Kind::Mark => !MARKS_BETWEEN_NAMES.contains(&&*token.text),
-            Kind::Word => WORDS_BEFORE_VALUES.iter().any(|it| it.eq_ignore_ascii_case(&token.text)),
-            Kind::Quoted | Kind::Parameter => false,
+            SqlTokenKind::String | SqlTokenKind::Number => break,
+            SqlTokenKind::Symbol => !SYMBOLS_BETWEEN_NAMES.contains(&&*token.text),
+            SqlTokenKind::Word => WORDS_BEFORE_VALUES.iter().any(|it| it.eq_ignore_ascii_case(&token.text)),
+            SqlTokenKind::Quoted | SqlTokenKind::Parameter => false,
         };
         length = lexer.offset();
         if is_last {

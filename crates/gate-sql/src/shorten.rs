@@ -3,7 +3,7 @@
 
 use std::collections::HashSet;
 
-use crate::lexer::{Connection, Kind, LexError, Lexer, Token};
+use crate::lexer::{LexError, SettingsTracking, SqlLexer, SqlToken, SqlTokenKind};
 
 /// Applies after shortening. Together with [`MAX_DEPTH`], it bounds the parser's time and recursion.
 pub const MAX_TOKENS: usize = 20_000;
@@ -16,14 +16,14 @@ pub enum ShortenError {
     #[error(transparent)]
     Lex(#[from] LexError),
     #[error("it has more than {MAX_TOKENS} tokens, not counting constants in lists and repeated rows")]
-    Long,
+    TooManyTokens,
     #[error("its brackets are nested more than {MAX_DEPTH} deep")]
-    Deep,
+    TooDeep,
 }
 
 /// The state within one pair of brackets.
 #[derive(Default)]
-struct Level {
+struct BracketLevel {
     /// Where the item after the last comma begins.
     item: Option<usize>,
     /// The rows seen since the last item that was not a row.
@@ -31,31 +31,31 @@ struct Level {
 }
 
 /// Returns the distinct statements of a text, shortened.
-pub fn statements(stripped: &str) -> Result<Vec<Vec<Token<'_>>>, ShortenError> {
-    let mut lexer = Lexer::new(stripped, Connection::Watched)?;
+pub fn distinct_statements(stripped: &str) -> Result<Vec<Vec<SqlToken<'_>>>, ShortenError> {
+    let mut lexer = SqlLexer::new(stripped, SettingsTracking::Tracked)?;
     let (mut statements, mut seen, mut kept) = (Vec::new(), HashSet::new(), 0);
-    let (mut tokens, mut level, mut outer) = (Vec::new(), Level::default(), Vec::new());
+    let (mut tokens, mut level, mut outer) = (Vec::new(), BracketLevel::default(), Vec::new());
     loop {
-        let token = lexer.token()?;
+        let token = lexer.next_token()?;
         let is_last = token.is_none();
         let Some(token) = token.filter(|it| it.text != ";" || !outer.is_empty()) else {
             let statement = std::mem::take(&mut tokens);
-            if !statement.is_empty() && seen.insert(shape(&statement)) {
+            if !statement.is_empty() && seen.insert(dedup_key(&statement)) {
                 kept += statement.len();
                 statements.push(statement);
             }
             if is_last {
                 return Ok(statements);
             }
-            level = Level::default();
+            level = BracketLevel::default();
             continue;
         };
         match &*token.text {
-            "(" | "[" if outer.len() == MAX_DEPTH => return Err(ShortenError::Deep),
+            "(" | "[" if outer.len() == MAX_DEPTH => return Err(ShortenError::TooDeep),
             "(" | "[" => outer.push(std::mem::take(&mut level)),
             ")" | "]" => level = outer.pop().unwrap_or_default(),
             "," if outer.len() <= SHORTENED_DEPTH => {
-                if let Some(start) = level.item.filter(|start| level.can_spare(&tokens[*start..])) {
+                if let Some(start) = level.item.filter(|start| level.is_redundant(&tokens[*start..])) {
                     tokens.truncate(start);
                     continue;
                 }
@@ -65,15 +65,15 @@ pub fn statements(stripped: &str) -> Result<Vec<Vec<Token<'_>>>, ShortenError> {
         }
         tokens.push(token);
         if kept + tokens.len() > MAX_TOKENS {
-            return Err(ShortenError::Long);
+            return Err(ShortenError::TooManyTokens);
         }
     }
 }
 
-impl Level {
-    fn can_spare(&mut self, item: &[Token<'_>]) -> bool {
+impl BracketLevel {
+    fn is_redundant(&mut self, item: &[SqlToken<'_>]) -> bool {
         if is_row(item) {
-            return !self.rows.insert(shape(item));
+            return !self.rows.insert(dedup_key(item));
         }
         // After any other item, an identical row may refer to different tables.
         self.rows = HashSet::new();
@@ -82,7 +82,7 @@ impl Level {
 }
 
 /// Whether the item's first parenthesis closes at its end.
-fn is_row(item: &[Token<'_>]) -> bool {
+fn is_row(item: &[SqlToken<'_>]) -> bool {
     let mut depth = 0;
     let end = item.iter().position(|token| {
         depth += i32::from(token.text == "(") - i32::from(token.text == ")");
@@ -91,12 +91,12 @@ fn is_row(item: &[Token<'_>]) -> bool {
     item.len() > 1 && end == Some(item.len() - 1)
 }
 
-fn is_constant(item: &[Token<'_>]) -> bool {
+fn is_constant(item: &[SqlToken<'_>]) -> bool {
     match item {
-        [sign, number] => sign.text == "-" && number.kind == Kind::Number,
-        [_, cast, name] => cast.text == "::" && name.kind == Kind::Word && is_constant(&item[..1]),
+        [sign, number] => sign.text == "-" && number.kind == SqlTokenKind::Number,
+        [_, cast, name] => cast.text == "::" && name.kind == SqlTokenKind::Word && is_constant(&item[..1]),
         [only] => {
-            matches!(only.kind, Kind::String | Kind::Number | Kind::Parameter)
+            matches!(only.kind, SqlTokenKind::String | SqlTokenKind::Number | SqlTokenKind::Parameter)
                 || ["null", "true", "false", "default"].iter().any(|it| it.eq_ignore_ascii_case(&only.text))
         }
         _ => false,
@@ -104,6 +104,9 @@ fn is_constant(item: &[Token<'_>]) -> bool {
 }
 
 /// Returns a key that is equal for token lists that differ only in their parameter numbers.
-fn shape(tokens: &[Token<'_>]) -> String {
-    tokens.iter().flat_map(|it| [if it.kind == Kind::Parameter { "$1" } else { &*it.text }, " "]).collect()
+fn dedup_key(tokens: &[SqlToken<'_>]) -> String {
+    tokens
+        .iter()
+        .flat_map(|it| [if it.kind == SqlTokenKind::Parameter { "$1" } else { &*it.text }, " "])
+        .collect()
 }

@@ -1,15 +1,19 @@
 //! Removes literals and comments from a text. Later stages only read the result, so it can serve as the cache key.
 
-use crate::lexer::{Connection, Kind, LexError, Lexer, NUMBER};
+use crate::lexer::{LexError, NUMBER_PLACEHOLDER, SettingsTracking, SqlLexer, SqlTokenKind};
 
 /// Replaces a string literal.
-pub const STRING: &str = "'?'";
+pub const STRING_PLACEHOLDER: &str = "'?'";
 /// The settings that affect how PostgreSQL tokenizes a text, with the values that the lexer assumes.
 pub const LEXICAL_SETTINGS: [(&str, &[&str]); 2] =
     [("client_encoding", &["utf8", "utf-8", "unicode"]), ("standard_conforming_strings", &["on", "true"])];
 
 /// Appends the stripped text to `stripped`. On error, `stripped` contains the part before the error.
-pub fn strip(text: &str, connection: Connection, stripped: &mut String) -> Result<(), LexError> {
+pub fn strip_literals(
+    text: &str,
+    connection: SettingsTracking,
+    stripped: &mut String,
+) -> Result<(), LexError> {
     strip_up_to(usize::MAX, text, connection, stripped)
 }
 
@@ -17,23 +21,28 @@ pub fn strip(text: &str, connection: Connection, stripped: &mut String) -> Resul
 pub fn strip_up_to(
     bytes: usize,
     text: &str,
-    connection: Connection,
+    connection: SettingsTracking,
     stripped: &mut String,
 ) -> Result<(), LexError> {
-    let mut lexer = Lexer::new(text, connection)?;
-    let mut last = Kind::Mark;
+    let mut lexer = SqlLexer::new(text, connection)?;
+    let mut last = SqlTokenKind::Symbol;
     while stripped.len() <= bytes
-        && let Some(token) = lexer.token()?
+        && let Some(token) = lexer.next_token()?
     {
         // Adjacent tokens must not merge into one, as `u&` and a string would.
-        let would_join = token.kind != Kind::Mark && (last != Kind::Mark || stripped.ends_with('&'));
-        if (token.is_spaced || would_join) && !stripped.is_empty() {
+        let would_join =
+            token.kind != SqlTokenKind::Symbol && (last != SqlTokenKind::Symbol || stripped.ends_with('&'));
+        if (token.has_leading_space || would_join) && !stripped.is_empty() {
             stripped.push(' ');
         }
         let shown = match token.kind {
-            Kind::String if !is_about_setting(stripped, &token.text) => STRING,
-            Kind::Number => NUMBER,
-            Kind::String | Kind::Word | Kind::Quoted | Kind::Parameter | Kind::Mark => &token.text,
+            SqlTokenKind::String if !is_setting_literal(stripped, &token.text) => STRING_PLACEHOLDER,
+            SqlTokenKind::Number => NUMBER_PLACEHOLDER,
+            SqlTokenKind::String
+            | SqlTokenKind::Word
+            | SqlTokenKind::Quoted
+            | SqlTokenKind::Parameter
+            | SqlTokenKind::Symbol => &token.text,
         };
         stripped.push_str(shown);
         last = token.kind;
@@ -42,22 +51,23 @@ pub fn strip_up_to(
 }
 
 /// Whether a string is kept: the name in `set_config('name', …)`, or the value in `SET client_encoding TO 'UTF8'`.
-fn is_about_setting(before: &str, string: &str) -> bool {
+fn is_setting_literal(before: &str, string: &str) -> bool {
     let Some(inside) = string.strip_prefix('\'').and_then(|it| it.strip_suffix('\'')) else { return false };
-    if let Some(before) = without(before, "(") {
-        return without(before, "set_config").is_some()
+    if let Some(before) = strip_suffix_ignore_case(before, "(") {
+        return strip_suffix_ignore_case(before, "set_config").is_some()
             && inside.bytes().all(|it| it.is_ascii_alphanumeric() || matches!(it, b'_' | b'.'));
     }
     LEXICAL_SETTINGS.iter().any(|(setting, values)| {
         values.iter().any(|it| it.eq_ignore_ascii_case(inside))
-            && match without(before, "=").or_else(|| without(before, "to")) {
-                Some(before) => without(before, setting).is_some(),
-                None => without(before, "set names").is_some(),
+            && match strip_suffix_ignore_case(before, "=").or_else(|| strip_suffix_ignore_case(before, "to"))
+            {
+                Some(before) => strip_suffix_ignore_case(before, setting).is_some(),
+                None => strip_suffix_ignore_case(before, "set names").is_some(),
             }
     })
 }
 
-fn without<'a>(text: &'a str, end: &str) -> Option<&'a str> {
+fn strip_suffix_ignore_case<'a>(text: &'a str, end: &str) -> Option<&'a str> {
     let text = text.trim_ascii_end();
     let (rest, last) = text.split_at_checked(text.len().checked_sub(end.len())?)?;
     last.eq_ignore_ascii_case(end).then_some(rest)
@@ -95,7 +105,7 @@ pub mod tests {
     #[test]
     fn literals_and_comments_are_taken_out() {
         for (text, expected) in CASES {
-            assert_eq!(stripped(text, Connection::Watched).as_deref(), Ok(expected), "{text}");
+            assert_eq!(stripped(text, SettingsTracking::Tracked).as_deref(), Ok(expected), "{text}");
         }
     }
 
@@ -103,12 +113,15 @@ pub mod tests {
     fn text_that_cannot_be_tokenized_reliably_is_an_error() {
         for (error, texts) in [
             (LexError::Unterminated, &["'a", r"E'a\'", r"E'\", "\"a", "/* /* */", "$a$ $b$", "'a'\n'"][..]),
-            (LexError::Junk, &["1from", "1e'a'", "1e+", "$1a", "0x", "0b12", "1_", "1._0", "1$$a$$"]),
-            (LexError::Stray, &["a\0b", "{", r"\d", "1..2", "$a", &"+-".repeat(40)]),
-            (LexError::Name, &["\"\"", r#"U&"\00""#, r#"U&"\0000""#, r#"U&"\D83D""#, "U&'a' UESCAPE E'!'"]),
+            (LexError::TrailingJunk, &["1from", "1e'a'", "1e+", "$1a", "0x", "0b12", "1_", "1._0", "1$$a$$"]),
+            (LexError::InvalidCharacter, &["a\0b", "{", r"\d", "1..2", "$a", &"+-".repeat(40)]),
+            (
+                LexError::InvalidName,
+                &["\"\"", r#"U&"\00""#, r#"U&"\0000""#, r#"U&"\D83D""#, "U&'a' UESCAPE E'!'"],
+            ),
         ] {
             for text in texts {
-                assert_eq!(stripped(text, Connection::Watched), Err(error), "{text}");
+                assert_eq!(stripped(text, SettingsTracking::Tracked), Err(error), "{text}");
             }
         }
     }
@@ -116,16 +129,20 @@ pub mod tests {
     #[test]
     fn a_string_whose_end_depends_on_untracked_settings_is_an_error() {
         for text in [r"'a\', b --'", r"N'\'", "'a'\n'\\'", r"E'ぁ\', b --'"] {
-            assert_eq!(stripped(text, Connection::Unseen), Err(LexError::Ambiguous), "{text}");
-            assert!(stripped(text, Connection::Watched).is_ok(), "{text}");
+            assert_eq!(stripped(text, SettingsTracking::Untracked), Err(LexError::Ambiguous), "{text}");
+            assert!(stripped(text, SettingsTracking::Tracked).is_ok(), "{text}");
         }
         for text in [r"'\d+'", r"'a\\'", r"E'\''", r"$$\$$", "'é'"] {
-            assert_eq!(stripped(text, Connection::Unseen).as_deref(), Ok(STRING), "{text}");
+            assert_eq!(
+                stripped(text, SettingsTracking::Untracked).as_deref(),
+                Ok(STRING_PLACEHOLDER),
+                "{text}"
+            );
         }
     }
 
-    fn stripped(text: &str, connection: Connection) -> Result<String, LexError> {
+    fn stripped(text: &str, connection: SettingsTracking) -> Result<String, LexError> {
         let mut stripped = String::new();
-        strip(text, connection, &mut stripped).map(|()| stripped)
+        strip_literals(text, connection, &mut stripped).map(|()| stripped)
     }
 }

@@ -3,38 +3,38 @@
 
 use postgresql_cst_parser::{NodeOrToken, ResolvedNode, syntax_kind::SyntaxKind};
 
-use crate::lexer::{Kind, Token};
+use crate::lexer::{SqlToken, SqlTokenKind};
 
 /// The symbols that the grammar distinguishes. It treats all others as generic operators.
-const MARKS: &str = ", ( ) [ ] . ; : + - * / % ^ < > = :: := => <= >= <> !=";
+const GRAMMAR_SYMBOLS: &str = ", ( ) [ ] . ; : + - * / % ^ < > = :: := => <= >= <> !=";
 
 /// A token or a grammar rule. Rules that matched nothing are omitted.
-pub struct Node {
+pub struct SyntaxNode {
     pub kind: SyntaxKind,
     /// A token's value. Empty for a rule.
     pub value: String,
-    pub children: Vec<Node>,
+    pub children: Vec<SyntaxNode>,
 }
 
-impl Node {
+impl SyntaxNode {
     /// Returns `None` if the grammar rejects the statement. Recurses about once per token.
-    pub fn parse(tokens: &[Token<'_>]) -> Option<Self> {
-        let plain: Vec<&str> = tokens.iter().map(plain).collect();
+    pub fn parse(tokens: &[SqlToken<'_>]) -> Option<Self> {
+        let plain: Vec<&str> = tokens.iter().map(simplify_token).collect();
         let root = postgresql_cst_parser::parse(&plain.join(" ")).ok()?;
         let mut rest = tokens.iter();
-        Self::copy(&root, &mut rest).filter(|_| rest.next().is_none())
+        Self::copy_tree(&root, &mut rest).filter(|_| rest.next().is_none())
     }
 
     /// Copies the library's tree. The library shares subtrees by a short hash and has its own lexer, so each of its
     /// tokens is compared with ours.
-    fn copy(node: &ResolvedNode, tokens: &mut std::slice::Iter<'_, Token<'_>>) -> Option<Self> {
+    fn copy_tree(node: &ResolvedNode, tokens: &mut std::slice::Iter<'_, SqlToken<'_>>) -> Option<Self> {
         let mut children = Vec::new();
         for child in node.children_with_tokens() {
             match child {
-                NodeOrToken::Node(child) => children.push(Self::copy(child, tokens)?),
+                NodeOrToken::Node(child) => children.push(Self::copy_tree(child, tokens)?),
                 NodeOrToken::Token(child) if child.kind() == SyntaxKind::Whitespace => {}
                 NodeOrToken::Token(child) => {
-                    let value = tokens.next().filter(|it| plain(it) == child.text())?.value();
+                    let value = tokens.next().filter(|it| simplify_token(it) == child.text())?.value();
                     children.push(Self { kind: child.kind(), value, children: Vec::new() });
                 }
             }
@@ -48,34 +48,34 @@ impl Node {
         self.children.iter().find(|it| it.kind == kind)
     }
 
-    pub fn has(&self, kind: SyntaxKind) -> bool {
+    pub fn has_child(&self, kind: SyntaxKind) -> bool {
         self.child(kind).is_some()
     }
 
     /// The outermost nodes of that kind, from left to right.
-    pub fn all(&self, kind: SyntaxKind) -> Vec<&Self> {
-        self.find(|it| it.kind == kind).collect()
+    pub fn find_all(&self, kind: SyntaxKind) -> Vec<&Self> {
+        self.find_outermost(|it| it.kind == kind).collect()
     }
 
     pub fn contains(&self, kind: SyntaxKind) -> bool {
-        self.find(|it| it.kind == kind).next().is_some()
+        self.find_outermost(|it| it.kind == kind).next().is_some()
     }
 
     pub fn tokens(&self) -> impl Iterator<Item = &Self> {
-        self.find(|it| it.children.is_empty())
+        self.find_outermost(|it| it.children.is_empty())
     }
 
     /// The value of its first token.
-    pub fn word(&self) -> &str {
+    pub fn first_word(&self) -> &str {
         self.tokens().next().map_or("", |it| &it.value)
     }
 
     /// The parts of a dotted name, or of a list of names.
-    pub fn names(&self) -> Vec<&str> {
+    pub fn name_parts(&self) -> Vec<&str> {
         self.tokens().step_by(2).map(|it| it.value.as_str()).collect()
     }
 
-    fn find(&self, predicate: impl Fn(&Self) -> bool) -> impl Iterator<Item = &Self> {
+    fn find_outermost(&self, predicate: impl Fn(&Self) -> bool) -> impl Iterator<Item = &Self> {
         let mut rest = vec![self];
         std::iter::from_fn(move || {
             loop {
@@ -90,14 +90,16 @@ impl Node {
 }
 
 /// Returns the simplest token that the grammar treats the same way. The library's lexer panics on some other tokens.
-fn plain<'a>(token: &'a Token<'_>) -> &'a str {
+fn simplify_token<'a>(token: &'a SqlToken<'_>) -> &'a str {
     match token.kind {
-        Kind::Word if token.text.bytes().all(|it| it.is_ascii_alphanumeric() || it == b'_') => &token.text,
-        Kind::Word | Kind::Quoted => "name0",
-        Kind::String => "''",
-        Kind::Number => "0",
-        Kind::Parameter => "$1",
-        Kind::Mark if MARKS.split(' ').any(|it| it == token.text) => &token.text,
-        Kind::Mark => "~",
+        SqlTokenKind::Word if token.text.bytes().all(|it| it.is_ascii_alphanumeric() || it == b'_') => {
+            &token.text
+        }
+        SqlTokenKind::Word | SqlTokenKind::Quoted => "name0",
+        SqlTokenKind::String => "''",
+        SqlTokenKind::Number => "0",
+        SqlTokenKind::Parameter => "$1",
+        SqlTokenKind::Symbol if GRAMMAR_SYMBOLS.split(' ').any(|it| it == token.text) => &token.text,
+        SqlTokenKind::Symbol => "~",
     }
 }

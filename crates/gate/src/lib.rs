@@ -12,7 +12,9 @@ mod monitoring;
 pub mod postgres;
 mod run;
 
-pub use gate_policy::{Caller, Cause, Database, Refusal, Request, SqlDepth, Statement, judge};
+pub use gate_policy::{
+    AnalyzedStatement, Caller, GateRequest, QueryDatabase, Refusal, RefusalCause, SqlDepth, judge,
+};
 pub use gate_records as record;
 pub use gate_session as session;
 pub use gate_sql as sql;

@@ -27,24 +27,24 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-use crate::session::{Entrance, Shared};
+use crate::session::{GateContext, ListenerHandle};
 
 /// Further connections wait in the kernel's accept queue.
 const MAX_CONNECTIONS: usize = 64;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
-const TEXT: &str = "text/plain; charset=utf-8";
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
+const PLAIN_TEXT: &str = "text/plain; charset=utf-8";
 const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
 type Labels = [(&'static str, String); 1];
 
-pub(crate) struct Monitor {
-    pub gate: Arc<Shared>,
-    pub listeners: Vec<Entrance>,
+pub(crate) struct MonitoringServer {
+    pub gate: Arc<GateContext>,
+    pub listeners: Vec<ListenerHandle>,
     pub draining: CancellationToken,
 }
 
-impl Monitor {
+impl MonitoringServer {
     /// Runs until it is dropped.
     pub async fn serve(self, socket: TcpListener) {
         let (monitor, mut connections) = (Arc::new(self), JoinSet::new());
@@ -57,7 +57,7 @@ impl Monitor {
                 Ok((stream, _)) => stream,
                 Err(error) => {
                     tracing::debug!(%error, "failed to accept a monitoring connection");
-                    sleep(ACCEPT_PAUSE).await;
+                    sleep(ACCEPT_RETRY_DELAY).await;
                     continue;
                 }
             };
@@ -77,13 +77,13 @@ impl Monitor {
     fn respond<B>(&self, request: &Request<B>) -> Response<Full<Bytes>> {
         let is_read = [Method::GET, Method::HEAD].contains(request.method());
         let (status, media_type, body) = match request.uri().path() {
-            "/livez" if is_read => (StatusCode::OK, TEXT, "ok\n".to_owned()),
+            "/livez" if is_read => (StatusCode::OK, PLAIN_TEXT, "ok\n".to_owned()),
             "/readyz" if is_read => match self.reasons_not_ready().as_slice() {
-                [] => (StatusCode::OK, TEXT, "ok\n".to_owned()),
-                reasons => (StatusCode::SERVICE_UNAVAILABLE, TEXT, reasons.join("\n") + "\n"),
+                [] => (StatusCode::OK, PLAIN_TEXT, "ok\n".to_owned()),
+                reasons => (StatusCode::SERVICE_UNAVAILABLE, PLAIN_TEXT, reasons.join("\n") + "\n"),
             },
-            "/metrics" if is_read => (StatusCode::OK, OPEN_METRICS, self.metrics()),
-            _ => (StatusCode::NOT_FOUND, TEXT, "use GET /livez, /readyz or /metrics\n".to_owned()),
+            "/metrics" if is_read => (StatusCode::OK, OPEN_METRICS, self.encode_metrics()),
+            _ => (StatusCode::NOT_FOUND, PLAIN_TEXT, "use GET /livez, /readyz or /metrics\n".to_owned()),
         };
         let response = Response::builder().status(status).header(header::CONTENT_TYPE, media_type);
         response.body(Full::from(body)).expect("the status and the header are constants")
@@ -93,13 +93,13 @@ impl Monitor {
         if self.draining.is_cancelled() || self.gate.stopping.is_cancelled() {
             return vec!["the gate is shutting down".to_owned()];
         }
-        let reason = |entrance: &Entrance| {
+        let reason = |entrance: &ListenerHandle| {
             Some(format!("listener `{}`: {}", entrance.listener().name, entrance.check_ready().err()?))
         };
         self.listeners.iter().filter_map(reason).collect()
     }
 
-    fn metrics(&self) -> String {
+    fn encode_metrics(&self) -> String {
         let mut registry = Registry::with_prefix("revolve_gate");
         let is_ready = i64::from(self.reasons_not_ready().is_empty());
         registry.register("ready", "1 when /readyz returns 200", ConstGauge::new(is_ready));

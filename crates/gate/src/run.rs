@@ -14,40 +14,40 @@ use tokio::{
 use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 
 use crate::{
-    Cause, Refusal,
-    config::{BoxError, Config, Drain, Protocol},
+    Refusal, RefusalCause,
+    config::{BoxError, DrainConfig, GateConfig, ProtocolSettings},
     http, mcp,
-    monitoring::Monitor,
+    monitoring::MonitoringServer,
     postgres::{self, LoginVerifier},
-    record::Recorder,
-    session::{self, ConnectError, Entrance, Link, Proof, Shared, VerifyLogin},
+    record::CallRecorder,
+    session::{self, CallerProof, ClusterLink, ConnectError, GateContext, ListenerHandle, VerifyLogin},
 };
 
 /// How long open transactions may take to finish during shutdown.
-const FINISH_WITHIN: Duration = Duration::from_secs(10);
+const FINISH_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long connections may take to close after they have been cut.
-const CLOSE_WITHIN: Duration = Duration::from_secs(3);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long shutdown waits for the leases to be revoked, and for the records to be committed.
-const LEAVE_WITHIN: Duration = Duration::from_secs(10);
+const CLEANUP_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often a draining gate checks whether its callers have disconnected.
-const DRAIN_POLL: Duration = Duration::from_millis(100);
+const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A handle to a gate whose listeners are bound. Clones refer to the same gate.
 #[derive(Clone)]
-pub struct Gate(Arc<Inner>);
+pub struct Gate(Arc<GateInner>);
 
-struct Inner {
-    shared: Arc<Shared>,
-    listeners: Vec<(Entrance, Protocol)>,
+struct GateInner {
+    shared: Arc<GateContext>,
+    listeners: Vec<(ListenerHandle, ProtocolSettings)>,
     verifier: Arc<LoginVerifier>,
-    drain: Drain,
+    drain: DrainConfig,
     draining: CancellationToken,
     /// [`Gate::run`] takes the sockets out.
-    sockets: std::sync::Mutex<Sockets>,
+    sockets: std::sync::Mutex<BoundSockets>,
 }
 
 #[derive(Default)]
-struct Sockets {
+struct BoundSockets {
     /// In the order of the listeners.
     listeners: Vec<TcpListener>,
     monitoring: Option<TcpListener>,
@@ -69,7 +69,7 @@ pub enum GateError {
     #[error(transparent)]
     Refused(#[from] Refusal),
     #[error("a component of the gate stopped unexpectedly: {0}")]
-    Broken(String),
+    ComponentStopped(String),
 }
 
 impl From<ConnectError> for GateError {
@@ -85,10 +85,10 @@ impl Gate {
     /// Binds the listeners. `options` returns the settings for connecting to the cluster. It is called again when the
     /// cluster rejects the token or the certificate, since they may have been replaced.
     pub async fn bind(
-        config: Config,
+        config: GateConfig,
         options: impl Fn() -> Result<client::Options, BoxError> + Send + Sync + 'static,
     ) -> Result<Self, GateError> {
-        let (mut listeners, mut sockets) = (Vec::new(), Sockets::default());
+        let (mut listeners, mut sockets) = (Vec::new(), BoundSockets::default());
         for (mut listener, protocol) in config.listeners {
             let Some(address) = listener.listen else { continue };
             let failed = |source| GateError::Listen { listener: listener.name.clone(), address, source };
@@ -111,22 +111,24 @@ impl Gate {
             );
             sockets.monitoring = Some(socket);
         }
-        Self::new(Config { listeners, ..config }, Link::new(options)?, true, sockets)
+        Self::new(GateConfig { listeners, ..config }, ClusterLink::new(options)?, true, sockets)
     }
 
     /// Creates a gate that serves one caller of one MCP listener on standard input. It lives only as long as that
     /// caller, and other gates may run with the same configuration, so it does not acknowledge events.
     pub fn for_stdio(
-        mut config: Config,
+        mut config: GateConfig,
         listener: &str,
         options: impl Fn() -> Result<client::Options, BoxError> + Send + Sync + 'static,
     ) -> Result<Self, GateError> {
-        config.listeners.retain(|(it, protocol)| it.name == listener && matches!(protocol, Protocol::Mcp(_)));
+        config
+            .listeners
+            .retain(|(it, protocol)| it.name == listener && matches!(protocol, ProtocolSettings::Mcp(_)));
         let Some((only, _)) = config.listeners.first_mut() else {
             return Err(GateError::Config(format!("no listener with `mcp` is named `{listener}`")));
         };
         (only.listen, only.tls) = (None, None);
-        Self::new(config, Link::new(options)?, false, Sockets::default())
+        Self::new(config, ClusterLink::new(options)?, false, BoundSockets::default())
     }
 
     /// Commits the calls recorded so far within a second, for a user who is waiting to see them.
@@ -136,14 +138,14 @@ impl Gate {
 
     /// Returns the address to which a listener is bound.
     #[must_use]
-    pub fn address(&self, listener: &str) -> Option<SocketAddr> {
+    pub fn listener_address(&self, listener: &str) -> Option<SocketAddr> {
         let mut all = self.0.listeners.iter().map(|(entrance, _)| entrance.listener());
         all.find(|it| it.name == listener)?.listen
     }
 
     /// Resolves once a running gate has reached the cluster and requested its credentials.
     pub async fn ready(&self) {
-        self.0.shared.ready().await;
+        self.0.shared.wait_until_ready().await;
     }
 
     /// Reloads the listeners' certificates, and the token and certificates for connecting to the cluster.
@@ -154,14 +156,14 @@ impl Gate {
 
     /// Marks the gate as not ready, and resolves when the drain time is over. The gate serves until it is stopped.
     pub async fn drain(&self) {
-        let Drain { min, max } = self.0.drain;
+        let DrainConfig { min, max } = self.0.drain;
         self.0.draining.cancel();
         let (min_s, max_s) = (min.as_secs_f32(), max.as_secs_f32());
         tracing::info!("draining: serving for {min_s}s, and for up to {max_s}s while callers are connected");
         let drained = async {
             sleep(min).await;
             while self.0.listeners.iter().any(|(entrance, _)| entrance.stats().open > 0) {
-                sleep(DRAIN_POLL).await;
+                sleep(DRAIN_POLL_INTERVAL).await;
             }
         };
         if timeout(max, drained).await.is_err() {
@@ -173,7 +175,7 @@ impl Gate {
     pub async fn run(&self, stop: CancellationToken) -> Result<(), GateError> {
         let mut serving = JoinSet::new();
         let sockets = std::mem::take(&mut *self.0.sockets.lock().expect("nothing panics under this lock"));
-        let monitor = Monitor {
+        let monitor = MonitoringServer {
             gate: Arc::clone(&self.0.shared),
             listeners: self.0.listeners.iter().map(|(entrance, _)| entrance.clone()).collect(),
             draining: self.0.draining.clone(),
@@ -184,13 +186,13 @@ impl Gate {
             let databases = self.0.verifier.databases_of(&entrance.listener().name);
             serving.spawn(async move {
                 match protocol {
-                    Protocol::Postgres(settings) => {
+                    ProtocolSettings::Postgres(settings) => {
                         postgres::serve(entrance, *settings, databases, socket).await
                     }
-                    Protocol::Http(settings) => http::serve(entrance, *settings, socket).await,
-                    Protocol::Mcp(settings) => mcp::serve(entrance, *settings, socket).await,
+                    ProtocolSettings::Http(settings) => http::serve(entrance, *settings, socket).await,
+                    ProtocolSettings::Mcp(settings) => mcp::serve(entrance, *settings, socket).await,
                 }
-                Err(GateError::Broken("a listener".to_owned()))
+                Err(GateError::ComponentStopped("a listener".to_owned()))
             });
         }
         self.supervise(serving, stop).await
@@ -199,11 +201,11 @@ impl Gate {
     /// Serves the caller on standard input until it disconnects or is cut off, or until `stop` is cancelled.
     pub async fn run_stdio(
         &self,
-        proof: Proof,
+        proof: CallerProof,
         task: &str,
         stop: CancellationToken,
     ) -> Result<(), GateError> {
-        let Some((entrance, Protocol::Mcp(settings))) = self.0.listeners.first().cloned() else {
+        let Some((entrance, ProtocolSettings::Mcp(settings))) = self.0.listeners.first().cloned() else {
             return Err(GateError::Config("only a listener with `mcp` serves standard input".to_owned()));
         };
         let (mut serving, task) = (JoinSet::new(), task.to_owned());
@@ -215,22 +217,28 @@ impl Gate {
         self.supervise(serving, stop).await
     }
 
-    fn new(config: Config, link: Link, acknowledges: bool, sockets: Sockets) -> Result<Self, GateError> {
-        crate::config::find_programs(&config.listeners).map_err(config_error)?;
-        let created = DirBuilder::new().recursive(true).mode(0o700).create(&config.state);
+    fn new(
+        config: GateConfig,
+        link: ClusterLink,
+        acknowledges: bool,
+        sockets: BoundSockets,
+    ) -> Result<Self, GateError> {
+        crate::config::check_executables(&config.listeners).map_err(config_error)?;
+        let created = DirBuilder::new().recursive(true).mode(0o700).create(&config.state_dir);
         let recorder = created
-            .and_then(|()| Recorder::open(&config.state, config.keep))
-            .map_err(|source| GateError::State { path: config.state.clone(), source })?;
+            .and_then(|()| CallRecorder::open(&config.state_dir, config.record_retention))
+            .map_err(|source| GateError::State { path: config.state_dir.clone(), source })?;
         let verifier = Arc::new(LoginVerifier::load(&config).map_err(config_error)?);
-        let Config { instance, drain, listeners, .. } = config;
+        let GateConfig { instance, drain, listeners, .. } = config;
         let credentials = listeners.iter().filter_map(|(listener, _)| listener.credential());
-        let shared = Shared::new(link, recorder, acknowledges.then_some(instance), credentials);
+        let shared = GateContext::new(link, recorder, acknowledges.then_some(instance), credentials);
         let mut entrances = Vec::new();
         for (listener, protocol) in listeners {
-            let alpn = if matches!(protocol, Protocol::Postgres(_)) { "postgresql" } else { "http/1.1" };
-            entrances.push((Entrance::new(&shared, listener, alpn).map_err(config_error)?, protocol));
+            let alpn =
+                if matches!(protocol, ProtocolSettings::Postgres(_)) { "postgresql" } else { "http/1.1" };
+            entrances.push((ListenerHandle::new(&shared, listener, alpn).map_err(config_error)?, protocol));
         }
-        Ok(Self(Arc::new(Inner {
+        Ok(Self(Arc::new(GateInner {
             shared,
             listeners: entrances,
             verifier,
@@ -248,14 +256,14 @@ impl Gate {
     ) -> Result<(), GateError> {
         let (shared, seal) = (&self.0.shared, CancellationToken::new());
         let mut background = JoinSet::new();
-        background.spawn(session::review(Arc::clone(shared)).map(GateError::Cluster));
+        background.spawn(session::run_reviews(Arc::clone(shared)).map(GateError::Cluster));
         background
-            .spawn(session::follow(Arc::clone(shared), self.verify_login()).map(|never| match never {}));
+            .spawn(session::follow_feed(Arc::clone(shared), self.verify_login()).map(|never| match never {}));
         let mut recording = AbortOnDropHandle::new(tokio::spawn({
             let (shared, seal) = (Arc::clone(shared), seal.clone());
             async move { shared.recorder.run(|| Some(shared.link.client()), seal).await }
         }));
-        let broken = |error: tokio::task::JoinError| GateError::Broken(error.to_string());
+        let broken = |error: tokio::task::JoinError| GateError::ComponentStopped(error.to_string());
         let (mut is_ready, mut is_recording) = (false, true);
         let outcome = loop {
             tokio::select! {
@@ -265,7 +273,7 @@ impl Gate {
                 Some(ended) = serving.join_next() => break ended.map_err(broken).and_then(|outcome| outcome),
                 _ = &mut recording => {
                     is_recording = false;
-                    break Err(GateError::Broken("the recorder".to_owned()));
+                    break Err(GateError::ComponentStopped("the recorder".to_owned()));
                 }
                 () = self.ready(), if !is_ready => {
                     is_ready = true;
@@ -273,10 +281,11 @@ impl Gate {
                 }
             }
         };
-        self.close_listeners(serving, if outcome.is_ok() { FINISH_WITHIN } else { Duration::ZERO }).await;
+        self.close_listeners(serving, if outcome.is_ok() { FINISH_TIMEOUT } else { Duration::ZERO }).await;
         seal.cancel();
-        let committed = async { !is_recording || timeout(LEAVE_WITHIN, recording).await.is_ok() };
-        let (ended, committed) = tokio::join!(timeout(LEAVE_WITHIN, shared.leases_ended()), committed);
+        let committed = async { !is_recording || timeout(CLEANUP_TIMEOUT, recording).await.is_ok() };
+        let (ended, committed) =
+            tokio::join!(timeout(CLEANUP_TIMEOUT, shared.wait_for_lease_tasks()), committed);
         if ended.is_err() {
             tracing::warn!("failed to revoke some leases; they will expire on their own");
         }
@@ -299,11 +308,11 @@ impl Gate {
     async fn close_listeners(&self, mut serving: JoinSet<Result<(), GateError>>, grace_period: Duration) {
         tracing::info!("stopping: no longer accepting callers");
         self.0.shared.stopping.cancel();
-        if timeout(grace_period, finished(&mut serving)).await.is_err() && !grace_period.is_zero() {
+        if timeout(grace_period, join_all_tasks(&mut serving)).await.is_err() && !grace_period.is_zero() {
             tracing::warn!("cutting the connections that have not finished within {grace_period:?}");
         }
-        self.0.shared.cut_all(&Refusal::new(Cause::Ended, "the gate is stopping", "connect again"));
-        if timeout(CLOSE_WITHIN, finished(&mut serving)).await.is_err() {
+        self.0.shared.cut_all(&Refusal::new(RefusalCause::Ended, "the gate is stopping", "connect again"));
+        if timeout(CLOSE_TIMEOUT, join_all_tasks(&mut serving)).await.is_err() {
             serving.shutdown().await;
         }
     }
@@ -313,6 +322,6 @@ fn config_error(error: impl std::fmt::Display) -> GateError {
     GateError::Config(error.to_string())
 }
 
-async fn finished(serving: &mut JoinSet<Result<(), GateError>>) {
+async fn join_all_tasks(serving: &mut JoinSet<Result<(), GateError>>) {
     while serving.join_next().await.is_some() {}
 }

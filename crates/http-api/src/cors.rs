@@ -8,7 +8,7 @@ use axum::{
     response::{IntoResponse as _, Response},
 };
 
-use crate::{KEYS, WEBHOOK_KEYS, feed, status_list::LISTS};
+use crate::{JWKS_PATH, WEBHOOK_KEYS_PATH, feed, status_list::STATUS_LISTS_PATH};
 
 const REQUEST_HEADERS: &str =
     "authorization, cache-control, content-type, if-none-match, last-event-id, revolve-instance";
@@ -40,33 +40,36 @@ pub(super) async fn allow_other_origins(request: Request, next: Next) -> Respons
 fn allowed_method(path: &str) -> Option<&'static str> {
     let is_below = |prefix| path.strip_prefix(prefix).is_some_and(|rest| rest.starts_with('/'));
     match path {
-        KEYS | LISTS | feed::FEED | feed::SNAPSHOT => Some("GET"),
-        feed::ACKNOWLEDGEMENTS | feed::LEAVE => Some("POST"),
-        _ => (is_below(LISTS) || is_below(WEBHOOK_KEYS)).then_some("GET"),
+        JWKS_PATH | STATUS_LISTS_PATH | feed::FEED_PATH | feed::SNAPSHOT_PATH => Some("GET"),
+        feed::ACKNOWLEDGEMENTS_PATH | feed::LEAVE_PATH => Some("POST"),
+        _ => (is_below(STATUS_LISTS_PATH) || is_below(WEBHOOK_KEYS_PATH)).then_some("GET"),
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::tests::Api;
+    use crate::tests::TestApi;
 
     const ORIGIN: (&str, &str) = ("origin", "https://app.example");
     const PREFLIGHT: [(&str, &str); 2] = [ORIGIN, ("access-control-request-method", "GET")];
 
     #[tokio::test]
     async fn cors_covers_responses_and_errors_but_never_allows_credentials() {
-        let api = Api::new();
-        let public = [KEYS, "/.well-known/webhook-keys/gate"];
-        for path in
-            public.into_iter().chain([LISTS, "/v1/status-lists/orders-db", feed::FEED, feed::SNAPSHOT])
-        {
-            let preflight = api.respond("", "OPTIONS", path, None, &PREFLIGHT).await;
+        let api = TestApi::new();
+        let public = [JWKS_PATH, "/.well-known/webhook-keys/gate"];
+        for path in public.into_iter().chain([
+            STATUS_LISTS_PATH,
+            "/v1/status-lists/orders-db",
+            feed::FEED_PATH,
+            feed::SNAPSHOT_PATH,
+        ]) {
+            let preflight = api.request("", "OPTIONS", path, None, &PREFLIGHT).await;
             assert_eq!(preflight.status(), StatusCode::NO_CONTENT, "{path}");
             assert_eq!(preflight.headers()[header::ACCESS_CONTROL_ALLOW_METHODS], "GET");
-            let with_token = api.respond("gate", "GET", path, None, &[ORIGIN]).await;
+            let with_token = api.request("gate", "GET", path, None, &[ORIGIN]).await;
             assert_eq!(with_token.status(), StatusCode::OK, "{path}");
-            let without_token = api.respond("", "GET", path, None, &[ORIGIN]).await;
+            let without_token = api.request("", "GET", path, None, &[ORIGIN]).await;
             assert_eq!(without_token.status() == StatusCode::OK, public.contains(&path), "{path}");
             for response in [preflight, with_token, without_token] {
                 assert_eq!(response.headers()[header::ACCESS_CONTROL_ALLOW_ORIGIN], "*", "{path}");
@@ -77,11 +80,11 @@ mod tests {
 
     #[tokio::test]
     async fn cors_is_off_for_all_other_paths() {
-        let api = Api::new();
+        let api = TestApi::new();
         for path in ["/v1/credentials/orders-db/secret", "/v1/status", "/v1/status-listsx", "/oauth/token"] {
-            let preflight = api.respond("", "OPTIONS", path, None, &PREFLIGHT).await;
+            let preflight = api.request("", "OPTIONS", path, None, &PREFLIGHT).await;
             assert!(preflight.status().is_client_error(), "{path}");
-            for response in [preflight, api.respond("admin", "GET", path, None, &[ORIGIN]).await] {
+            for response in [preflight, api.request("admin", "GET", path, None, &[ORIGIN]).await] {
                 assert!(!response.headers().contains_key(header::ACCESS_CONTROL_ALLOW_ORIGIN), "{path}");
             }
         }

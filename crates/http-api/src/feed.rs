@@ -16,7 +16,7 @@ use axum::{
 };
 use futures::{StreamExt as _, future::BoxFuture};
 use model::{refusal::Code, time::Time};
-use node::service::{context::ServiceContext, feed, feed::PollOptions, stream::Messages};
+use node::service::{context::ServiceContext, feed, feed::PollOptions, stream::ResponseStream};
 use schemars::{JsonSchema as _, SchemaGenerator};
 use serde::Serialize;
 use tonic::{Request, Status, metadata::MetadataValue};
@@ -26,99 +26,100 @@ use v1::{
 };
 
 use crate::{
-    operation::{Answers, Operation, RawRequest, respond},
-    problem::Problem,
+    operation::{HttpOperation, RawRequest, ResponseKind, document_response},
+    problem::ProblemResponse,
 };
 
-pub(super) const FEED: &str = "/v1/feed";
-pub(super) const SNAPSHOT: &str = "/v1/feed/snapshot";
-pub(super) const ACKNOWLEDGEMENTS: &str = "/v1/feed/acknowledgements";
-pub(super) const LEAVE: &str = "/v1/feed/leave";
+pub(super) const FEED_PATH: &str = "/v1/feed";
+pub(super) const SNAPSHOT_PATH: &str = "/v1/feed/snapshot";
+pub(super) const ACKNOWLEDGEMENTS_PATH: &str = "/v1/feed/acknowledgements";
+pub(super) const LEAVE_PATH: &str = "/v1/feed/leave";
 pub(super) const EVENT_STREAM: &str = "text/event-stream";
 pub(super) const JWT: &str = "application/jwt";
 /// The default and maximum number of events in one response.
-const EVENTS: usize = 500;
+const MAX_EVENTS: usize = 500;
 /// The maximum time that a long poll waits for a new event.
-const WAIT: Duration = Duration::from_secs(60);
+const MAX_WAIT: Duration = Duration::from_secs(60);
 /// The Server-Sent Events field that tells a reader how many milliseconds to wait before reconnecting.
-const RECONNECT: &str = "retry: 1000\n\n";
+const RETRY_FIELD: &str = "retry: 1000\n\n";
 
-pub(super) fn operations() -> [Operation; 4] {
+pub(super) fn operations() -> [HttpOperation; 4] {
     let summary = "Reads a consumer's next events; `accept: text/event-stream` streams them";
-    let read_feed = Endpoint::new("read_feed", Method::GET, FEED, summary)
+    let read_events = Endpoint::new("read_feed", Method::GET, FEED_PATH, summary)
         .with_errors(&[Code::UnknownConsumer, Code::UnknownRevision])
         .committing()
         .using_keys();
     let summary = "Gets a snapshot to resynchronize a consumer; `accept: application/jwt` signs it";
-    let get_feed_snapshot = Endpoint::new("get_feed_snapshot", Method::GET, SNAPSHOT, summary)
+    let get_feed_snapshot = Endpoint::new("get_feed_snapshot", Method::GET, SNAPSHOT_PATH, summary)
         .with_errors(&[Code::UnknownConsumer])
         .committing()
         .using_keys();
     let summary = "Acknowledges events; returns once a quorum has stored the acknowledgement";
-    let acknowledge_events = Endpoint::new("acknowledge_events", Method::POST, ACKNOWLEDGEMENTS, summary)
-        .with_errors(&[
-            Code::UnknownConsumer,
-            Code::InvalidRange,
-            Code::UnknownRevision,
-            Code::NeverDelivered,
-            Code::NotSubscribed,
-            Code::TextRequired,
-        ])
-        .committing();
+    let acknowledge_events =
+        Endpoint::new("acknowledge_events", Method::POST, ACKNOWLEDGEMENTS_PATH, summary)
+            .with_errors(&[
+                Code::UnknownConsumer,
+                Code::InvalidRange,
+                Code::UnknownRevision,
+                Code::NeverDelivered,
+                Code::NotSubscribed,
+                Code::TextRequired,
+            ])
+            .committing();
     let summary = "Reports that an instance has shut down cleanly, so that rotations stop waiting for it";
-    let leave_feed = Endpoint::new("leave_feed", Method::POST, LEAVE, summary)
+    let leave_feed = Endpoint::new("leave_feed", Method::POST, LEAVE_PATH, summary)
         .with_errors(&[Code::UnknownConsumer, Code::TextRequired])
         .committing();
     [
-        Operation {
-            endpoint: read_feed,
-            asks: FeedPlace::json_schema,
-            answers: Answers::Document(SchemaGenerator::subschema_for::<FeedPage>),
-            run: Arc::new(|context, raw| answering(read(context, raw))),
+        HttpOperation {
+            endpoint: read_events,
+            request_schema: FeedPlace::json_schema,
+            response_kind: ResponseKind::Document(SchemaGenerator::subschema_for::<FeedPage>),
+            handler: Arc::new(|context, raw| box_handler(read_feed(context, raw))),
         },
-        Operation {
+        HttpOperation {
             endpoint: get_feed_snapshot,
-            asks: FeedPlace::json_schema,
-            answers: Answers::Document(SchemaGenerator::subschema_for::<Start>),
-            run: Arc::new(|context, raw| answering(start(context, raw))),
+            request_schema: FeedPlace::json_schema,
+            response_kind: ResponseKind::Document(SchemaGenerator::subschema_for::<Start>),
+            handler: Arc::new(|context, raw| box_handler(get_snapshot(context, raw))),
         },
-        Operation {
+        HttpOperation {
             endpoint: acknowledge_events,
-            asks: Acknowledgement::json_schema,
-            answers: Answers::Document(SchemaGenerator::subschema_for::<AcknowledgeResult>),
-            run: Arc::new(|context, raw| answering(acknowledge(context, raw))),
+            request_schema: Acknowledgement::json_schema,
+            response_kind: ResponseKind::Document(SchemaGenerator::subschema_for::<AcknowledgeResult>),
+            handler: Arc::new(|context, raw| box_handler(acknowledge(context, raw))),
         },
-        Operation {
+        HttpOperation {
             endpoint: leave_feed,
-            asks: InstanceDeparture::json_schema,
-            answers: Answers::Nothing,
-            run: Arc::new(|context, raw| answering(leave(context, raw))),
+            request_schema: InstanceDeparture::json_schema,
+            response_kind: ResponseKind::NoContent,
+            handler: Arc::new(|context, raw| box_handler(leave(context, raw))),
         },
     ]
 }
 
-pub(super) fn answering(
-    handler: impl Future<Output = Result<Response, Problem>> + Send + 'static,
+pub(super) fn box_handler(
+    handler: impl Future<Output = Result<Response, ProblemResponse>> + Send + 'static,
 ) -> BoxFuture<'static, Response> {
-    Box::pin(async { handler.await.unwrap_or_else(Problem::into_response) })
+    Box::pin(async { handler.await.unwrap_or_else(ProblemResponse::into_response) })
 }
 
-async fn read(context: Arc<ServiceContext>, raw: RawRequest) -> Result<Response, Problem> {
-    let service = feed::Service::new(Arc::clone(&context));
+async fn read_feed(context: Arc<ServiceContext>, raw: RawRequest) -> Result<Response, ProblemResponse> {
+    let service = feed::FeedHandler::new(Arc::clone(&context));
     let wants_stream = accepts(&raw.headers, EVENT_STREAM);
     let last_seen = last_event_id(&raw.headers)?;
-    let mut request = raw.request::<FeedPlace, PollMessage>().await?.map(|message| message.0);
+    let mut request = raw.into_service_request::<FeedPlace, PollMessage>().await?.map(|message| message.0);
     let instance = request.get_mut().instance.take();
-    name_instance(&mut request, instance)?;
+    set_instance_metadata(&mut request, instance)?;
     if let Some(last_seen) = last_seen.filter(|_| wants_stream) {
         request.get_mut().watch.after_revision = last_seen;
     }
     if wants_stream {
         let messages = service.watch(request.map(|options| options.watch)).await?.into_inner();
-        return Ok(stream(messages, context));
+        return Ok(event_stream_response(messages, context));
     }
     let polled = service.poll(request).await?;
-    Ok(respond(&FeedPage {
+    Ok(document_response(&FeedPage {
         events: polled.events.iter().map(Event::from).collect(),
         up_to: polled.up_to,
         at: Timestamp(polled.at.0),
@@ -128,60 +129,64 @@ async fn read(context: Arc<ServiceContext>, raw: RawRequest) -> Result<Response,
 }
 
 /// Returns the snapshot, or 304 if the reader already has it.
-async fn start(context: Arc<ServiceContext>, raw: RawRequest) -> Result<Response, Problem> {
+async fn get_snapshot(context: Arc<ServiceContext>, raw: RawRequest) -> Result<Response, ProblemResponse> {
     let wants_jwt = accepts(&raw.headers, JWT);
     let cached_tag = raw.headers.get(header::IF_NONE_MATCH).cloned();
-    let request = raw.request::<FeedPlace, PollMessage>().await?.map(|message| message.0);
-    let (snapshot, subscription) = feed::Service::new(Arc::clone(&context)).start(request).await?;
+    let request = raw.into_service_request::<FeedPlace, PollMessage>().await?.map(|message| message.0);
+    let (snapshot, subscription) = feed::FeedHandler::new(Arc::clone(&context)).get_snapshot(request).await?;
     let tag = format!("\"{}-{subscription}\"", snapshot.revision);
-    let tag = HeaderValue::try_from(tag).map_err(|error| Problem::malformed(error.to_string()))?;
+    let tag = HeaderValue::try_from(tag).map_err(|error| ProblemResponse::malformed(error.to_string()))?;
     let start = Start { snapshot: Snapshot::from(&snapshot), subscription };
     let mut response = if cached_tag.is_some_and(|cached_tag| cached_tag == tag) {
         StatusCode::NOT_MODIFIED.into_response()
     } else if wants_jwt {
-        ([(header::CONTENT_TYPE, HeaderValue::from_static(JWT))], feed::sign_list(&context, &start)?)
+        ([(header::CONTENT_TYPE, HeaderValue::from_static(JWT))], feed::sign_snapshot(&context, &start)?)
             .into_response()
     } else {
-        respond(&start)
+        document_response(&start)
     };
     response.headers_mut().insert(header::ETAG, tag);
     Ok(response)
 }
 
-async fn acknowledge(context: Arc<ServiceContext>, raw: RawRequest) -> Result<Response, Problem> {
-    let mut request = raw.request::<Acknowledgement, Answer>().await?;
+async fn acknowledge(context: Arc<ServiceContext>, raw: RawRequest) -> Result<Response, ProblemResponse> {
+    let mut request = raw.into_service_request::<Acknowledgement, InstanceAcknowledgement>().await?;
     let instance = request.get_mut().instance.take();
-    name_instance(&mut request, instance)?;
-    let response = feed::Service::new(context).acknowledge(request.map(|ack| ack.message)).await?;
-    Ok(respond(&AcknowledgeResult::from(&response.into_inner())))
+    set_instance_metadata(&mut request, instance)?;
+    let response = feed::FeedHandler::new(context).acknowledge(request.map(|ack| ack.message)).await?;
+    Ok(document_response(&AcknowledgeResult::from(&response.into_inner())))
 }
 
-async fn leave(context: Arc<ServiceContext>, raw: RawRequest) -> Result<Response, Problem> {
-    let request = raw.request::<InstanceDeparture, v1::LeaveInstanceRequest>().await?;
-    feed::Service::new(context).leave(request).await?;
-    Ok(respond(&()))
+async fn leave(context: Arc<ServiceContext>, raw: RawRequest) -> Result<Response, ProblemResponse> {
+    let request = raw.into_service_request::<InstanceDeparture, v1::LeaveInstanceRequest>().await?;
+    feed::FeedHandler::new(context).leave(request).await?;
+    Ok(document_response(&()))
 }
 
 /// Puts the instance name into the request metadata, where the services expect it.
-fn name_instance<M>(request: &mut Request<M>, instance: Option<String>) -> Result<(), Problem> {
+fn set_instance_metadata<M>(
+    request: &mut Request<M>,
+    instance: Option<String>,
+) -> Result<(), ProblemResponse> {
     let Some(instance) = instance else { return Ok(()) };
-    let name = MetadataValue::try_from(instance)
-        .map_err(|_| Problem::malformed("`instance` contains characters that are invalid in a header"))?;
+    let name = MetadataValue::try_from(instance).map_err(|_| {
+        ProblemResponse::malformed("`instance` contains characters that are invalid in a header")
+    })?;
     request.metadata_mut().insert(api::INSTANCE, name);
     Ok(())
 }
 
 /// An acknowledgement, and the consumer instance that sends it.
 #[derive(Default)]
-struct Answer {
+struct InstanceAcknowledgement {
     message: v1::AcknowledgeRequest,
     instance: Option<String>,
 }
 
-impl Ask<Answer> for Acknowledgement {
-    fn into_message(self) -> Result<Answer, FieldError> {
+impl Ask<InstanceAcknowledgement> for Acknowledgement {
+    fn into_message(self) -> Result<InstanceAcknowledgement, FieldError> {
         let instance = self.instance.clone();
-        Ok(Answer { message: self.into_message()?, instance })
+        Ok(InstanceAcknowledgement { message: self.into_message()?, instance })
     }
 }
 
@@ -192,15 +197,15 @@ struct PollMessage(PollOptions);
 impl Ask<PollMessage> for FeedPlace {
     fn into_message(self) -> Result<PollMessage, FieldError> {
         let wait = Duration::from_millis(self.wait.unwrap_or_default().0);
-        if wait > WAIT {
-            return Err(FieldError::new("wait", format!("must be at most `{}s`", WAIT.as_secs())));
+        if wait > MAX_WAIT {
+            return Err(FieldError::new("wait", format!("must be at most `{}s`", MAX_WAIT.as_secs())));
         }
         let consumer = self.consumer.unwrap_or_default();
         let watch = v1::WatchRequest { after_revision: self.after, heartbeat_ms: 0, consumer, all: self.all };
         Ok(PollMessage(PollOptions {
             watch,
             wait,
-            limit: self.limit.unwrap_or(EVENTS).clamp(1, EVENTS),
+            limit: self.limit.unwrap_or(MAX_EVENTS).clamp(1, MAX_EVENTS),
             instance: self.instance,
         }))
     }
@@ -212,20 +217,23 @@ fn accepts(headers: &HeaderMap, media_type: &str) -> bool {
 }
 
 /// Parses `Last-Event-ID`, the revision after which a reconnecting reader resumes the stream.
-fn last_event_id(headers: &HeaderMap) -> Result<Option<u64>, Problem> {
+fn last_event_id(headers: &HeaderMap) -> Result<Option<u64>, ProblemResponse> {
     let Some(id) = headers.get("last-event-id").filter(|id| !id.is_empty()) else { return Ok(None) };
     let revision = id.to_str().ok().and_then(|id| id.parse().ok());
-    revision.map(Some).ok_or_else(|| Problem::malformed("`last-event-id` is not a revision"))
+    revision.map(Some).ok_or_else(|| ProblemResponse::malformed("`last-event-id` is not a revision"))
 }
 
-fn stream(messages: Messages<v1::WatchResponse>, context: Arc<ServiceContext>) -> Response {
+fn event_stream_response(
+    messages: ResponseStream<v1::WatchResponse>,
+    context: Arc<ServiceContext>,
+) -> Response {
     let frames = messages.filter_map(move |message| {
         ready(match message {
-            Ok(response) => response.message.map(|message| frame(&message, &context)),
-            Err(status) => Some(failure(status)),
+            Ok(response) => response.message.map(|message| message_frame(&message, &context)),
+            Err(status) => Some(problem_frame(status)),
         })
     });
-    let opening = futures::stream::iter([Bytes::from_static(RECONNECT.as_bytes())]);
+    let opening = futures::stream::iter([Bytes::from_static(RETRY_FIELD.as_bytes())]);
     let body = Body::from_stream(opening.chain(frames).map(Ok::<_, Infallible>));
     let headers = [
         (header::CONTENT_TYPE, HeaderValue::from_static(EVENT_STREAM)),
@@ -236,13 +244,13 @@ fn stream(messages: Messages<v1::WatchResponse>, context: Arc<ServiceContext>) -
 
 /// A heartbeat with its signed checkpoint.
 #[derive(Serialize)]
-struct Beat {
+struct SignedHeartbeat {
     #[serde(flatten)]
     heartbeat: FeedMessage,
     checkpoint: Option<String>,
 }
 
-fn frame(message: &Message, context: &ServiceContext) -> Bytes {
+fn message_frame(message: &Message, context: &ServiceContext) -> Bytes {
     let (name, revision, message) = match message {
         Message::Event(event) => ("event", event.revision, FeedMessage::Event(event.into())),
         Message::Snapshot(snapshot) => {
@@ -256,8 +264,8 @@ fn frame(message: &Message, context: &ServiceContext) -> Bytes {
     let data = if let FeedMessage::Heartbeat(Heartbeat { at, .. }) = message {
         let log_failure = |error| tracing::warn!(%error, "failed to sign the checkpoint of a heartbeat");
         let checkpoint =
-            feed::checkpoint::checkpoint(context, revision, Time(at.0)).map_err(log_failure).ok();
-        serde_json::to_string(&Beat { heartbeat: message, checkpoint })
+            feed::checkpoint::cached_checkpoint(context, revision, Time(at.0)).map_err(log_failure).ok();
+        serde_json::to_string(&SignedHeartbeat { heartbeat: message, checkpoint })
     } else {
         serde_json::to_string(&message)
     };
@@ -266,7 +274,7 @@ fn frame(message: &Message, context: &ServiceContext) -> Bytes {
 }
 
 /// Formats the error that ends the stream as a final `problem` event.
-fn failure(status: Status) -> Bytes {
-    let problem = Problem::from(status).document();
+fn problem_frame(status: Status) -> Bytes {
+    let problem = ProblemResponse::from(status).into_document();
     format!("event: problem\ndata: {}\n\n", serde_json::to_string(&problem).unwrap_or_default()).into()
 }

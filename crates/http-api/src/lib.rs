@@ -1,8 +1,8 @@
 //! HTTP on the client port: health probes, and a JSON API for everything that the CLI can do.
 
 mod cors;
+mod downloads;
 mod feed;
-mod files;
 mod monitoring;
 mod oauth;
 mod openapi;
@@ -29,34 +29,38 @@ use axum::{
 };
 use cluster::Cluster;
 use futures::future::BoxFuture;
-use node::{service::context::ServiceContext, transport::API};
-use operation::{Operation, RawRequest, json};
-use problem::Problem;
+use node::{service::context::ServiceContext, transport::API_PREFIX};
+use operation::{HttpOperation, RawRequest, json_response};
+use problem::ProblemResponse;
 #[cfg(test)]
 use providers as _;
-const KEYS: &str = "/.well-known/jwks.json";
-const WEBHOOK_KEYS: &str = "/.well-known/webhook-keys";
-const DESCRIPTION: &str = "/openapi.json";
+const JWKS_PATH: &str = "/.well-known/jwks.json";
+const WEBHOOK_KEYS_PATH: &str = "/.well-known/webhook-keys";
+const OPENAPI_PATH: &str = "/openapi.json";
 
 /// The OpenAPI document. It is built on first use, so that a node starts faster.
-static OPENAPI: LazyLock<serde_json::Value> = LazyLock::new(|| openapi::describe(&operations::all()));
+static OPENAPI: LazyLock<serde_json::Value> =
+    LazyLock::new(|| openapi::build_document(&operations::all_operations()));
 
 pub fn routes(cluster: Cluster, context: &Arc<ServiceContext>) -> Router {
-    monitoring::routes(cluster, Arc::clone(context)).merge(api(context))
+    monitoring::routes(cluster, Arc::clone(context)).merge(api_router(context))
 }
 
 /// Builds the router for the operations, the OpenAPI document and the public signing keys.
-fn api(context: &Arc<ServiceContext>) -> Router {
-    let operations = operations::all();
+fn api_router(context: &Arc<ServiceContext>) -> Router {
+    let operations = operations::all_operations();
     let keys = Arc::clone(context);
     let get_key_set = move || {
         let keys = Arc::clone(&keys);
-        async move { json(StatusCode::OK, &keys.keys.verification_keys(&keys.consensus.local())) }
+        async move { json_response(StatusCode::OK, &keys.keys.verification_keys(&keys.consensus.local())) }
     };
     let mut router = Router::new()
-        .route(DESCRIPTION, get(async || json(StatusCode::OK, &*OPENAPI)))
-        .route(KEYS, get(get_key_set))
-        .route(&format!("{API}{{*rest}}"), any(async || Problem::unknown_path().into_response()))
+        .route(OPENAPI_PATH, get(async || json_response(StatusCode::OK, &*OPENAPI)))
+        .route(JWKS_PATH, get(get_key_set))
+        .route(
+            &format!("{API_PREFIX}{{*rest}}"),
+            any(async || ProblemResponse::unknown_path().into_response()),
+        )
         .merge(signals::routes(context))
         .merge(webhook_keys::routes(context))
         .merge(status_list::routes(context))
@@ -72,10 +76,10 @@ fn api(context: &Arc<ServiceContext>) -> Router {
             at_path().map(|operation| operation.endpoint.method.as_str()).collect::<Vec<_>>().join(", ");
         let method_not_allowed = move || {
             let allowed = allowed.clone();
-            async move { Problem::method(&allowed).into_response() }
+            async move { ProblemResponse::method_not_allowed(&allowed).into_response() }
         };
         let methods = at_path().fold(any(method_not_allowed), |methods, operation| {
-            methods.on(filter(&operation.endpoint.method), answer(operation, context))
+            methods.on(method_filter(&operation.endpoint.method), operation_handler(operation, context))
         });
         router = router.route(path, methods);
     }
@@ -88,18 +92,18 @@ async fn refuse_undecodable_path(
     request: Request,
     next: Next,
 ) -> Response {
-    if params.is_ok() { next.run(request).await } else { Problem::unknown_path().into_response() }
+    if params.is_ok() { next.run(request).await } else { ProblemResponse::unknown_path().into_response() }
 }
 
-fn answer(
-    operation: &Operation,
+fn operation_handler(
+    operation: &HttpOperation,
     context: &Arc<ServiceContext>,
 ) -> impl Fn(RawPathParams, Request) -> BoxFuture<'static, Response> + Clone + Send + Sync + use<> {
-    let (run, context) = (Arc::clone(&operation.run), Arc::clone(context));
+    let (run, context) = (Arc::clone(&operation.handler), Arc::clone(context));
     move |path, request| run(Arc::clone(&context), RawRequest::new(&path, request))
 }
 
-fn filter(method: &Method) -> MethodFilter {
+fn method_filter(method: &Method) -> MethodFilter {
     match *method {
         Method::GET => MethodFilter::GET,
         Method::DELETE => MethodFilter::DELETE,

@@ -18,49 +18,49 @@ use node::{
 };
 use tonic::{Extensions, Request, metadata::MetadataMap};
 
-use crate::problem::Problem;
+use crate::problem::ProblemResponse;
 
 pub(super) const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
 #[derive(Clone)]
-pub(super) struct Node {
+pub(super) struct MonitoringState {
     cluster: Cluster,
     context: Arc<ServiceContext>,
 }
 
 pub(super) fn routes(cluster: Cluster, context: Arc<ServiceContext>) -> Router {
-    handlers().with_state(Node { cluster, context })
+    handlers().with_state(MonitoringState { cluster, context })
 }
 
 /// `/metrics` needs a token; the others do not.
-pub(super) fn handlers() -> Router<Node> {
+pub(super) fn handlers() -> Router<MonitoringState> {
     Router::new().route("/livez", get(livez)).route("/readyz", get(readyz)).route("/metrics", get(metrics))
 }
 
-async fn livez(State(node): State<Node>) -> (StatusCode, String) {
-    node.cluster.status().fatal.map_or_else(
+async fn livez(State(node): State<MonitoringState>) -> (StatusCode, String) {
+    node.cluster.status().fatal_error.map_or_else(
         || (StatusCode::OK, "ok\n".to_owned()),
         |reason| (StatusCode::SERVICE_UNAVAILABLE, format!("{reason}\n")),
     )
 }
 
-async fn readyz(State(node): State<Node>) -> (StatusCode, String) {
-    let reasons = readiness::unready(&node.cluster.status(), node.context.shutdown.is_cancelled());
+async fn readyz(State(node): State<MonitoringState>) -> (StatusCode, String) {
+    let reasons = readiness::unready_reasons(&node.cluster.status(), node.context.shutdown.is_cancelled());
     if reasons.is_empty() {
         return (StatusCode::OK, "ok\n".to_owned());
     }
     (StatusCode::SERVICE_UNAVAILABLE, reasons.iter().map(|reason| format!("{reason}\n")).collect())
 }
 
-async fn metrics(State(node): State<Node>, headers: HeaderMap) -> Response {
+async fn metrics(State(node): State<MonitoringState>, headers: HeaderMap) -> Response {
     let request = Request::from_parts(MetadataMap::from_headers(headers), Extensions::default(), ());
     match node.context.authorize(&request, Action::Read).await {
         Ok(call) => {
-            let text = metrics::of_node(&call, &node.cluster.status());
+            let text = metrics::render_node_metrics(&call, &node.cluster.status());
             ([(header::CONTENT_TYPE, OPEN_METRICS)], text).into_response()
         }
         Err(status) => {
-            let http = Some(Problem::from(&status).status()).filter(|it| *it == 401 || *it == 403);
+            let http = Some(ProblemResponse::from(&status).status()).filter(|it| *it == 401 || *it == 403);
             let http = http.unwrap_or(StatusCode::SERVICE_UNAVAILABLE);
             (http, format!("{}\n", status.message())).into_response()
         }

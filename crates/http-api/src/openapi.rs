@@ -8,14 +8,14 @@ mod standards;
 #[cfg(test)]
 mod tests;
 
-use schemas::Schemas;
+use schemas::SchemaRegistry;
 use serde_json::{Map, Value, json};
 
-use crate::operation::Operation;
+use crate::operation::HttpOperation;
 
-pub(super) fn describe(operations: &[Operation]) -> Value {
-    let mut schemas = Schemas::new();
-    let routes = operations.iter().map(|operation| operations::route(operation, &mut schemas));
+pub(super) fn build_document(operations: &[HttpOperation]) -> Value {
+    let mut schemas = SchemaRegistry::new();
+    let routes = operations.iter().map(|operation| operations::operation_route(operation, &mut schemas));
     let mut paths = Map::new();
     for route in routes.chain(standards::routes()) {
         route.add_to(&mut paths);

@@ -22,34 +22,34 @@ use serde::{
 use serde_json::{Map, Value};
 use tonic::{Request, Status, metadata::MetadataMap};
 
-use crate::problem::Problem;
+use crate::problem::ProblemResponse;
 
-pub(super) type Run =
+pub(super) type OperationHandler =
     Arc<dyn Fn(Arc<ServiceContext>, RawRequest) -> BoxFuture<'static, Response> + Send + Sync>;
-pub(super) type Describe = fn(&mut SchemaGenerator) -> Schema;
+pub(super) type SchemaFn = fn(&mut SchemaGenerator) -> Schema;
 
-pub(super) struct Operation {
+pub(super) struct HttpOperation {
     pub(super) endpoint: Endpoint,
     /// The schema of the parameters, and of the body if there is one.
-    pub(super) asks: Describe,
-    pub(super) answers: Answers,
-    pub(super) run: Run,
+    pub(super) request_schema: SchemaFn,
+    pub(super) response_kind: ResponseKind,
+    pub(super) handler: OperationHandler,
 }
 
-pub(super) enum Answers {
-    Nothing,
-    Document(Describe),
+pub(super) enum ResponseKind {
+    NoContent,
+    Document(SchemaFn),
     Resource(Kind),
     Page(Kind),
     File,
 }
 
-impl Operation {
+impl HttpOperation {
     /// Creates an operation that parses the request, passes it to `call` on the admin service, and converts the reply
     /// with `to_document`.
     pub(super) fn new<Input, Document, Message, Reply, CallFuture>(
         endpoint: Endpoint,
-        call: impl Fn(admin::Service, Request<Message>) -> CallFuture + Clone + Send + Sync + 'static,
+        call: impl Fn(admin::AdminHandler, Request<Message>) -> CallFuture + Clone + Send + Sync + 'static,
         to_document: impl Fn(Reply) -> Document + Clone + Send + Sync + 'static,
     ) -> Self
     where
@@ -62,11 +62,13 @@ impl Operation {
             let (call, to_document) = (call.clone(), to_document.clone());
             Box::pin(async move {
                 let result = async {
-                    let request = raw.request::<Input, Message>().await?;
-                    Ok::<_, Problem>(call(admin::Service::new(context), request).await?.into_inner())
+                    let request = raw.into_service_request::<Input, Message>().await?;
+                    Ok::<_, ProblemResponse>(
+                        call(admin::AdminHandler::new(context), request).await?.into_inner(),
+                    )
                 };
                 match result.await {
-                    Ok(reply) => respond(&to_document(reply)),
+                    Ok(reply) => document_response(&to_document(reply)),
                     Err(problem) => problem.into_response(),
                 }
             })
@@ -74,18 +76,18 @@ impl Operation {
         let is_empty_response = TypeId::of::<Document>() == TypeId::of::<()>();
         Self {
             endpoint,
-            asks: Input::json_schema,
-            answers: match is_empty_response {
-                true => Answers::Nothing,
-                false => Answers::Document(SchemaGenerator::subschema_for::<Document>),
+            request_schema: Input::json_schema,
+            response_kind: match is_empty_response {
+                true => ResponseKind::NoContent,
+                false => ResponseKind::Document(SchemaGenerator::subschema_for::<Document>),
             },
-            run: Arc::new(run),
+            handler: Arc::new(run),
         }
     }
 
     /// Overrides the response schema with one that is narrower than the response type.
-    pub(super) fn answering(self, answers: Answers) -> Self {
-        Self { answers, ..self }
+    pub(super) fn with_response_kind(self, answers: ResponseKind) -> Self {
+        Self { response_kind: answers, ..self }
     }
 }
 
@@ -108,62 +110,69 @@ impl RawRequest {
     }
 
     /// Builds the service request. An unauthenticated body is not read, because the service refuses the call.
-    pub(super) async fn request<Input, Message>(mut self) -> Result<Request<Message>, Problem>
+    pub(super) async fn into_service_request<Input, Message>(
+        mut self,
+    ) -> Result<Request<Message>, ProblemResponse>
     where
         Input: Ask<Message> + DeserializeOwned,
         Message: Default,
     {
         if AUTHENTICATED.try_with(Result::is_err).unwrap_or_default() {
-            return Ok(self.with(Message::default()));
+            return Ok(self.with_message(Message::default()));
         }
-        let message = self.read::<Input>().await?.into_message();
-        let message = message.map_err(|error| Problem::malformed(error.to_string()))?;
-        Ok(self.with(message))
+        let message = self.parse_parameters::<Input>().await?.into_message();
+        let message = message.map_err(|error| ProblemResponse::malformed(error.to_string()))?;
+        Ok(self.with_message(message))
     }
 
-    pub(super) fn with<Message>(self, message: Message) -> Request<Message> {
+    pub(super) fn with_message<Message>(self, message: Message) -> Request<Message> {
         Request::from_parts(MetadataMap::from_headers(self.headers), self.extensions, message)
     }
 
     /// Parses the path parameters together with the query or the body.
-    pub(super) async fn read<Input: DeserializeOwned>(&mut self) -> Result<Input, Problem> {
+    pub(super) async fn parse_parameters<Input: DeserializeOwned>(
+        &mut self,
+    ) -> Result<Input, ProblemResponse> {
         let Some(body) = self.body.take() else {
             let path = serde_urlencoded::to_string(&self.params).unwrap_or_default();
             let all = [path.as_str(), &self.query].into_iter().filter(|part| !part.is_empty());
             let all = all.collect::<Vec<_>>().join("&");
-            return serde_urlencoded::from_str(&all).map_err(|error| Problem::malformed(error.to_string()));
+            return serde_urlencoded::from_str(&all)
+                .map_err(|error| ProblemResponse::malformed(error.to_string()));
         };
         if !self.query.is_empty() {
-            return Err(Problem::malformed("this call takes its parameters in the body, not in the query"));
+            return Err(ProblemResponse::malformed(
+                "this call takes its parameters in the body, not in the query",
+            ));
         }
-        let mut fields = fields(body).await?;
+        let mut fields = read_json_object(body).await?;
         for (name, value) in &self.params {
             if fields.insert(name.clone(), value.as_str().into()).is_some() {
-                return Err(Problem::malformed(format!("`{name}` is already in the path")));
+                return Err(ProblemResponse::malformed(format!("`{name}` is already in the path")));
             }
         }
         serde_path_to_error::deserialize(Value::Object(fields))
-            .map_err(|error| Problem::malformed(error.to_string()))
+            .map_err(|error| ProblemResponse::malformed(error.to_string()))
     }
 }
 
 /// Parses a JSON object; an empty body has no fields. Ignores the content type, because `curl -d` sends the wrong one.
-pub(super) async fn fields(body: Body) -> Result<Map<String, Value>, Problem> {
-    let body = to_bytes(body, api::REQUEST_BYTES).await.map_err(|error| unread(&error))?;
+pub(super) async fn read_json_object(body: Body) -> Result<Map<String, Value>, ProblemResponse> {
+    let body = to_bytes(body, api::REQUEST_BYTES).await.map_err(|error| body_read_problem(&error))?;
     if body.is_empty() {
         return Ok(Map::new());
     }
     let text = node::files::text::decode(body.into())
-        .map_err(|error| Problem::malformed(format!("the body is not a JSON object: {error}")))?;
+        .map_err(|error| ProblemResponse::malformed(format!("the body is not a JSON object: {error}")))?;
     let mut json = serde_json::Deserializer::from_str(&text);
-    let parsed = json.deserialize_map(UniqueFields).and_then(|fields| json.end().map(|()| fields));
-    parsed.map_err(|error| Problem::malformed(format!("the body is not a JSON object: {error}")))
+    let parsed = json.deserialize_map(UniqueFieldsVisitor).and_then(|fields| json.end().map(|()| fields));
+    parsed.map_err(|error| ProblemResponse::malformed(format!("the body is not a JSON object: {error}")))
 }
 
 /// Refuses duplicate fields: a gateway may have checked only the first.
-struct UniqueFields;
+struct UniqueFieldsVisitor;
 
-impl<'de> Visitor<'de> for UniqueFields {
+impl<'de> Visitor<'de> for UniqueFieldsVisitor {
     type Value = Map<String, Value>;
 
     fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -182,7 +191,7 @@ impl<'de> Visitor<'de> for UniqueFields {
     }
 }
 
-fn unread(error: &axum::Error) -> Problem {
+fn body_read_problem(error: &axum::Error) -> ProblemResponse {
     let causes = std::iter::successors(Some(error as &dyn std::error::Error), |error| error.source());
     if causes.into_iter().any(|cause| cause.is::<http_body_util::LengthLimitError>()) {
         return body_too_long();
@@ -190,26 +199,26 @@ fn unread(error: &axum::Error) -> Problem {
     incomplete_body(&error.to_string())
 }
 
-pub(super) fn body_too_long() -> Problem {
+pub(super) fn body_too_long() -> ProblemResponse {
     let detail = format!("the body is larger than {} MiB", api::REQUEST_BYTES >> 20);
-    Problem::new(StatusCode::PAYLOAD_TOO_LARGE, "too_long", detail, "split it into smaller requests")
+    ProblemResponse::new(StatusCode::PAYLOAD_TOO_LARGE, "too_long", detail, "split it into smaller requests")
 }
 
-pub(super) fn incomplete_body(cause: &str) -> Problem {
+pub(super) fn incomplete_body(cause: &str) -> ProblemResponse {
     let detail = format!("the body is incomplete: {cause}");
-    Problem::new(StatusCode::REQUEST_TIMEOUT, "incomplete_request", detail, "send it again")
+    ProblemResponse::new(StatusCode::REQUEST_TIMEOUT, "incomplete_request", detail, "send it again")
 }
 
 /// Responds with a JSON document, or with 204 if it serializes to null.
-pub(super) fn respond(document: &impl Serialize) -> Response {
+pub(super) fn document_response(document: &impl Serialize) -> Response {
     match serde_json::to_value(document) {
         Ok(Value::Null) => StatusCode::NO_CONTENT.into_response(),
-        Ok(document) => json(StatusCode::OK, &document),
-        Err(error) => unwritable(&error),
+        Ok(document) => json_response(StatusCode::OK, &document),
+        Err(error) => serialization_failure(&error),
     }
 }
 
-pub fn json(status: StatusCode, document: &impl Serialize) -> Response {
+pub fn json_response(status: StatusCode, document: &impl Serialize) -> Response {
     match serde_json::to_vec(document) {
         Ok(text) => {
             let headers = [
@@ -218,11 +227,11 @@ pub fn json(status: StatusCode, document: &impl Serialize) -> Response {
             ];
             (status, headers, text).into_response()
         }
-        Err(error) => unwritable(&error),
+        Err(error) => serialization_failure(&error),
     }
 }
 
-fn unwritable(error: &serde_json::Error) -> Response {
+fn serialization_failure(error: &serde_json::Error) -> Response {
     tracing::error!(%error, "failed to serialize a response");
     StatusCode::INTERNAL_SERVER_ERROR.into_response()
 }
@@ -233,9 +242,9 @@ mod tests {
 
     #[tokio::test]
     async fn a_body_may_have_a_byte_order_mark_and_no_field_twice() {
-        assert_eq!(fields("\u{feff}{\"a\": 1}".into()).await.ok().unwrap()["a"], 1);
+        assert_eq!(read_json_object("\u{feff}{\"a\": 1}".into()).await.ok().unwrap()["a"], 1);
         for bad in [r#"{"role": "auditor", "role": "admin"}"#, "{} {}", "[]"] {
-            assert!(fields(bad.into()).await.is_err(), "{bad}");
+            assert!(read_json_object(bad.into()).await.is_err(), "{bad}");
         }
     }
 }

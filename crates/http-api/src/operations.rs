@@ -17,42 +17,42 @@ use model::refusal::Code;
 use tonic::Request;
 use v1::admin_service_server::AdminService as _;
 
-use crate::{
-    feed, files,
-    operation::{Answers, Operation},
-};
+use crate::downloads;
+use crate::feed;
+use crate::operation::HttpOperation;
+use crate::operation::ResponseKind;
 use node::{
     evidence::{task_calls::TaskCalls, task_receipt::SignedTaskReceipt},
     service::admin,
 };
 
-const AUDIT_RECORDS: usize = 1_000;
+const MAX_AUDIT_RECORDS: usize = 1_000;
 
 macro_rules! operations {
     ($($rpc:ident($input:ty) -> $to_document:expr;)*) => {
-        vec![$(Operation::new::<$input, _, _, _, _>(
+        vec![$(HttpOperation::new::<$input, _, _, _, _>(
             endpoint::$rpc(),
-            |service: admin::Service, request| async move { service.$rpc(request).await },
+            |service: admin::AdminHandler, request| async move { service.$rpc(request).await },
             $to_document,
         )),*]
     };
 }
 
-pub(super) fn all() -> Vec<Operation> {
+pub(super) fn all_operations() -> Vec<HttpOperation> {
     let mut all = api::for_each_http_operation!(operations);
     all.extend(Kind::ALL.into_iter().flat_map(|kind| [list_kind(kind), get_kind(kind), remove_kind(kind)]));
     all.extend([Kind::Target, Kind::Credential].map(check_kind));
-    all.extend([lift(), issue_token(), audit_records()]);
+    all.extend([lift_revocation_operation(), issue_token_operation(), list_audit_records_operation()]);
     all.extend(feed::operations());
-    all.extend(files::operations());
+    all.extend(downloads::operations());
     all
 }
 
-fn list_kind(kind: Kind) -> Operation {
+fn list_kind(kind: Kind) -> HttpOperation {
     let plural = kind.plural();
     let (name, summary) = (format!("list_{plural}"), format!("Lists {plural}"));
     let endpoint = Endpoint::new(&name, Method::GET, &format!("/v1/{plural}"), &summary);
-    let list = move |service: admin::Service, mut request: Request<v1::ListResourcesRequest>| async move {
+    let list = move |service: admin::AdminHandler, mut request: Request<v1::ListResourcesRequest>| async move {
         request.get_mut().set_kind(kind.into());
         service.list_resources(request).await
     };
@@ -60,47 +60,47 @@ fn list_kind(kind: Kind) -> Operation {
         items: reply.resources.iter().filter_map(Resource::of).collect::<Vec<_>>(),
         next: Some(reply.next_page_token).filter(|token| !token.is_empty()),
     };
-    Operation::new::<ask::ListResourcesInput, _, _, _, _>(endpoint, list, to_resources)
-        .answering(Answers::Page(kind))
+    HttpOperation::new::<ask::ListResourcesInput, _, _, _, _>(endpoint, list, to_resources)
+        .with_response_kind(ResponseKind::Page(kind))
 }
 
-fn get_kind(kind: Kind) -> Operation {
+fn get_kind(kind: Kind) -> HttpOperation {
     let endpoint = resource_endpoint(kind, "get", Method::GET, "", &format!("Returns one {kind}"));
-    let get = move |service: admin::Service, mut request: Request<v1::GetResourceRequest>| async move {
+    let get = move |service: admin::AdminHandler, mut request: Request<v1::GetResourceRequest>| async move {
         request.get_mut().set_kind(kind.into());
         service.get_resource(request).await
     };
     let to_resource = |reply: v1::GetResourceResponse| reply.resource.as_ref().and_then(Resource::of);
-    Operation::new::<ask::GetResourceInput, _, _, _, _>(endpoint, get, to_resource)
-        .answering(Answers::Resource(kind))
+    HttpOperation::new::<ask::GetResourceInput, _, _, _, _>(endpoint, get, to_resource)
+        .with_response_kind(ResponseKind::Resource(kind))
 }
 
-fn remove_kind(kind: Kind) -> Operation {
+fn remove_kind(kind: Kind) -> HttpOperation {
     let is_referred_to =
         matches!(kind, Kind::Identity | Kind::Target | Kind::Store | Kind::Credential | Kind::Consumer);
     let summary = format!("Removes one {kind} that nothing depends on");
     let endpoint = resource_endpoint(kind, "remove", Method::DELETE, "", &summary)
         .with_errors(is_referred_to.then_some(Code::InUse).as_slice())
         .committing();
-    let remove = move |service: admin::Service, mut request: Request<v1::RemoveResourceRequest>| async move {
+    let remove = move |service: admin::AdminHandler, mut request: Request<v1::RemoveResourceRequest>| async move {
         request.get_mut().set_kind(kind.into());
         service.remove_resource(request).await
     };
-    Operation::new::<ask::RemoveResourceInput, _, _, _, _>(endpoint, remove, |_| ())
+    HttpOperation::new::<ask::RemoveResourceInput, _, _, _, _>(endpoint, remove, |_| ())
 }
 
-fn check_kind(kind: Kind) -> Operation {
+fn check_kind(kind: Kind) -> HttpOperation {
     let summary = "Checks prerequisites at the target without changing anything";
     let endpoint = Endpoint {
         commits: kind == Kind::Credential,
         ..resource_endpoint(kind, "check", Method::POST, "/check", summary).using_keys()
     };
-    let check = move |service: admin::Service, mut request: Request<v1::CheckRequest>| async move {
+    let check = move |service: admin::AdminHandler, mut request: Request<v1::CheckRequest>| async move {
         request.get_mut().set_kind(kind.into());
         service.check(request).await
     };
     let obstacles = |reply: v1::CheckResponse| to_page::<Obstacle, _, _>(reply.obstacles, String::new());
-    Operation::new::<ask::CheckInput, _, _, _, _>(endpoint, check, obstacles)
+    HttpOperation::new::<ask::CheckInput, _, _, _, _>(endpoint, check, obstacles)
 }
 
 /// Describes an operation on one named resource.
@@ -110,30 +110,30 @@ fn resource_endpoint(kind: Kind, verb: &str, method: Method, path_suffix: &str, 
 }
 
 /// The response repeats the id from the request.
-fn lift() -> Operation {
-    let lift = |service: admin::Service, request: Request<v1::LiftRevocationRequest>| async move {
+fn lift_revocation_operation() -> HttpOperation {
+    let lift = |service: admin::AdminHandler, request: Request<v1::LiftRevocationRequest>| async move {
         let id = request.get_ref().id.clone();
         let revisions = service.lift_revocation(request).await?.into_inner().revisions;
         Ok(tonic::Response::new(RevocationResult { id, revisions }))
     };
-    Operation::new::<ask::LiftRevocationInput, _, _, _, _>(endpoint::lift_revocation(), lift, |it| it)
+    HttpOperation::new::<ask::LiftRevocationInput, _, _, _, _>(endpoint::lift_revocation(), lift, |it| it)
 }
 
 /// The response repeats the name from the request.
-fn issue_token() -> Operation {
-    let issue = |service: admin::Service, request: Request<v1::IssueTokenRequest>| async move {
+fn issue_token_operation() -> HttpOperation {
+    let issue = |service: admin::AdminHandler, request: Request<v1::IssueTokenRequest>| async move {
         let name = request.get_ref().name.clone();
         let reply = service.issue_token(request).await?.into_inner();
         let issued = IssuedToken { name, token: reply.token.into(), expires: Timestamp(reply.expires_ms) };
         Ok(tonic::Response::new(issued))
     };
-    Operation::new::<ask::IssueTokenInput, _, _, _, _>(endpoint::issue_token(), issue, |it| it)
+    HttpOperation::new::<ask::IssueTokenInput, _, _, _, _>(endpoint::issue_token(), issue, |it| it)
 }
 
 /// Returns one page of the stream of audit records.
-fn audit_records() -> Operation {
-    let read = |service: admin::Service, request: Request<Records>| async move {
-        let (metadata, extensions, Records { watch, limit }) = request.into_parts();
+fn list_audit_records_operation() -> HttpOperation {
+    let read = |service: admin::AdminHandler, request: Request<AuditPageRequest>| async move {
+        let (metadata, extensions, AuditPageRequest { watch, limit }) = request.into_parts();
         let stream =
             service.watch_audit(Request::from_parts(metadata, extensions, watch)).await?.into_inner();
         let records = stream.take(limit + 1).try_collect::<Vec<_>>().await?;
@@ -145,19 +145,19 @@ fn audit_records() -> Operation {
         Ok(tonic::Response::new(Page { items, next }))
     };
     let endpoint = Endpoint { summary: "Lists audit records in order".to_owned(), ..endpoint::watch_audit() };
-    Operation::new::<ask::AuditRecords, _, _, _, _>(endpoint, read, |it| it)
+    HttpOperation::new::<ask::AuditRecords, _, _, _, _>(endpoint, read, |it| it)
 }
 
 #[derive(Default)]
-struct Records {
+struct AuditPageRequest {
     watch: v1::WatchAuditRequest,
     limit: usize,
 }
 
-impl Ask<Records> for ask::AuditRecords {
-    fn into_message(self) -> Result<Records, FieldError> {
+impl Ask<AuditPageRequest> for ask::AuditRecords {
+    fn into_message(self) -> Result<AuditPageRequest, FieldError> {
         let (after_sequence, last) = (self.after.unwrap_or_default(), self.last.unwrap_or_default());
-        let limit = self.limit.unwrap_or(AUDIT_RECORDS).clamp(1, AUDIT_RECORDS);
-        Ok(Records { watch: v1::WatchAuditRequest { after_sequence, last, follow: false }, limit })
+        let limit = self.limit.unwrap_or(MAX_AUDIT_RECORDS).clamp(1, MAX_AUDIT_RECORDS);
+        Ok(AuditPageRequest { watch: v1::WatchAuditRequest { after_sequence, last, follow: false }, limit })
     }
 }

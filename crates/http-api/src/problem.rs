@@ -10,20 +10,20 @@ use node::auth::authenticator::{NO_TOKEN, NOT_BEARER};
 use tonic::{Code, Status};
 use tonic_types::StatusExt as _;
 
-use crate::operation::json;
+use crate::operation::json_response;
 
 const MEDIA_TYPE: HeaderValue = HeaderValue::from_static("application/problem+json");
 /// The `Retry-After` value for retryable errors, in seconds.
-const SOON: HeaderValue = HeaderValue::from_static("1");
+const RETRY_AFTER_SECONDS: HeaderValue = HeaderValue::from_static("1");
 
 #[derive(Clone, Debug)]
-pub struct Problem {
+pub struct ProblemResponse {
     status: StatusCode,
     document: Box<Document>,
-    allowed: Option<HeaderValue>,
+    allowed_methods: Option<HeaderValue>,
 }
 
-impl Problem {
+impl ProblemResponse {
     pub fn new(status: StatusCode, code: &str, detail: impl Into<String>, remedy: &str) -> Self {
         let document = Box::new(Document {
             about: "about:blank",
@@ -36,7 +36,7 @@ impl Problem {
             retryable: matches!(status, StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE),
             snapshot: None,
         });
-        Self { status, document, allowed: None }
+        Self { status, document, allowed_methods: None }
     }
 
     pub(crate) fn malformed(detail: impl Into<String>) -> Self {
@@ -49,11 +49,11 @@ impl Problem {
         Self::new(StatusCode::NOT_FOUND, "unknown_path", "there is nothing at this path", remedy)
     }
 
-    pub fn method(allowed: &str) -> Self {
+    pub fn method_not_allowed(allowed: &str) -> Self {
         let detail = format!("this path allows only {allowed}");
         let remedy = "see `/openapi.json` for the methods of each path";
         Self {
-            allowed: HeaderValue::from_str(allowed).ok(),
+            allowed_methods: HeaderValue::from_str(allowed).ok(),
             ..Self::new(StatusCode::METHOD_NOT_ALLOWED, "method_not_allowed", detail, remedy)
         }
     }
@@ -62,18 +62,18 @@ impl Problem {
         self.status
     }
 
-    pub fn document(self) -> Document {
+    pub fn into_document(self) -> Document {
         *self.document
     }
 }
 
-impl From<Status> for Problem {
+impl From<Status> for ProblemResponse {
     fn from(status: Status) -> Self {
         Self::from(&status)
     }
 }
 
-impl From<&Status> for Problem {
+impl From<&Status> for ProblemResponse {
     fn from(status: &Status) -> Self {
         let info = status.get_details_error_info();
         let (code, mut metadata) = info.map(|info| (info.reason, info.metadata)).unwrap_or_default();
@@ -97,19 +97,19 @@ impl From<&Status> for Problem {
             Self::new(http, &code, status.message(), &metadata.remove("remedy").unwrap_or_default());
         problem.document.request_id = metadata.remove("request_id");
         if http == StatusCode::GONE {
-            problem.document.snapshot = Some(crate::feed::SNAPSHOT);
+            problem.document.snapshot = Some(crate::feed::SNAPSHOT_PATH);
         }
         problem
     }
 }
 
-impl IntoResponse for Problem {
+impl IntoResponse for ProblemResponse {
     fn into_response(self) -> Response {
-        let mut response = json(self.status, &self.document);
+        let mut response = json_response(self.status, &self.document);
         let headers = response.headers_mut();
         headers.insert(header::CONTENT_TYPE, MEDIA_TYPE);
         if self.document.retryable {
-            headers.insert(header::RETRY_AFTER, SOON);
+            headers.insert(header::RETRY_AFTER, RETRY_AFTER_SECONDS);
         }
         // RFC 6750 section 3.1.
         let challenge = match self.status {
@@ -121,7 +121,7 @@ impl IntoResponse for Problem {
             _ => None,
         };
         headers.extend(challenge.map(|it| (header::WWW_AUTHENTICATE, HeaderValue::from_static(it))));
-        if let Some(allowed) = self.allowed {
+        if let Some(allowed) = self.allowed_methods {
             headers.insert(header::ALLOW, allowed);
         }
         response

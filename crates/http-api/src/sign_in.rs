@@ -13,7 +13,7 @@ use axum::{
     response::Response,
     routing::{get, post},
 };
-use model::resource::sign_in::{Flow, SignIn};
+use model::resource::sign_in::{SignIn, SignInFlow};
 use node::{
     error::CallError,
     service::{
@@ -24,101 +24,101 @@ use node::{
 use secrecy::ExposeSecret as _;
 use serde::Deserialize;
 use serde_json::{Value, json};
-use workers::openid::ProviderError;
+use workers::openid::OpenIdError;
 
-use crate::operation::json;
+use crate::operation::json_response;
 
-const FORM_BYTES: usize = 8 << 10;
-const READ_WITHIN: Duration = Duration::from_secs(5);
+const MAX_FORM_BYTES: usize = 8 << 10;
+const FORM_READ_TIMEOUT: Duration = Duration::from_secs(5);
 
-type Context = State<Arc<ServiceContext>>;
-type Name = Result<Path<String>, PathRejection>;
+type ContextState = State<Arc<ServiceContext>>;
+type SignInNamePath = Result<Path<String>, PathRejection>;
 
 #[derive(Deserialize)]
-struct Poll {
+struct DevicePollForm {
     device_code: String,
 }
 
 pub(super) fn routes(context: &Arc<ServiceContext>) -> Router {
     Router::new()
-        .route("/oauth/sign-ins", get(list))
-        .route("/oauth/sign-ins/{name}/device", post(begin))
-        .route("/oauth/sign-ins/{name}/token", post(poll))
+        .route("/oauth/sign-ins", get(list_providers))
+        .route("/oauth/sign-ins/{name}/device", post(begin_device_flow))
+        .route("/oauth/sign-ins/{name}/token", post(poll_device_flow))
         .with_state(Arc::clone(context))
 }
 
-async fn list(State(context): Context) -> Response {
+async fn list_providers(State(context): ContextState) -> Response {
     let state = context.consensus.local();
-    let providers = state.sign_ins().values().filter(|row| row.offers(Flow::Device)).map(|row| {
+    let providers = state.sign_ins().values().filter(|row| row.allows_flow(SignInFlow::Device)).map(|row| {
         let SignIn { name, issuer, client_id, scope, client_secret, .. } = row;
         json!({
             "name": name.as_str(), "issuer": issuer, "clientId": client_id, "scope": scope,
             "hasClientSecret": client_secret.is_some(),
         })
     });
-    json(StatusCode::OK, &providers.collect::<Vec<_>>())
+    json_response(StatusCode::OK, &providers.collect::<Vec<_>>())
 }
 
-async fn begin(State(context): Context, name: Name) -> Response {
+async fn begin_device_flow(State(context): ContextState, name: SignInNamePath) -> Response {
     let result = async {
-        let row = find(&context, &name)?;
-        let (provider, _permit) = provider::connect(&context, &row).await?;
+        let row = find_device_sign_in(&context, &name)?;
+        let (provider, _permit) = provider::connect_provider(&context, &row).await?;
         let scope = scope_for(&row.scope, &provider.metadata.scopes_supported);
         Ok(json!(provider.begin_device_flow(scope).await?))
     };
-    answer(result.await)
+    oauth_response(result.await)
 }
 
-async fn poll(State(context): Context, name: Name, body: Body) -> Response {
+async fn poll_device_flow(State(context): ContextState, name: SignInNamePath, body: Body) -> Response {
     let result = async {
-        let row = find(&context, &name)?;
-        let body = tokio::time::timeout(READ_WITHIN, to_bytes(body, FORM_BYTES)).await;
+        let row = find_device_sign_in(&context, &name)?;
+        let body = tokio::time::timeout(FORM_READ_TIMEOUT, to_bytes(body, MAX_FORM_BYTES)).await;
         let form = body.ok().and_then(|body| serde_urlencoded::from_bytes(&body.ok()?).ok());
-        let Poll { device_code } = form.ok_or_else(|| {
-            ProviderError::Unfit("the body must be a short form with `device_code`".to_owned())
+        let DevicePollForm { device_code } = form.ok_or_else(|| {
+            OpenIdError::Misconfigured("the body must be a short form with `device_code`".to_owned())
         })?;
-        let (provider, _permit) = provider::connect(&context, &row).await?;
+        let (provider, _permit) = provider::connect_provider(&context, &row).await?;
         let proof = provider.poll(&device_code).await?;
         let issued =
-            person::sign_in_at(&context, &row, proof.expose_secret()).await.map_err(not_signed_in)?;
+            person::sign_in_with(&context, &row, proof.expose_secret()).await.map_err(sign_in_error)?;
         Ok(json!({
             "access_token": issued.token.expose_secret(), "token_type": "Bearer", "expires_in": issued.lifetime.as_secs(),
         }))
     };
-    answer(result.await)
+    oauth_response(result.await)
 }
 
-fn find(context: &ServiceContext, name: &Name) -> Result<SignIn, ProviderError> {
+fn find_device_sign_in(context: &ServiceContext, name: &SignInNamePath) -> Result<SignIn, OpenIdError> {
     let state = context.consensus.local();
     let row = name
         .as_ref()
         .ok()
         .and_then(|Path(name)| name.parse().ok())
         .and_then(|name| state.sign_ins().get(&name));
-    let row = row.filter(|row| row.offers(Flow::Device) && row.client_secret.is_some());
+    let row = row.filter(|row| row.allows_flow(SignInFlow::Device) && row.client_secret.is_some());
     row.cloned().ok_or_else(|| {
-        ProviderError::Unfit(
+        OpenIdError::Misconfigured(
             "there is no sign-in of that name with a client secret and the device flow".to_owned(),
         )
     })
 }
 
 /// Converts a sign-in failure to a final error. The device code is already used, so polling again would not help.
-fn not_signed_in(error: CallError) -> ProviderError {
+fn sign_in_error(error: CallError) -> OpenIdError {
     let is_final = matches!(error, CallError::Refused(_));
-    ProviderError::Unfit(if is_final { error.to_string() } else { format!("{error}: sign in again") })
+    OpenIdError::Misconfigured(if is_final { error.to_string() } else { format!("{error}: sign in again") })
 }
 
-fn answer(result: Result<Value, ProviderError>) -> Response {
+fn oauth_response(result: Result<Value, OpenIdError>) -> Response {
     let (status, code, description) = match result {
-        Ok(body) => return json(StatusCode::OK, &body),
-        Err(ProviderError::Refused { code, description }) => (StatusCode::BAD_REQUEST, code, description),
-        Err(ProviderError::Unfit(description)) => {
+        Ok(body) => return json_response(StatusCode::OK, &body),
+        Err(OpenIdError::Refused { code, description }) => (StatusCode::BAD_REQUEST, code, description),
+        Err(OpenIdError::Misconfigured(description)) => {
             (StatusCode::BAD_REQUEST, "invalid_request".to_owned(), description)
         }
-        Err(ProviderError::Unavailable(description)) => {
+        Err(OpenIdError::Unavailable(description)) => {
             (StatusCode::SERVICE_UNAVAILABLE, "temporarily_unavailable".to_owned(), description)
         }
     };
-    json(status, &json!({ "error": code, "error_description": description }))
+    json_response(status, &json!({ "error": code, "error_description": description }))
 }

@@ -1,8 +1,8 @@
 //! OpenID Shared Signals Framework 1.0 endpoints: discovery, stream management and polling.
 
-mod answers;
-mod leases;
+mod acknowledgements;
 mod poll;
+mod polled_tokens;
 mod streams;
 
 use std::{
@@ -19,15 +19,15 @@ use axum::{
 };
 use model::{
     name::ConsumerName,
-    resource::signals::{Delivery, Stream, StreamStatus},
+    resource::signals::{SignalsStream, StreamDelivery, StreamStatus},
 };
 use node::{
-    auth::{permission::Action, scope::Scope},
+    auth::{permission::Action, scope::TokenScope},
     error::CallError,
     service::{
-        call::Call,
+        call::ApiCall,
         context::ServiceContext,
-        feed::signals::{EventType, delivered},
+        feed::signals::{SignalEventType, delivered_event_types},
     },
 };
 use secrecy::{ExposeSecret as _, SecretString};
@@ -37,69 +37,76 @@ use tonic::metadata::MetadataMap;
 use workers::channel::set::SetError;
 
 use self::{
-    answers::Answers,
-    leases::Leases,
-    streams::{Push, StreamRequest},
+    acknowledgements::SignalsPollRequest,
+    polled_tokens::PolledTokens,
+    streams::{PushEndpoint, StreamRequest},
 };
 use crate::{
-    KEYS,
-    operation::{fields, json},
-    problem::Problem,
+    JWKS_PATH,
+    operation::{json_response, read_json_object},
+    problem::ProblemResponse,
 };
 
-const STREAMS: &str = "/v1/signals/streams";
-const STATUS: &str = "/v1/signals/status";
-const VERIFICATIONS: &str = "/v1/signals/verifications";
-const PUSH: &str = "urn:ietf:rfc:8935";
-const POLL: &str = "urn:ietf:rfc:8936";
-const CHECKPOINT: HeaderName = HeaderName::from_static("revolve-checkpoint");
+const STREAMS_PATH: &str = "/v1/signals/streams";
+const STATUS_PATH: &str = "/v1/signals/status";
+const VERIFICATIONS_PATH: &str = "/v1/signals/verifications";
+const PUSH_METHOD: &str = "urn:ietf:rfc:8935";
+const POLL_METHOD: &str = "urn:ietf:rfc:8936";
+const CHECKPOINT_HEADER: HeaderName = HeaderName::from_static("revolve-checkpoint");
 
-type Context = State<Arc<ServiceContext>>;
-type Answer = Result<Response, Problem>;
+type ContextState = State<Arc<ServiceContext>>;
+type HandlerResult = Result<Response, ProblemResponse>;
 
 pub fn routes(context: &Arc<ServiceContext>) -> Router {
     Router::new()
-        .route("/.well-known/ssf-configuration", get(describe))
-        .route(STREAMS, get(read).post(create).patch(update).put(replace).delete(remove))
-        .route(&format!("{STREAMS}/{{id}}/events"), post(poll))
-        .route(STATUS, get(status).post(set_status))
-        .route(VERIFICATIONS, post(verify))
-        .layer(Extension(Arc::<Leases>::default()))
+        .route("/.well-known/ssf-configuration", get(get_transmitter_metadata))
+        .route(
+            STREAMS_PATH,
+            get(get_streams)
+                .post(create_stream)
+                .patch(update_stream)
+                .put(replace_stream)
+                .delete(remove_stream),
+        )
+        .route(&format!("{STREAMS_PATH}/{{id}}/events"), post(poll_stream))
+        .route(STATUS_PATH, get(get_stream_status).post(set_stream_status))
+        .route(VERIFICATIONS_PATH, post(verify_stream))
+        .layer(Extension(Arc::<PolledTokens>::default()))
         .with_state(Arc::clone(context))
 }
 
-async fn describe(State(context): Context, request: Request) -> Answer {
-    let issuer = issuer(&context, &request.into_parts().0)?;
+async fn get_transmitter_metadata(State(context): ContextState, request: Request) -> HandlerResult {
+    let issuer = issuer_url(&context, &request.into_parts().0)?;
     let url = |path: &str| format!("{issuer}{path}");
     let metadata = json!({
         "spec_version": "1_0",
         "issuer": issuer,
-        "jwks_uri": url(KEYS),
-        "delivery_methods_supported": [PUSH, POLL],
-        "configuration_endpoint": url(STREAMS),
-        "status_endpoint": url(STATUS),
-        "verification_endpoint": url(VERIFICATIONS),
+        "jwks_uri": url(JWKS_PATH),
+        "delivery_methods_supported": [PUSH_METHOD, POLL_METHOD],
+        "configuration_endpoint": url(STREAMS_PATH),
+        "status_endpoint": url(STATUS_PATH),
+        "verification_endpoint": url(VERIFICATIONS_PATH),
         "authorization_schemes": [{ "spec_urn": "urn:ietf:rfc:6749" }],
         "default_subjects": "ALL",
     });
-    Ok(json(StatusCode::OK, &metadata))
+    Ok(json_response(StatusCode::OK, &metadata))
 }
 
 /// Returns the base URL under which the caller reached the cluster. A stream keeps this issuer, whichever node sends
 /// its events. A node that serves plain text may be behind a TLS proxy on the same host.
-pub fn issuer(context: &ServiceContext, parts: &Parts) -> Result<String, Problem> {
+pub fn issuer_url(context: &ServiceContext, parts: &Parts) -> Result<String, ProblemResponse> {
     let behind_tls = parts.headers.get("x-forwarded-proto").is_some_and(|scheme| scheme == "https");
-    let scheme = if context.tls.speaks_plain_text() && !behind_tls { "http" } else { "https" };
+    let scheme = if context.tls.is_plaintext() && !behind_tls { "http" } else { "https" };
     let host = parts.headers.get(header::HOST).and_then(|host| host.to_str().ok());
     let authority = parts.uri.authority().cloned().or_else(|| host?.parse::<Authority>().ok());
     authority
         .filter(|authority| !authority.as_str().contains('@'))
         .map(|authority| format!("{scheme}://{authority}"))
-        .ok_or_else(|| Problem::malformed("the `host` header is missing or invalid"))
+        .ok_or_else(|| ProblemResponse::malformed("the `host` header is missing or invalid"))
 }
 
 pub(super) struct AuthorizedRequest {
-    pub(super) call: Call,
+    pub(super) call: ApiCall,
     pub(super) issuer: String,
     pub(super) query: String,
     pub(super) body: Map<String, Value>,
@@ -111,13 +118,13 @@ impl AuthorizedRequest {
         context: &Arc<ServiceContext>,
         request: Request,
         action: Action,
-    ) -> Result<Self, Problem> {
+    ) -> Result<Self, ProblemResponse> {
         let (parts, body) = request.into_parts();
         let metadata = MetadataMap::from_headers(parts.headers.clone());
         let caller = tonic::Request::from_parts(metadata, parts.extensions.clone(), ());
         let call = context.authorize(&caller, action).await?;
         let query = parts.uri.query().unwrap_or_default().to_owned();
-        Ok(Self { call, issuer: issuer(context, &parts)?, query, body: fields(body).await? })
+        Ok(Self { call, issuer: issuer_url(context, &parts)?, query, body: read_json_object(body).await? })
     }
 
     /// Like [`Self::new`], but the scope `ssf.read` is sufficient.
@@ -125,45 +132,51 @@ impl AuthorizedRequest {
         context: &Arc<ServiceContext>,
         mut request: Request,
         action: Action,
-    ) -> Result<Self, Problem> {
-        request.extensions_mut().insert(Scope::Read);
+    ) -> Result<Self, ProblemResponse> {
+        request.extensions_mut().insert(TokenScope::Read);
         Self::new(context, request, action).await
     }
 
     /// Deserializes the body. Unknown fields are ignored, because receivers may send additional ones.
-    fn read<T: DeserializeOwned>(&mut self) -> Result<T, Problem> {
+    fn parse_body<T: DeserializeOwned>(&mut self) -> Result<T, ProblemResponse> {
         let fields = Value::Object(std::mem::take(&mut self.body));
-        serde_json::from_value(fields).map_err(|error| Problem::malformed(error.to_string()))
+        serde_json::from_value(fields).map_err(|error| ProblemResponse::malformed(error.to_string()))
     }
 
-    fn stream_id(&self) -> Result<Option<String>, Problem> {
+    fn stream_id(&self) -> Result<Option<String>, ProblemResponse> {
         #[derive(Deserialize)]
         struct Query {
             stream_id: Option<String>,
         }
-        let query: Query =
-            serde_urlencoded::from_str(&self.query).map_err(|error| Problem::malformed(error.to_string()))?;
+        let query: Query = serde_urlencoded::from_str(&self.query)
+            .map_err(|error| ProblemResponse::malformed(error.to_string()))?;
         Ok(query.stream_id)
     }
 
-    fn named(&self) -> Result<String, Problem> {
-        self.stream_id()?.ok_or_else(|| Problem::malformed("`stream_id` is missing"))
+    fn required_stream_id(&self) -> Result<String, ProblemResponse> {
+        self.stream_id()?.ok_or_else(|| ProblemResponse::malformed("`stream_id` is missing"))
     }
 
-    pub(super) fn checked<T>(&self, result: Result<T, CallError>) -> Result<T, Problem> {
-        result.map_err(|error| self.call.refuse(&error).into())
+    pub(super) fn or_problem<T>(&self, result: Result<T, CallError>) -> Result<T, ProblemResponse> {
+        result.map_err(|error| self.call.error_status(&error).into())
     }
 
-    fn show(&self, status: StatusCode, consumer: &ConsumerName, stream: &Stream) -> Answer {
-        let configuration = self.checked(Configuration::of(&self.call, consumer, stream))?;
-        Ok(json(status, &configuration))
+    fn stream_response(
+        &self,
+        status: StatusCode,
+        consumer: &ConsumerName,
+        stream: &SignalsStream,
+    ) -> HandlerResult {
+        let configuration =
+            self.or_problem(StreamConfiguration::from_stream(&self.call, consumer, stream))?;
+        Ok(json_response(status, &configuration))
     }
 }
 
 /// The configuration of a stream, in both responses and requests.
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
-struct Configuration {
+struct StreamConfiguration {
     #[serde(skip_serializing_if = "Option::is_none")]
     stream_id: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -177,13 +190,13 @@ struct Configuration {
     #[serde(skip_serializing_if = "Option::is_none")]
     events_requested: Option<Vec<String>>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    delivery: Option<Way>,
+    delivery: Option<DeliveryConfiguration>,
     #[serde(skip_serializing_if = "Option::is_none")]
     description: Option<String>,
 }
 
 #[derive(Serialize, Deserialize)]
-struct Way {
+struct DeliveryConfiguration {
     method: String,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     endpoint_url: Option<String>,
@@ -191,20 +204,24 @@ struct Way {
     authorization_header: Option<String>,
 }
 
-impl Configuration {
-    fn of(call: &Call, consumer: &ConsumerName, stream: &Stream) -> Result<Self, CallError> {
+impl StreamConfiguration {
+    fn from_stream(
+        call: &ApiCall,
+        consumer: &ConsumerName,
+        stream: &SignalsStream,
+    ) -> Result<Self, CallError> {
         let settings = &stream.settings;
-        let uris = |kinds: &[EventType]| kinds.iter().map(|kind| kind.uri()).collect::<Vec<_>>().into();
-        let secret = streams::authorization(call, consumer, stream)?;
+        let uris = |kinds: &[SignalEventType]| kinds.iter().map(|kind| kind.uri()).collect::<Vec<_>>().into();
+        let secret = streams::push_authorization(call, consumer, stream)?;
         let delivery = match &settings.delivery {
-            Delivery::Push { url, .. } => Way {
-                method: PUSH.to_owned(),
+            StreamDelivery::Push { url, .. } => DeliveryConfiguration {
+                method: PUSH_METHOD.to_owned(),
                 endpoint_url: Some(url.clone()),
                 authorization_header: secret.map(|secret| secret.expose_secret().to_owned()),
             },
-            Delivery::Poll => Way {
-                method: POLL.to_owned(),
-                endpoint_url: Some(format!("{}{STREAMS}/{}/events", settings.issuer, stream.id)),
+            StreamDelivery::Poll => DeliveryConfiguration {
+                method: POLL_METHOD.to_owned(),
+                endpoint_url: Some(format!("{}{STREAMS_PATH}/{}/events", settings.issuer, stream.id)),
                 authorization_header: None,
             },
         };
@@ -212,8 +229,8 @@ impl Configuration {
             stream_id: Some(stream.id.clone()),
             iss: Some(settings.issuer.clone().into()),
             aud: Some(consumer.as_str().into()),
-            events_supported: Some(uris(&EventType::ALL)),
-            events_delivered: Some(uris(&delivered(&settings.events))),
+            events_supported: Some(uris(&SignalEventType::ALL)),
+            events_delivered: Some(uris(&delivered_event_types(&settings.events))),
             events_requested: Some(settings.events.clone()).filter(|events| !events.is_empty()),
             delivery: Some(delivery),
             description: Some(settings.description.clone()).filter(|text| !text.is_empty()),
@@ -221,7 +238,7 @@ impl Configuration {
     }
 
     /// Rejects changes to the fields that the transmitter controls. The order within lists does not matter.
-    fn check_against(&self, current: &Self) -> Result<(), Problem> {
+    fn check_read_only_fields(&self, current: &Self) -> Result<(), ProblemResponse> {
         let read_only = [
             ("iss", &self.iss, &current.iss),
             ("aud", &self.aud, &current.aud),
@@ -229,29 +246,34 @@ impl Configuration {
             ("events_delivered", &self.events_delivered, &current.events_delivered),
         ];
         for (member, requested, current) in read_only {
-            if requested
-                .as_ref()
-                .is_some_and(|requested| texts(requested) != current.as_ref().map(texts).unwrap_or_default())
-            {
-                return Err(Problem::malformed(format!("`{member}` is read-only")));
+            if requested.as_ref().is_some_and(|requested| {
+                string_set(requested) != current.as_ref().map(string_set).unwrap_or_default()
+            }) {
+                return Err(ProblemResponse::malformed(format!("`{member}` is read-only")));
             }
         }
         Ok(())
     }
 
-    fn wanted(self, issuer: String) -> Result<StreamRequest, Problem> {
+    fn into_stream_request(self, issuer: String) -> Result<StreamRequest, ProblemResponse> {
         let push = match self.delivery {
             None => None,
-            Some(delivery) if delivery.method == POLL => None,
-            Some(delivery) if delivery.method == PUSH => {
+            Some(delivery) if delivery.method == POLL_METHOD => None,
+            Some(delivery) if delivery.method == PUSH_METHOD => {
                 let url = delivery.endpoint_url.filter(|url| !url.is_empty());
-                let url = url.ok_or_else(|| Problem::malformed("`delivery.endpoint_url` is missing"))?;
-                Some(Push { url, authorization: delivery.authorization_header.map(SecretString::from) })
+                let url =
+                    url.ok_or_else(|| ProblemResponse::malformed("`delivery.endpoint_url` is missing"))?;
+                Some(PushEndpoint {
+                    url,
+                    authorization: delivery.authorization_header.map(SecretString::from),
+                })
             }
             Some(delivery) => {
-                let detail =
-                    format!("`{}` is not a delivery method; use `{PUSH}` or `{POLL}`", delivery.method);
-                return Err(Problem::malformed(detail));
+                let detail = format!(
+                    "`{}` is not a delivery method; use `{PUSH_METHOD}` or `{POLL_METHOD}`",
+                    delivery.method
+                );
+                return Err(ProblemResponse::malformed(detail));
             }
         };
         let events = self.events_requested.unwrap_or_default();
@@ -260,111 +282,115 @@ impl Configuration {
 }
 
 /// Returns the strings in a value that is either one string or a list of strings.
-fn texts(value: &Value) -> BTreeSet<&str> {
+fn string_set(value: &Value) -> BTreeSet<&str> {
     let one = value.as_str();
     value.as_array().into_iter().flatten().filter_map(Value::as_str).chain(one).collect()
 }
 
-async fn read(State(context): Context, request: Request) -> Answer {
+async fn get_streams(State(context): ContextState, request: Request) -> HandlerResult {
     let request = AuthorizedRequest::for_reading(&context, request, Action::ManageStream).await?;
     if let Some(id) = request.stream_id()? {
-        let (consumer, stream) = request.checked(streams::find(&request.call, &id).await)?;
-        return request.show(StatusCode::OK, &consumer, &stream);
+        let (consumer, stream) = request.or_problem(streams::find_stream(&request.call, &id).await)?;
+        return request.stream_response(StatusCode::OK, &consumer, &stream);
     }
-    let (consumer, stream) = request.checked(streams::stream_of(&request.call).await)?;
-    let configuration = stream.map(|stream| Configuration::of(&request.call, &consumer, &stream)).transpose();
-    let configuration: Vec<Configuration> = request.checked(configuration)?.into_iter().collect();
-    Ok(json(StatusCode::OK, &configuration))
+    let (consumer, stream) = request.or_problem(streams::caller_stream(&request.call).await)?;
+    let configuration =
+        stream.map(|stream| StreamConfiguration::from_stream(&request.call, &consumer, &stream)).transpose();
+    let configuration: Vec<StreamConfiguration> = request.or_problem(configuration)?.into_iter().collect();
+    Ok(json_response(StatusCode::OK, &configuration))
 }
 
-async fn create(State(context): Context, request: Request) -> Answer {
+async fn create_stream(State(context): ContextState, request: Request) -> HandlerResult {
     let mut request = AuthorizedRequest::new(&context, request, Action::ManageStream).await?;
-    let stream_request = request.read::<Configuration>()?.wanted(request.issuer.clone())?;
-    let (consumer, stream) = request.checked(streams::create(&request.call, stream_request).await)?;
-    request.show(StatusCode::CREATED, &consumer, &stream)
+    let stream_request =
+        request.parse_body::<StreamConfiguration>()?.into_stream_request(request.issuer.clone())?;
+    let (consumer, stream) =
+        request.or_problem(streams::create_stream(&request.call, stream_request).await)?;
+    request.stream_response(StatusCode::CREATED, &consumer, &stream)
 }
 
-async fn update(State(context): Context, request: Request) -> Answer {
-    change(&context, request, |requested, current| Configuration {
+async fn update_stream(State(context): ContextState, request: Request) -> HandlerResult {
+    change_stream(&context, request, |requested, current| StreamConfiguration {
         events_requested: requested.events_requested.or(current.events_requested),
         delivery: requested.delivery.or(current.delivery),
         description: requested.description.or(current.description),
-        ..Configuration::default()
+        ..StreamConfiguration::default()
     })
     .await
 }
 
-async fn replace(State(context): Context, request: Request) -> Answer {
-    change(&context, request, |requested, _| requested).await
+async fn replace_stream(State(context): ContextState, request: Request) -> HandlerResult {
+    change_stream(&context, request, |requested, _| requested).await
 }
 
-async fn change(
+async fn change_stream(
     context: &Arc<ServiceContext>,
     request: Request,
-    merge: impl FnOnce(Configuration, Configuration) -> Configuration + Send,
-) -> Answer {
+    merge: impl FnOnce(StreamConfiguration, StreamConfiguration) -> StreamConfiguration + Send,
+) -> HandlerResult {
     let mut request = AuthorizedRequest::new(context, request, Action::ManageStream).await?;
-    let requested: Configuration = request.read()?;
-    let id = requested.stream_id.clone().ok_or_else(|| Problem::malformed("`stream_id` is missing"))?;
-    let (consumer, stream) = request.checked(streams::find(&request.call, &id).await)?;
-    let current = request.checked(Configuration::of(&request.call, &consumer, &stream))?;
-    requested.check_against(&current)?;
-    let stream_request = merge(requested, current).wanted(stream.settings.issuer)?;
-    let stream = request.checked(streams::replace(&request.call, &id, stream_request).await)?;
-    request.show(StatusCode::OK, &consumer, &stream)
+    let requested: StreamConfiguration = request.parse_body()?;
+    let id =
+        requested.stream_id.clone().ok_or_else(|| ProblemResponse::malformed("`stream_id` is missing"))?;
+    let (consumer, stream) = request.or_problem(streams::find_stream(&request.call, &id).await)?;
+    let current = request.or_problem(StreamConfiguration::from_stream(&request.call, &consumer, &stream))?;
+    requested.check_read_only_fields(&current)?;
+    let stream_request = merge(requested, current).into_stream_request(stream.settings.issuer)?;
+    let stream = request.or_problem(streams::replace_stream(&request.call, &id, stream_request).await)?;
+    request.stream_response(StatusCode::OK, &consumer, &stream)
 }
 
-async fn remove(State(context): Context, request: Request) -> Answer {
+async fn remove_stream(State(context): ContextState, request: Request) -> HandlerResult {
     let request = AuthorizedRequest::new(&context, request, Action::ManageStream).await?;
-    let id = request.named()?;
-    request.checked(streams::remove(&request.call, &id).await)?;
+    let id = request.required_stream_id()?;
+    request.or_problem(streams::remove_stream(&request.call, &id).await)?;
     Ok(StatusCode::NO_CONTENT.into_response())
 }
 
 #[derive(Serialize, Deserialize)]
-struct Status {
+struct StreamStatusBody {
     stream_id: String,
     status: String,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     reason: Option<String>,
 }
 
-impl From<Stream> for Status {
-    fn from(stream: Stream) -> Self {
+impl From<SignalsStream> for StreamStatusBody {
+    fn from(stream: SignalsStream) -> Self {
         let reason = Some(stream.reason).filter(|reason| !reason.is_empty());
         Self { stream_id: stream.id, status: stream.status.as_str().to_owned(), reason }
     }
 }
 
-async fn status(State(context): Context, request: Request) -> Answer {
+async fn get_stream_status(State(context): ContextState, request: Request) -> HandlerResult {
     let request = AuthorizedRequest::for_reading(&context, request, Action::ManageStream).await?;
-    let id = request.named()?;
-    let (_, stream) = request.checked(streams::find(&request.call, &id).await)?;
-    Ok(json(StatusCode::OK, &Status::from(stream)))
+    let id = request.required_stream_id()?;
+    let (_, stream) = request.or_problem(streams::find_stream(&request.call, &id).await)?;
+    Ok(json_response(StatusCode::OK, &StreamStatusBody::from(stream)))
 }
 
-async fn set_status(State(context): Context, request: Request) -> Answer {
+async fn set_stream_status(State(context): ContextState, request: Request) -> HandlerResult {
     let mut request = AuthorizedRequest::new(&context, request, Action::ManageStream).await?;
-    let body: Status = request.read()?;
+    let body: StreamStatusBody = request.parse_body()?;
     let status = StreamStatus::ALL.into_iter().find(|status| status.as_str() == body.status);
-    let unknown = || Problem::malformed("`status` must be one of enabled, paused, disabled");
+    let unknown = || ProblemResponse::malformed("`status` must be one of enabled, paused, disabled");
     let (id, status) = (body.stream_id, status.ok_or_else(unknown)?);
     let reason = body.reason.unwrap_or_default();
-    request.checked(streams::set_status(&request.call, &id, status, reason).await)?;
-    let (_, stream) = request.checked(streams::find(&request.call, &id).await)?;
-    Ok(json(StatusCode::OK, &Status::from(stream)))
+    request.or_problem(streams::set_stream_status(&request.call, &id, status, reason).await)?;
+    let (_, stream) = request.or_problem(streams::find_stream(&request.call, &id).await)?;
+    Ok(json_response(StatusCode::OK, &StreamStatusBody::from(stream)))
 }
 
 #[derive(Deserialize)]
-struct Verify {
+struct VerificationRequest {
     stream_id: String,
     state: Option<String>,
 }
 
-async fn verify(State(context): Context, request: Request) -> Answer {
+async fn verify_stream(State(context): ContextState, request: Request) -> HandlerResult {
     let mut request = AuthorizedRequest::new(&context, request, Action::ManageStream).await?;
-    let Verify { stream_id, state } = request.read()?;
-    request.checked(streams::verify(&request.call, &stream_id, state).await)?;
+    let VerificationRequest { stream_id, state } = request.parse_body()?;
+    request.or_problem(streams::request_verification(&request.call, &stream_id, state).await)?;
     Ok(StatusCode::NO_CONTENT.into_response())
 }
 
@@ -393,21 +419,27 @@ fn in_order<S: Serializer>(sets: &[(String, String)], serializer: S) -> Result<S
     serializer.collect_map(sets.iter().map(|(id, token)| (id, token)))
 }
 
-async fn poll(
-    State(context): Context,
-    Extension(leases): Extension<Arc<Leases>>,
+async fn poll_stream(
+    State(context): ContextState,
+    Extension(leases): Extension<Arc<PolledTokens>>,
     Path(id): Path<String>,
     request: Request,
-) -> Answer {
+) -> HandlerResult {
     let mut request = AuthorizedRequest::for_reading(&context, request, Action::WatchOwnFeed).await?;
-    let PollBody { max_events, return_immediately, ack, set_errs } = request.read()?;
-    let answers = Answers { most: max_events, at_once: return_immediately, taken: ack, refused: set_errs };
+    let PollBody { max_events, return_immediately, ack, set_errs } = request.parse_body()?;
+    let answers = SignalsPollRequest {
+        max_events: max_events,
+        return_immediately: return_immediately,
+        acknowledged: ack,
+        rejected: set_errs,
+    };
     let call = request.call.without_slot();
-    let fetched = poll::poll(&call, &leases, &id, answers).await.map_err(|error| call.refuse(&error))?;
+    let fetched =
+        poll::poll_stream(&call, &leases, &id, answers).await.map_err(|error| call.error_status(&error))?;
     let polled = PollResponse { sets: fetched.tokens, more_available: fetched.has_more };
-    let mut response = json(StatusCode::OK, &polled);
+    let mut response = json_response(StatusCode::OK, &polled);
     if let Ok(checkpoint) = HeaderValue::try_from(fetched.checkpoint) {
-        response.headers_mut().insert(CHECKPOINT, checkpoint);
+        response.headers_mut().insert(CHECKPOINT_HEADER, checkpoint);
     }
     Ok(response)
 }

@@ -16,46 +16,50 @@ use node::{
 };
 use serde_json::json;
 
-use crate::{operation::json, problem::Problem, signals::AuthorizedRequest};
+use crate::{operation::json_response, problem::ProblemResponse, signals::AuthorizedRequest};
 
-pub(super) const LISTS: &str = "/v1/status-lists";
+pub(super) const STATUS_LISTS_PATH: &str = "/v1/status-lists";
 pub(super) const MEDIA_TYPE: &str = "application/statuslist+jwt";
 
-type Context = State<Arc<ServiceContext>>;
+type ContextState = State<Arc<ServiceContext>>;
 
 pub(super) fn routes(context: &Arc<ServiceContext>) -> Router {
     Router::new()
-        .route(LISTS, get(lists))
-        .route(&format!("{LISTS}/{{credential}}"), get(read))
+        .route(STATUS_LISTS_PATH, get(list_status_lists))
+        .route(&format!("{STATUS_LISTS_PATH}/{{credential}}"), get(get_status_list))
         .with_state(Arc::clone(context))
 }
 
-async fn lists(State(context): Context, request: Request) -> Result<Response, Problem> {
+async fn list_status_lists(
+    State(context): ContextState,
+    request: Request,
+) -> Result<Response, ProblemResponse> {
     let request = AuthorizedRequest::new(&context, request, Action::ReadStatusList).await?;
-    let names = request.checked(status_list::names(&request.call).await)?;
-    let uris: Vec<String> = names.iter().map(|name| format!("{}{LISTS}/{name}", request.issuer)).collect();
-    Ok(json(StatusCode::OK, &json!({ "status_lists": uris })))
+    let names = request.or_problem(status_list::readable_credentials(&request.call).await)?;
+    let uris: Vec<String> =
+        names.iter().map(|name| format!("{}{STATUS_LISTS_PATH}/{name}", request.issuer)).collect();
+    Ok(json_response(StatusCode::OK, &json!({ "status_lists": uris })))
 }
 
-async fn read(
-    State(context): Context,
+async fn get_status_list(
+    State(context): ContextState,
     Path(credential): Path<String>,
     request: Request,
-) -> Result<Response, Problem> {
+) -> Result<Response, ProblemResponse> {
     let headers = request.headers().clone();
     let request = AuthorizedRequest::new(&context, request, Action::ReadStatusList).await?;
     if request.query.split('&').any(|part| part.starts_with("time=")) {
         return Err(no_history());
     }
-    let uri = format!("{}{LISTS}/{credential}", request.issuer);
-    let list = request.checked(status_list::read(&request.call, &credential, uri).await)?;
+    let uri = format!("{}{STATUS_LISTS_PATH}/{credential}", request.issuer);
+    let list = request.or_problem(status_list::build_status_list(&request.call, &credential, uri).await)?;
     let tag = format!("\"{}\"", list.tag);
-    let mut response = if has(&headers, &header::IF_NONE_MATCH, &tag) {
+    let mut response = if header_lists_value(&headers, &header::IF_NONE_MATCH, &tag) {
         StatusCode::NOT_MODIFIED.into_response()
     } else {
-        let token = request.checked(list.sign(&context.keys, &request.call.local_state()))?;
+        let token = request.or_problem(list.sign(&context.keys, &request.call.local_state()))?;
         let content_type = [(header::CONTENT_TYPE, MEDIA_TYPE)];
-        match compressed(&token).filter(|_| has(&headers, &header::ACCEPT_ENCODING, "gzip")) {
+        match gzip(&token).filter(|_| header_lists_value(&headers, &header::ACCEPT_ENCODING, "gzip")) {
             Some(body) => {
                 let encoding = [(header::CONTENT_ENCODING, HeaderValue::from_static("gzip"))];
                 (content_type, encoding, body).into_response()
@@ -63,7 +67,7 @@ async fn read(
             None => (content_type, token).into_response(),
         }
     };
-    let caching = format!("private, max-age={}", status_list::TTL);
+    let caching = format!("private, max-age={}", status_list::CACHE_TTL_SECS);
     let cache_headers =
         [(header::ETAG, tag), (header::CACHE_CONTROL, caching), (header::VARY, "accept-encoding".into())];
     for (name, value) in cache_headers {
@@ -72,13 +76,13 @@ async fn read(
     Ok(response)
 }
 
-pub(super) fn no_history() -> Problem {
+pub(super) fn no_history() -> ProblemResponse {
     let (detail, remedy) = ("historical status lists are not supported", "leave `time` out");
-    Problem::new(StatusCode::NOT_IMPLEMENTED, "no_history", detail, remedy)
+    ProblemResponse::new(StatusCode::NOT_IMPLEMENTED, "no_history", detail, remedy)
 }
 
 /// Whether a header lists a value, ignoring a weak ETag prefix and parameters such as a quality weight.
-fn has(headers: &HeaderMap, name: &header::HeaderName, expected: &str) -> bool {
+fn header_lists_value(headers: &HeaderMap, name: &header::HeaderName, expected: &str) -> bool {
     let values = headers.get_all(name).iter().filter_map(|value| value.to_str().ok());
     values.flat_map(|value| value.split(',')).any(|value| {
         let value = value.trim().trim_start_matches("W/");
@@ -86,7 +90,7 @@ fn has(headers: &HeaderMap, name: &header::HeaderName, expected: &str) -> bool {
     })
 }
 
-fn compressed(token: &str) -> Option<Vec<u8>> {
+fn gzip(token: &str) -> Option<Vec<u8>> {
     let mut encoder = GzEncoder::new(Vec::new(), Compression::best());
     encoder.write_all(token.as_bytes()).ok()?;
     encoder.finish().ok()

@@ -9,13 +9,13 @@ use axum::{
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use model::{
     access::token::Role,
-    command::{PutConsumer, Revoke},
-    feed::event::{ReasonCode, Subject},
+    command::{CreateRevocation, PutConsumer},
+    feed::event::{ReasonCode, RevocationSubject},
     resource::consumer::Subscription,
     time::Span,
 };
 use node::{
-    testing::{Node, declare},
+    testing::{TestNode, declare_credentials},
     transport::authentication::authenticate,
 };
 use serde_json::{Value, json};
@@ -23,18 +23,18 @@ use tower::ServiceExt as _;
 
 use super::*;
 
-pub(super) struct Api {
-    pub(super) node: Node,
+pub(super) struct TestApi {
+    pub(super) node: TestNode,
     router: Router,
 }
 
-impl Api {
+impl TestApi {
     pub(super) fn new() -> Self {
-        Self::over(Node::start())
+        Self::from_node(TestNode::start())
     }
 
-    pub(super) fn over(node: Node) -> Self {
-        declare(&node.cluster, &node.context.keys, ["orders-db".to_owned()]);
+    pub(super) fn from_node(node: TestNode) -> Self {
+        declare_credentials(&node.cluster, &node.context.keys, ["orders-db".to_owned()]);
         let gate = PutConsumer {
             name: "gate".parse().unwrap(),
             owner: "team-gate".into(),
@@ -47,23 +47,23 @@ impl Api {
             channel: model::resource::consumer::Channel::default(),
         };
         node.cluster.apply("test", gate.into()).unwrap();
-        node.issue("gate", Role::Consumer, Some("gate"), None);
+        node.issue_token("gate", Role::Consumer, Some("gate"), None);
         let authenticated = from_fn_with_state(Arc::clone(&node.context), authenticate);
-        let router = api(&node.context).layer(authenticated);
+        let router = api_router(&node.context).layer(authenticated);
         Self { node, router }
     }
 
-    pub(super) async fn ask(
+    pub(super) async fn request_json(
         &self,
         token: &str,
         method: &str,
         path: &str,
         body: Option<Value>,
     ) -> (StatusCode, Value) {
-        self.ask_with(token, method, path, body, &[]).await
+        self.request_json_with_headers(token, method, path, body, &[]).await
     }
 
-    async fn ask_with(
+    async fn request_json_with_headers(
         &self,
         token: &str,
         method: &str,
@@ -71,13 +71,13 @@ impl Api {
         body: Option<Value>,
         headers: &[(&str, &str)],
     ) -> (StatusCode, Value) {
-        let response = self.respond(token, method, path, body, headers).await;
+        let response = self.request(token, method, path, body, headers).await;
         let status = response.status();
         let body = to_bytes(response.into_body(), usize::MAX).await.unwrap();
         (status, serde_json::from_slice(&body).unwrap_or_default())
     }
 
-    pub(super) async fn respond(
+    pub(super) async fn request(
         &self,
         token: &str,
         method: &str,
@@ -107,8 +107,8 @@ impl Api {
     }
 
     pub(super) fn revoke(&self, code: ReasonCode) {
-        let revoke = Revoke {
-            subject: Subject::Version("orders-db".parse().unwrap(), 1),
+        let revoke = CreateRevocation {
+            subject: RevocationSubject::Version("orders-db".parse().unwrap(), 1),
             code,
             reason: "drill".into(),
             ack_within: Span::minutes(1),
@@ -119,13 +119,13 @@ impl Api {
 
 #[tokio::test]
 async fn a_consumer_reads_its_events_and_acknowledges_them() {
-    let api = Api::new();
-    let (status, page) = api.ask("gate", "GET", "/v1/feed", None).await;
+    let api = TestApi::new();
+    let (status, page) = api.request_json("gate", "GET", "/v1/feed", None).await;
     assert_eq!(
         (status, page["events"].as_array().unwrap().len(), &page["upTo"]),
         (StatusCode::OK, 0, &json!(0))
     );
-    let waiting = api.ask("gate", "GET", "/v1/feed?after=0&wait=60s", None);
+    let waiting = api.request_json("gate", "GET", "/v1/feed?after=0&wait=60s", None);
     let (found, ()) = tokio::join!(waiting, async {
         tokio::task::yield_now().await;
         api.hold();
@@ -134,57 +134,58 @@ async fn a_consumer_reads_its_events_and_acknowledges_them() {
     assert_eq!((&page["events"][0]["revision"], &page["upTo"]), (&json!(1), &json!(1)));
     assert_eq!(page["checkpoint"].as_str().unwrap().split('.').count(), 3);
     let ack = json!({ "stage": "enforced", "ranges": [{ "first": 1, "last": 1 }] });
-    let (status, result) = api.ask("gate", "POST", "/v1/feed/acknowledgements", Some(ack)).await;
+    let (status, result) = api.request_json("gate", "POST", "/v1/feed/acknowledgements", Some(ack)).await;
     assert_eq!((status, &result["enforcedUpTo"]), (StatusCode::OK, &json!(1)));
-    let (status, _) =
-        api.ask("operator", "POST", "/v1/revocations/rev-1/lift", Some(json!({ "reason": "over" }))).await;
+    let (status, _) = api
+        .request_json("operator", "POST", "/v1/revocations/rev-1/lift", Some(json!({ "reason": "over" })))
+        .await;
     assert_eq!(status, StatusCode::OK);
     let forged = json!({ "stage": "enforced", "ranges": [{ "first": 2, "last": 2 }] });
-    let (status, refused) = api.ask("gate", "POST", "/v1/feed/acknowledgements", Some(forged)).await;
+    let (status, refused) = api.request_json("gate", "POST", "/v1/feed/acknowledgements", Some(forged)).await;
     assert_eq!((status, &refused["code"]), (StatusCode::CONFLICT, &json!("never_delivered")));
 }
 
 #[tokio::test]
 async fn reading_before_the_retained_history_points_to_the_snapshot() {
-    let api = Api::new();
-    for _ in 0..=model::caps::FEED_EVENTS / 2 {
+    let api = TestApi::new();
+    for _ in 0..=model::caps::MAX_FEED_EVENTS / 2 {
         api.hold();
         let id = api.node.context.consensus.local().revocations().iter().next_back().unwrap().0.to_string();
         let lift = json!({ "reason": "over" });
         let (status, _) =
-            api.ask("operator", "POST", &format!("/v1/revocations/{id}/lift"), Some(lift)).await;
+            api.request_json("operator", "POST", &format!("/v1/revocations/{id}/lift"), Some(lift)).await;
         assert_eq!(status, StatusCode::OK);
     }
-    let (status, gone) = api.ask("gate", "GET", "/v1/feed?after=1", None).await;
+    let (status, gone) = api.request_json("gate", "GET", "/v1/feed?after=1", None).await;
     assert_eq!(
         (status, &gone["code"], &gone["snapshot"]),
-        (StatusCode::GONE, &json!("history_gone"), &json!(feed::SNAPSHOT))
+        (StatusCode::GONE, &json!("history_gone"), &json!(feed::SNAPSHOT_PATH))
     );
-    let (_, snapshot) = api.ask("gate", "GET", feed::SNAPSHOT, None).await;
+    let (_, snapshot) = api.request_json("gate", "GET", feed::SNAPSHOT_PATH, None).await;
     assert_eq!(snapshot["versions"][0]["credential"], "orders-db");
     let after = format!("/v1/feed?after={}", snapshot["revision"]);
-    assert_eq!(api.ask("gate", "GET", &after, None).await.0, StatusCode::OK);
+    assert_eq!(api.request_json("gate", "GET", &after, None).await.0, StatusCode::OK);
 }
 
 #[tokio::test]
 async fn unauthenticated_callers_and_wrong_roles_are_refused_before_parsing() {
-    let api = Api::new();
+    let api = TestApi::new();
     for (method, path) in [("GET", "/v1/status"), ("POST", "/v1/revocations"), ("GET", "/v1/feed")] {
-        let (status, problem) = api.ask("", method, path, Some(json!({ "nonsense": 1 }))).await;
+        let (status, problem) = api.request_json("", method, path, Some(json!({ "nonsense": 1 }))).await;
         assert_eq!(
             (status, &problem["code"]),
             (StatusCode::UNAUTHORIZED, &json!("unauthenticated")),
             "{path}"
         );
     }
-    assert_eq!(api.ask("gate", "GET", "/v1/status", None).await.0, StatusCode::FORBIDDEN);
-    assert_eq!(api.ask("admin", "GET", "/v1/feed", None).await.0, StatusCode::BAD_REQUEST);
-    assert_eq!(api.ask("admin", "GET", "/v1/feed?all=true", None).await.0, StatusCode::OK);
+    assert_eq!(api.request_json("gate", "GET", "/v1/status", None).await.0, StatusCode::FORBIDDEN);
+    assert_eq!(api.request_json("admin", "GET", "/v1/feed", None).await.0, StatusCode::BAD_REQUEST);
+    assert_eq!(api.request_json("admin", "GET", "/v1/feed?all=true", None).await.0, StatusCode::OK);
 }
 
 #[tokio::test]
 async fn invalid_requests_get_a_specific_code_and_a_remedy() {
-    let api = Api::new();
+    let api = TestApi::new();
     let cases = [
         ("GET", "/v1/credentials/nothing", json!({}), 404, "unknown_credential"),
         ("GET", "/v1/credentials?limt=2", json!({}), 400, "invalid_request"),
@@ -195,7 +196,7 @@ async fn invalid_requests_get_a_specific_code_and_a_remedy() {
         ("POST", "/v1/apply", json!({ "resources": [{ "kind": "Target" }] }), 400, "invalid_request"),
     ];
     for (method, path, body, status, code) in cases {
-        let (found, problem) = api.ask("admin", method, path, Some(body)).await;
+        let (found, problem) = api.request_json("admin", method, path, Some(body)).await;
         assert_eq!((found.as_u16(), &problem["code"]), (status, &json!(code)), "{method} {path}: {problem}");
         assert!(!problem["remedy"].as_str().unwrap().is_empty(), "{path}");
     }
@@ -203,23 +204,26 @@ async fn invalid_requests_get_a_specific_code_and_a_remedy() {
 
 #[tokio::test]
 async fn a_resource_is_declared_shown_and_removed() {
-    let api = Api::new();
+    let api = TestApi::new();
     let declared = json!({ "resources": [{
         "apiVersion": "revolve/v1", "kind": "Consumer", "metadata": { "name": "edge" },
         "spec": { "owner": "team-edge", "subscription": { "all": true } },
     }] });
-    let (status, applied) = api.ask("operator", "POST", "/v1/apply", Some(declared.clone())).await;
+    let (status, applied) = api.request_json("operator", "POST", "/v1/apply", Some(declared.clone())).await;
     assert_eq!((status, &applied["changes"][0]["action"]), (StatusCode::OK, &json!("created")), "{applied}");
-    let (_, found) = api.ask("auditor", "GET", "/v1/consumers/edge", None).await;
+    let (_, found) = api.request_json("auditor", "GET", "/v1/consumers/edge", None).await;
     assert_eq!(found["spec"]["owner"], "team-edge");
-    let (_, list) = api.ask("auditor", "GET", "/v1/consumers?limit=1", None).await;
+    let (_, list) = api.request_json("auditor", "GET", "/v1/consumers?limit=1", None).await;
     assert_eq!((&list["items"][0]["metadata"]["name"], &list["next"]), (&json!("edge"), &json!("edge")));
-    assert_eq!(api.ask("operator", "DELETE", "/v1/consumers/edge", None).await.0, StatusCode::NO_CONTENT);
+    assert_eq!(
+        api.request_json("operator", "DELETE", "/v1/consumers/edge", None).await.0,
+        StatusCode::NO_CONTENT
+    );
 }
 
 #[tokio::test]
 async fn a_request_with_an_idempotency_key_takes_effect_once() {
-    let api = Api::new();
+    let api = TestApi::new();
     api.node
         .cluster
         .apply("test", model::command::RaiseLevel { to: model::level::Level::SECOND }.into())
@@ -227,7 +231,8 @@ async fn a_request_with_an_idempotency_key_takes_effect_once() {
     let hold = |reason: &str| json!({ "credential": "orders-db", "reasonCode": "hold", "reason": reason });
     let revoke = async |key: &str, reason: &str| {
         let headers = [("idempotency-key", key)];
-        api.ask_with("operator", "POST", "/v1/revocations", Some(hold(reason)), &headers).await
+        api.request_json_with_headers("operator", "POST", "/v1/revocations", Some(hold(reason)), &headers)
+            .await
     };
     let (first, again) = (revoke("k1", "drill").await, revoke("k1", "drill").await);
     assert_eq!((first.0, &first.1), (StatusCode::OK, &again.1));
@@ -237,8 +242,8 @@ async fn a_request_with_an_idempotency_key_takes_effect_once() {
 
 #[test]
 fn every_operation_is_described_once_under_a_verb_and_a_noun() {
-    let operations = operations::all();
-    let description = openapi::describe(&operations);
+    let operations = operations::all_operations();
+    let description = openapi::build_document(&operations);
     let mut ids = std::collections::BTreeSet::new();
     let verb_and_noun = regex::Regex::new("^[a-z]+([A-Z][a-z]+)+$").unwrap();
     for operation in &operations {
@@ -262,7 +267,7 @@ fn every_operation_is_described_once_under_a_verb_and_a_noun() {
 
 #[tokio::test]
 async fn a_backup_is_returned_as_a_file_and_a_refusal_as_a_problem() {
-    let api = Api::new();
+    let api = TestApi::new();
     let announced = model::command::AnnounceNode {
         id: model::name::NodeId(1),
         client_address: "n:1".into(),
@@ -270,26 +275,26 @@ async fn a_backup_is_returned_as_a_file_and_a_refusal_as_a_problem() {
     };
     api.node.cluster.apply("node-1", announced.into()).unwrap();
     let reason = Some(json!({ "reason": "nightly" }));
-    let saved = api.respond("admin", "POST", "/v1/cluster/snapshot", reason.clone(), &[]).await;
+    let saved = api.request("admin", "POST", "/v1/cluster/snapshot", reason.clone(), &[]).await;
     assert_eq!(
         (saved.status(), saved.headers()["content-type"].to_str().unwrap()),
-        (StatusCode::OK, files::BYTES)
+        (StatusCode::OK, downloads::OCTET_STREAM)
     );
     let backup = to_bytes(saved.into_body(), usize::MAX).await.unwrap();
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("revolve.backup");
     std::fs::write(&path, &backup).unwrap();
-    assert!(workers::backup::Reader::open(&path).unwrap().about().records > 0);
+    assert!(workers::backup::BackupReader::open(&path).unwrap().info().records > 0);
 
-    let refused = api.ask("gate", "POST", "/v1/cluster/snapshot", reason.clone()).await;
+    let refused = api.request_json("gate", "POST", "/v1/cluster/snapshot", reason.clone()).await;
     assert_eq!((refused.0, &refused.1["code"]), (StatusCode::FORBIDDEN, &json!("permission_denied")));
-    let (status, files) = api.ask("admin", "POST", "/v1/cluster/debug", reason).await;
+    let (status, files) = api.request_json("admin", "POST", "/v1/cluster/debug", reason).await;
     assert_eq!(status, StatusCode::OK, "{files}");
 }
 
 #[tokio::test]
 async fn an_invalid_token_request_gets_an_oauth_error() {
-    let api = Api::new();
+    let api = TestApi::new();
     let request_token = async |form: &str| {
         let request = Request::builder().method("POST").uri("/oauth/token");
         let response =
@@ -313,8 +318,8 @@ async fn an_invalid_token_request_gets_an_oauth_error() {
 
 #[tokio::test]
 async fn a_receiver_of_signals_gets_a_token_for_its_credentials() {
-    let api = Api::new();
-    let (status, server) = api.ask("", "GET", "/.well-known/oauth-authorization-server", None).await;
+    let api = TestApi::new();
+    let (status, server) = api.request_json("", "GET", "/.well-known/oauth-authorization-server", None).await;
     assert_eq!(status, StatusCode::OK);
     assert!(server["token_endpoint"].as_str().unwrap().ends_with("/oauth/token"), "{server}");
     let metadata = api.node.request("gate", ()).metadata().clone();

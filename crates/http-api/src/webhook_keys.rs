@@ -11,18 +11,20 @@ use axum::{
 };
 use node::{error::CallError, service::context::ServiceContext};
 
-use crate::{WEBHOOK_KEYS, operation::json, problem::Problem};
+use crate::{WEBHOOK_KEYS_PATH, operation::json_response, problem::ProblemResponse};
 
 pub(super) fn routes(context: &Arc<ServiceContext>) -> Router {
-    Router::new().route(&format!("{WEBHOOK_KEYS}/{{consumer}}"), get(read)).with_state(Arc::clone(context))
+    Router::new()
+        .route(&format!("{WEBHOOK_KEYS_PATH}/{{consumer}}"), get(get_webhook_keys))
+        .with_state(Arc::clone(context))
 }
 
 /// Needs no token, so it returns keys for any name. Otherwise it would reveal which consumers exist.
-async fn read(
+async fn get_webhook_keys(
     State(context): State<Arc<ServiceContext>>,
     Path(consumer): Path<String>,
-) -> Result<Response, Problem> {
-    let consumer = consumer.parse().map_err(|_| Problem::unknown_path())?;
+) -> Result<Response, ProblemResponse> {
+    let consumer = consumer.parse().map_err(|_| ProblemResponse::unknown_path())?;
     let keys = context.keys.webhook_verification_keys(&context.consensus.local(), &consumer);
-    Ok(json(StatusCode::OK, &keys.map_err(|error| CallError::from(error).to_status(""))?))
+    Ok(json_response(StatusCode::OK, &keys.map_err(|error| CallError::from(error).to_status(""))?))
 }

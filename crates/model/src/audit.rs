@@ -8,7 +8,7 @@ use std::borrow::Borrow;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
-pub use self::log::{AuditLog, GROUPS, in_groups};
+pub use self::log::{AUDIT_GROUPS_TAG, AuditLog, pack_audit_groups};
 use crate::{level::Level, stored, table::Row, time::Time};
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -54,7 +54,7 @@ impl AuditRecord {
             let encoded = stored::encode(&Self { hash: [0; 32], ..self.clone() }, Self::SINCE);
             return Sha256::new().chain_update(b"revolve audit 2").chain_update(encoded).finalize().into();
         }
-        let text = Text {
+        let text = AuditFields {
             sequence: self.sequence,
             at: self.at,
             actor: &self.actor,
@@ -69,7 +69,7 @@ impl AuditRecord {
 
 /// The leading fields of an encoded record: everything except the hashes.
 #[derive(Deserialize)]
-struct Text<'a> {
+struct AuditFields<'a> {
     sequence: u64,
     at: Time,
     actor: &'a str,
@@ -79,8 +79,8 @@ struct Text<'a> {
     refused: Option<&'a str>,
 }
 
-impl<'a> Text<'a> {
-    fn of(encoded: &'a [u8]) -> Option<Self> {
+impl<'a> AuditFields<'a> {
+    fn decode(encoded: &'a [u8]) -> Option<Self> {
         let (text, rest) = postcard::take_from_bytes(encoded).ok()?;
         rest.is_empty().then_some(text)
     }
@@ -105,11 +105,11 @@ impl<'a> Text<'a> {
 /// before, the state after and the previous record's hash. Returns `None` if `text` is malformed.
 #[must_use]
 pub fn hash_of_encoded(text: &[u8], hashes: [&[u8; 32]; 3]) -> Option<[u8; 32]> {
-    Text::of(text).map(|text| text.hash(hashes))
+    AuditFields::decode(text).map(|text| text.hash(hashes))
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum BrokenChain {
+pub enum AuditChainError {
     #[error("record {expected} is missing or out of order: found record {found} in its place")]
     Gap { expected: u64, found: u64 },
     #[error("record {sequence} was changed: its content does not match its hash")]
@@ -131,30 +131,30 @@ pub struct AuditHead {
 }
 
 /// Checks the chain from the first record to `head`, and returns the first fault.
-pub fn verify(
+pub fn verify_audit_chain(
     records: impl Iterator<Item = impl Borrow<AuditRecord>>,
     head: AuditHead,
-) -> Result<u64, BrokenChain> {
+) -> Result<u64, AuditChainError> {
     let mut last = AuditHead::default();
     for record in records {
         let record = record.borrow();
         let sequence = record.sequence;
         if sequence != last.sequence + 1 {
-            return Err(BrokenChain::Gap { expected: last.sequence + 1, found: sequence });
+            return Err(AuditChainError::Gap { expected: last.sequence + 1, found: sequence });
         }
         if record.expected_hash() != record.hash {
-            return Err(BrokenChain::Changed { sequence });
+            return Err(AuditChainError::Changed { sequence });
         }
         if record.previous != last.hash {
-            return Err(BrokenChain::Unlinked { sequence });
+            return Err(AuditChainError::Unlinked { sequence });
         }
         last = AuditHead { sequence, hash: record.hash };
     }
     if last.sequence != head.sequence {
-        return Err(BrokenChain::Truncated { found: last.sequence, head: head.sequence });
+        return Err(AuditChainError::Truncated { found: last.sequence, head: head.sequence });
     }
     if last.hash != head.hash {
-        return Err(BrokenChain::WrongHead { sequence: head.sequence });
+        return Err(AuditChainError::WrongHead { sequence: head.sequence });
     }
     Ok(last.sequence)
 }
@@ -193,7 +193,7 @@ mod tests {
     #[test]
     fn an_untouched_chain_verifies() {
         let (records, head) = chain(5);
-        assert_eq!(verify(records.iter(), head), Ok(5));
+        assert_eq!(verify_audit_chain(records.iter(), head), Ok(5));
     }
 
     #[test]
@@ -220,18 +220,27 @@ mod tests {
 
         let mut changed = good.clone();
         changed[2].actor = "mallory".into();
-        assert_eq!(verify(changed.iter(), head), Err(BrokenChain::Changed { sequence: 3 }));
+        assert_eq!(verify_audit_chain(changed.iter(), head), Err(AuditChainError::Changed { sequence: 3 }));
         changed[2].hash = changed[2].expected_hash();
-        assert_eq!(verify(changed.iter(), head), Err(BrokenChain::Unlinked { sequence: 4 }));
+        assert_eq!(verify_audit_chain(changed.iter(), head), Err(AuditChainError::Unlinked { sequence: 4 }));
 
         let mut removed = good.clone();
         removed.remove(2);
-        assert_eq!(verify(removed.iter(), head), Err(BrokenChain::Gap { expected: 3, found: 4 }));
+        assert_eq!(
+            verify_audit_chain(removed.iter(), head),
+            Err(AuditChainError::Gap { expected: 3, found: 4 })
+        );
         removed.truncate(2);
-        assert_eq!(verify(removed.iter(), head), Err(BrokenChain::Truncated { found: 2, head: 5 }));
+        assert_eq!(
+            verify_audit_chain(removed.iter(), head),
+            Err(AuditChainError::Truncated { found: 2, head: 5 })
+        );
 
         let mut reordered = good;
         reordered.swap(1, 3);
-        assert_eq!(verify(reordered.iter(), head), Err(BrokenChain::Gap { expected: 2, found: 4 }));
+        assert_eq!(
+            verify_audit_chain(reordered.iter(), head),
+            Err(AuditChainError::Gap { expected: 2, found: 4 })
+        );
     }
 }

@@ -2,56 +2,56 @@
 
 use crate::{
     State,
-    access::{decision::undecided, scope::Scope},
+    access::{decision::strip_decision, scope::ChangeScope},
     apply::Apply,
     level::Level,
     name::TokenName,
-    outcome::Outcome,
+    outcome::CommandOutcome,
     stored,
     time::Time,
 };
 
 /// The version of the encoding that [`StampedCommand::encode`] writes.
-const VERSION: u8 = 1;
+const ENCODING_VERSION: u8 = 1;
 
 /// A command with its timestamp and actor. The leader sets the timestamp, so that `apply` needs no clock.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StampedCommand {
     /// The leader's clock when it accepted the command.
     pub at: Time,
-    /// The sender: a principal, `node-N` or `system`. See [`acting`].
+    /// The sender: a principal, `node-N` or `system`. See [`actor_with_token`].
     pub actor: String,
     pub command: Command,
 }
 
 /// Separates a principal from its token name. Neither can contain this character.
-const WITH: char = '\u{1f}';
+const TOKEN_SEPARATOR: char = '\u{1f}';
 
 /// Joins a principal and its token into an actor. Needs feature level 2.
 #[must_use]
-pub fn acting(principal: &str, token: &TokenName) -> String {
-    format!("{principal}{WITH}{token}")
+pub fn actor_with_token(principal: &str, token: &TokenName) -> String {
+    format!("{principal}{TOKEN_SEPARATOR}{token}")
 }
 
 /// Splits an actor into the principal and its token, if recorded.
 #[must_use]
-pub fn who(actor: &str) -> (&str, Option<&str>) {
-    let actor = undecided(actor);
-    actor.split_once(WITH).map_or((actor, None), |(principal, token)| (principal, Some(token)))
+pub fn split_actor(actor: &str) -> (&str, Option<&str>) {
+    let actor = strip_decision(actor);
+    actor.split_once(TOKEN_SEPARATOR).map_or((actor, None), |(principal, token)| (principal, Some(token)))
 }
 
 /// Precedes the idempotency key.
-const ONCE: char = '\u{1e}';
+const IDEMPOTENCY_KEY_SEPARATOR: char = '\u{1e}';
 
 /// Appends an idempotency key to an actor. Needs feature level 2.
 #[must_use]
-pub fn once(actor: &str, key: &str) -> String {
-    format!("{actor}{ONCE}{key}")
+pub fn with_idempotency_key(actor: &str, key: &str) -> String {
+    format!("{actor}{IDEMPOTENCY_KEY_SEPARATOR}{key}")
 }
 
 /// Splits an actor from its idempotency key, if any.
-pub(crate) fn keyed(actor: &str) -> Option<(&str, &str)> {
-    actor.split_once(ONCE)
+pub(crate) fn split_idempotency_key(actor: &str) -> Option<(&str, &str)> {
+    actor.split_once(IDEMPOTENCY_KEY_SEPARATOR)
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -81,7 +81,7 @@ impl StampedCommand {
     /// The persisted form: version, number, time and actor, then the fields as [`stored`] encodes them.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
-        let header = (VERSION, self.command.tag().to_le_bytes(), self.at, &self.actor);
+        let header = (ENCODING_VERSION, self.command.tag().to_le_bytes(), self.at, &self.actor);
         [crate::table::encode(&header), self.command.encode_body()].concat()
     }
 
@@ -91,7 +91,7 @@ impl StampedCommand {
     /// Fails on damaged bytes and on an unknown version or command number. The node must then stop, never skip it.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let [version, low, high, rest @ ..] = bytes else { return Err(DecodeError::Damaged) };
-        if *version != VERSION {
+        if *version != ENCODING_VERSION {
             return Err(DecodeError::UnknownVersion(*version));
         }
         let ((at, actor), body) = postcard::take_from_bytes(rest).map_err(|_| DecodeError::Damaged)?;
@@ -140,7 +140,7 @@ macro_rules! commands {
                 match self { $(Self::$name(body) => body.detail(),)* }
             }
 
-            pub(crate) fn scopes<'a>(&'a self, state: &'a State) -> Vec<Scope<'a>> {
+            pub(crate) fn scopes<'a>(&'a self, state: &'a State) -> Vec<ChangeScope<'a>> {
                 match self { $(Self::$name(body) => body.scopes(state),)* }
             }
 
@@ -171,11 +171,11 @@ macro_rules! commands {
                 match self { $(Self::$name(body) => of(body),)* }
             }
 
-            pub(crate) fn apply(&self, state: &mut State, actor: &str) -> Outcome {
+            pub(crate) fn apply(&self, state: &mut State, actor: &str) -> CommandOutcome {
                 match self { $(Self::$name(body) => body.apply(state, actor),)* }
             }
 
-            pub(crate) fn record_more(&self, state: &mut State, actor: &str, outcome: &Outcome) {
+            pub(crate) fn record_more(&self, state: &mut State, actor: &str, outcome: &CommandOutcome) {
                 match self { $(Self::$name(body) => body.record_more(state, actor, outcome),)* }
             }
 
@@ -206,15 +206,15 @@ crate::resource::commands_with_resources! {
     12 "schedule.pause" PauseSchedule in resource::schedule;
     13 "schedule.resume" ResumeSchedule in resource::schedule;
     14 "schedule.trigger" TriggerSchedule in resource::schedule;
-    20 "attempt.begin" Begin in process::attempt;
-    21 "attempt.finish" Finish in process::attempt;
+    20 "attempt.begin" BeginAttempt in process::attempt;
+    21 "attempt.finish" FinishAttempt in process::attempt;
     22 "rotation.abort" AbortRotation in process::rotation;
     23 "rotation.retry" RetryRotation in process::rotation;
     24 "rotation.confirm" ConfirmStep in process::rotation;
-    30 "revocation.create" Revoke in feed::event;
+    30 "revocation.create" CreateRevocation in feed::event;
     31 "revocation.lift" LiftRevocation in feed::event;
-    42 "feed.deliver" Deliver in feed::receipt;
-    43 "feed.acknowledge" Acknowledge in feed::receipt;
+    42 "feed.deliver" RecordDelivery in feed::receipt;
+    43 "feed.acknowledge" AcknowledgeEvents in feed::receipt;
     44 "feed.waive" WaiveReceipt in feed::silence;
     45 "consumer.replay" ReplayConsumer in resource::consumer;
     46 "consumer.stream" ChangeStream in resource::signals;
@@ -234,9 +234,9 @@ crate::resource::commands_with_resources! {
     70 "node.announce" AnnounceNode in cluster::node;
     71 "node.reachable" ReportReachable in cluster::node;
     90 "access.refused" RecordRefusals in access;
-    91 "secret.read" RecordRead in access;
+    91 "secret.read" RecordSecretRead in access;
     92 "cluster.change" ChangeCluster in cluster::node;
-    93 "debug.collect" RecordCollection in cluster::node;
+    93 "debug.collect" RecordDebugCollection in cluster::node;
     110 "certificate.record" RecordCertificate in access::certificate;
     111 "certificate.revoke" RevokeCertificate in access::certificate;
     120 "node.admit" AdmitNode in cluster::membership;
@@ -245,11 +245,11 @@ crate::resource::commands_with_resources! {
     123 "join-token.revoke" RevokeJoinToken in cluster::membership;
     130 "cluster.restored" RecordRestore in restore;
     131 "cluster.restore.confirm" ConfirmRestore in restore;
-    132 "cluster.snapshot.save" RecordBackup in restore;
-    133 "cluster.snapshot.taken" BackupTaken in restore;
+    132 "cluster.snapshot.save" RecordBackupStarted in restore;
+    133 "cluster.snapshot.taken" RecordBackupCompleted in restore;
     134 "cluster.restore.look" RecordLoginChecks in restore;
     140 "key.add" AddDataKey in cluster::key;
-    141 "key.reseal" Reseal in cluster::key;
+    141 "key.reseal" ResealValues in cluster::key;
     142 "key.destroy" DestroyDataKey in cluster::key;
     143 "key.rewrap" RewrapDataKeys in cluster::key;
     144 "key.announce" AnnounceKeys in cluster::key;
@@ -259,13 +259,13 @@ crate::resource::commands_with_resources! {
     150 "cluster.level" RaiseLevel in level;
     151 "credential.release" ReleaseCredential in resource::credential;
     152 "cluster.zones" SetZones in cluster::zones;
-    162 "notification.tell" RecordNews in resource::notification;
+    162 "notification.tell" RecordNotificationDelivery in resource::notification;
     170 "resource.label" SetLabels in resource::labels;
     171 "resource.update" IfGeneration in resource::generation;
     182 "lease.issue" IssueLease in process::lease;
     183 "lease.renew" RenewLease in process::lease;
     184 "lease.end" EndLeases in process::lease;
-    185 "lease.show" ShowLease in process::lease;
+    185 "lease.show" RevealLease in process::lease;
     500 "gate.admit" AdmitCaller in process::gate_caller;
     501 "gate.passwords" ReportPasswords in process::gate_password;
     502 "gate.use" ReportLimitUse in process::task::limits;
@@ -289,7 +289,7 @@ crate::resource::commands_with_resources! {
     231 "breakglass.seal" SealEnvelope in process::envelope;
     232 "breakglass.print" PrintEnvelope in process::envelope;
     233 "breakglass.drill" DrillEnvelope in process::envelope;
-    234 "breakglass.opened" RecordOpening in process::envelope;
+    234 "breakglass.opened" RecordEnvelopeOpening in process::envelope;
     236 "breakglass.key-expiry" RecordExpiringKey in process::envelope;
     410 "identity.usage" RecordUsage in usage;
     510 "gate.record" CommitSegment in calls;
@@ -302,9 +302,9 @@ crate::resource::commands_with_resources! {
 pub use crate::{
     access::EdgeRefusal,
     cluster::{key::ResealedValue, membership::Invitation, node::ClusterChange},
-    feed::receipt::{Answer, Receipt},
-    resource::credential::Adopt,
-    restore::{CheckedLogin, CheckedStores},
+    feed::receipt::{ConsumerAck, Receipt},
+    resource::credential::AdoptedSecret,
+    restore::{LoginCheckResult, StoreCheckResult},
 };
 
 #[cfg(test)]

@@ -5,19 +5,19 @@ use std::{fmt, str::FromStr};
 
 use crate::{
     State,
-    access::certificate::Serial,
+    access::certificate::CertificateSerial,
     command::StampedCommand,
     name::{
         CertificateName, ConsumerName, CredentialName, FindingId, GrantId, IdentityName, NodeId,
         NotificationName, PolicyName, RevocationId, RotationId, ScheduleName, SignInName, StoreName,
         TargetName, TaskName, TemplateName, TokenName,
     },
-    table::{LoadError, Record},
+    table::{LoadError, RowRecord},
     time::{Span, Time},
     timing::{PERIOD_FLOOR, Timing},
 };
 
-const FIRES: usize = 3;
+const PREVIEWED_FIRES: usize = 3;
 
 /// Decodes commands, each prefixed with its 16-bit length, applies them to one state and checks its consistency.
 ///
@@ -40,7 +40,7 @@ pub fn commands(mut bytes: &[u8]) {
     }
     let loaded = State::load(state.records().map(Ok::<_, LoadError>)).expect("our own records load");
     assert_eq!(loaded.digest(), state.digest());
-    ask(&state);
+    run_queries(&state);
 }
 
 /// Encodes commands as input for [`commands`].
@@ -57,28 +57,28 @@ pub fn joined<'a>(commands: impl IntoIterator<Item = &'a StampedCommand>) -> Vec
 
 /// Names and ids from requests and page tokens must round-trip.
 pub fn names(text: &str) {
-    one::<IdentityName>(text);
-    one::<TargetName>(text);
-    one::<StoreName>(text);
-    one::<CredentialName>(text);
-    one::<ScheduleName>(text);
-    one::<ConsumerName>(text);
-    one::<TokenName>(text);
-    one::<CertificateName>(text);
-    one::<NotificationName>(text);
-    one::<TemplateName>(text);
-    one::<PolicyName>(text);
-    one::<SignInName>(text);
-    one::<TaskName>(text);
-    one::<FindingId>(text);
-    one::<Serial>(text);
-    one::<RotationId>(text);
-    one::<RevocationId>(text);
-    one::<GrantId>(text);
-    one::<NodeId>(text);
+    check_round_trip::<IdentityName>(text);
+    check_round_trip::<TargetName>(text);
+    check_round_trip::<StoreName>(text);
+    check_round_trip::<CredentialName>(text);
+    check_round_trip::<ScheduleName>(text);
+    check_round_trip::<ConsumerName>(text);
+    check_round_trip::<TokenName>(text);
+    check_round_trip::<CertificateName>(text);
+    check_round_trip::<NotificationName>(text);
+    check_round_trip::<TemplateName>(text);
+    check_round_trip::<PolicyName>(text);
+    check_round_trip::<SignInName>(text);
+    check_round_trip::<TaskName>(text);
+    check_round_trip::<FindingId>(text);
+    check_round_trip::<CertificateSerial>(text);
+    check_round_trip::<RotationId>(text);
+    check_round_trip::<RevocationId>(text);
+    check_round_trip::<GrantId>(text);
+    check_round_trip::<NodeId>(text);
 }
 
-fn one<N: FromStr + PartialEq + fmt::Display>(text: &str) {
+fn check_round_trip<N: FromStr + PartialEq + fmt::Display>(text: &str) {
     if let Ok(name) = text.parse::<N>() {
         assert!(name.to_string().parse().is_ok_and(|again: N| again == name), "`{name}` is read again");
     }
@@ -86,28 +86,28 @@ fn one<N: FromStr + PartialEq + fmt::Display>(text: &str) {
 
 /// Snapshot rows must load into a usable state or be refused. The digest is checked only after loading.
 pub fn rows(bytes: &[u8]) {
-    let Ok(records) = postcard::from_bytes::<Vec<Record>>(bytes) else { return };
+    let Ok(records) = postcard::from_bytes::<Vec<RowRecord>>(bytes) else { return };
     if let Ok(state) = State::load(records.into_iter().map(Ok::<_, LoadError>)) {
-        ask(&state);
+        run_queries(&state);
     }
 }
 
-fn ask(state: &State) {
+fn run_queries(state: &State) {
     let now = state.now();
     for node in [NodeId(0), NodeId(1)] {
-        drop((state.work(node, now), state.attempts_of(node)));
+        drop((state.collect_ready_work(node, now), state.attempts_of(node)));
     }
-    let _ = (state.next_due(), state.next_work(now), state.open_jobs().count(), state.audit_head());
-    let _ = (state.founded(), state.audit().values().count(), state.records().count());
-    let _ = (state.data_keys(), state.sealed_after(None).count(), state.leaving_root_key());
+    let _ = (state.next_due(), state.next_work_at(now), state.open_jobs().count(), state.audit_head());
+    let _ = (state.founded_at(), state.audit().values().count(), state.records().count());
+    let _ = (state.data_keys(), state.sealed_values_after(None).count(), state.leaving_root_key());
     for consumer in state.consumers().values() {
-        let _ = (state.stream_of(consumer, 0).count(), state.outstanding_of(consumer).count());
+        let _ = (state.events_for_consumer(consumer, 0).count(), state.outstanding_events(consumer).count());
     }
     for revocation in state.revocations().values() {
         let _ = state.is_acked(revocation);
     }
     for rotation in state.rotations().values() {
-        state.awaited_by(rotation).count();
+        state.awaited_consumers(rotation).count();
     }
 }
 
@@ -122,7 +122,7 @@ pub fn timing(text: &str) {
     let unchecked = Timing::Cron { expression: expression.into(), zone: zone.into() };
     let parsed = Timing::cron(expression, zone, Time(1_700_000_000_000));
     let (from, to) = expression.split_once(' ').unwrap_or((expression, ""));
-    let period = crate::timing::Dates { from: from.into(), to: to.into() }.period(
+    let period = crate::timing::DateRange { from: from.into(), to: to.into() }.resolve(
         zone,
         Default::default(),
         crate::level::Level::NEWEST,
@@ -132,7 +132,7 @@ pub fn timing(text: &str) {
     for timing in [Some(unchecked), parsed.ok(), every.ok()].into_iter().flatten() {
         for begin in [Time(1_700_000_000_000), start] {
             let mut last = begin;
-            for fire in timing.preview(begin, FIRES) {
+            for fire in timing.preview(begin, PREVIEWED_FIRES) {
                 assert!(fire.at > last, "{timing:?}: {} is not after {last}", fire.at);
                 last = fire.at;
             }

@@ -10,10 +10,10 @@ use crate::{
     name::{CredentialName, IdentityName, RevocationId, RotationId, ScheduleName, StoreName, TargetName},
     process::rotation::Rotation,
     resource::{
-        credential::{Credential, System},
+        credential::{Credential, ManagedSystem},
         identity::Identity,
         schedule::Schedule,
-        target::{Server, Target},
+        target::{ServerKey, Target},
     },
     time::Time,
 };
@@ -38,29 +38,29 @@ impl fmt::Display for ReviewSubject {
 
 /// Reverse lookups for the references between rows.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Index {
+pub(crate) struct SecondaryIndex {
     /// The credential that uses a user at a target.
     users: OrdMap<(TargetName, Arc<str>), CredentialName>,
     /// The credential that is written to a path in a store.
-    places: OrdMap<(StoreName, Arc<str>), CredentialName>,
-    own_logins: OrdMap<System, CredentialName>,
+    store_paths: OrdMap<(StoreName, Arc<str>), CredentialName>,
+    own_logins: OrdMap<ManagedSystem, CredentialName>,
     /// The credentials of an identity.
     credentials: OrdSet<(IdentityName, CredentialName)>,
     /// The schedule that rotates a credential.
     schedules: OrdMap<CredentialName, ScheduleName>,
     /// The rotations of a credential that have ended, oldest first.
-    ended: OrdSet<(CredentialName, RotationId)>,
+    ended_rotations: OrdSet<(CredentialName, RotationId)>,
     /// Reviews by due date.
     reviews: OrdSet<(Time, ReviewSubject)>,
     /// The active holds.
     holds: OrdSet<RevocationId>,
     /// The targets that point to a server.
-    servers: OrdSet<(Server, TargetName)>,
+    servers: OrdSet<(ServerKey, TargetName)>,
     /// The schedules that use a time zone.
     zones: OrdSet<(Arc<str>, ScheduleName)>,
 }
 
-impl Index {
+impl SecondaryIndex {
     pub(crate) fn add_identity(&mut self, row: &Identity) {
         self.reviews.insert((row.review_by, ReviewSubject::Identity(row.name.clone())));
     }
@@ -69,7 +69,7 @@ impl Index {
         self.reviews.remove(&(row.review_by, ReviewSubject::Identity(row.name.clone())));
     }
 
-    pub(crate) fn note_revocation(&mut self, row: &Revocation) {
+    pub(crate) fn update_hold(&mut self, row: &Revocation) {
         if row.code == ReasonCode::Hold && row.lifted.is_none() {
             self.holds.insert(row.id);
         } else {
@@ -82,17 +82,17 @@ impl Index {
     }
 
     pub(crate) fn add_target(&mut self, row: &Target) {
-        self.servers.insert((row.server(), row.name.clone()));
+        self.servers.insert((row.server_key(), row.name.clone()));
     }
 
     pub(crate) fn remove_target(&mut self, row: &Target) {
-        self.servers.remove(&(row.server(), row.name.clone()));
+        self.servers.remove(&(row.server_key(), row.name.clone()));
     }
 
     /// The targets that point to the same server as `row`.
-    pub(crate) fn beside(&self, row: &Target) -> impl Iterator<Item = &TargetName> {
-        let server = row.server();
-        let first = (server.clone(), first_name());
+    pub(crate) fn targets_on_same_server(&self, row: &Target) -> impl Iterator<Item = &TargetName> {
+        let server = row.server_key();
+        let first = (server.clone(), min_name());
         self.servers.range(first..).take_while(move |(other, _)| *other == server).map(|(_, name)| name)
     }
 
@@ -104,7 +104,7 @@ impl Index {
             self.users.insert((row.target.clone(), user.into()), row.name.clone());
         }
         for place in &row.stores {
-            self.places.insert((place.store.clone(), place.path.as_str().into()), row.name.clone());
+            self.store_paths.insert((place.store.clone(), place.path.as_str().into()), row.name.clone());
         }
         if let Some(shared) = &row.shared {
             self.reviews.insert((shared.ends, ReviewSubject::Credential(row.name.clone())));
@@ -120,14 +120,14 @@ impl Index {
             self.users.remove(&(row.target.clone(), user.into()));
         }
         for place in &row.stores {
-            self.places.remove(&(place.store.clone(), place.path.as_str().into()));
+            self.store_paths.remove(&(place.store.clone(), place.path.as_str().into()));
         }
         if let Some(shared) = &row.shared {
             self.reviews.remove(&(shared.ends, ReviewSubject::Credential(row.name.clone())));
         }
     }
 
-    pub(crate) fn own_login(&self, system: &System) -> Option<&CredentialName> {
+    pub(crate) fn own_login(&self, system: &ManagedSystem) -> Option<&CredentialName> {
         self.own_logins.get(system)
     }
 
@@ -143,20 +143,20 @@ impl Index {
         }
     }
 
-    pub(crate) fn add_ended(&mut self, row: &Rotation) {
-        self.ended.insert((row.credential.clone(), row.id));
+    pub(crate) fn add_ended_rotation(&mut self, row: &Rotation) {
+        self.ended_rotations.insert((row.credential.clone(), row.id));
     }
 
-    pub(crate) fn remove_ended(&mut self, credential: &CredentialName, id: RotationId) {
-        self.ended.remove(&(credential.clone(), id));
+    pub(crate) fn remove_ended_rotation(&mut self, credential: &CredentialName, id: RotationId) {
+        self.ended_rotations.remove(&(credential.clone(), id));
     }
 
-    pub(crate) fn user_of(&self, target: &TargetName, user: &str) -> Option<&CredentialName> {
+    pub(crate) fn credential_with_user(&self, target: &TargetName, user: &str) -> Option<&CredentialName> {
         self.users.get(&(target.clone(), user.into()))
     }
 
-    pub(crate) fn holder_of(&self, store: &StoreName, path: &str) -> Option<&CredentialName> {
-        self.places.get(&(store.clone(), path.into()))
+    pub(crate) fn credential_at_store_path(&self, store: &StoreName, path: &str) -> Option<&CredentialName> {
+        self.store_paths.get(&(store.clone(), path.into()))
     }
 
     pub(crate) fn schedule_of(&self, credential: &CredentialName) -> Option<&ScheduleName> {
@@ -171,24 +171,24 @@ impl Index {
 
     /// The credentials of `identity`, by name.
     pub(crate) fn credentials_of(&self, identity: &IdentityName) -> impl Iterator<Item = &CredentialName> {
-        let first = (identity.clone(), first_name());
+        let first = (identity.clone(), min_name());
         self.credentials.range(first..).take_while(move |(of, _)| of == identity).map(|(_, name)| name)
     }
 
     pub(crate) fn zones(&self) -> impl Iterator<Item = &str> {
-        let after = |zone: &str| self.zones.range((Arc::from(format!("{zone}\0")), first_name())..).next();
+        let after = |zone: &str| self.zones.range((Arc::from(format!("{zone}\0")), min_name())..).next();
         std::iter::successors(self.zones.iter().next(), move |(zone, _)| after(zone)).map(|(zone, _)| &**zone)
     }
 
     pub(crate) fn schedules_in(&self, zone: &str) -> impl Iterator<Item = &ScheduleName> {
-        let first = (Arc::from(zone), first_name());
+        let first = (Arc::from(zone), min_name());
         self.zones.range(first..).take_while(move |(other, _)| **other == *zone).map(|(_, name)| name)
     }
 
     /// The ended rotations of `credential`, newest first.
-    pub(crate) fn ended_of(&self, credential: &CredentialName) -> impl Iterator<Item = RotationId> {
+    pub(crate) fn ended_rotations_of(&self, credential: &CredentialName) -> impl Iterator<Item = RotationId> {
         let all = (credential.clone(), RotationId(0))..=(credential.clone(), RotationId(u64::MAX));
-        self.ended.range(all).rev().map(|(_, id)| *id)
+        self.ended_rotations.range(all).rev().map(|(_, id)| *id)
     }
 
     /// Reviews due by `now`, most overdue first.
@@ -198,6 +198,6 @@ impl Index {
 }
 
 /// The smallest valid name, for use as the lower bound of a range.
-fn first_name<T: std::str::FromStr<Err: fmt::Debug>>() -> T {
+fn min_name<T: std::str::FromStr<Err: fmt::Debug>>() -> T {
     "0".parse().expect("a single digit is a valid name")
 }

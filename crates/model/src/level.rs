@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     State,
     apply::Apply,
-    outcome::{CommandEffect, Outcome},
+    outcome::{CommandEffect, CommandOutcome},
     table::Row,
     time::Time,
 };
@@ -76,7 +76,7 @@ impl Apply for RaiseLevel {
         format!("feature level {}", self.to)
     }
 
-    fn apply(&self, state: &mut State, _: &str) -> Outcome {
+    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
         if self.to <= state.level() {
             return Ok(CommandEffect::Unchanged);
         }

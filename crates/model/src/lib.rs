@@ -1,7 +1,7 @@
 //! The replicated state machine of Revolve. It holds every fact and decides every transition. It uses no clock,
 //! randomness or IO, and sees only sealed secrets.
 //!
-//! [`State::apply`] takes a [`command::StampedCommand`] and returns an [`outcome::Outcome`]. Time is an argument:
+//! [`State::apply`] takes a [`command::StampedCommand`] and returns an [`outcome::CommandOutcome`]. Time is an argument:
 //! the leader stamps commands and proposes [`command::Tick`] at [`State::next_due`].
 
 pub mod access;
@@ -41,7 +41,7 @@ mod stored;
 mod view;
 
 pub use index::ReviewSubject;
-pub use load::{Part, StateLoader};
-pub use process::{Progress, Work};
-pub use restore::{Restore, Summary};
-pub use state::{Meta, State};
+pub use load::{StateLoader, StatePart};
+pub use process::{StepProgress, WorkItem};
+pub use restore::{ReplaySummary, RestoreParams};
+pub use state::{State, StateCounters};

@@ -2,19 +2,19 @@
 
 use crate::{
     State,
-    table::{LoadError, RecordRef},
+    table::{LoadError, RowRecordRef},
 };
 
 /// Decoded and hashed rows, ready to merge.
 #[derive(Default)]
-pub struct Part(State);
+pub struct StatePart(State);
 
-impl Part {
+impl StatePart {
     /// Decodes and hashes a row.
     ///
     /// # Errors
     /// Fails if the record belongs to an unknown table or cannot be decoded.
-    pub fn add(&mut self, record: RecordRef<'_>) -> Result<(), LoadError> {
+    pub fn add_record(&mut self, record: RowRecordRef<'_>) -> Result<(), LoadError> {
         self.0.load_record(record)
     }
 
@@ -33,18 +33,18 @@ pub struct StateLoader {
 
 impl StateLoader {
     /// Merges rows and indexes them at once, while later parts are still decoding.
-    pub fn take(&mut self, Part(rows): Part) {
-        self.state.derive_from(&rows);
-        self.has_replaced |= !self.state.absorb(rows);
+    pub fn merge_part(&mut self, StatePart(rows): StatePart) {
+        self.state.extend_derived(&rows);
+        self.has_replaced |= !self.state.merge_rows(rows);
     }
 
     #[must_use]
     pub fn finish(mut self) -> State {
         // During an unconfirmed restore, derived data depends on a row from another part.
         if self.has_replaced || self.state.is_observing() {
-            self.state.derive();
+            self.state.rebuild_derived();
         }
-        self.state.audit.close();
+        self.state.audit.close_full_groups();
         self.state
     }
 }
@@ -56,11 +56,11 @@ mod tests {
     use super::*;
     use crate::{
         resource::identity::{Autonomy, Identity},
-        table::{Record, Row as _},
+        table::{Row as _, RowRecord},
         time::Time,
     };
 
-    fn record(name: &str, review_by: u64) -> Record {
+    fn record(name: &str, review_by: u64) -> RowRecord {
         let identity = Identity {
             name: name.parse().unwrap(),
             owner: "team".into(),
@@ -74,24 +74,24 @@ mod tests {
             keys_from: None,
             declared_tasks: None,
         };
-        Record {
+        RowRecord {
             table: Identity::TAG,
             key: postcard::to_stdvec(&identity.name).unwrap(),
             value: Some(postcard::to_stdvec(&identity).unwrap()),
         }
     }
 
-    fn part(records: &[Record]) -> Result<Part, LoadError> {
-        let mut part = Part::default();
-        records.iter().try_for_each(|record| part.add(record.into()))?;
+    fn part(records: &[RowRecord]) -> Result<StatePart, LoadError> {
+        let mut part = StatePart::default();
+        records.iter().try_for_each(|record| part.add_record(record.into()))?;
         assert_eq!(part.count_records(), records.len() as u64);
         Ok(part)
     }
 
-    fn load(parts: &[&[Record]]) -> State {
+    fn load(parts: &[&[RowRecord]]) -> State {
         let mut loading = StateLoader::default();
         for records in parts {
-            loading.take(part(records).unwrap());
+            loading.merge_part(part(records).unwrap());
         }
         loading.finish()
     }
@@ -118,9 +118,9 @@ mod tests {
 
     #[test]
     fn a_record_that_does_not_decode_is_an_error() {
-        let unknown = Record { table: 200, ..record("row", 1) };
+        let unknown = RowRecord { table: 200, ..record("row", 1) };
         assert_eq!(part(&[unknown]).err(), Some(LoadError::UnknownTable(200)));
-        let cut = Record { value: Some(vec![3]), ..record("row", 1) };
+        let cut = RowRecord { value: Some(vec![3]), ..record("row", 1) };
         assert_eq!(part(&[cut]).err(), Some(LoadError::Undecodable { table: Identity::TAG }));
     }
 }

@@ -9,7 +9,7 @@ macro_rules! mutations {
         impl Mutation {
             pub const ALL: &[Self] = &[$(Self::$variant,)*];
 
-            /// The name that selects this bug in [`VARIABLE`].
+            /// The name that selects this bug in [`MUTATION_ENV_VAR`].
             #[must_use]
             pub const fn name(self) -> &'static str {
                 match self { $(Self::$variant => $name,)* }
@@ -54,7 +54,7 @@ mutations! {
 }
 
 /// The environment variable that names the bug to activate when the process starts.
-pub const VARIABLE: &str = "REVOLVE_MUTATION";
+pub const MUTATION_ENV_VAR: &str = "REVOLVE_MUTATION";
 
 /// Whether `bug` is active. Always false in this build.
 #[cfg(not(feature = "mutations"))]
@@ -70,20 +70,20 @@ pub use planting::{activate, is_mutated};
 mod planting {
     use std::sync::{LazyLock, Mutex, PoisonError};
 
-    use super::{Mutation, VARIABLE};
+    use super::{MUTATION_ENV_VAR, Mutation};
 
-    static PLANTED: LazyLock<Mutex<Option<Mutation>>> = LazyLock::new(|| {
-        let name = std::env::var(VARIABLE).unwrap_or_default();
+    static ACTIVE_MUTATION: LazyLock<Mutex<Option<Mutation>>> = LazyLock::new(|| {
+        let name = std::env::var(MUTATION_ENV_VAR).unwrap_or_default();
         Mutex::new(Mutation::ALL.iter().copied().find(|bug| bug.name() == name))
     });
 
     /// Activates `bug` in this process, replacing any other. `None` deactivates it.
     pub fn activate(bug: Option<Mutation>) {
-        *PLANTED.lock().unwrap_or_else(PoisonError::into_inner) = bug;
+        *ACTIVE_MUTATION.lock().unwrap_or_else(PoisonError::into_inner) = bug;
     }
 
     #[must_use]
     pub fn is_mutated(bug: Mutation) -> bool {
-        *PLANTED.lock().unwrap_or_else(PoisonError::into_inner) == Some(bug)
+        *ACTIVE_MUTATION.lock().unwrap_or_else(PoisonError::into_inner) == Some(bug)
     }
 }

@@ -36,8 +36,8 @@ macro_rules! names {
             type Err = NameError;
 
             fn from_str(text: &str) -> Result<Self, NameError> {
-                if is_name(text) {
-                    Ok(Self(shared(text)))
+                if is_valid_name(text) {
+                    Ok(Self(intern(text)))
                 } else {
                     Err(NameError { kind: $kind, given: redact_token(text).chars().take(caps::NAME_BYTES + 1).collect() })
                 }
@@ -52,7 +52,7 @@ macro_rules! names {
 
         impl<'de> Deserialize<'de> for $name {
             fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-                deserializer.deserialize_str(Text(PhantomData))
+                deserializer.deserialize_str(NameVisitor(PhantomData))
             }
         }
 
@@ -71,9 +71,9 @@ macro_rules! names {
 }
 
 /// Parses a name from borrowed text, because each row holds several names.
-struct Text<T>(PhantomData<T>);
+struct NameVisitor<T>(PhantomData<T>);
 
-impl<T: FromStr<Err = NameError>> Visitor<'_> for Text<T> {
+impl<T: FromStr<Err = NameError>> Visitor<'_> for NameVisitor<T> {
     type Value = T;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -95,20 +95,20 @@ crate::resource::names_with_resources! {
 }
 
 /// Size of the interning cache.
-const RECENT: usize = 64;
+const INTERN_CACHE_SIZE: usize = 64;
 
 thread_local! {
-    static READ_LAST: RefCell<[Option<Arc<str>>; RECENT]> = const { RefCell::new([const { None }; RECENT]) };
+    static READ_LAST: RefCell<[Option<Arc<str>>; INTERN_CACHE_SIZE]> = const { RefCell::new([const { None }; INTERN_CACHE_SIZE]) };
 }
 
 /// Interns recent names, because neighbouring rows repeat them.
-fn shared(text: &str) -> Arc<str> {
+fn intern(text: &str) -> Arc<str> {
     // FNV-1a. On a collision, the later name replaces the earlier one.
     let hash = text.bytes().fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {
         (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3)
     });
     READ_LAST.with_borrow_mut(|names| {
-        let name = &mut names[usize::from(hash.to_le_bytes()[4]) % RECENT];
+        let name = &mut names[usize::from(hash.to_le_bytes()[4]) % INTERN_CACHE_SIZE];
         if name.as_deref() != Some(text) {
             *name = None;
         }
@@ -116,7 +116,7 @@ fn shared(text: &str) -> Arc<str> {
     })
 }
 
-fn is_name(text: &str) -> bool {
+fn is_valid_name(text: &str) -> bool {
     let bytes = text.as_bytes();
     let is_alphanumeric = |b: &u8| b.is_ascii_lowercase() || b.is_ascii_digit();
     (1..=caps::NAME_BYTES).contains(&bytes.len())
@@ -145,7 +145,7 @@ macro_rules! ids {
                     .unwrap_or(text)
                     .parse()
                     .map(Self)
-                    .map_err(|_| IdError::of(text, concat!($prefix, "42")))
+                    .map_err(|_| IdError::new(text, concat!($prefix, "42")))
             }
         }
     )*};
@@ -160,7 +160,7 @@ pub struct IdError {
 
 impl IdError {
     /// Creates an error for the input `given`, with an `example` of the expected form.
-    pub(crate) fn of(given: &str, example: &'static str) -> Self {
+    pub(crate) fn new(given: &str, example: &'static str) -> Self {
         Self { given: redact_token(given).chars().take(80).collect(), example }
     }
 }
@@ -216,7 +216,7 @@ impl FromStr for GrantId {
             Some(rest) => number(rest).map(Self::lease),
             None => number(text.strip_prefix("bg-").unwrap_or(text)).map(Self),
         };
-        id.ok_or_else(|| IdError::of(text, "bg-42"))
+        id.ok_or_else(|| IdError::new(text, "bg-42"))
     }
 }
 

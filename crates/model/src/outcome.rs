@@ -7,7 +7,7 @@ use crate::{
     refusal::Refusal,
 };
 
-pub type Outcome = Result<CommandEffect, Refusal>;
+pub type CommandOutcome = Result<CommandEffect, Refusal>;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum CommandEffect {

@@ -30,7 +30,7 @@ impl Ciphertext {
     /// The number of the data key that sealed this value. The header is the format byte 1, then the number in
     /// big-endian. Returns `None` if there is no such header.
     #[must_use]
-    pub fn key(&self) -> Option<u32> {
+    pub fn data_key_id(&self) -> Option<u32> {
         match self.0.split_first_chunk::<5>() {
             Some(([1, id @ ..], _)) => Some(u32::from_be_bytes(*id)),
             _ => None,
@@ -70,7 +70,7 @@ impl fmt::Debug for Ciphertext {
 
 /// Where in the state a sealed secret is stored. Displayed as its associated data, such as `target/db/admin`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum Place {
+pub enum SecretLocation {
     Target(TargetName),
     Store(StoreName),
     Version(CredentialName, u32),
@@ -81,10 +81,10 @@ pub enum Place {
     SignIn(SignInName),
 }
 
-impl Place {
+impl SecretLocation {
     /// The associated data that binds a secret to this location.
     #[must_use]
-    pub fn associated(&self) -> Vec<u8> {
+    pub fn associated_data(&self) -> Vec<u8> {
         match self {
             Self::Target(name) => associated::target(name),
             Self::Store(name) => associated::store(name),
@@ -98,9 +98,9 @@ impl Place {
     }
 }
 
-impl fmt::Display for Place {
+impl fmt::Display for SecretLocation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.pad(&String::from_utf8_lossy(&self.associated()))
+        f.pad(&String::from_utf8_lossy(&self.associated_data()))
     }
 }
 

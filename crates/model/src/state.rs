@@ -23,21 +23,21 @@ use crate::{
     command::StampedCommand,
     feed::event::{Event, Revocation},
     finding::RecordedFinding,
-    index::Index,
-    ledger::{LastBackup, LedgerEntry, LedgerHead, LoginCheck, LostSecret, Restoration},
+    index::SecondaryIndex,
+    ledger::{LastBackup, LedgerEntry, LedgerHead, LoginCheck, LostSecret, RestoreRecord},
     level::{FeatureLevel, Level},
     name::{ConsumerName, GrantId, RotationId, ScheduleName},
-    outcome::Outcome,
+    outcome::CommandOutcome,
     process::{attempt::Job, grant::Grant, rotation::Rotation, task::Task},
     resource::{activity::IdentityActivity, credential::Version, labels::ResourceLabels},
-    table::{Digest, LoadError, Record, RecordRef, Row, Table},
+    table::{LoadError, Row, RowRecord, RowRecordRef, StateDigest, Table},
     time::Time,
-    watch::{Account, ControlWatch, LeaseRate},
+    watch::{ControlWatch, LeaseRate, WatchedAccount},
 };
 
 /// Monotonic counters, and the few values that belong to no table.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Meta {
+pub struct StateCounters {
     /// Model time: the latest command timestamp applied so far.
     pub now: Time,
     /// The number of the last rotation.
@@ -60,14 +60,14 @@ pub struct Meta {
     pub findings: u64,
 }
 
-impl Row for Meta {
+impl Row for StateCounters {
     type Key = u8;
     const TAG: u8 = 0;
 }
 
-impl Meta {
+impl StateCounters {
     /// Advances the grant or lease counter to `id`, so that the number is not issued again.
-    pub(crate) fn know_grant(&mut self, id: GrantId) {
+    pub(crate) fn reserve_grant_id(&mut self, id: GrantId) {
         let last = if id.is_lease() { &mut self.leases } else { &mut self.grants };
         *last = id.number().max(*last);
     }
@@ -85,7 +85,7 @@ pub(crate) enum Timer {
     /// A consumer's temporary waiver expires.
     Waivers(ConsumerName),
     /// A consumer job was not renewed within its `ttl`.
-    ConsumerJob(crate::process::consumer_job::JobKey),
+    ConsumerJob(crate::process::consumer_job::ConsumerJobKey),
     /// An instance of a consumer was not reported as connected in time.
     Instance(crate::feed::instance::InstanceKey),
 }
@@ -102,7 +102,7 @@ macro_rules! tables {
             /// Ledger entries that have not been drained yet.
             pub(crate) stated: Vec<LedgerEntry>,
             /// Derived: the row of `meta`, written back after each command or batch of commands.
-            pub(crate) counters: Meta,
+            pub(crate) counters: StateCounters,
             /// Derived: all timers, ordered by due time.
             pub(crate) timers: OrdSet<(Time, Timer)>,
             /// Derived: jobs that have not finished.
@@ -116,7 +116,7 @@ macro_rules! tables {
             /// Derived: open rotations whose new version was announced for consumers to acknowledge.
             pub(crate) announced: OrdSet<RotationId>,
             /// Derived: secondary indexes.
-            pub(crate) index: Index,
+            pub(crate) index: SecondaryIndex,
         }
 
         impl State {
@@ -127,9 +127,9 @@ macro_rules! tables {
                 &self.$table
             })*
 
-            fn records_with(&self, audit: impl Iterator<Item = Record>) -> impl Iterator<Item = Record> {
+            fn records_with(&self, audit: impl Iterator<Item = RowRecord>) -> impl Iterator<Item = RowRecord> {
                 // Boxed, because one nested iterator type per table would exceed the compiler's limit.
-                let tables: Vec<Box<dyn Iterator<Item = Record> + Send + '_>> =
+                let tables: Vec<Box<dyn Iterator<Item = RowRecord> + Send + '_>> =
                     vec![$(Box::new(self.$table.records()),)*];
                 tables.into_iter().flatten().chain(audit)
             }
@@ -154,7 +154,7 @@ macro_rules! tables {
 }
 
 crate::resource::tables_with_resources! {
-    meta: Meta;
+    meta: StateCounters;
     levels: FeatureLevel;
     /// Keyed by credential and version number.
     pub versions: Version;
@@ -173,7 +173,7 @@ crate::resource::tables_with_resources! {
     pub join_tokens: JoinToken;
     ledger: LedgerHead;
     /// Has a row under key 0 if the state was restored from a backup.
-    pub restoration: Restoration;
+    pub restoration: RestoreRecord;
     /// Credentials whose current secret was lost in a restore.
     pub lost: LostSecret;
     /// All data keys, including destroyed ones, keyed by number.
@@ -186,9 +186,9 @@ crate::resource::tables_with_resources! {
     answered: IdempotencyRecord;
     labels: ResourceLabels;
     pub tasks: Task;
-    tried_places: crate::process::task_receipt::TriedPlaces;
-    kept_records: crate::process::task_receipt::KeptRecord;
-    retentions: crate::process::task_receipt::Retention;
+    tried_places: crate::process::task_receipt::TestedPlaces;
+    kept_records: crate::process::task_receipt::ArchivedRecord;
+    retentions: crate::process::task_receipt::ReceiptRetention;
     pub standings: IdentityActivity;
     /// Keyed by the owner's name in lower case.
     pub departures: Departure;
@@ -200,15 +200,15 @@ crate::resource::tables_with_resources! {
     pub asked: RecordedRequest;
     pub signing_keys: SigningKey;
     /// The accounts observed at targets, keyed by target and account name.
-    pub accounts: Account;
+    pub accounts: WatchedAccount;
     habits: LeaseRate;
-    networks: crate::access::worker::Network;
+    networks: crate::access::worker::WorkerNetwork;
     control_watches: ControlWatch;
-    readers: crate::resource::consumer::Readers;
+    readers: crate::resource::consumer::CredentialReaders;
     /// Keyed by credential and job name.
     pub consumer_jobs: crate::process::consumer_job::ConsumerJob;
     /// Keyed by lease.
-    origins: crate::access::origin::Origin;
+    origins: crate::access::origin::RequestOrigin;
     gate_callers: crate::process::gate_caller::GateCaller;
     gate_passwords: crate::process::gate_password::GatePasswords;
     limit_counters: crate::process::task::limits::LimitCounters;
@@ -216,7 +216,7 @@ crate::resource::tables_with_resources! {
     usage_sums: crate::usage::UsageSum;
     usage_counters: crate::usage::UsageCounters;
     /// Keyed by gate and chain key.
-    pub chains: crate::calls::Chain;
+    pub chains: crate::calls::CommittedChain;
     pub task_calls: crate::calls::TaskCalls;
     call_retentions: crate::calls::CallRetention;
     pub approvals: crate::process::approval::Approval;
@@ -228,33 +228,33 @@ crate::resource::tables_with_resources! {
 
 impl State {
     /// Applies one command. This is deterministic. Invalid input returns a refusal and never panics.
-    pub fn apply(&mut self, stamped: &StampedCommand) -> Outcome {
+    pub fn apply(&mut self, stamped: &StampedCommand) -> CommandOutcome {
         let outcome = crate::apply::apply(self, stamped);
         self.write_counters();
         outcome
     }
 
     /// Applies a batch of commands that were committed together. The result is the same as applying them one by one.
-    pub fn apply_all(&mut self, commands: &[StampedCommand]) -> Vec<Outcome> {
+    pub fn apply_all(&mut self, commands: &[StampedCommand]) -> Vec<CommandOutcome> {
         let outcomes = commands.iter().map(|stamped| crate::apply::apply(self, stamped)).collect();
         self.write_counters();
         outcomes
     }
 
     /// Takes the records written or removed since the last call, to be persisted in order.
-    pub fn drain_changes(&mut self) -> Vec<Record> {
+    pub fn drain_changes(&mut self) -> Vec<RowRecord> {
         let mut records = Vec::new();
-        each_table!(write self, table => table.drain_touched(&mut records));
+        each_table!(write self, table => table.drain_changes(&mut records));
         records
     }
 
     /// Returns the whole state as one record per row, in the form that [`State::load`] accepts.
-    pub fn records(&self) -> impl Iterator<Item = Record> {
+    pub fn records(&self) -> impl Iterator<Item = RowRecord> {
         self.records_with(self.audit.records())
     }
 
     /// Like [`State::records`], but keeps audit records in their compact groups, which is much faster and smaller.
-    pub fn grouped_records(&self) -> impl Iterator<Item = Record> {
+    pub fn grouped_records(&self) -> impl Iterator<Item = RowRecord> {
         self.records_with(self.audit.groups())
     }
 
@@ -262,13 +262,15 @@ impl State {
     ///
     /// # Errors
     /// Fails if a record belongs to an unknown table or cannot be decoded.
-    pub fn load<E: From<LoadError>>(records: impl IntoIterator<Item = Result<Record, E>>) -> Result<Self, E> {
+    pub fn load<E: From<LoadError>>(
+        records: impl IntoIterator<Item = Result<RowRecord, E>>,
+    ) -> Result<Self, E> {
         let mut state = Self::default();
         for record in records {
             state.load_record((&record?).into())?;
         }
-        state.audit.close();
-        state.derive();
+        state.audit.close_full_groups();
+        state.rebuild_derived();
         Ok(state)
     }
 
@@ -281,25 +283,25 @@ impl State {
 
     /// The digest over all tables: equal content gives equal digests on every replica.
     #[must_use]
-    pub fn digest(&self) -> Digest {
-        let mut digest = Digest::default();
+    pub fn digest(&self) -> StateDigest {
+        let mut digest = StateDigest::default();
         each_table!(read self, table => digest.add(table.digest()));
         digest
     }
 
     /// Moves the rows of `part` into this state, without derived data. Returns whether all rows were new.
-    pub(crate) fn absorb(&mut self, part: Self) -> bool {
+    pub(crate) fn merge_rows(&mut self, part: Self) -> bool {
         let mut are_new = true;
-        each_table!(merge self, part, table, other => are_new &= table.absorb(other));
+        each_table!(merge self, part, table, other => are_new &= table.merge_rows(other));
         are_new
     }
 
     /// The digest that audit records store. It excludes bookkeeping that even a refused command may change: the audit
     /// log, the ledger head, the counters, idempotency records, findings and recorded requests.
     pub(crate) fn content_digest(&self) -> [u8; 32] {
-        let mut digest = Digest::default();
+        let mut digest = StateDigest::default();
         let excluded = [
-            Meta::TAG,
+            StateCounters::TAG,
             AuditRecord::TAG,
             LedgerHead::TAG,
             IdempotencyRecord::TAG,
@@ -312,7 +314,7 @@ impl State {
         digest.to_bytes()
     }
 
-    pub(crate) fn load_record(&mut self, record: RecordRef<'_>) -> Result<(), LoadError> {
+    pub(crate) fn load_record(&mut self, record: RowRecordRef<'_>) -> Result<(), LoadError> {
         each_table!(write self, table => if table.has_tag(record.table) {
             table.load(record)?;
             return self.check_level();

@@ -19,7 +19,7 @@ pub trait Row: Clone + Serialize + DeserializeOwned + 'static {
     const IN_LEDGER: bool = false;
 
     /// The sealed secret in this row, if any.
-    fn sealed(&self) -> Option<&Ciphertext> {
+    fn sealed_secret(&self) -> Option<&Ciphertext> {
         None
     }
 }
@@ -28,7 +28,7 @@ pub trait Row: Clone + Serialize + DeserializeOwned + 'static {
 ///
 /// In postcard, `serde_bytes` gives the same encoding as a list of numbers, but copies the bytes in one step.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Record {
+pub struct RowRecord {
     /// The table, see [`Row::TAG`].
     pub table: u8,
     /// The key, encoded with postcard.
@@ -39,9 +39,9 @@ pub struct Record {
     pub value: Option<Vec<u8>>,
 }
 
-/// A borrowed [`Record`].
+/// A borrowed [`RowRecord`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RecordRef<'a> {
+pub struct RowRecordRef<'a> {
     pub table: u8,
     #[serde(borrow, with = "serde_bytes")]
     pub key: &'a [u8],
@@ -49,17 +49,17 @@ pub struct RecordRef<'a> {
     pub value: Option<&'a [u8]>,
 }
 
-impl<'a> From<&'a Record> for RecordRef<'a> {
-    fn from(record: &'a Record) -> Self {
+impl<'a> From<&'a RowRecord> for RowRecordRef<'a> {
+    fn from(record: &'a RowRecord) -> Self {
         Self { table: record.table, key: &record.key, value: record.value.as_deref() }
     }
 }
 
 /// The sum of the hashes of all rows. Equal content gives equal digests, regardless of write order.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Digest([u64; 4]);
+pub struct StateDigest([u64; 4]);
 
-impl Digest {
+impl StateDigest {
     /// The digest as 32 bytes, little-endian words.
     #[must_use]
     pub fn to_bytes(self) -> [u8; 32] {
@@ -79,7 +79,7 @@ impl Digest {
         Self(words)
     }
 
-    fn of_row(table: u8, key: &[u8], value: &[u8]) -> Self {
+    fn hash_row(table: u8, key: &[u8], value: &[u8]) -> Self {
         let mut hash = Sha256::new();
         hash.update([table]);
         hash.update((key.len() as u64).to_le_bytes());
@@ -103,13 +103,13 @@ impl Digest {
     }
 }
 
-impl fmt::Debug for Digest {
+impl fmt::Debug for StateDigest {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Display::fmt(self, f)
     }
 }
 
-impl fmt::Display for Digest {
+impl fmt::Display for StateDigest {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.to_bytes().iter().try_for_each(|b| write!(f, "{b:02x}"))
     }
@@ -132,7 +132,7 @@ pub enum LoadError {
 #[derive(Clone)]
 pub(crate) struct HashedRow<V> {
     value: V,
-    digest: Digest,
+    digest: StateDigest,
 }
 
 impl<V> PartialEq for HashedRow<V> {
@@ -156,22 +156,22 @@ pub(crate) type PreviousRow<V> = (<V as Row>::Key, Option<Arc<HashedRow<V>>>);
 pub struct Table<V: Row> {
     /// Rows are behind `Arc`, so a write copies the shared tree nodes on its path, but never the neighbouring rows.
     rows: OrdMap<V::Key, Arc<HashedRow<V>>>,
-    digest: Digest,
-    touched: Vec<Record>,
+    digest: StateDigest,
+    changes: Vec<RowRecord>,
     /// How many rows hold a secret under each data key.
-    sealed: OrdMap<u32, u64>,
+    sealed_counts: OrdMap<u32, u64>,
     /// Previous values of the rows that the current command changed, if [`Row::IN_LEDGER`].
-    displaced: Vec<PreviousRow<V>>,
+    previous_rows: Vec<PreviousRow<V>>,
 }
 
 impl<V: Row> Default for Table<V> {
     fn default() -> Self {
         Self {
             rows: OrdMap::new(),
-            digest: Digest::default(),
-            touched: Vec::new(),
-            sealed: OrdMap::new(),
-            displaced: Vec::new(),
+            digest: StateDigest::default(),
+            changes: Vec::new(),
+            sealed_counts: OrdMap::new(),
+            previous_rows: Vec::new(),
         }
     }
 }
@@ -217,14 +217,14 @@ impl<V: Row> Table<V> {
     }
 
     #[must_use]
-    pub const fn digest(&self) -> Digest {
+    pub const fn digest(&self) -> StateDigest {
         self.digest
     }
 
     /// How many rows hold a secret that is sealed under this data key.
     #[must_use]
-    pub fn sealed_under(&self, key: u32) -> u64 {
-        self.sealed.get(&key).copied().unwrap_or_default()
+    pub fn count_sealed_under(&self, key: u32) -> u64 {
+        self.sealed_counts.get(&key).copied().unwrap_or_default()
     }
 
     /// The keys whose rows were added, changed or removed since `earlier`. Rows that both share are not visited.
@@ -238,9 +238,9 @@ impl<V: Row> Table<V> {
         let key_bytes = encode(&key);
         let value_bytes = stored::encode(&value, V::SINCE);
         let displaced = V::IN_LEDGER.then(|| key.clone());
-        let old = self.hold(key, value, &key_bytes, &value_bytes);
-        self.displaced.extend(displaced.map(|key| (key, old)));
-        self.touched.push(Record { table: V::TAG, key: key_bytes, value: Some(value_bytes) });
+        let old = self.insert_hashed(key, value, &key_bytes, &value_bytes);
+        self.previous_rows.extend(displaced.map(|key| (key, old)));
+        self.changes.push(RowRecord { table: V::TAG, key: key_bytes, value: Some(value_bytes) });
     }
 
     /// Updates the row under `key`. Returns `None` if there is no such row.
@@ -253,30 +253,30 @@ impl<V: Row> Table<V> {
 
     pub(crate) fn remove(&mut self, key: &V::Key) -> Option<V> {
         let row = self.rows.remove(key)?;
-        self.let_go(&row);
-        self.touched.push(Record { table: V::TAG, key: encode(key), value: None });
+        self.subtract_row(&row);
+        self.changes.push(RowRecord { table: V::TAG, key: encode(key), value: None });
         if V::IN_LEDGER {
-            self.displaced.push((key.clone(), Some(Arc::clone(&row))));
+            self.previous_rows.push((key.clone(), Some(Arc::clone(&row))));
         }
         Some(Arc::unwrap_or_clone(row).value)
     }
 
     /// Removes a row that will be stored elsewhere, and returns it with its digest. No deletion is recorded.
-    pub(crate) fn release(&mut self, key: &V::Key) -> Option<(V, Digest)> {
+    pub(crate) fn take_untracked(&mut self, key: &V::Key) -> Option<(V, StateDigest)> {
         let row = self.rows.remove(key)?;
-        self.let_go(&row);
+        self.subtract_row(&row);
         let digest = row.digest;
         Some((Arc::unwrap_or_clone(row).value, digest))
     }
 
     /// Appends the records written or removed since the last call to `into`, in order.
-    pub(crate) fn drain_touched(&mut self, into: &mut Vec<Record>) {
-        into.append(&mut mem::take(&mut self.touched));
+    pub(crate) fn drain_changes(&mut self, into: &mut Vec<RowRecord>) {
+        into.append(&mut mem::take(&mut self.changes));
     }
 
     /// Takes the keys that were written or removed since the last call, each once, with their previous rows.
-    pub(crate) fn take_displaced(&mut self) -> Vec<PreviousRow<V>> {
-        let mut displaced = mem::take(&mut self.displaced);
+    pub(crate) fn take_previous_rows(&mut self) -> Vec<PreviousRow<V>> {
+        let mut displaced = mem::take(&mut self.previous_rows);
         if displaced.len() > 1 {
             let mut seen = BTreeSet::new();
             displaced.retain(|(key, _)| seen.insert(key.clone()));
@@ -285,8 +285,8 @@ impl<V: Row> Table<V> {
     }
 
     /// All rows as records, in key order.
-    pub(crate) fn records(&self) -> impl Iterator<Item = Record> {
-        self.rows.iter().map(|(key, row)| Record {
+    pub(crate) fn records(&self) -> impl Iterator<Item = RowRecord> {
+        self.rows.iter().map(|(key, row)| RowRecord {
             table: V::TAG,
             key: encode(key),
             value: Some(stored::encode(&row.value, V::SINCE)),
@@ -294,15 +294,15 @@ impl<V: Row> Table<V> {
     }
 
     /// Moves all rows of `other` into this table. Returns whether all of their keys were new.
-    pub(crate) fn absorb(&mut self, other: Self) -> bool {
+    pub(crate) fn merge_rows(&mut self, other: Self) -> bool {
         let mut are_new = true;
-        for (key, rows) in other.sealed {
-            *self.sealed.entry(key).or_default() += rows;
+        for (key, rows) in other.sealed_counts {
+            *self.sealed_counts.entry(key).or_default() += rows;
         }
         for (key, row) in every_other_first(other.rows.iter()) {
             self.digest.add(row.digest);
             if let Some(old) = self.rows.insert(key.clone(), Arc::clone(row)) {
-                self.let_go(&old);
+                self.subtract_row(&old);
                 are_new = false;
             }
         }
@@ -313,52 +313,52 @@ impl<V: Row> Table<V> {
         V::TAG == tag
     }
 
-    /// Loads a record written by [`Table::records`] or [`Table::drain_touched`], without tracking it as a change.
-    pub(crate) fn load(&mut self, record: RecordRef<'_>) -> Result<(), LoadError> {
+    /// Loads a record written by [`Table::records`] or [`Table::drain_changes`], without tracking it as a change.
+    pub(crate) fn load(&mut self, record: RowRecordRef<'_>) -> Result<(), LoadError> {
         let undecodable = LoadError::Undecodable { table: V::TAG };
         let key: V::Key = postcard::from_bytes(record.key).map_err(|_| undecodable.clone())?;
         match record.value {
             Some(bytes) => {
                 let value = stored::decode(bytes, V::SINCE).ok_or(undecodable)?;
-                self.hold(key, value, record.key, bytes);
+                self.insert_hashed(key, value, record.key, bytes);
             }
             None => {
                 if let Some(row) = self.rows.remove(&key) {
-                    self.let_go(&row);
+                    self.subtract_row(&row);
                 }
             }
         }
         Ok(())
     }
 
-    fn hold(
+    fn insert_hashed(
         &mut self,
         key: V::Key,
         value: V,
         key_bytes: &[u8],
         value_bytes: &[u8],
     ) -> Option<Arc<HashedRow<V>>> {
-        let digest = Digest::of_row(V::TAG, key_bytes, value_bytes);
+        let digest = StateDigest::hash_row(V::TAG, key_bytes, value_bytes);
         self.digest.add(digest);
-        if let Some(key) = value.sealed().and_then(Ciphertext::key) {
-            *self.sealed.entry(key).or_default() += 1;
+        if let Some(key) = value.sealed_secret().and_then(Ciphertext::data_key_id) {
+            *self.sealed_counts.entry(key).or_default() += 1;
         }
         let old = self.rows.insert(key, Arc::new(HashedRow { value, digest }));
         if let Some(old) = &old {
-            self.let_go(old);
+            self.subtract_row(old);
         }
         old
     }
 
     /// Subtracts a row from the digest and the counts.
-    fn let_go(&mut self, old: &HashedRow<V>) {
+    fn subtract_row(&mut self, old: &HashedRow<V>) {
         self.digest.subtract(old.digest);
-        let Some(key) = old.value.sealed().and_then(Ciphertext::key) else { return };
-        let remaining = self.sealed_under(key).saturating_sub(1);
+        let Some(key) = old.value.sealed_secret().and_then(Ciphertext::data_key_id) else { return };
+        let remaining = self.count_sealed_under(key).saturating_sub(1);
         if remaining > 0 {
-            self.sealed.insert(key, remaining);
+            self.sealed_counts.insert(key, remaining);
         } else {
-            self.sealed.remove(&key);
+            self.sealed_counts.remove(&key);
         }
     }
 }
@@ -370,10 +370,10 @@ pub(crate) fn every_other_first<T>(items: impl Iterator<Item = T> + Clone) -> im
 }
 
 /// Encodings up to this size use a fixed buffer, which avoids repeated reallocation.
-const SHORT_BYTES: usize = 1024;
+const STACK_BUFFER_BYTES: usize = 1024;
 
 pub(crate) fn encode<T: Serialize>(value: &T) -> Vec<u8> {
-    let mut short = [0; SHORT_BYTES];
+    let mut short = [0; STACK_BUFFER_BYTES];
     if let Ok(encoded) = postcard::to_slice(value, &mut short) {
         return encoded.to_vec();
     }
@@ -416,12 +416,12 @@ mod tests {
             value: Option<Vec<u8>>,
         }
 
-        for value in [None, Some(Vec::new()), Some(vec![200; 300]), Some(vec![1; 2 * SHORT_BYTES])] {
-            let record = Record { table: 3, key: vec![0, 255, 1], value: value.clone() };
+        for value in [None, Some(Vec::new()), Some(vec![200; 300]), Some(vec![1; 2 * STACK_BUFFER_BYTES])] {
+            let record = RowRecord { table: 3, key: vec![0, 255, 1], value: value.clone() };
             let written = encode(&record);
             assert_eq!(written, encode(&Numbers { table: 3, key: vec![0, 255, 1], value }));
-            assert_eq!(postcard::from_bytes::<RecordRef<'_>>(&written), Ok(RecordRef::from(&record)));
-            assert_eq!(postcard::from_bytes::<Record>(&written), Ok(record));
+            assert_eq!(postcard::from_bytes::<RowRecordRef<'_>>(&written), Ok(RowRecordRef::from(&record)));
+            assert_eq!(postcard::from_bytes::<RowRecord>(&written), Ok(record));
         }
     }
 
@@ -432,7 +432,7 @@ mod tests {
         a.put(2, Note("y".into()));
         a.remove(&1);
         let mut records = Vec::new();
-        a.drain_touched(&mut records);
+        a.drain_changes(&mut records);
         let mut b = Table::<Note>::default();
         for record in &records {
             b.load(record.into()).unwrap();
@@ -440,7 +440,7 @@ mod tests {
         assert_eq!(a.digest(), b.digest());
         assert_eq!(b.get(&2), Some(&Note("y".into())));
         let mut none = Vec::new();
-        b.drain_touched(&mut none);
+        b.drain_changes(&mut none);
         assert!(none.is_empty(), "loading is not touching");
     }
 }

@@ -4,10 +4,10 @@ use std::ops::Bound;
 
 use crate::{
     State,
-    access::certificate::Serial,
+    access::certificate::CertificateSerial,
     audit::{AuditHead, AuditLog},
     cluster::key::{DataKey, DataKeyState, RootKey, RootKeyState},
-    feed::event::{Event, EventSubject, Revocation, Subject},
+    feed::event::{Event, EventSubject, Revocation, RevocationSubject},
     ledger::LastBackup,
     name::{CredentialName, GrantId, TargetName},
     process::{attempt::Job, rotation::Rotation},
@@ -16,7 +16,7 @@ use crate::{
         credential::{Credential, Version},
         schedule::Schedule,
     },
-    sealed::{Ciphertext, Place},
+    sealed::{Ciphertext, SecretLocation},
     time::Time,
 };
 
@@ -34,8 +34,8 @@ impl State {
 
     /// The time of the first audit record, or [`Time`] 0 if there is none.
     #[must_use]
-    pub fn founded(&self) -> Time {
-        self.audit.began().unwrap_or_default()
+    pub fn founded_at(&self) -> Time {
+        self.audit.first_timestamp().unwrap_or_default()
     }
 
     /// Model time: the latest command timestamp applied so far.
@@ -57,7 +57,7 @@ impl State {
 
     /// The active data key, which seals new values.
     #[must_use]
-    pub fn data_key(&self) -> Option<&DataKey> {
+    pub fn active_data_key(&self) -> Option<&DataKey> {
         self.data_keys.values().find(|key| key.state == DataKeyState::Active)
     }
 
@@ -80,52 +80,51 @@ impl State {
 
     /// How many values are sealed under a data key.
     #[must_use]
-    pub fn sealed_under(&self, key: u32) -> u64 {
-        self.targets.sealed_under(key)
-            + self.stores.sealed_under(key)
-            + self.versions.sealed_under(key)
-            + self.grants.sealed_under(key)
-            + self.notifications.sealed_under(key)
-            + self.consumers.sealed_under(key)
-            + self.signing_keys.sealed_under(key)
-            + self.sign_ins.sealed_under(key)
+    pub fn count_sealed_under(&self, key: u32) -> u64 {
+        self.targets.count_sealed_under(key)
+            + self.stores.count_sealed_under(key)
+            + self.versions.count_sealed_under(key)
+            + self.grants.count_sealed_under(key)
+            + self.notifications.count_sealed_under(key)
+            + self.consumers.count_sealed_under(key)
+            + self.signing_keys.count_sealed_under(key)
+            + self.sign_ins.count_sealed_under(key)
     }
 
     /// All sealed values whose location sorts after `after`, in order.
-    pub fn sealed_after<'a>(
+    pub fn sealed_values_after<'a>(
         &'a self,
-        after: Option<&'a Place>,
-    ) -> impl Iterator<Item = (Place, &'a Ciphertext)> + 'a {
-        let targets = self
-            .targets
-            .iter()
-            .filter_map(|(name, row)| row.admin.as_ref().map(|sealed| (Place::Target(name.clone()), sealed)));
-        let stores = self
-            .stores
-            .iter()
-            .filter_map(|(name, row)| row.access.as_ref().map(|sealed| (Place::Store(name.clone()), sealed)));
-        let past_versions = after.is_some_and(|after| *after >= Place::Grant(GrantId(0)));
+        after: Option<&'a SecretLocation>,
+    ) -> impl Iterator<Item = (SecretLocation, &'a Ciphertext)> + 'a {
+        let targets = self.targets.iter().filter_map(|(name, row)| {
+            row.admin.as_ref().map(|sealed| (SecretLocation::Target(name.clone()), sealed))
+        });
+        let stores = self.stores.iter().filter_map(|(name, row)| {
+            row.access.as_ref().map(|sealed| (SecretLocation::Store(name.clone()), sealed))
+        });
+        let past_versions = after.is_some_and(|after| *after >= SecretLocation::Grant(GrantId(0)));
         let versions = match after {
-            Some(Place::Version(name, number)) => Bound::Excluded((name.clone(), *number)),
+            Some(SecretLocation::Version(name, number)) => Bound::Excluded((name.clone(), *number)),
             Some(_) | None => Bound::Unbounded,
         };
         let versions = self.versions.range((versions, Bound::Unbounded));
         let versions = versions.take_while(move |_| !past_versions).filter_map(|((name, number), row)| {
-            row.sealed.as_ref().map(|sealed| (Place::Version(name.clone(), *number), sealed))
+            row.sealed.as_ref().map(|sealed| (SecretLocation::Version(name.clone(), *number), sealed))
         });
         let grants = self
             .grants
             .iter()
-            .filter_map(|(id, row)| row.sealed.as_ref().map(|sealed| (Place::Grant(*id), sealed)));
+            .filter_map(|(id, row)| row.sealed.as_ref().map(|sealed| (SecretLocation::Grant(*id), sealed)));
         let notifications = self.notifications.iter().filter_map(|(name, row)| {
-            row.access.as_ref().map(|sealed| (Place::Notification(name.clone()), sealed))
+            row.access.as_ref().map(|sealed| (SecretLocation::Notification(name.clone()), sealed))
         });
         let streams = self.consumers.iter().filter_map(|(name, row)| {
-            row.channel.sealed().map(|sealed| (Place::Stream(name.clone()), sealed))
+            row.channel.sealed().map(|sealed| (SecretLocation::Stream(name.clone()), sealed))
         });
-        let signing = self.signing_keys.iter().map(|(id, row)| (Place::SigningKey(*id), &row.sealed));
+        let signing =
+            self.signing_keys.iter().map(|(id, row)| (SecretLocation::SigningKey(*id), &row.sealed));
         let sign_ins = self.sign_ins.iter().filter_map(|(name, row)| {
-            row.client_secret.as_ref().map(|sealed| (Place::SignIn(name.clone()), sealed))
+            row.client_secret.as_ref().map(|sealed| (SecretLocation::SignIn(name.clone()), sealed))
         });
         targets
             .chain(stores)
@@ -139,20 +138,22 @@ impl State {
     }
 
     #[must_use]
-    pub fn sealed_at(&self, place: &Place) -> Option<&Ciphertext> {
+    pub fn sealed_value_at(&self, place: &SecretLocation) -> Option<&Ciphertext> {
         match place {
-            Place::Target(name) => self.targets.get(name)?.admin.as_ref(),
-            Place::Store(name) => self.stores.get(name)?.access.as_ref(),
-            Place::Version(name, number) => self.versions.get(&(name.clone(), *number))?.sealed.as_ref(),
-            Place::Grant(id) => self.grants.get(id)?.sealed.as_ref(),
-            Place::Notification(name) => self.notifications.get(name)?.access.as_ref(),
-            Place::Stream(consumer) => self.consumers.get(consumer)?.channel.sealed(),
-            Place::SignIn(name) => self.sign_ins.get(name)?.client_secret.as_ref(),
-            Place::SigningKey(id) => self.signing_keys.get(id).map(|row| &row.sealed),
+            SecretLocation::Target(name) => self.targets.get(name)?.admin.as_ref(),
+            SecretLocation::Store(name) => self.stores.get(name)?.access.as_ref(),
+            SecretLocation::Version(name, number) => {
+                self.versions.get(&(name.clone(), *number))?.sealed.as_ref()
+            }
+            SecretLocation::Grant(id) => self.grants.get(id)?.sealed.as_ref(),
+            SecretLocation::Notification(name) => self.notifications.get(name)?.access.as_ref(),
+            SecretLocation::Stream(consumer) => self.consumers.get(consumer)?.channel.sealed(),
+            SecretLocation::SignIn(name) => self.sign_ins.get(name)?.client_secret.as_ref(),
+            SecretLocation::SigningKey(id) => self.signing_keys.get(id).map(|row| &row.sealed),
         }
     }
 
-    pub fn revoked_serials(&self) -> impl Iterator<Item = &Serial> {
+    pub fn revoked_serials(&self) -> impl Iterator<Item = &CertificateSerial> {
         self.certificates.values().filter(|row| row.revoked.is_some()).map(|row| &row.serial)
     }
 
@@ -175,23 +176,27 @@ impl State {
     }
 
     /// The retained events for `consumer` with a revision above `after`, oldest first.
-    pub fn stream_of<'a>(&'a self, consumer: &'a Consumer, after: u64) -> impl Iterator<Item = &'a Event> {
+    pub fn events_for_consumer<'a>(
+        &'a self,
+        consumer: &'a Consumer,
+        after: u64,
+    ) -> impl Iterator<Item = &'a Event> {
         let rest = (Bound::Excluded(after), Bound::Unbounded);
-        self.events.range(rest).map(|(_, event)| event).filter(|event| consumer.is_owed(event))
+        self.events.range(rest).map(|(_, event)| event).filter(|event| consumer.is_recipient_of(event))
     }
 
     /// The retained events for `consumer` that are neither enforced nor waived, oldest first.
-    pub fn outstanding_of<'a>(&'a self, consumer: &'a Consumer) -> impl Iterator<Item = &'a Event> {
-        self.stream_of(consumer, consumer.enforced.cursor())
+    pub fn outstanding_events<'a>(&'a self, consumer: &'a Consumer) -> impl Iterator<Item = &'a Event> {
+        self.events_for_consumer(consumer, consumer.enforced.cursor())
             .filter(|event| !consumer.has_settled(event.revision))
     }
 
     /// The required consumers for which `revision` is neither enforced nor waived.
-    pub fn missing_receipts(&self, revision: u64) -> impl Iterator<Item = &Consumer> {
+    pub fn consumers_missing_receipt(&self, revision: u64) -> impl Iterator<Item = &Consumer> {
         let event = self.events.get(&revision);
         self.consumers.values().filter(move |consumer| {
             consumer.required
-                && event.is_some_and(|event| consumer.is_owed(event))
+                && event.is_some_and(|event| consumer.is_recipient_of(event))
                 && !consumer.has_settled(revision)
         })
     }
@@ -203,9 +208,9 @@ impl State {
 
     /// The required consumers that have not settled the event announcing `rotation`'s new version, even if that event
     /// was pruned. Empty until the version is announced.
-    pub fn awaited_by<'a>(&'a self, rotation: &'a Rotation) -> impl Iterator<Item = &'a Consumer> {
+    pub fn awaited_consumers<'a>(&'a self, rotation: &'a Rotation) -> impl Iterator<Item = &'a Consumer> {
         let published = rotation.published_revision;
-        self.asked_of(rotation).filter(move |consumer| {
+        self.required_consumers_of(rotation).filter(move |consumer| {
             published.is_some_and(|revision| {
                 !consumer.has_settled(revision) || consumer.has_failed_instance(revision)
             })
@@ -213,7 +218,7 @@ impl State {
     }
 
     /// The required consumers that must acknowledge `rotation`'s new version.
-    pub fn asked_of<'a>(&'a self, rotation: &'a Rotation) -> impl Iterator<Item = &'a Consumer> {
+    pub fn required_consumers_of<'a>(&'a self, rotation: &'a Rotation) -> impl Iterator<Item = &'a Consumer> {
         let target = self.credentials.get(&rotation.credential).map(|row| &row.target);
         let published = rotation.published_revision.zip(target);
         self.consumers.values().filter(move |consumer| {
@@ -230,39 +235,46 @@ impl State {
     #[must_use]
     pub fn is_acked(&self, revocation: &Revocation) -> bool {
         revocation.revisions.iter().all(|revision| {
-            self.told_of(revocation, *revision)
+            self.notified_consumers(revocation, *revision)
                 .all(|consumer| !consumer.required || consumer.has_settled(*revision))
         })
     }
 
     /// The consumers that must acknowledge event `revision` of `revocation`. If the event was pruned, the
     /// revocation's subject decides, so pruning never counts as acknowledgement.
-    pub fn told_of<'a>(
+    pub fn notified_consumers<'a>(
         &'a self,
         revocation: &'a Revocation,
         revision: u64,
     ) -> impl Iterator<Item = &'a Consumer> {
         let event = self.events.get(&revision);
         self.consumers.values().filter(move |consumer| match event {
-            Some(event) => consumer.is_owed(event),
-            None => revision > consumer.since && self.concerns(&revocation.subject, &consumer.subscription),
+            Some(event) => consumer.is_recipient_of(event),
+            None => {
+                revision > consumer.since
+                    && self.subscription_covers(&revocation.subject, &consumer.subscription)
+            }
         })
     }
 
     /// Whether `subscription` covers any part of `subject`.
-    pub(crate) fn concerns(&self, subject: &Subject, subscription: &Subscription) -> bool {
+    pub(crate) fn subscription_covers(
+        &self,
+        subject: &RevocationSubject,
+        subscription: &Subscription,
+    ) -> bool {
         let covers = |row: &Credential| subscription.covers_credential(&row.name, &row.target);
         match subject {
-            Subject::Credential(name) | Subject::Version(name, _) => {
+            RevocationSubject::Credential(name) | RevocationSubject::Version(name, _) => {
                 self.credentials.get(name).is_some_and(covers)
             }
-            Subject::Identity(name) => {
+            RevocationSubject::Identity(name) => {
                 self.credentials.values().any(|row| &row.identity == name && covers(row))
             }
-            Subject::Credentials(names) => {
+            RevocationSubject::Credentials(names) => {
                 names.iter().any(|name| self.credentials.get(name).is_some_and(covers))
             }
-            Subject::Grant(id) => {
+            RevocationSubject::Grant(id) => {
                 let target = self.grants.get(id).map(|row| &row.target);
                 subscription.all || target.is_some_and(|target| subscription.targets.contains(target))
             }
@@ -284,17 +296,17 @@ impl State {
     #[must_use]
     pub fn is_held(&self, credential: &CredentialName, version: u32) -> bool {
         let Some(identity) = self.credentials.get(credential).map(|row| &row.identity) else { return false };
-        self.holds().any(|revocation| match &revocation.subject {
-            Subject::Credential(name) => name == credential,
-            Subject::Version(name, number) => name == credential && *number == version,
-            Subject::Identity(name) => name == identity,
-            Subject::Credentials(names) => names.contains(credential),
-            Subject::Grant(_) => false,
+        self.active_holds().any(|revocation| match &revocation.subject {
+            RevocationSubject::Credential(name) => name == credential,
+            RevocationSubject::Version(name, number) => name == credential && *number == version,
+            RevocationSubject::Identity(name) => name == identity,
+            RevocationSubject::Credentials(names) => names.contains(credential),
+            RevocationSubject::Grant(_) => false,
         })
     }
 
     /// The active holds, newest first.
-    pub fn holds(&self) -> impl Iterator<Item = &Revocation> {
+    pub fn active_holds(&self) -> impl Iterator<Item = &Revocation> {
         self.index.holds().filter_map(|id| self.revocations.get(id))
     }
 

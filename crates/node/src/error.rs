@@ -15,9 +15,9 @@ use tonic_types::{ErrorDetails, StatusExt as _};
 use crate::{consensus::ConsensusError, keys::KeyError};
 
 /// The remedy that a workload gets in place of one that names a CLI command.
-const FOR_PEOPLE: &str = "contact the owner of this identity; an operator can investigate";
+const WORKLOAD_REMEDY: &str = "contact the owner of this identity; an operator can investigate";
 /// The domain of every `ErrorInfo`.
-const DOMAIN: &str = "revolve";
+const ERROR_DOMAIN: &str = "revolve";
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum CallError {
@@ -50,7 +50,7 @@ impl CallError {
         Self::Refused(Refusal::new(code, message))
     }
 
-    pub(crate) fn unexpected(effect: &CommandEffect) -> Self {
+    pub(crate) fn unexpected_effect(effect: &CommandEffect) -> Self {
         Self::Internal(format!("unexpected result of the request: {effect:?}"))
     }
 
@@ -125,22 +125,22 @@ impl CallError {
 
     /// `request_id` identifies the call in the node's log. It may be empty.
     pub fn to_status(&self, request_id: &str) -> Status {
-        self.with_remedy(self.remedy(), request_id)
+        self.to_status_with_remedy(self.remedy(), request_id)
     }
 
     /// Like [`Self::to_status`], but hides remedies that name a CLI command, which a workload is not allowed to run.
-    pub(crate) fn to_status_of_workload(&self, request_id: &str) -> Status {
+    pub(crate) fn to_workload_status(&self, request_id: &str) -> Status {
         let remedy = self.remedy();
         let names_cli_command = remedy.contains("`revolve ");
-        self.with_remedy(if names_cli_command { FOR_PEOPLE } else { remedy }, request_id)
+        self.to_status_with_remedy(if names_cli_command { WORKLOAD_REMEDY } else { remedy }, request_id)
     }
 
-    fn with_remedy(&self, remedy: &str, request_id: &str) -> Status {
+    fn to_status_with_remedy(&self, remedy: &str, request_id: &str) -> Status {
         let mut metadata = HashMap::from([("remedy".to_owned(), remedy.to_owned())]);
         if !request_id.is_empty() {
             metadata.insert("request_id".to_owned(), request_id.to_owned());
         }
-        let details = ErrorDetails::with_error_info(self.reason(), DOMAIN, metadata);
+        let details = ErrorDetails::with_error_info(self.reason(), ERROR_DOMAIN, metadata);
         Status::with_error_details(self.grpc_code(), self.to_string(), details)
     }
 }
@@ -226,7 +226,7 @@ mod tests {
         for code in Code::ALL {
             let status = CallError::refused(*code, "no").to_status("");
             let info = status.get_details_error_info().unwrap();
-            assert_eq!((info.reason.as_str(), info.domain.as_str()), (code.as_str(), DOMAIN));
+            assert_eq!((info.reason.as_str(), info.domain.as_str()), (code.as_str(), ERROR_DOMAIN));
             assert_eq!(info.metadata["remedy"], code.remedy());
             assert_eq!(status.message(), "no");
             assert_ne!(status.code(), tonic::Code::Ok);

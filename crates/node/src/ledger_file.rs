@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 /// One entry. `previous`, `hash` and `body` form the chain, in base64. The other fields are for human readers.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Line {
+pub struct LedgerLine {
     pub sequence: u64,
     #[serde(default)]
     pub at_ms: u64,
@@ -46,7 +46,7 @@ pub struct Line {
     pub signature: String,
 }
 
-impl From<v1::LedgerEntry> for Line {
+impl From<v1::LedgerEntry> for LedgerLine {
     fn from(entry: v1::LedgerEntry) -> Self {
         Self {
             sequence: entry.sequence,
@@ -66,9 +66,9 @@ impl From<v1::LedgerEntry> for Line {
     }
 }
 
-impl Line {
+impl LedgerLine {
     /// Decodes the entry. Does not verify the chain.
-    fn entry(&self) -> io::Result<LedgerEntry> {
+    fn to_entry(&self) -> io::Result<LedgerEntry> {
         let bytes = |text: &str| STANDARD.decode(text).map_err(invalid_data);
         let hash = |text: &str| <[u8; 32]>::try_from(bytes(text)?.as_slice()).map_err(invalid_data);
         let entry = LedgerEntry {
@@ -77,12 +77,12 @@ impl Line {
             hash: hash(&self.hash)?,
             body: bytes(&self.body)?,
         };
-        self.check_said(&Self::from(api::document::ledger::to_wire(&entry)))?;
+        self.check_readable_fields(&Self::from(api::document::ledger::to_wire(&entry)))?;
         Ok(entry)
     }
 
     /// The readable fields must match the chained body. Missing fields are ignored.
-    fn check_said(&self, decoded: &Self) -> io::Result<()> {
+    fn check_readable_fields(&self, decoded: &Self) -> io::Result<()> {
         let texts = [
             ("actor", &self.actor, &decoded.actor),
             ("action", &self.action, &decoded.action),
@@ -111,10 +111,10 @@ impl Line {
 }
 
 /// The entries in order, with an error for each one that cannot be read.
-pub type Entries = Box<dyn Iterator<Item = io::Result<LedgerEntry>>>;
+pub type LedgerEntryIter = Box<dyn Iterator<Item = io::Result<LedgerEntry>>>;
 
 /// Reads a JSON lines file, a node's data directory, or its `ledger` directory.
-pub fn read(path: &Path) -> io::Result<Entries> {
+pub fn read(path: &Path) -> io::Result<LedgerEntryIter> {
     if path.is_dir() {
         return Ok(Box::new(cluster::read_ledger(path)?));
     }
@@ -123,20 +123,20 @@ pub fn read(path: &Path) -> io::Result<Entries> {
 
 /// Ignores a byte-order mark and empty lines.
 pub fn read_from(source: impl io::Read) -> impl Iterator<Item = io::Result<LedgerEntry>> {
-    read_lines(source, |line| line.entry())
+    read_lines(source, |line| line.to_entry())
 }
 
 /// The public key of a cluster, as `revolve ledger head` shows it.
 #[derive(Clone, Debug)]
-pub struct PublicKey([u8; 32]);
+pub struct LedgerPublicKey([u8; 32]);
 
-impl PublicKey {
+impl LedgerPublicKey {
     pub const fn as_bytes(&self) -> &[u8; 32] {
         &self.0
     }
 }
 
-impl std::str::FromStr for PublicKey {
+impl std::str::FromStr for LedgerPublicKey {
     type Err = &'static str;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
@@ -146,17 +146,17 @@ impl std::str::FromStr for PublicKey {
 }
 
 /// Returns the bytes that are signed for an entry. The same key signs JWSs, and the prefix cannot start a JWS.
-pub(crate) fn signed_form(hash: &[u8; 32]) -> Vec<u8> {
+pub(crate) fn signing_input(hash: &[u8; 32]) -> Vec<u8> {
     [b"revolve-ledger:".as_slice(), hash].concat()
 }
 
 /// Checks that no line omits a field and that `key` signed the last one. If the chain is valid, that signature covers
 /// all entries.
-pub fn check_signed(source: impl io::Read, key: &PublicKey) -> io::Result<()> {
+pub fn check_signed(source: impl io::Read, key: &LedgerPublicKey) -> io::Result<()> {
     let invalid = |message: &str| io::Error::new(io::ErrorKind::InvalidData, message);
     let mut lines = read_lines(source, |mut line| {
-        let (entry, signature) = (line.entry()?, std::mem::take(&mut line.signature));
-        if line != Line::from(api::document::ledger::to_wire(&entry)) {
+        let (entry, signature) = (line.to_entry()?, std::mem::take(&mut line.signature));
+        if line != LedgerLine::from(api::document::ledger::to_wire(&entry)) {
             return Err(invalid("it omits fields of the entry, or a newer version wrote it"));
         }
         Ok((entry.hash, signature))
@@ -167,24 +167,25 @@ pub fn check_signed(source: impl io::Read, key: &PublicKey) -> io::Result<()> {
         return Err(invalid("its last entry has no signature"));
     }
     let signature = STANDARD.decode(signature).map_err(invalid_data)?;
-    let checked = UnparsedPublicKey::new(&ED25519, key.0).verify(&signed_form(&hash), &signature);
+    let checked = UnparsedPublicKey::new(&ED25519, key.0).verify(&signing_input(&hash), &signature);
     checked.map_err(|_| invalid("this key has not signed its last entry"))
 }
 
 fn read_lines<T>(
     source: impl io::Read,
-    convert: impl Fn(Line) -> io::Result<T>,
+    convert: impl Fn(LedgerLine) -> io::Result<T>,
 ) -> impl Iterator<Item = io::Result<T>> {
     let lines = (1..).zip(BufReader::new(source).lines());
-    let is_not_blank =
-        |(_, line): &(u64, io::Result<String>)| line.as_ref().map_or(true, |line| !trimmed(line).is_empty());
+    let is_not_blank = |(_, line): &(u64, io::Result<String>)| {
+        line.as_ref().map_or(true, |line| !trim_line(line).is_empty())
+    };
     lines.filter(is_not_blank).map(move |(number, line)| {
-        let read = || convert(serde_json::from_str(trimmed(&line?)).map_err(invalid_data)?);
+        let read = || convert(serde_json::from_str(trim_line(&line?)).map_err(invalid_data)?);
         read().map_err(|error| io::Error::new(error.kind(), format!("line {number}: {error}")))
     })
 }
 
-fn trimmed(line: &str) -> &str {
+fn trim_line(line: &str) -> &str {
     line.trim_start_matches('\u{feff}').trim()
 }
 

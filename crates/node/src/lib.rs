@@ -4,6 +4,7 @@
 pub mod auth;
 pub mod config;
 pub mod consensus;
+mod cooperative;
 pub mod error;
 pub mod evidence;
 pub mod files;
@@ -13,7 +14,6 @@ pub mod join;
 pub mod keys;
 pub mod ledger_file;
 pub mod logs;
-mod pace;
 pub mod pki;
 pub mod reconcile;
 pub mod service;

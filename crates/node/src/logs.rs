@@ -15,33 +15,34 @@ const MAX_BYTES: usize = 4 << 20;
 const MAX_LINE_BYTES: usize = 16 << 10;
 const REDACTED: &str = "[redacted]";
 
-static RING: Ring = Ring { buffer: Mutex::new(Lines { lines: VecDeque::new(), bytes: 0 }) };
+static LOG_BUFFER: LogBuffer =
+    LogBuffer { buffer: Mutex::new(BufferedLines { lines: VecDeque::new(), bytes: 0 }) };
 
 /// Returns the process-wide buffer, which receives a copy of the log output.
 #[must_use]
-pub fn ring() -> &'static Ring {
-    &RING
+pub fn log_buffer() -> &'static LogBuffer {
+    &LOG_BUFFER
 }
 
 #[derive(Debug)]
-pub struct Ring {
-    buffer: Mutex<Lines>,
+pub struct LogBuffer {
+    buffer: Mutex<BufferedLines>,
 }
 
 #[derive(Debug)]
-struct Lines {
+struct BufferedLines {
     lines: VecDeque<String>,
     bytes: usize,
 }
 
-impl Ring {
+impl LogBuffer {
     #[must_use]
     pub fn lines(&self) -> Vec<String> {
         self.buffer.lock().unwrap_or_else(PoisonError::into_inner).lines.iter().cloned().collect()
     }
 
     fn push(&self, line: &str) {
-        let line = redacted(truncated(line));
+        let line = redact_secrets(truncate_line(line));
         let mut buffer = self.buffer.lock().unwrap_or_else(PoisonError::into_inner);
         buffer.bytes += line.len();
         buffer.lines.push_back(line);
@@ -53,7 +54,7 @@ impl Ring {
     }
 }
 
-impl io::Write for &Ring {
+impl io::Write for &LogBuffer {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         for line in String::from_utf8_lossy(bytes).lines() {
             self.push(line);
@@ -68,9 +69,9 @@ impl io::Write for &Ring {
 
 /// Redacts anything that looks like a secret, erring on the side of removing too much.
 #[must_use]
-pub fn redacted(text: &str) -> String {
+pub fn redact_secrets(text: &str) -> String {
     let mut text = text.to_owned();
-    for (pattern, replacement) in PATTERNS.iter() {
+    for (pattern, replacement) in SECRET_PATTERNS.iter() {
         if pattern.is_match(&text) {
             text = pattern.replace_all(&text, replacement.as_str()).into_owned();
         }
@@ -79,11 +80,11 @@ pub fn redacted(text: &str) -> String {
         let found = &found[0];
         if looks_random(found) { REDACTED.to_owned() } else { found.to_owned() }
     };
-    ENCODED.replace_all(&text, redact_if_random).into_owned()
+    ENCODED_PATTERN.replace_all(&text, redact_if_random).into_owned()
 }
 
 /// Patterns that match secrets, each with its replacement.
-static PATTERNS: LazyLock<Vec<(Regex, String)>> = LazyLock::new(|| {
+static SECRET_PATTERNS: LazyLock<Vec<(Regex, String)>> = LazyLock::new(|| {
     let patterns = [
         // Our own tokens. The name may stay.
         (r"(rvlt_[A-Za-z0-9-]*)[^\s,;}\)]*", "$1"),
@@ -107,7 +108,7 @@ static PATTERNS: LazyLock<Vec<(Regex, String)>> = LazyLock::new(|| {
 });
 
 /// Long runs of letters and digits, such as keys and generated passwords.
-static ENCODED: LazyLock<Regex> =
+static ENCODED_PATTERN: LazyLock<Regex> =
     LazyLock::new(|| Regex::new(r"[A-Za-z0-9+/_=-]{32,}").expect("the pattern is valid"));
 
 /// Whether the text mixes upper case, lower case and digits. Hexadecimal digests, names and paths do not.
@@ -116,7 +117,7 @@ fn looks_random(text: &str) -> bool {
     has(char::is_ascii_uppercase) && has(char::is_ascii_lowercase) && has(char::is_ascii_digit)
 }
 
-fn truncated(line: &str) -> &str {
+fn truncate_line(line: &str) -> &str {
     let end = (0..=MAX_LINE_BYTES.min(line.len())).rev().find(|at| line.is_char_boundary(*at));
     &line[..end.unwrap_or_default()]
 }
@@ -143,20 +144,20 @@ mod tests {
             ("key q83vEjRWeJCrze8SNFZ4kKvN7xI0VniQq83vEjRWeJA=", "key [redacted]"),
         ];
         for (line, expected) in cases {
-            assert_eq!(redacted(line), expected);
+            assert_eq!(redact_secrets(line), expected);
         }
         for plain in [
             "digest 9f86d081884c7d659a2feaa0c55ad015a3bf4f1b2b0b822cd15d6c15b0f00a08 at 17",
             "handing the lead over before this node stops",
             "node=node-1 leader=node-2 path=/var/lib/revolve/node-1/snapshots/current",
         ] {
-            assert_eq!(redacted(plain), plain);
+            assert_eq!(redact_secrets(plain), plain);
         }
     }
 
     #[test]
     fn the_newest_lines_are_kept_up_to_the_size_limit() {
-        let ring = Ring { buffer: Mutex::new(Lines { lines: VecDeque::new(), bytes: 0 }) };
+        let ring = LogBuffer { buffer: Mutex::new(BufferedLines { lines: VecDeque::new(), bytes: 0 }) };
         let long = "x".repeat(2 * MAX_LINE_BYTES);
         for n in 0..2 * MAX_BYTES / MAX_LINE_BYTES {
             (&ring).write_all(format!("{n} {long}\n").as_bytes()).unwrap();

@@ -10,14 +10,14 @@ use std::{
     time::Duration,
 };
 
-use cluster::{NodeOperationError, Progress};
+use cluster::{NodeOperationError, RaftProgress};
 use futures::future::BoxFuture;
 use model::{
     State,
     access::token::Role,
-    command::{Adopt, Command, IssueToken, PutCredential, PutIdentity, PutTarget, StampedCommand},
+    command::{AdoptedSecret, Command, IssueToken, PutCredential, PutIdentity, PutTarget, StampedCommand},
     name::{CredentialName, NodeId},
-    outcome::Outcome,
+    outcome::CommandOutcome,
     resource::{credential::Strategy, target::SecretPolicy},
     sealed::associated,
     time::{Span, Time},
@@ -29,12 +29,12 @@ use tonic::Request;
 
 use crate::{
     auth::bearer_token::BearerToken,
-    config::Config,
-    consensus::{ClusterView, Consensus, ConsensusError, Member, MemberChange, Operations},
+    config::NodeConfig,
+    consensus::{ClusterMemberView, ClusterOperations, ClusterView, Consensus, ConsensusError, MemberChange},
     keys::Keyring,
     pki::client_port::ClientPortTls,
-    reconcile::runtime::Runtime,
-    service::{admin, context::ServiceContext, feed, limits::Limits},
+    reconcile::runtime::ReconcileRuntime,
+    service::{admin, context::ServiceContext, feed, limits::ServiceLimits},
 };
 
 /// Far in the future, so that the wall clock of a test run does not matter.
@@ -44,10 +44,10 @@ const STEP: Span = Span(10);
 pub struct FakeCluster {
     state: Mutex<State>,
     clock: AtomicU64,
-    progress: watch::Sender<Progress>,
+    progress: watch::Sender<RaftProgress>,
     proposed: Mutex<Vec<(String, Command)>>,
     leaderless: AtomicBool,
-    stated: Mutex<Vec<model::ledger::LedgerEntry>>,
+    ledger_entries: Mutex<Vec<model::ledger::LedgerEntry>>,
 }
 
 impl FakeCluster {
@@ -55,21 +55,21 @@ impl FakeCluster {
         Arc::new(Self {
             state: Mutex::default(),
             clock: AtomicU64::new(START.0),
-            progress: watch::Sender::new(Progress { is_leader: true, ..Progress::default() }),
+            progress: watch::Sender::new(RaftProgress { is_leader: true, ..RaftProgress::default() }),
             proposed: Mutex::default(),
             leaderless: AtomicBool::new(false),
-            stated: Mutex::default(),
+            ledger_entries: Mutex::default(),
         })
     }
 
-    pub fn apply(&self, actor: &str, command: Command) -> Outcome {
+    pub fn apply(&self, actor: &str, command: Command) -> CommandOutcome {
         let at = Time(self.clock.fetch_add(STEP.0, Ordering::SeqCst));
         self.proposed.lock().unwrap().push((actor.to_owned(), command.clone()));
         let outcome = {
             let mut state = self.state.lock().unwrap();
             let outcome = state.apply(&StampedCommand { at, actor: actor.to_owned(), command });
             state.drain_changes();
-            self.stated.lock().unwrap().extend(state.drain_ledger());
+            self.ledger_entries.lock().unwrap().extend(state.drain_ledger());
             outcome
         };
         self.progress
@@ -77,11 +77,11 @@ impl FakeCluster {
         outcome
     }
 
-    pub fn proposed(&self) -> Vec<(String, Command)> {
+    pub fn proposed_commands(&self) -> Vec<(String, Command)> {
         self.proposed.lock().unwrap().clone()
     }
 
-    pub fn lose_leader(&self, lost: bool) {
+    pub fn set_leaderless(&self, lost: bool) {
         self.leaderless.store(lost, Ordering::SeqCst);
     }
 
@@ -96,7 +96,11 @@ impl FakeCluster {
 }
 
 impl Consensus for FakeCluster {
-    fn propose(&self, actor: String, command: Command) -> BoxFuture<'_, Result<Outcome, ConsensusError>> {
+    fn propose(
+        &self,
+        actor: String,
+        command: Command,
+    ) -> BoxFuture<'_, Result<CommandOutcome, ConsensusError>> {
         Box::pin(async move {
             self.check_leader()?;
             Ok(self.apply(&actor, command))
@@ -114,14 +118,18 @@ impl Consensus for FakeCluster {
         Arc::new(self.state.lock().unwrap().clone())
     }
 
-    fn watch(&self) -> watch::Receiver<Progress> {
+    fn watch(&self) -> watch::Receiver<RaftProgress> {
         self.progress.subscribe()
     }
 
     fn view(&self) -> ClusterView {
         let leader = self.check_leader().is_ok().then_some(NodeId(1));
-        let member =
-            Member { id: NodeId(1), peer_address: "127.0.0.1:1".into(), voter: true, ..Member::default() };
+        let member = ClusterMemberView {
+            id: NodeId(1),
+            peer_address: "127.0.0.1:1".into(),
+            voter: true,
+            ..ClusterMemberView::default()
+        };
         let digest = self.local().digest();
         ClusterView { node: NodeId(1), leader, members: vec![member], digest, ..ClusterView::default() }
     }
@@ -131,7 +139,7 @@ impl Consensus for FakeCluster {
     }
 }
 
-impl Operations for FakeCluster {
+impl ClusterOperations for FakeCluster {
     fn transfer_leader(&self, to: NodeId) -> BoxFuture<'_, Result<(), NodeOperationError>> {
         Box::pin(async move {
             if to == NodeId(1) {
@@ -150,12 +158,12 @@ impl Operations for FakeCluster {
         Box::pin(async move { Err(NodeOperationError::Refused(format!("{change:?} leaves no cluster"))) })
     }
 
-    fn ledger(
+    fn read_ledger(
         &self,
         after: u64,
         _: usize,
     ) -> BoxFuture<'_, std::io::Result<Vec<model::ledger::LedgerEntry>>> {
-        let entries = self.stated.lock().unwrap().clone();
+        let entries = self.ledger_entries.lock().unwrap().clone();
         Box::pin(async move { Ok(entries.into_iter().filter(|entry| entry.sequence > after).collect()) })
     }
 }
@@ -163,7 +171,7 @@ impl Operations for FakeCluster {
 /// A runtime whose `sleep` advances the fake clock instead of waiting.
 pub struct InstantRuntime(pub Arc<FakeCluster>);
 
-impl Runtime for InstantRuntime {
+impl ReconcileRuntime for InstantRuntime {
     fn now(&self) -> Time {
         self.0.now()
     }
@@ -182,22 +190,22 @@ impl Runtime for InstantRuntime {
     }
 }
 
-fn configuration() -> Config {
+fn test_config() -> NodeConfig {
     let text = "node = 1\ndata = \"d\"\n[listen]\nclient = \"127.0.0.1:1\"\npeer = \"127.0.0.1:2\"\n[peers]\n1 = \"127.0.0.1:2\"";
     toml::from_str(text).unwrap()
 }
 
 /// The services of a node, and a token for each role.
-pub struct Node {
+pub struct TestNode {
     pub cluster: Arc<FakeCluster>,
     pub context: Arc<ServiceContext>,
     pub shutdown: CancellationToken,
     tokens: Mutex<BTreeMap<String, String>>,
 }
 
-impl Node {
+impl TestNode {
     pub fn start() -> Self {
-        Self::start_with(Limits::default())
+        Self::start_with(ServiceLimits::default())
     }
 
     /// Starts a node whose cluster is at the newest feature level.
@@ -208,11 +216,11 @@ impl Node {
         node
     }
 
-    pub(crate) fn start_with(limits: Limits) -> Self {
+    pub(crate) fn start_with(limits: ServiceLimits) -> Self {
         let cluster = FakeCluster::new();
         let root = workers::RootKey::generate();
-        let clock = tls::Clock::new(|| std::time::Duration::from_millis(START.0));
-        let tls = ClientPortTls::new(&configuration(), &[&root], clock).unwrap();
+        let clock = tls::CertificateClock::new(|| std::time::Duration::from_millis(START.0));
+        let tls = ClientPortTls::new(&test_config(), &[&root], clock).unwrap();
         let keys = Arc::new(Keyring::new(vec![root]));
         let added = keys.new_data_key(&cluster.local(), "test".to_owned()).unwrap();
         cluster.apply("node-1", added.into()).unwrap();
@@ -227,21 +235,21 @@ impl Node {
             shutdown.clone(),
         );
         let running = Arc::clone(&context);
-        tokio::spawn(async move { running.run().await });
+        tokio::spawn(async move { running.run_background_tasks().await });
         let node = Self { cluster, context, shutdown, tokens: Mutex::default() };
         for role in [Role::Admin, Role::Operator, Role::Approver, Role::Auditor] {
-            node.issue(role.as_str(), role, None, None);
+            node.issue_token(role.as_str(), role, None, None);
         }
         node
     }
 
     /// Issues a token. `name` is both its name and its principal.
-    pub fn issue(&self, name: &str, role: Role, consumer: Option<&str>, expires: Option<Time>) {
-        self.issue_within(name, role, consumer, expires, &[]);
+    pub fn issue_token(&self, name: &str, role: Role, consumer: Option<&str>, expires: Option<Time>) {
+        self.issue_token_for_environments(name, role, consumer, expires, &[]);
     }
 
     /// Issues a token that is limited to `environments`.
-    pub fn issue_within(
+    pub fn issue_token_for_environments(
         &self,
         name: &str,
         role: Role,
@@ -274,17 +282,17 @@ impl Node {
         request
     }
 
-    pub fn admin(&self) -> admin::Service {
-        admin::Service::new(Arc::clone(&self.context))
+    pub fn admin(&self) -> admin::AdminHandler {
+        admin::AdminHandler::new(Arc::clone(&self.context))
     }
 
-    pub fn feed(&self) -> feed::Service {
-        feed::Service::new(Arc::clone(&self.context))
+    pub fn feed(&self) -> feed::FeedHandler {
+        feed::FeedHandler::new(Arc::clone(&self.context))
     }
 }
 
 /// Declares the identity `orders`, the target `db`, and one credential with an adopted first version for each name.
-pub fn declare(cluster: &FakeCluster, keys: &Keyring, names: impl IntoIterator<Item = String>) {
+pub fn declare_credentials(cluster: &FakeCluster, keys: &Keyring, names: impl IntoIterator<Item = String>) {
     let put = |command: Command| drop(cluster.apply("test", command).unwrap());
     put(PutIdentity {
         name: "orders".parse().unwrap(),
@@ -312,12 +320,12 @@ pub fn declare(cluster: &FakeCluster, keys: &Keyring, names: impl IntoIterator<I
     }
     .into());
     for name in names {
-        adopt(cluster, keys, &name, &"adopted".into());
+        adopt_credential(cluster, keys, &name, &"adopted".into());
     }
 }
 
-/// Declares a credential with this value, for the identity and target that [`declare`] creates.
-pub(crate) fn adopt(cluster: &FakeCluster, keys: &Keyring, username: &str, value: &SecretString) {
+/// Declares a credential with this value, for the identity and target that [`declare_credentials`] creates.
+pub(crate) fn adopt_credential(cluster: &FakeCluster, keys: &Keyring, username: &str, value: &SecretString) {
     let name: CredentialName = username.parse().unwrap();
     let sealed = keys.seal(&cluster.local(), value, &associated::version(&name, 1)).unwrap();
     let command = PutCredential {
@@ -328,7 +336,7 @@ pub(crate) fn adopt(cluster: &FakeCluster, keys: &Keyring, username: &str, value
         stores: vec![],
         workloads: vec![],
         shared: None,
-        adopt: Some(Adopt { username: username.to_owned(), version: 1, sealed }),
+        adopt: Some(AdoptedSecret { username: username.to_owned(), version: 1, sealed }),
         unrotated: None,
         settings: Default::default(),
     };

@@ -24,8 +24,8 @@ const MAX_ID_BYTES: usize = 64;
 
 /// Runs the call in its span, and returns the request id to the caller.
 pub async fn with_span(mut request: Request, next: Next) -> Response {
-    let caller_trace = Trace::from_headers(request.headers());
-    let mut id = choose_id(request.headers(), caller_trace.as_ref());
+    let caller_trace = TraceContext::from_headers(request.headers());
+    let mut id = choose_request_id(request.headers(), caller_trace.as_ref());
     // The id never repeats, so HTTP/2 should not keep it in its header table.
     id.set_sensitive(true);
     request.headers_mut().insert(REQUEST_ID, id.clone());
@@ -36,9 +36,9 @@ pub async fn with_span(mut request: Request, next: Next) -> Response {
     let mut response = if span.is_disabled() {
         next.run(request).await
     } else {
-        let trace = caller_trace.unwrap_or_else(Trace::new);
+        let trace = caller_trace.unwrap_or_else(TraceContext::new);
         span.record("trace_id", &trace.id);
-        ORIGIN.scope(trace.to_text(), next.run(request)).instrument(span).await
+        ORIGIN.scope(trace.to_traceparent(), next.run(request)).instrument(span).await
     };
     response.headers_mut().insert(REQUEST_ID, id);
     response
@@ -49,38 +49,38 @@ pub(crate) fn request_id(metadata: &MetadataMap) -> String {
     metadata.get(REQUEST_ID).and_then(|id| id.to_str().ok()).unwrap_or_default().to_owned()
 }
 
-pub(crate) fn note_actor(actor: &str) {
+pub(crate) fn record_actor(actor: &str) {
     Span::current().record("actor", actor);
 }
 
-pub(crate) fn note_object(kind: &str, name: &str) {
+pub(crate) fn record_object(kind: &str, name: &str) {
     Span::current().record("object", tracing::field::display(format_args!("{kind}/{name}")));
 }
 
-fn choose_id(headers: &HeaderMap, trace: Option<&Trace>) -> HeaderValue {
+fn choose_request_id(headers: &HeaderMap, trace: Option<&TraceContext>) -> HeaderValue {
     let is_valid = |id: &&HeaderValue| {
         let plain = |byte: &u8| byte.is_ascii_alphanumeric() || b"-_.:".contains(byte);
         (1..=MAX_ID_BYTES).contains(&id.len()) && id.as_bytes().iter().all(plain)
     };
     let caller_id = headers.get(REQUEST_ID).filter(is_valid).cloned();
-    let text = || trace.map_or_else(new_id, |trace| trace.id.clone());
+    let text = || trace.map_or_else(generate_request_id, |trace| trace.id.clone());
     caller_id.unwrap_or_else(|| HeaderValue::try_from(text()).expect("hexadecimal digits and a hyphen"))
 }
 
 /// Generates an id that is unique across nodes.
-fn new_id() -> String {
+fn generate_request_id() -> String {
     static PROCESS: LazyLock<u64> = LazyLock::new(rand::random);
     static CALLS: AtomicU64 = AtomicU64::new(0);
     format!("{:016x}-{:x}", *PROCESS, CALLS.fetch_add(1, Ordering::Relaxed))
 }
 
 #[derive(Debug, PartialEq, Eq)]
-struct Trace {
+struct TraceContext {
     id: String,
     parent: String,
 }
 
-impl Trace {
+impl TraceContext {
     fn new() -> Self {
         Self {
             id: format!("{:032x}", rand::random::<u128>()),
@@ -110,7 +110,7 @@ impl Trace {
         is_valid.then(|| Self { id: id.to_owned(), parent: parent.to_owned() })
     }
 
-    fn to_text(&self) -> String {
+    fn to_traceparent(&self) -> String {
         format!("00-{}-{}-01", self.id, self.parent)
     }
 }
@@ -127,13 +127,13 @@ mod tests {
 
     #[test]
     fn only_a_valid_traceparent_is_adopted() {
-        let read = |text: &str| Trace::from_headers(&headers(&[(TRACEPARENT, text)]));
-        assert_eq!(read(TRACE).unwrap().to_text(), TRACE);
+        let read = |text: &str| TraceContext::from_headers(&headers(&[(TRACEPARENT, text)]));
+        assert_eq!(read(TRACE).unwrap().to_traceparent(), TRACE);
         for later in [
             "01-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01",
             "cc-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01-what-is-new",
         ] {
-            assert_eq!(read(later).unwrap().to_text(), TRACE);
+            assert_eq!(read(later).unwrap().to_traceparent(), TRACE);
         }
         for invalid in [
             "",
@@ -147,15 +147,18 @@ mod tests {
         ] {
             assert_eq!(read(invalid), None, "{invalid}");
         }
-        let own = Trace::new();
-        assert_eq!(read(&own.to_text()), Some(own));
+        let own = TraceContext::new();
+        assert_eq!(read(&own.to_traceparent()), Some(own));
     }
 
     #[test]
     fn the_callers_request_id_is_used_if_it_is_safe_to_print() {
         let id_for = |given: &[(&'static str, &str)]| {
             let headers = headers(given);
-            choose_id(&headers, Trace::from_headers(&headers).as_ref()).to_str().unwrap().to_owned()
+            choose_request_id(&headers, TraceContext::from_headers(&headers).as_ref())
+                .to_str()
+                .unwrap()
+                .to_owned()
         };
         assert_eq!(id_for(&[(REQUEST_ID, "job-17.a")]), "job-17.a");
         assert_eq!(id_for(&[(TRACEPARENT, TRACE)]), "4bf92f3577b34da6a3ce929d0e0e4736");

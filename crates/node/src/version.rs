@@ -8,10 +8,10 @@ pub const RELEASE: &str = env!("CARGO_PKG_VERSION");
 static VERSION: OnceLock<&str> = OnceLock::new();
 
 /// The first call wins.
-pub fn set(version: &'static str) {
+pub fn set_version(version: &'static str) {
     VERSION.get_or_init(|| version);
 }
 
-pub fn current() -> &'static str {
+pub fn current_version() -> &'static str {
     VERSION.get().unwrap_or(&RELEASE)
 }

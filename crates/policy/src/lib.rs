@@ -1,8 +1,8 @@
 //! Evaluates Cedar policies, which are validated strictly against [`SCHEMA`]. A policy that cannot be evaluated denies.
 
+mod evaluation;
 mod names;
 mod request;
-mod ruling;
 mod sql_names;
 mod syntax;
 
@@ -18,23 +18,23 @@ use cedar_policy::{
 use miette::Diagnostic;
 use model::level::Level;
 use serde_json::Value;
-use syntax::Outline;
+use syntax::PolicyAnalysis;
 
-pub use model::{access::decision::Verdict, caps::APPROVAL_CALL_BYTES, time::Time};
+pub use evaluation::{PolicyDenial, PolicyOutcome};
+pub use model::{access::decision::DecisionVerdict, caps::APPROVAL_CALL_BYTES, time::Time};
 pub use request::{Action, Kind, PolicyContext, PolicyEntity, PolicyRequest};
-pub use ruling::{Denial, Ruling};
 pub use sql_names::{OTHER_DATABASE_REMEDY, SCHEMA_CATALOGS};
 
 /// The entities, actions and context that policies can use.
 pub const SCHEMA: &str = include_str!("schema.cedarschema");
 /// The value of `context.proof` for a caller that authenticated with a gate's fixed password.
 pub const PASSWORD_PROOF: &str = "password";
-const RELEASED_SCHEMA: &str = include_str!("released.cedarschema");
+const LEVEL_2_SCHEMA: &str = include_str!("released.cedarschema");
 
 /// Maximum nesting depth of an expression. Hand-written policies stay below it, and each level uses stack space.
-const DEPTH: usize = 64;
+const MAX_EXPRESSION_DEPTH: usize = 64;
 /// Maximum number of problems reported per policy.
-const PROBLEMS_SHOWN: usize = 3;
+const MAX_REPORTED_PROBLEMS: usize = 3;
 
 /// A policy does not parse or does not fit the schema.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -50,7 +50,7 @@ impl PolicyError {
     }
 
     /// Adds the position in the text, if known.
-    fn within<E: Diagnostic + std::error::Error>(text: &str, error: &E) -> Self {
+    fn with_position<E: Diagnostic + std::error::Error>(text: &str, error: &E) -> Self {
         let Self(problem) = Self::new(error);
         let prefix =
             error.labels().and_then(|mut labels| labels.next()).and_then(|it| text.get(..it.offset()));
@@ -65,7 +65,7 @@ impl PolicyError {
     }
 }
 
-pub struct Policies {
+pub struct PolicyEngine {
     set: PolicySet,
     schema: Schema,
     /// The actions that some policy permits. For any other action the role alone decides, unless a policy forbids it.
@@ -73,20 +73,20 @@ pub struct Policies {
     /// The actions that some policy permits or forbids.
     governed: BTreeSet<Action>,
     /// Built on first use, because only gates need it.
-    outline: OnceLock<Result<Outline, PolicyError>>,
+    analysis: OnceLock<Result<PolicyAnalysis, PolicyError>>,
     authorizer: Authorizer,
 }
 
-impl Policies {
+impl PolicyEngine {
     /// Parses and validates named policies.
-    pub fn read<'a>(texts: impl IntoIterator<Item = (&'a str, &'a str)>) -> Result<Self, PolicyError> {
+    pub fn parse<'a>(texts: impl IntoIterator<Item = (&'a str, &'a str)>) -> Result<Self, PolicyError> {
         let schema = schema()?;
         let mut policies = Self {
             set: PolicySet::new(),
             schema,
             permitted: BTreeSet::new(),
             governed: BTreeSet::new(),
-            outline: OnceLock::new(),
+            analysis: OnceLock::new(),
             authorizer: Authorizer::new(),
         };
         for (name, text) in texts {
@@ -99,17 +99,17 @@ impl Policies {
     }
 
     /// Like `read`, but also refuses names that can never match. Stored policies are exempt from this check.
-    pub fn read_declared<'a>(
+    pub fn parse_strict<'a>(
         texts: impl IntoIterator<Item = (&'a str, &'a str)>,
     ) -> Result<Self, PolicyError> {
-        let policies = Self::read(texts)?;
-        policies.set.policies().try_for_each(names::check)?;
+        let policies = Self::parse(texts)?;
+        policies.set.policies().try_for_each(names::check_names)?;
         Ok(policies)
     }
 
     fn add(&mut self, name: &str, text: &str) -> Result<(), PolicyError> {
-        let parsed = PolicySet::from_str_with_depth_limit(text, DEPTH)
-            .map_err(|error| PolicyError::within(text, &error))?;
+        let parsed = PolicySet::from_str_with_depth_limit(text, MAX_EXPRESSION_DEPTH)
+            .map_err(|error| PolicyError::with_position(text, &error))?;
         if parsed.templates().next().is_some() {
             return Err(PolicyError(
                 "the template slots `?principal` and `?resource` are not supported: name the entities"
@@ -128,7 +128,7 @@ impl Policies {
         for (number, statement) in statements.iter().enumerate() {
             let id = if statements.len() == 1 { name.to_owned() } else { format!("{name}#{}", number + 1) };
             self.set.add(statement.new_id(PolicyId::new(id))).map_err(|error| PolicyError::new(&error))?;
-            let actions = Action::ALL.into_iter().filter(|action| speaks_of(statement, *action));
+            let actions = Action::ALL.into_iter().filter(|action| applies_to_action(statement, *action));
             self.governed.extend(actions.clone());
             if statement.effect() == Effect::Permit {
                 self.permitted.extend(actions);
@@ -146,8 +146,8 @@ impl Policies {
         // accepted, and denies at a gate if its evaluation fails.
         let errors = result
             .validation_errors()
-            .filter(|it| !self.set.policy(it.policy_id()).is_some_and(fits_released));
-        let problems: Vec<String> = errors.take(PROBLEMS_SHOWN).map(ToString::to_string).collect();
+            .filter(|it| !self.set.policy(it.policy_id()).is_some_and(is_valid_at_level_2));
+        let problems: Vec<String> = errors.take(MAX_REPORTED_PROBLEMS).map(ToString::to_string).collect();
         if problems.is_empty() { Ok(()) } else { Err(PolicyError(problems.join("; "))) }
     }
 
@@ -159,30 +159,32 @@ impl Policies {
     /// Returns the lowest feature level at which all nodes can parse these policies. A node that cannot parse them
     /// denies everything.
     #[must_use]
-    pub fn level(&self) -> Level {
+    pub fn required_level(&self) -> Level {
         if self.set.policies().any(syntax::uses_fourth_level) {
             return Level::FOURTH;
         }
-        let is_new = |policy: &Policy| !fits_released(policy) || syntax::uses_third_level(policy);
+        let is_new = |policy: &Policy| !is_valid_at_level_2(policy) || syntax::uses_third_level(policy);
         if self.set.policies().any(is_new) { Level::THIRD } else { Level::SECOND }
     }
 
     #[must_use]
-    pub fn judge(&self, request: &PolicyRequest) -> Verdict {
+    pub fn authorize(&self, request: &PolicyRequest) -> DecisionVerdict {
         if self.is_empty() {
-            return Verdict::Allowed { by: String::new() };
+            return DecisionVerdict::Allowed { by: String::new() };
         }
-        match self.ask(request) {
+        match self.try_authorize(request) {
             Ok(verdict) => verdict,
-            Err(PolicyError(why)) => Verdict::Denied { why: format!("the policies cannot be asked: {why}") },
+            Err(PolicyError(why)) => {
+                DecisionVerdict::Denied { why: format!("the policies cannot be asked: {why}") }
+            }
         }
     }
 
     /// Like `judge`, but fails if the request does not fit the schema or cannot be evaluated.
-    pub fn ask(&self, request: &PolicyRequest) -> Result<Verdict, PolicyError> {
-        Ok(match self.rule(request)? {
-            Ruling::Allowed { by } => Verdict::Allowed { by },
-            Ruling::Denied(denial) => Verdict::Denied { why: denial.why(request.action) },
+    pub fn try_authorize(&self, request: &PolicyRequest) -> Result<DecisionVerdict, PolicyError> {
+        Ok(match self.evaluate_request(request)? {
+            PolicyOutcome::Allowed { by } => DecisionVerdict::Allowed { by },
+            PolicyOutcome::Denied(denial) => DecisionVerdict::Denied { why: denial.message(request.action) },
         })
     }
 
@@ -195,11 +197,11 @@ impl Policies {
 
     /// Whether the decision for the same request can change over time.
     pub fn depends_on_time(&self) -> Result<bool, PolicyError> {
-        Ok(self.outline()?.reads_time)
+        Ok(self.analysis()?.reads_time)
     }
 
-    fn outline(&self) -> Result<&Outline, PolicyError> {
-        self.outline.get_or_init(|| Outline::of(&self.set)).as_ref().map_err(Clone::clone)
+    fn analysis(&self) -> Result<&PolicyAnalysis, PolicyError> {
+        self.analysis.get_or_init(|| PolicyAnalysis::new(&self.set)).as_ref().map_err(Clone::clone)
     }
 }
 
@@ -211,20 +213,20 @@ fn schema() -> Result<Schema, PolicyError> {
 }
 
 /// Whether a node at feature level 2 accepts the statement.
-fn fits_released(policy: &Policy) -> bool {
+fn is_valid_at_level_2(policy: &Policy) -> bool {
     static PARSED: OnceLock<Option<Validator>> = OnceLock::new();
     let parse =
-        || Schema::from_cedarschema_str(RELEASED_SCHEMA).ok().map(|(schema, _)| Validator::new(schema));
+        || Schema::from_cedarschema_str(LEVEL_2_SCHEMA).ok().map(|(schema, _)| Validator::new(schema));
     let both = PARSED.get_or_init(parse).as_ref().zip(PolicySet::from_policies([policy.clone()]).ok());
     both.is_some_and(|(validator, set)| validator.validate(&set, ValidationMode::Strict).validation_passed())
 }
 
-fn speaks_of(policy: &Policy, action: Action) -> bool {
-    policy.action_constraint() == ActionConstraint::Any || names(policy, action)
+fn applies_to_action(policy: &Policy, action: Action) -> bool {
+    policy.action_constraint() == ActionConstraint::Any || names_action(policy, action)
 }
 
 /// Whether the statement's scope names the action explicitly.
-fn names(policy: &Policy, action: Action) -> bool {
+fn names_action(policy: &Policy, action: Action) -> bool {
     let is_action = |uid: &EntityUid| uid.id().unescaped() == action.as_str();
     match policy.action_constraint() {
         ActionConstraint::Any => false,

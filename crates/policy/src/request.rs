@@ -13,7 +13,7 @@ use serde_json::{Map, Value, json};
 use super::Attributes;
 
 /// The type of the entity whose tags are the arguments of a call.
-pub(crate) const ARGUMENTS: &str = "Arguments";
+pub(crate) const ARGUMENTS_ENTITY_TYPE: &str = "Arguments";
 
 macro_rules! words {
     ($(#[$doc:meta])* $name:ident { $($variant:ident = $word:literal,)* }) => {
@@ -84,14 +84,14 @@ impl PolicyEntity {
     /// Adds the attributes that the schema defines and ignores the rest. A newer node may send others, but no policy
     /// that this build can parse uses them.
     #[must_use]
-    pub fn with_known(self, attributes: &BTreeMap<String, String>) -> Self {
+    pub fn with_known_attributes(self, attributes: &BTreeMap<String, String>) -> Self {
         let defaults = self.defaults();
         let known = attributes.iter().filter(|(name, _)| defaults.get(name.as_str()).is_some());
         known.fold(self, |entity, (name, value)| entity.with(name, value))
     }
 
-    pub(crate) fn attributes(&self) -> Value {
-        complete(self.defaults(), &self.attributes)
+    pub(crate) fn attributes_json(&self) -> Value {
+        merge_defaults(self.defaults(), &self.attributes)
     }
 
     fn defaults(&self) -> Value {
@@ -188,7 +188,7 @@ impl PolicyRequest {
         Self { action, principal, resource, context: PolicyContext::default(), now }
     }
 
-    pub(crate) fn context(&self) -> Value {
+    pub(crate) fn context_json(&self) -> Value {
         let now = i64::try_from(self.now.0).ok().and_then(DateTime::<Utc>::from_timestamp_millis);
         let now = now.unwrap_or_default();
         let context = &self.context;
@@ -206,11 +206,11 @@ impl PolicyRequest {
             "address": context.address.unwrap_or(Ipv4Addr::UNSPECIFIED.into()).to_canonical(),
             "gate": context.gate,
         });
-        complete(common, &self.context_at_gate())
+        merge_defaults(common, &self.gate_context())
     }
 
     /// A field that is set is kept even if the action does not have it, so that the schema rejects the request.
-    fn context_at_gate(&self) -> Attributes {
+    fn gate_context(&self) -> Attributes {
         let context = &self.context;
         let [is_query, is_request, is_call] =
             [Action::Query, Action::Request, Action::Call].map(|action| action == self.action);
@@ -234,13 +234,13 @@ impl PolicyRequest {
             text("server", is_call, server),
             text("tool", is_call, &context.tool),
             (is_call || !context.arguments.is_empty())
-                .then(|| ("arguments", json!({ "type": ARGUMENTS, "id": "" }))),
+                .then(|| ("arguments", json!({ "type": ARGUMENTS_ENTITY_TYPE, "id": "" }))),
         ];
         fields.into_iter().flatten().map(|(name, value)| (name.to_owned(), value)).collect()
     }
 }
 
-fn complete(defaults: Value, overrides: &Attributes) -> Value {
+fn merge_defaults(defaults: Value, overrides: &Attributes) -> Value {
     let mut all: Map<String, Value> = if let Value::Object(all) = defaults { all } else { Map::new() };
     all.extend(overrides.iter().map(|(name, value)| (name.clone(), value.clone())));
     Value::Object(all)

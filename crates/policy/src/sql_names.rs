@@ -27,7 +27,7 @@ pub const SCHEMA_CATALOGS: &[&str] = &[
 /// The equivalent list for `information_schema`. It omits the option views, which contain the passwords of foreign
 /// servers.
 #[rustfmt::skip]
-const STANDARD_CATALOGS: &[&str] = &[
+const INFORMATION_SCHEMA_VIEWS: &[&str] = &[
     "applicable_roles", "attributes", "character_sets", "check_constraints", "collations", "column_domain_usage",
     "column_privileges", "column_udt_usage", "columns", "constraint_column_usage", "constraint_table_usage",
     "domain_constraints", "domains", "element_types", "enabled_roles", "foreign_tables", "information_schema_catalog_name",
@@ -68,7 +68,7 @@ impl SqlView {
     }
 
     /// Whether different statements may see this request differently.
-    pub(crate) fn matters(context: &PolicyContext) -> bool {
+    pub(crate) fn can_differ_for(context: &PolicyContext) -> bool {
         context.other_database || context.tables.iter().any(|it| is_schema_catalog(it))
     }
 
@@ -100,7 +100,7 @@ pub(crate) fn with_qualified_names(request: &PolicyRequest) -> PolicyRequest {
 fn is_schema_catalog(table: &str) -> bool {
     match table.split_once('.') {
         Some(("pg_catalog", name)) => SCHEMA_CATALOGS.contains(&name),
-        Some(("information_schema", name)) => STANDARD_CATALOGS.contains(&name),
+        Some(("information_schema", name)) => INFORMATION_SCHEMA_VIEWS.contains(&name),
         _ => false,
     }
 }

@@ -18,21 +18,21 @@ fn approve() -> PolicyRequest {
     PolicyRequest::new(Action::Approve, person, PolicyEntity::new(Kind::Target, "db"), NIGHT)
 }
 
-fn read(texts: &[(&str, &str)]) -> Policies {
-    Policies::read(texts.iter().copied()).unwrap_or_else(|error| panic!("{error}"))
+fn read(texts: &[(&str, &str)]) -> PolicyEngine {
+    PolicyEngine::parse(texts.iter().copied()).unwrap_or_else(|error| panic!("{error}"))
 }
 
-fn allowed(by: &str) -> Verdict {
-    Verdict::Allowed { by: by.to_owned() }
+fn allowed(by: &str) -> DecisionVerdict {
+    DecisionVerdict::Allowed { by: by.to_owned() }
 }
 
-fn denied(why: &str) -> Verdict {
-    Verdict::Denied { why: why.to_owned() }
+fn denied(why: &str) -> DecisionVerdict {
+    DecisionVerdict::Denied { why: why.to_owned() }
 }
 
 #[test]
 fn without_a_policy_the_role_decides() {
-    assert_eq!(read(&[]).judge(&issue("production", "reader")), allowed(""));
+    assert_eq!(read(&[]).authorize(&issue("production", "reader")), allowed(""));
 }
 
 #[test]
@@ -42,19 +42,19 @@ fn a_guardrail_denies_with_its_remedy() {
         when { principal.environment == "production" && context.now.toTime() < duration("6h") };"#;
     let policies = read(&[("night", night)]);
     assert_eq!(
-        policies.judge(&issue("production", "reader")),
+        policies.authorize(&issue("production", "reader")),
         denied("policy `night` forbids it: ask after 06:00 UTC")
     );
-    assert_eq!(policies.judge(&issue("staging", "reader")), allowed(""));
+    assert_eq!(policies.authorize(&issue("staging", "reader")), allowed(""));
     let by_day = PolicyRequest { now: Time(NIGHT.0 + 4 * 3_600_000), ..issue("production", "reader") };
-    assert_eq!(policies.judge(&by_day), allowed(""));
+    assert_eq!(policies.authorize(&by_day), allowed(""));
     let on_monday = r#"forbid (principal, action, resource) when { context.weekday == "mon" };"#;
     let both = read(&[("night", night), ("monday", on_monday)]);
     assert_eq!(
-        both.judge(&issue("production", "reader")),
+        both.authorize(&issue("production", "reader")),
         denied("policies `monday`, `night` forbid it: ask after 06:00 UTC")
     );
-    assert_eq!(both.judge(&approve()), denied("policy `monday` forbids it"));
+    assert_eq!(both.authorize(&approve()), denied("policy `monday` forbids it"));
 }
 
 #[test]
@@ -64,7 +64,10 @@ fn policies_on_groups_and_networks_need_feature_level_3() {
     };
     let dba = forbid(r#"principal.groups.contains("dba")"#);
     let member = PolicyRequest { principal: approve().principal.with("groups", ["dba"]), ..approve() };
-    assert_eq!((dba.judge(&member), dba.judge(&approve())), (allowed(""), denied("policy `it` forbids it")));
+    assert_eq!(
+        (dba.authorize(&member), dba.authorize(&approve())),
+        (allowed(""), denied("policy `it` forbids it"))
+    );
 
     let office = forbid(r#"context.address.isInRange(ip("10.0.0.0/8"))"#);
     for (address, is_inside) in
@@ -72,10 +75,10 @@ fn policies_on_groups_and_networks_need_feature_level_3() {
     {
         let mut request = approve();
         request.context.address = address.parse().ok();
-        assert_eq!(office.ask(&request).unwrap() == allowed(""), is_inside, "{address}");
+        assert_eq!(office.try_authorize(&request).unwrap() == allowed(""), is_inside, "{address}");
     }
     let released = forbid(r#"context.role == "groups" || context.task == "address""#);
-    assert_eq!([dba, office, released].map(|it| it.level().0), [3, 3, 2]);
+    assert_eq!([dba, office, released].map(|it| it.required_level().0), [3, 3, 2]);
 }
 
 #[test]
@@ -83,17 +86,17 @@ fn an_action_with_a_permit_is_denied_unless_a_permit_matches() {
     let readers =
         r#"permit (principal, action == Action::"issue", resource) when { context.role == "reader" };"#;
     let policies = read(&[("readers", readers)]);
-    assert_eq!(policies.judge(&issue("production", "reader")), allowed("policy `readers`"));
-    assert_eq!(policies.judge(&issue("production", "writer")), denied("no policy permits to issue it"));
-    assert_eq!(policies.judge(&approve()), allowed(""), "on others the role decides");
+    assert_eq!(policies.authorize(&issue("production", "reader")), allowed("policy `readers`"));
+    assert_eq!(policies.authorize(&issue("production", "writer")), denied("no policy permits to issue it"));
+    assert_eq!(policies.authorize(&approve()), allowed(""), "on others the role decides");
 }
 
 #[test]
 fn an_evaluation_error_denies() {
     let overflow = r#"forbid (principal, action, resource)
         when { context.now.offset(duration("9223372036854775807ms")) < context.now };"#;
-    let verdict = read(&[("far", overflow)]).judge(&approve());
-    assert!(matches!(&verdict, Verdict::Denied { why } if why.contains("far")), "{verdict:?}");
+    let verdict = read(&[("far", overflow)]).authorize(&approve());
+    assert!(matches!(&verdict, DecisionVerdict::Denied { why } if why.contains("far")), "{verdict:?}");
 }
 
 #[test]
@@ -105,11 +108,12 @@ fn an_invalid_policy_is_refused_with_the_cause() {
         ("permit (principal, action, resource)", "line 1, column 37: unexpected end"),
         ("// nothing", "no statement"),
     ] {
-        let error = Policies::read([("mine", text)]).err().map(|error| error.to_string()).unwrap_or_default();
+        let error =
+            PolicyEngine::parse([("mine", text)]).err().map(|error| error.to_string()).unwrap_or_default();
         assert!(error.contains(expected), "{text}: {error}");
     }
     let deep = format!("permit (principal, action, resource) when {{ {}true }};", "!".repeat(5_000));
-    assert!(Policies::read([("deep", deep.as_str())]).is_err());
+    assert!(PolicyEngine::parse([("deep", deep.as_str())]).is_err());
 }
 
 #[test]
@@ -117,15 +121,18 @@ fn a_request_with_an_unknown_attribute_is_an_error() {
     let policies = read(&[("night", "forbid (principal, action == Action::\"approve\", resource);")]);
     let misspelt = PolicyEntity::new(Kind::Identity, "report").with("enviroment", "staging");
     let request = PolicyRequest::new(Action::Issue, misspelt, PolicyEntity::new(Kind::Target, "db"), NIGHT);
-    assert!(policies.ask(&request).unwrap_err().to_string().contains("enviroment"));
-    assert!(matches!(policies.judge(&request), Verdict::Denied { .. }), "an invalid request is denied");
+    assert!(policies.try_authorize(&request).unwrap_err().to_string().contains("enviroment"));
+    assert!(
+        matches!(policies.authorize(&request), DecisionVerdict::Denied { .. }),
+        "an invalid request is denied"
+    );
 }
 
 #[test]
 fn statements_of_one_policy_are_numbered() {
     let two = r#"forbid (principal, action == Action::"approve", resource) when { context.by == "x" };
         forbid (principal, action == Action::"approve", resource);"#;
-    assert_eq!(read(&[("two", two)]).judge(&approve()), denied("policy `two#2` forbids it"));
+    assert_eq!(read(&[("two", two)]).authorize(&approve()), denied("policy `two#2` forbids it"));
 }
 
 #[test]

@@ -19,16 +19,17 @@ use model::{
     },
 };
 use provider_sdk::{
-    IssueSeverity, Login, Material, Origin, Password, PreflightIssue, Probe, Requirements, preflight::pass,
+    IssueSeverity, Login, Material, Password, PreflightIssue, Probe, Requirements, ValueOrigin,
+    preflight::fail_if_blocking,
 };
 use tokio::net::TcpSocket;
 use trial_rotation::TrialRotation;
-use workers::steps::Tools;
+use workers::steps::StepTools;
 
 /// An account that no target has.
-const NOBODY: &str = "revolve_nobody_has_this_name";
+const UNKNOWN_ACCOUNT: &str = "revolve_nobody_has_this_name";
 /// Delays after which an install is abandoned, to imitate a node crash. Most installs finish before the last one.
-const GIVEN_UP_AFTER_MS: [u64; 6] = [0, 1, 4, 12, 40, 120];
+const INTERRUPT_AFTER_MS: [u64; 6] = [0, 1, 4, 12, 40, 120];
 
 pub struct ConformanceSuite<'a> {
     /// The declared target. If it has break-glass roles, temporary users are tested too.
@@ -36,29 +37,29 @@ pub struct ConformanceSuite<'a> {
     pub access: Option<Material>,
     /// The accounts to rotate. They are left without a working login.
     pub strategy: Strategy,
-    pub tools: Arc<dyn Tools>,
+    pub tools: Arc<dyn StepTools>,
     /// Opens sessions as an application does. Without it, the session checks are skipped.
-    pub application: Option<&'a dyn Application>,
+    pub application: Option<&'a dyn TestApplication>,
     /// Stops a server of the target for a while. Without it, the outage check is skipped.
-    pub outage: Option<&'a dyn Outage>,
+    pub outage: Option<&'a dyn ServerOutage>,
     /// Timeout of one attempt at a step.
-    pub within: Duration,
+    pub step_timeout: Duration,
 }
 
 /// A client that uses a login.
 #[async_trait]
-pub trait Application: Send + Sync {
-    async fn open(&self, login: &Login) -> Result<Box<dyn Session>, BoxError>;
+pub trait TestApplication: Send + Sync {
+    async fn open(&self, login: &Login) -> Result<Box<dyn ApplicationSession>, BoxError>;
 }
 
 #[async_trait]
-pub trait Session: Send {
+pub trait ApplicationSession: Send {
     async fn is_alive(&mut self) -> bool;
 }
 
 /// A server of the target that can be stopped and restarted.
 #[async_trait(?Send)]
-pub trait Outage {
+pub trait ServerOutage {
     /// Stops the server abruptly.
     async fn begin(&self) -> Result<(), BoxError>;
 
@@ -67,14 +68,14 @@ pub trait Outage {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Finding {
+pub struct CheckReport {
     /// The property that was checked.
     pub check: &'static str,
-    pub verdict: Verdict,
+    pub verdict: CheckVerdict,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Verdict {
+pub enum CheckVerdict {
     /// The property holds. Contains what was observed.
     Passed(String),
     /// The property does not hold. Contains the reason.
@@ -83,27 +84,27 @@ pub enum Verdict {
     Skipped(String),
 }
 
-type CheckResult = Result<Verdict, CheckError>;
+type CheckResult = Result<CheckVerdict, CheckError>;
 
 impl ConformanceSuite<'_> {
     /// Runs the checks in order and reports each. Stops after a failure that later checks depend on.
-    pub async fn run(&self, report: &mut (dyn FnMut(&Finding) + Send)) -> Vec<Finding> {
+    pub async fn run(&self, report: &mut (dyn FnMut(&CheckReport) + Send)) -> Vec<CheckReport> {
         let mut trial = TrialRotation::new(self);
         let before = trial.values_at_target().await.ok();
         let mut findings = Vec::new();
         for check in CHECKS {
-            let (name, result) = self.one(check, &mut trial).await;
-            let verdict = result.unwrap_or_else(|error| Verdict::Failed(error.to_string()));
-            let must_stop = check.is_needed() && matches!(verdict, Verdict::Failed(_));
-            let finding = Finding { check: name, verdict };
+            let (name, result) = self.run_check(check, &mut trial).await;
+            let verdict = result.unwrap_or_else(|error| CheckVerdict::Failed(error.to_string()));
+            let must_stop = check.is_prerequisite() && matches!(verdict, CheckVerdict::Failed(_));
+            let finding = CheckReport { check: name, verdict };
             report(&finding);
             findings.push(finding);
             if must_stop {
                 // Leftover values would make the next run fail.
                 if let Err(error) = trial.clean_up(before.as_deref()).await {
-                    let cleanup = Finding {
+                    let cleanup = CheckReport {
                         check: "a failed test run leaves nothing behind",
-                        verdict: Verdict::Failed(error.to_string()),
+                        verdict: CheckVerdict::Failed(error.to_string()),
                     };
                     report(&cleanup);
                     findings.push(cleanup);
@@ -114,60 +115,86 @@ impl ConformanceSuite<'_> {
         findings
     }
 
-    async fn one(&self, check: Check, trial: &mut TrialRotation<'_>) -> (&'static str, CheckResult) {
+    async fn run_check(
+        &self,
+        check: ConformanceCheck,
+        trial: &mut TrialRotation<'_>,
+    ) -> (&'static str, CheckResult) {
         match check {
-            Check::Missing => ("a missing account is reported before anything changes", self.missing().await),
-            Check::Access => (
-                "wrong admin credentials are distinguished from an unreachable target",
-                self.access(trial).await,
-            ),
-            Check::First => ("a first login works, and a wrong one is refused", first(trial).await),
-            Check::Overlap => ("the old login works until it is retired", self.overlap(trial).await),
-            Check::End => ("a retired login is refused, and its sessions are closed", self.end(trial).await),
-            Check::GivenUp => {
-                ("an install that is interrupted at any point can be completed", given_up(trial).await)
+            ConformanceCheck::MissingAccount => {
+                ("a missing account is reported before anything changes", self.check_missing_account().await)
             }
-            Check::Lost => ("a lost response leaves one value, and it is recorded", self.lost(trial).await),
-            Check::Back => ("a rollback restores the previous login", back(trial).await),
-            Check::Unrecorded => ("an unrecorded value is detected", self.unrecorded(trial).await),
-            Check::Lent => ("a temporary user is created, revoked and removed", self.lent(trial).await),
-            Check::Away => ("an unreachable server does not block the others", self.away(trial).await),
-            Check::Revoked => ("a revoked login is refused everywhere", revoked(trial).await),
-            Check::Silent => ("no message contains a secret", Ok(trial.told_secrets())),
+            ConformanceCheck::FailureClasses => (
+                "wrong admin credentials are distinguished from an unreachable target",
+                self.check_failure_classes(trial).await,
+            ),
+            ConformanceCheck::FirstLogin => {
+                ("a first login works, and a wrong one is refused", check_first_login(trial).await)
+            }
+            ConformanceCheck::Overlap => {
+                ("the old login works until it is retired", self.check_overlap(trial).await)
+            }
+            ConformanceCheck::Retire => {
+                ("a retired login is refused, and its sessions are closed", self.check_retire(trial).await)
+            }
+            ConformanceCheck::InterruptedInstall => (
+                "an install that is interrupted at any point can be completed",
+                check_interrupted_install(trial).await,
+            ),
+            ConformanceCheck::LostResponse => (
+                "a lost response leaves one value, and it is recorded",
+                self.check_lost_response(trial).await,
+            ),
+            ConformanceCheck::Rollback => {
+                ("a rollback restores the previous login", check_rollback(trial).await)
+            }
+            ConformanceCheck::UnrecordedValue => {
+                ("an unrecorded value is detected", self.check_unrecorded_value(trial).await)
+            }
+            ConformanceCheck::TemporaryUser => {
+                ("a temporary user is created, revoked and removed", self.check_temporary_user(trial).await)
+            }
+            ConformanceCheck::Outage => {
+                ("an unreachable server does not block the others", self.check_outage(trial).await)
+            }
+            ConformanceCheck::Revocation => {
+                ("a revoked login is refused everywhere", check_revocation(trial).await)
+            }
+            ConformanceCheck::NoLeakedSecrets => ("no message contains a secret", Ok(trial.check_no_leaks())),
         }
     }
 
-    async fn missing(&self) -> CheckResult {
+    async fn check_missing_account(&self) -> CheckResult {
         let provider = self.provider(self.access.as_ref())?;
         let unknown_account = match &self.strategy {
-            Strategy::SingleUser { .. } => Strategy::SingleUser { username: NOBODY.into() },
-            Strategy::Overlapping { .. } => Strategy::Overlapping { username: NOBODY.into() },
-            Strategy::AlternatingUsers { .. } => {
-                Strategy::AlternatingUsers { usernames: [NOBODY.into(), format!("{NOBODY}_2")] }
-            }
+            Strategy::SingleUser { .. } => Strategy::SingleUser { username: UNKNOWN_ACCOUNT.into() },
+            Strategy::Overlapping { .. } => Strategy::Overlapping { username: UNKNOWN_ACCOUNT.into() },
+            Strategy::AlternatingUsers { .. } => Strategy::AlternatingUsers {
+                usernames: [UNKNOWN_ACCOUNT.into(), format!("{UNKNOWN_ACCOUNT}_2")],
+            },
         };
         let requirements = |strategy| Requirements {
             break_glass_roles: &self.target.break_glass_roles,
             ..Requirements::rotation(strategy)
         };
         let declared = provider.check(requirements(&self.strategy)).await?;
-        pass(&declared)?;
+        fail_if_blocking(&declared)?;
         let is_missing = |issue: &PreflightIssue| issue.severity > IssueSeverity::Notice;
         let message = match provider.check(requirements(&unknown_account)).await {
             Ok(found) => found.into_iter().find(is_missing).map(|issue| issue.message),
             Err(fault) => Some(fault.message),
         };
         let skipped =
-            || Verdict::Skipped("the target accepts any account, even one that does not exist".into());
-        Ok(message.map_or_else(skipped, Verdict::Passed))
+            || CheckVerdict::Skipped("the target accepts any account, even one that does not exist".into());
+        Ok(message.map_or_else(skipped, CheckVerdict::Passed))
     }
 
-    async fn access(&self, trial: &mut TrialRotation<'_>) -> CheckResult {
+    async fn check_failure_classes(&self, trial: &mut TrialRotation<'_>) -> CheckResult {
         let Some(access) = &self.access else {
-            return Ok(Verdict::Skipped("this target needs no access".into()));
+            return Ok(CheckVerdict::Skipped("this target needs no access".into()));
         };
-        let candidate = trial.prepared().await?;
-        let wrong = access.altered(&Password::generate(&SecretPolicy::default()));
+        let candidate = trial.prepare().await?;
+        let wrong = access.with_all_replaced(&Password::generate(&SecretPolicy::default()));
         let refused = trial.install_with(&self.target, Some(wrong), &candidate).await;
         match &refused {
             StepOutcome::Failed { failure, .. } if failure.class == FailureClass::WrongCredential => {}
@@ -184,7 +211,7 @@ impl ConformanceSuite<'_> {
         let (_socket, closed_port) = bound.map_err(CheckError::setup)?;
         let mut unreachable = self.target.clone();
         let Some(port) = unreachable.params.get_mut("port") else {
-            return Ok(Verdict::Passed(
+            return Ok(CheckVerdict::Passed(
                 "wrong credentials were refused; the target has no `port` to make unreachable".into(),
             ));
         };
@@ -198,7 +225,7 @@ impl ConformanceSuite<'_> {
         }
         match trial.install_with(&unreachable, Some(access.clone()), &candidate).await {
             StepOutcome::Failed { failure, .. } if failure.class == FailureClass::Unreachable => {
-                Ok(Verdict::Passed(failure.message))
+                Ok(CheckVerdict::Passed(failure.message))
             }
             other => Err(CheckError::Misclassified {
                 condition: "an unreachable target",
@@ -207,97 +234,99 @@ impl ConformanceSuite<'_> {
         }
     }
 
-    async fn overlap(&self, trial: &mut TrialRotation<'_>) -> CheckResult {
+    async fn check_overlap(&self, trial: &mut TrialRotation<'_>) -> CheckResult {
         if let Some(application) = self.application {
             trial.open_session(application).await?;
         }
-        trial.introduce().await?;
-        let old = trial.before_last()?;
+        trial.add_version().await?;
+        let old = trial.previous_version()?;
         match (&self.strategy, trial.probe(&old.login).await) {
             (Strategy::SingleUser { .. }, _) => {
-                Ok(Verdict::Skipped("one user with one value has no overlap".into()))
+                Ok(CheckVerdict::Skipped("one user with one value has no overlap".into()))
             }
-            (_, Probe::Live) => Ok(Verdict::Passed("both logged in".into())),
+            (_, Probe::Live) => Ok(CheckVerdict::Passed("both logged in".into())),
             (_, Probe::Refused(reason) | Probe::Admitted(reason)) => Err(CheckError::NoOverlap { reason }),
             (_, Probe::Unknown(fault)) => Err(fault.into()),
             (_, Probe::Unasked(reason)) => Err(CheckError::setup(reason)),
         }
     }
 
-    async fn end(&self, trial: &mut TrialRotation<'_>) -> CheckResult {
-        let note = trial.end_before_last().await?;
+    async fn check_retire(&self, trial: &mut TrialRotation<'_>) -> CheckResult {
+        let note = trial.retire_previous().await?;
         let Some(session) = trial.session() else {
-            return Ok(Verdict::Passed(format!("refused; sessions were not checked ({note})")));
+            return Ok(CheckVerdict::Passed(format!("refused; sessions were not checked ({note})")));
         };
         if session.is_alive().await {
             return Err(CheckError::OldSessionOpen { note });
         }
-        Ok(Verdict::Passed(note))
+        Ok(CheckVerdict::Passed(note))
     }
 
-    async fn lost(&self, trial: &mut TrialRotation<'_>) -> CheckResult {
-        let candidate = trial.prepared().await?;
+    async fn check_lost_response(&self, trial: &mut TrialRotation<'_>) -> CheckResult {
+        let candidate = trial.prepare().await?;
         // Discard the outcome, as if the response had been lost.
         drop(trial.try_install(&candidate).await);
         trial.complete(candidate).await?;
-        trial.end_before_last().await?;
-        let Origin::Issued = trial.origin()? else {
-            return Ok(Verdict::Passed("the same value twice".into()));
+        trial.retire_previous().await?;
+        let ValueOrigin::Issued = trial.origin()? else {
+            return Ok(CheckVerdict::Passed("the same value twice".into()));
         };
         match trial.values_at_target().await?.len() {
-            1 => Ok(Verdict::Passed("the target has one value".into())),
+            1 => Ok(CheckVerdict::Passed("the target has one value".into())),
             count => Err(CheckError::WrongValueCount { count }),
         }
     }
 
-    async fn unrecorded(&self, trial: &mut TrialRotation<'_>) -> CheckResult {
-        let Origin::Issued = trial.origin()? else {
-            return Ok(Verdict::Skipped("Revolve generates the values, and records each first".into()));
+    async fn check_unrecorded_value(&self, trial: &mut TrialRotation<'_>) -> CheckResult {
+        let ValueOrigin::Issued = trial.origin()? else {
+            return Ok(CheckVerdict::Skipped("Revolve generates the values, and records each first".into()));
         };
         let provider = self.provider(self.access.as_ref())?;
         let account = self.strategy.usernames()[0];
         let foreign = provider.issuer().issue_key(account, "exam").await?;
-        let prepared = trial.prepared().await;
+        let prepared = trial.prepare().await;
         let request = provider_sdk::RetireRequest { login: &foreign, survivor: None };
         provider.retire(&request).await?;
         let principal = foreign.principal;
         match prepared {
-            Err(error) if error.to_string().contains(&principal) => Ok(Verdict::Passed(error.to_string())),
+            Err(error) if error.to_string().contains(&principal) => {
+                Ok(CheckVerdict::Passed(error.to_string()))
+            }
             Err(error) => Err(CheckError::UnrecordedNotNamed { principal, error: Box::new(error) }),
             Ok(_) => Err(CheckError::UnrecordedIgnored { principal }),
         }
     }
 
-    async fn lent(&self, trial: &mut TrialRotation<'_>) -> CheckResult {
+    async fn check_temporary_user(&self, trial: &mut TrialRotation<'_>) -> CheckResult {
         let Some(role) = self.target.break_glass_roles.first() else {
-            return Ok(Verdict::Skipped("no `breakGlassRoles` are declared".into()));
+            return Ok(CheckVerdict::Skipped("no `breakGlassRoles` are declared".into()));
         };
-        trial.lend(role, self.application).await.map(Verdict::Passed)
+        trial.test_temporary_user(role, self.application).await.map(CheckVerdict::Passed)
     }
 
     /// While one server is down, a rotation must either succeed or wait with the old login untouched. A revocation must
     /// retire the login at every server that responds, and issue a new one. The stopped server must get both changes
     /// when it is back.
-    async fn away(&self, trial: &mut TrialRotation<'_>) -> CheckResult {
+    async fn check_outage(&self, trial: &mut TrialRotation<'_>) -> CheckResult {
         let Some(outage) = self.outage else {
-            return Ok(Verdict::Skipped("no server can be stopped".into()));
+            return Ok(CheckVerdict::Skipped("no server can be stopped".into()));
         };
         outage.begin().await.map_err(CheckError::Setup)?;
-        let candidate = trial.prepared().await?;
+        let candidate = trial.prepare().await?;
         let rotated = trial.complete(candidate.clone()).await;
         let rotation = if rotated.is_ok() { "a rotation succeeded" } else { "a rotation waited" };
         if let Err(failure) = rotated {
             let locked_out =
                 |error| CheckError::LockedOut { error: Box::new(error), rotation: Box::new(failure) };
-            trial.still_works().await.map_err(locked_out)?;
+            trial.check_not_refused().await.map_err(locked_out)?;
         }
         let leaked = trial.revoke_newest().await?;
-        let summary = trial.end_once(&leaked).await?;
-        trial.introduce().await.map_err(|error| CheckError::NoReplacement(Box::new(error)))?;
+        let summary = trial.retire_where_reachable(&leaked).await?;
+        trial.add_version().await.map_err(|error| CheckError::NoReplacement(Box::new(error)))?;
         outage.end().await.map_err(CheckError::Setup)?;
-        trial.end_until_everywhere(&leaked).await?;
-        trial.works_everywhere().await?;
-        Ok(Verdict::Passed(format!("{rotation}; meanwhile: {summary}")))
+        trial.retire_everywhere(&leaked).await?;
+        trial.wait_until_accepted().await?;
+        Ok(CheckVerdict::Passed(format!("{rotation}; meanwhile: {summary}")))
     }
 
     fn provider(&self, access: Option<&Material>) -> Result<Box<dyn provider_sdk::Provider>, CheckError> {
@@ -306,65 +335,73 @@ impl ConformanceSuite<'_> {
 }
 
 #[derive(Clone, Copy)]
-enum Check {
-    Missing,
-    Access,
-    First,
+enum ConformanceCheck {
+    MissingAccount,
+    FailureClasses,
+    FirstLogin,
     Overlap,
-    End,
-    GivenUp,
-    Lost,
-    Back,
-    Unrecorded,
-    Lent,
-    Away,
-    Revoked,
-    Silent,
+    Retire,
+    InterruptedInstall,
+    LostResponse,
+    Rollback,
+    UnrecordedValue,
+    TemporaryUser,
+    Outage,
+    Revocation,
+    NoLeakedSecrets,
 }
 
-const CHECKS: [Check; 13] = [
-    Check::Missing,
-    Check::Access,
-    Check::First,
-    Check::Overlap,
-    Check::End,
-    Check::GivenUp,
-    Check::Lost,
-    Check::Back,
-    Check::Unrecorded,
-    Check::Lent,
-    Check::Away,
-    Check::Revoked,
-    Check::Silent,
+const CHECKS: [ConformanceCheck; 13] = [
+    ConformanceCheck::MissingAccount,
+    ConformanceCheck::FailureClasses,
+    ConformanceCheck::FirstLogin,
+    ConformanceCheck::Overlap,
+    ConformanceCheck::Retire,
+    ConformanceCheck::InterruptedInstall,
+    ConformanceCheck::LostResponse,
+    ConformanceCheck::Rollback,
+    ConformanceCheck::UnrecordedValue,
+    ConformanceCheck::TemporaryUser,
+    ConformanceCheck::Outage,
+    ConformanceCheck::Revocation,
+    ConformanceCheck::NoLeakedSecrets,
 ];
 
-impl Check {
+impl ConformanceCheck {
     /// Whether later checks depend on this one.
-    const fn is_needed(self) -> bool {
-        matches!(self, Self::Missing | Self::First | Self::Overlap | Self::End | Self::GivenUp | Self::Lost)
+    const fn is_prerequisite(self) -> bool {
+        matches!(
+            self,
+            Self::MissingAccount
+                | Self::FirstLogin
+                | Self::Overlap
+                | Self::Retire
+                | Self::InterruptedInstall
+                | Self::LostResponse
+        )
     }
 }
 
-async fn first(trial: &mut TrialRotation<'_>) -> CheckResult {
-    trial.introduce().await.map(Verdict::Passed)
+async fn check_first_login(trial: &mut TrialRotation<'_>) -> CheckResult {
+    trial.add_version().await.map(CheckVerdict::Passed)
 }
 
-async fn given_up(trial: &mut TrialRotation<'_>) -> CheckResult {
-    for after in GIVEN_UP_AFTER_MS {
-        let candidate = trial.prepared().await?;
-        trial.give_up_after(Duration::from_millis(after), Step::Install, &candidate).await;
+async fn check_interrupted_install(trial: &mut TrialRotation<'_>) -> CheckResult {
+    for after in INTERRUPT_AFTER_MS {
+        let candidate = trial.prepare().await?;
+        trial.interrupt_after(Duration::from_millis(after), Step::Install, &candidate).await;
         trial.complete(candidate).await?;
-        trial.end_before_last().await?;
+        trial.retire_previous().await?;
     }
-    Ok(Verdict::Passed(format!("{} times", GIVEN_UP_AFTER_MS.len())))
+    Ok(CheckVerdict::Passed(format!("{} times", INTERRUPT_AFTER_MS.len())))
 }
 
-async fn back(trial: &mut TrialRotation<'_>) -> CheckResult {
-    let candidate = trial.prepared().await?;
-    let candidate = trial.installed(candidate).await?;
-    trial.take_back(candidate).await.map(Verdict::Passed)
+async fn check_rollback(trial: &mut TrialRotation<'_>) -> CheckResult {
+    let candidate = trial.prepare().await?;
+    let candidate = trial.install(candidate).await?;
+    trial.roll_back(candidate).await.map(CheckVerdict::Passed)
 }
 
-async fn revoked(trial: &mut TrialRotation<'_>) -> CheckResult {
-    trial.end_all().await.map(Verdict::Passed)
+async fn check_revocation(trial: &mut TrialRotation<'_>) -> CheckResult {
+    trial.retire_all().await.map(CheckVerdict::Passed)
 }

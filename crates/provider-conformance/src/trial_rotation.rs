@@ -9,77 +9,77 @@ use model::{
     sealed::{Ciphertext, associated},
     time::{Span, Time},
 };
-use provider_sdk::{Login, Material, Origin, Probe, RetireRequest};
+use provider_sdk::{Login, Material, Probe, RetireRequest, ValueOrigin};
 use secrecy::ExposeSecret as _;
 use tokio::time::{sleep, timeout};
 use workers::{
     seal::DataKey,
     steps,
-    task::{Grant, OpenedVersion, Rotation, Subject, Task},
+    task::{GrantContext, OpenedVersion, RotationContext, StepSubject, StepTask},
 };
 
-use crate::{Application, ConformanceSuite, Session, Verdict, error::CheckError};
+use crate::{ApplicationSession, CheckVerdict, ConformanceSuite, TestApplication, error::CheckError};
 
 /// Attempts at a step that fails transiently.
-const TRIES: u32 = 12;
+const MAX_ATTEMPTS: u32 = 12;
 /// The pause after the first attempt. It grows linearly with each further one.
-const PAUSE: Duration = Duration::from_millis(100);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// Lifetime of a temporary user.
-const LENT_FOR: Span = Span::minutes(10);
+const TEMPORARY_USER_TTL: Span = Span::minutes(10);
 /// Secrets shorter than this may appear in a message by chance.
-const TELLING: usize = 8;
+const MIN_SECRET_LEN: usize = 8;
 
 pub(super) struct TrialRotation<'a> {
-    exam: &'a ConformanceSuite<'a>,
+    suite: &'a ConformanceSuite<'a>,
     name: CredentialName,
     key: Arc<DataKey>,
     /// The versions that are not retired, oldest first.
     versions: Vec<OpenedVersion>,
     former_user: Option<String>,
-    next: u32,
-    session: Option<Box<dyn Session>>,
+    next_version: u32,
+    session: Option<Box<dyn ApplicationSession>>,
     secrets: Vec<Material>,
-    heard: Vec<String>,
+    messages: Vec<String>,
 }
 
 impl<'a> TrialRotation<'a> {
     pub(super) fn new(exam: &'a ConformanceSuite<'a>) -> Self {
         Self {
-            exam,
+            suite: exam,
             name: "exam".parse().expect("it is a name"),
             key: Arc::new(DataKey::generate(1)),
             versions: Vec::new(),
             former_user: None,
-            next: 1,
+            next_version: 1,
             session: None,
             secrets: exam.access.iter().cloned().collect(),
-            heard: Vec::new(),
+            messages: Vec::new(),
         }
     }
 
-    pub(super) fn origin(&self) -> Result<Origin, CheckError> {
-        Ok(self.exam.tools.capabilities(&self.exam.target)?.origin)
+    pub(super) fn origin(&self) -> Result<ValueOrigin, CheckError> {
+        Ok(self.suite.tools.capabilities(&self.suite.target)?.origin)
     }
 
     /// Prepares a candidate, without installing it at the target.
-    pub(super) async fn prepared(&mut self) -> Result<OpenedVersion, CheckError> {
-        let number = self.next;
-        let outcome = self.repeated(Step::Prepare, self.rotation(None, &[])).await?;
+    pub(super) async fn prepare(&mut self) -> Result<OpenedVersion, CheckError> {
+        let number = self.next_version;
+        let outcome = self.run_rotation_step(Step::Prepare, self.rotation(None, &[])).await?;
         let login = match outcome {
-            StepOutcome::Prepared { principal, sealed } => self.opened(principal, &sealed, number)?,
+            StepOutcome::Prepared { principal, sealed } => self.unseal_login(principal, &sealed, number)?,
             StepOutcome::Reserved { principal } => Login::new(principal, Material::default()),
             other => return Err(CheckError::step(Step::Prepare, other)),
         };
-        self.next += 1;
+        self.next_version += 1;
         Ok(OpenedVersion { number, login })
     }
 
     /// Installs a candidate, and retries while the outcome is unknown.
-    pub(super) async fn installed(&mut self, candidate: OpenedVersion) -> Result<OpenedVersion, CheckError> {
-        match self.repeated(Step::Install, self.rotation(Some(&candidate), &[])).await? {
+    pub(super) async fn install(&mut self, candidate: OpenedVersion) -> Result<OpenedVersion, CheckError> {
+        match self.run_rotation_step(Step::Install, self.rotation(Some(&candidate), &[])).await? {
             StepOutcome::Done { .. } => Ok(candidate),
             StepOutcome::Issued { principal, sealed } => {
-                let login = self.opened(principal, &sealed, candidate.number)?;
+                let login = self.unseal_login(principal, &sealed, candidate.number)?;
                 Ok(OpenedVersion { login, ..candidate })
             }
             other => Err(CheckError::step(Step::Install, other)),
@@ -88,15 +88,15 @@ impl<'a> TrialRotation<'a> {
 
     /// Installs and verifies a candidate, which is then the newest version.
     pub(super) async fn complete(&mut self, candidate: OpenedVersion) -> Result<String, CheckError> {
-        let candidate = self.installed(candidate).await?;
-        let verified = self.done(Step::Verify, self.rotation(Some(&candidate), &[])).await?;
+        let candidate = self.install(candidate).await?;
+        let verified = self.run_to_completion(Step::Verify, self.rotation(Some(&candidate), &[])).await?;
         self.former_user = Some(candidate.login.principal.clone());
         self.versions.push(candidate);
         Ok(verified)
     }
 
-    pub(super) async fn introduce(&mut self) -> Result<String, CheckError> {
-        let candidate = self.prepared().await?;
+    pub(super) async fn add_version(&mut self) -> Result<String, CheckError> {
+        let candidate = self.prepare().await?;
         self.complete(candidate).await
     }
 
@@ -106,34 +106,34 @@ impl<'a> TrialRotation<'a> {
         access: Option<Material>,
         candidate: &OpenedVersion,
     ) -> StepOutcome {
-        let subject = Subject::Rotation(self.rotation(Some(candidate), &[]));
-        let task = Task { target: target.clone(), access, ..self.task(Step::Install, subject) };
-        self.once(&task).await
+        let subject = StepSubject::Rotation(self.rotation(Some(candidate), &[]));
+        let task = StepTask { target: target.clone(), access, ..self.task(Step::Install, subject) };
+        self.run_once(&task).await
     }
 
     pub(super) async fn try_install(&mut self, candidate: &OpenedVersion) -> StepOutcome {
-        let task = self.task(Step::Install, Subject::Rotation(self.rotation(Some(candidate), &[])));
-        self.once(&task).await
+        let task = self.task(Step::Install, StepSubject::Rotation(self.rotation(Some(candidate), &[])));
+        self.run_once(&task).await
     }
 
     /// Starts a step and abandons it, as a crashing node would.
-    pub(super) async fn give_up_after(&mut self, after: Duration, step: Step, candidate: &OpenedVersion) {
-        let task = self.task(step, Subject::Rotation(self.rotation(Some(candidate), &[])));
-        if let Ok(outcome) = timeout(after, steps::step(&task, &*self.exam.tools)).await {
-            self.heard.push(outcome.to_string());
+    pub(super) async fn interrupt_after(&mut self, after: Duration, step: Step, candidate: &OpenedVersion) {
+        let task = self.task(step, StepSubject::Rotation(self.rotation(Some(candidate), &[])));
+        if let Ok(outcome) = timeout(after, steps::step(&task, &*self.suite.tools)).await {
+            self.messages.push(outcome.to_string());
         }
     }
 
-    pub(super) fn before_last(&self) -> Result<&OpenedVersion, CheckError> {
+    pub(super) fn previous_version(&self) -> Result<&OpenedVersion, CheckError> {
         let before = self.versions.len().checked_sub(2).map(|at| &self.versions[at]);
         before.ok_or(CheckError::NoVersion("previous"))
     }
 
     /// Retires the previous version, and checks that the newest still works.
-    pub(super) async fn end_before_last(&mut self) -> Result<String, CheckError> {
-        let old = self.before_last()?.clone();
+    pub(super) async fn retire_previous(&mut self) -> Result<String, CheckError> {
+        let old = self.previous_version()?.clone();
         let at = self.versions.len() - 2;
-        let note = self.end(&old).await?;
+        let note = self.retire(&old).await?;
         self.versions.remove(at);
         let newest = self.versions.last().expect("the newest stays").login.clone();
         match self.probe(&newest).await {
@@ -143,10 +143,10 @@ impl<'a> TrialRotation<'a> {
     }
 
     /// Retires all remaining versions, as a revocation does.
-    pub(super) async fn end_all(&mut self) -> Result<String, CheckError> {
+    pub(super) async fn retire_all(&mut self) -> Result<String, CheckError> {
         let mut notes = Vec::new();
         while let Some(last) = self.versions.pop() {
-            notes.push(self.end(&last).await?);
+            notes.push(self.retire(&last).await?);
         }
         notes.dedup();
         Ok(notes.join("; "))
@@ -156,15 +156,15 @@ impl<'a> TrialRotation<'a> {
     pub(super) async fn revoke_newest(&mut self) -> Result<OpenedVersion, CheckError> {
         let newest = self.versions.pop().ok_or(CheckError::NoVersion("current"))?;
         for old in std::mem::take(&mut self.versions) {
-            self.end_once(&old).await?;
+            self.retire_where_reachable(&old).await?;
         }
         Ok(newest)
     }
 
     /// Retires a version at every place that responds, and summarizes the result at each place.
-    pub(super) async fn end_once(&mut self, old: &OpenedVersion) -> Result<String, CheckError> {
-        self.end(old).await?;
-        let provider = self.exam.provider(self.exam.access.as_ref())?;
+    pub(super) async fn retire_where_reachable(&mut self, old: &OpenedVersion) -> Result<String, CheckError> {
+        self.retire(old).await?;
+        let provider = self.suite.provider(self.suite.access.as_ref())?;
         let probes = provider.probe_everywhere(&old.login).await;
         let live = |(_, probe): &&(String, Probe)| matches!(probe, Probe::Live | Probe::Admitted(_));
         match probes.iter().find(live) {
@@ -182,23 +182,23 @@ impl<'a> TrialRotation<'a> {
     }
 
     /// Retires a version repeatedly, until every place has responded.
-    pub(super) async fn end_until_everywhere(&mut self, old: &OpenedVersion) -> Result<(), CheckError> {
+    pub(super) async fn retire_everywhere(&mut self, old: &OpenedVersion) -> Result<(), CheckError> {
         let mut last_result = String::new();
-        for attempt in 1..=TRIES {
-            match self.end_once(old).await {
+        for attempt in 1..=MAX_ATTEMPTS {
+            match self.retire_where_reachable(old).await {
                 Ok(summary) if !summary.contains(Liveness::Unknown.as_str()) => return Ok(()),
                 Ok(summary) => last_result = summary,
                 Err(error) => last_result = error.to_string(),
             }
-            sleep(PAUSE * attempt).await;
+            sleep(RETRY_DELAY * attempt).await;
         }
         Err(CheckError::RevocationIncomplete { last_result })
     }
 
     /// Checks that no place refuses the newest version.
-    pub(super) async fn still_works(&self) -> Result<(), CheckError> {
+    pub(super) async fn check_not_refused(&self) -> Result<(), CheckError> {
         let newest = &self.versions.last().ok_or(CheckError::NoVersion("current"))?.login;
-        let provider = self.exam.provider(self.exam.access.as_ref())?;
+        let provider = self.suite.provider(self.suite.access.as_ref())?;
         let probes = provider.probe_everywhere(newest).await;
         match probes.into_iter().find(|(_, probe)| matches!(probe, Probe::Refused(_))) {
             Some((place, probe)) => Err(CheckError::LoginFails { login: "the login in use", place, probe }),
@@ -207,31 +207,31 @@ impl<'a> TrialRotation<'a> {
     }
 
     /// Waits until the newest version works at every place that can be probed.
-    pub(super) async fn works_everywhere(&self) -> Result<(), CheckError> {
+    pub(super) async fn wait_until_accepted(&self) -> Result<(), CheckError> {
         let newest = &self.versions.last().ok_or(CheckError::NoVersion("current"))?.login;
-        let provider = self.exam.provider(self.exam.access.as_ref())?;
+        let provider = self.suite.provider(self.suite.access.as_ref())?;
         let mut result = Ok(());
-        for attempt in 1..=TRIES {
+        for attempt in 1..=MAX_ATTEMPTS {
             let probes = provider.probe_everywhere(newest).await;
             let fails = |(_, probe): &(String, Probe)| matches!(probe, Probe::Refused(_) | Probe::Unknown(_));
             let Some((place, probe)) = probes.into_iter().find(fails) else { return Ok(()) };
             result = Err(CheckError::LoginFails { login: "the new login", place, probe });
-            sleep(PAUSE * attempt).await;
+            sleep(RETRY_DELAY * attempt).await;
         }
         result
     }
 
-    async fn end(&mut self, old: &OpenedVersion) -> Result<String, CheckError> {
+    async fn retire(&mut self, old: &OpenedVersion) -> Result<String, CheckError> {
         let rotation = self.rotation(None, std::slice::from_ref(old));
-        self.done(Step::Retire, rotation.clone()).await?;
-        let note = self.done(Step::Sever, rotation.clone()).await?;
-        self.done(Step::ProveRefused, rotation).await?;
+        self.run_to_completion(Step::Retire, rotation.clone()).await?;
+        let note = self.run_to_completion(Step::Sever, rotation.clone()).await?;
+        self.run_to_completion(Step::ProveRefused, rotation).await?;
         Ok(note)
     }
 
     /// Rolls a candidate back, and checks that it is refused.
-    pub(super) async fn take_back(&mut self, candidate: OpenedVersion) -> Result<String, CheckError> {
-        let note = self.done(Step::Rollback, self.rotation(Some(&candidate), &[])).await?;
+    pub(super) async fn roll_back(&mut self, candidate: OpenedVersion) -> Result<String, CheckError> {
+        let note = self.run_to_completion(Step::Rollback, self.rotation(Some(&candidate), &[])).await?;
         match self.probe(&candidate.login).await {
             Probe::Refused(_) => Ok(note),
             probe => Err(CheckError::LoginNotRefused { login: "the candidate", place: String::new(), probe }),
@@ -240,7 +240,7 @@ impl<'a> TrialRotation<'a> {
 
     /// The ids of the values that the target holds.
     pub(super) async fn values_at_target(&self) -> Result<Vec<String>, CheckError> {
-        let suite = self.exam;
+        let suite = self.suite;
         let provider = suite.provider(suite.access.as_ref())?;
         Ok(provider.issuer().list_keys(suite.strategy.usernames()[0]).await?)
     }
@@ -248,9 +248,9 @@ impl<'a> TrialRotation<'a> {
     /// Removes what the test created. The values in `before` may be in use and are kept. If `before` is unknown, only
     /// the tracked versions are retired.
     pub(super) async fn clean_up(&mut self, before: Option<&[String]>) -> Result<(), CheckError> {
-        self.end_all().await?;
+        self.retire_all().await?;
         let Some(before) = before else { return Ok(()) };
-        let provider = self.exam.provider(self.exam.access.as_ref())?;
+        let provider = self.suite.provider(self.suite.access.as_ref())?;
         for principal in self.values_at_target().await?.into_iter().filter(|it| !before.contains(it)) {
             let login = Login::new(principal, Material::default());
             let request = RetireRequest { login: &login, survivor: None };
@@ -260,32 +260,38 @@ impl<'a> TrialRotation<'a> {
     }
 
     pub(super) async fn probe(&self, login: &Login) -> Probe {
-        match self.exam.tools.provider(&self.exam.target, self.exam.access.as_ref()) {
+        match self.suite.tools.provider(&self.suite.target, self.suite.access.as_ref()) {
             Ok(provider) => provider.probe(login).await,
             Err(fault) => Probe::Unknown(fault),
         }
     }
 
-    pub(super) async fn open_session(&mut self, application: &dyn Application) -> Result<(), CheckError> {
+    pub(super) async fn open_session(&mut self, application: &dyn TestApplication) -> Result<(), CheckError> {
         let login = &self.versions.last().ok_or(CheckError::NoVersion("current"))?.login;
         self.session = Some(application.open(login).await.map_err(CheckError::Setup)?);
         Ok(())
     }
 
-    pub(super) fn session(&mut self) -> Option<&mut (dyn Session + 'static)> {
+    pub(super) fn session(&mut self) -> Option<&mut (dyn ApplicationSession + 'static)> {
         self.session.as_deref_mut()
     }
 
-    pub(super) async fn lend(
+    pub(super) async fn test_temporary_user(
         &mut self,
         role: &str,
-        application: Option<&dyn Application>,
+        application: Option<&dyn TestApplication>,
     ) -> Result<String, CheckError> {
         let id = GrantId(u64::from(std::process::id()));
-        let valid_until = now().plus(LENT_FOR);
-        let mut grant =
-            Grant { id, role: role.to_owned(), may: None, is_confined: false, login: None, valid_until };
-        let (principal, sealed) = match self.lent(Step::Prepare, &grant).await? {
+        let valid_until = now().plus(TEMPORARY_USER_TTL);
+        let mut grant = GrantContext {
+            id,
+            role: role.to_owned(),
+            may: None,
+            is_confined: false,
+            login: None,
+            valid_until,
+        };
+        let (principal, sealed) = match self.run_grant_step(Step::Prepare, &grant).await? {
             StepOutcome::Prepared { principal, sealed } => (principal, sealed),
             other => return Err(CheckError::step(Step::Prepare, other)),
         };
@@ -294,14 +300,14 @@ impl<'a> TrialRotation<'a> {
         self.secrets.push(login.material.clone());
         grant.login = Some(login.clone());
         for _ in 0..2 {
-            self.lent(Step::Install, &grant).await?;
+            self.run_grant_step(Step::Install, &grant).await?;
         }
         let mut session = match application {
             Some(application) => Some(application.open(&login).await.map_err(CheckError::Setup)?),
             None => None,
         };
         for step in [Step::Retire, Step::Sever, Step::ProveRefused, Step::Remove, Step::Remove] {
-            self.lent(step, &grant).await?;
+            self.run_grant_step(step, &grant).await?;
         }
         if let Some(session) = &mut session
             && session.is_alive().await
@@ -316,23 +322,28 @@ impl<'a> TrialRotation<'a> {
         }
     }
 
-    async fn lent(&mut self, step: Step, grant: &Grant) -> Result<StepOutcome, CheckError> {
-        self.until_it_passes(self.task(step, Subject::Grant(grant.clone()))).await
+    async fn run_grant_step(&mut self, step: Step, grant: &GrantContext) -> Result<StepOutcome, CheckError> {
+        self.run_with_retries(self.task(step, StepSubject::Grant(grant.clone()))).await
     }
 
     /// Checks that no step outcome contained a secret.
-    pub(super) fn told_secrets(&self) -> Verdict {
+    pub(super) fn check_no_leaks(&self) -> CheckVerdict {
         let secrets = self.secrets.iter().flat_map(Material::iter).map(|(_, secret)| secret.expose_secret());
         let leak = secrets
-            .filter(|secret| secret.len() >= TELLING)
-            .find_map(|secret| self.heard.iter().find(|message| message.contains(secret)));
+            .filter(|secret| secret.len() >= MIN_SECRET_LEN)
+            .find_map(|secret| self.messages.iter().find(|message| message.contains(secret)));
         match leak {
-            Some(_) => Verdict::Failed("a message contains a secret".into()),
-            None => Verdict::Passed(format!("{} messages checked", self.heard.len())),
+            Some(_) => CheckVerdict::Failed("a message contains a secret".into()),
+            None => CheckVerdict::Passed(format!("{} messages checked", self.messages.len())),
         }
     }
 
-    fn opened(&mut self, principal: String, sealed: &Ciphertext, number: u32) -> Result<Login, CheckError> {
+    fn unseal_login(
+        &mut self,
+        principal: String,
+        sealed: &Ciphertext,
+        number: u32,
+    ) -> Result<Login, CheckError> {
         let associated_data = associated::version(&self.name, number);
         let text = self.key.open(sealed, &associated_data).map_err(CheckError::setup)?;
         let login = Login::new(principal, Material::from_text(text));
@@ -340,15 +351,15 @@ impl<'a> TrialRotation<'a> {
         Ok(login)
     }
 
-    fn rotation(&self, candidate: Option<&OpenedVersion>, retiring: &[OpenedVersion]) -> Rotation {
+    fn rotation(&self, candidate: Option<&OpenedVersion>, retiring: &[OpenedVersion]) -> RotationContext {
         let alive = |version: &&OpenedVersion| !retiring.iter().any(|old| old.number == version.number);
         let current = self.versions.iter().rfind(alive).cloned();
         let recorded = self.versions.iter().map(|version| version.login.principal.clone()).collect();
-        Rotation {
+        RotationContext {
             credential: self.name.clone(),
-            strategy: self.exam.strategy.clone(),
+            strategy: self.suite.strategy.clone(),
             former_user: self.former_user.clone(),
-            next_version: self.next,
+            next_version: self.next_version,
             candidate: candidate.cloned(),
             survivor: current.clone(),
             current,
@@ -359,7 +370,7 @@ impl<'a> TrialRotation<'a> {
             last_used: None,
             is_own_login: false,
             inherited: Vec::new(),
-            recorded,
+            recorded_principals: recorded,
             needed_until: now().plus(Span::days(1)),
             watched_since: now(),
             lifetime: Some(Span::days(1)),
@@ -367,46 +378,55 @@ impl<'a> TrialRotation<'a> {
         }
     }
 
-    fn task(&self, step: Step, subject: Subject) -> Task {
-        let ConformanceSuite { target, access, .. } = self.exam;
+    fn task(&self, step: Step, subject: StepSubject) -> StepTask {
+        let ConformanceSuite { target, access, .. } = self.suite;
         let key = Arc::clone(&self.key) as Arc<_>;
-        Task { step, subject, target: target.clone(), access: access.clone(), key, failures: 0 }
+        StepTask { step, subject, target: target.clone(), access: access.clone(), key, failures: 0 }
     }
 
-    async fn done(&mut self, step: Step, rotation: Rotation) -> Result<String, CheckError> {
-        match self.repeated(step, rotation).await? {
+    async fn run_to_completion(
+        &mut self,
+        step: Step,
+        rotation: RotationContext,
+    ) -> Result<String, CheckError> {
+        match self.run_rotation_step(step, rotation).await? {
             StepOutcome::Done { note } | StepOutcome::Seen { note, .. } => Ok(note),
             other => Err(CheckError::step(step, other)),
         }
     }
 
-    async fn repeated(&mut self, step: Step, rotation: Rotation) -> Result<StepOutcome, CheckError> {
-        self.until_it_passes(self.task(step, Subject::Rotation(rotation))).await
+    async fn run_rotation_step(
+        &mut self,
+        step: Step,
+        rotation: RotationContext,
+    ) -> Result<StepOutcome, CheckError> {
+        self.run_with_retries(self.task(step, StepSubject::Rotation(rotation))).await
     }
 
     /// Repeats a step as the cluster would, with shorter pauses.
-    async fn until_it_passes(&mut self, task: Task) -> Result<StepOutcome, CheckError> {
+    async fn run_with_retries(&mut self, task: StepTask) -> Result<StepOutcome, CheckError> {
         let mut attempt = 1;
         loop {
-            let outcome = self.once(&task).await;
+            let outcome = self.run_once(&task).await;
             let is_transient = match &outcome {
-                StepOutcome::Failed { failure, .. } => failure.class.may_pass(),
+                StepOutcome::Failed { failure, .. } => failure.class.is_transient(),
                 StepOutcome::Unknown { .. } | StepOutcome::StillLive { .. } => true,
                 _ => return Ok(outcome),
             };
-            if !is_transient || attempt == TRIES {
+            if !is_transient || attempt == MAX_ATTEMPTS {
                 return Err(CheckError::step(task.step, outcome));
             }
-            sleep(PAUSE * attempt).await;
+            sleep(RETRY_DELAY * attempt).await;
             attempt += 1;
         }
     }
 
-    async fn once(&mut self, task: &Task) -> StepOutcome {
-        let tools = &*self.exam.tools;
-        let outcome = timeout(self.exam.within, steps::step(task, tools)).await;
-        let outcome = outcome.unwrap_or_else(|_| steps::cut_off(task, tools, self.exam.within));
-        self.heard.push(outcome.to_string());
+    async fn run_once(&mut self, task: &StepTask) -> StepOutcome {
+        let tools = &*self.suite.tools;
+        let outcome = timeout(self.suite.step_timeout, steps::step(task, tools)).await;
+        let outcome =
+            outcome.unwrap_or_else(|_| steps::timeout_outcome(task, tools, self.suite.step_timeout));
+        self.messages.push(outcome.to_string());
         outcome
     }
 }

@@ -12,10 +12,10 @@ use text::placeholder::{self, PlaceholderError};
 
 pub use self::address::AddressSource;
 use self::address::KEPT_KEYS;
-use crate::{Address, Login, Material, params::ParamError, target};
+use crate::{Login, Material, TargetAddress, params::ParamError, target};
 
 /// The keys of a bundle in JSON.
-pub const KEYS: [&str; 9] =
+pub const BUNDLE_KEYS: [&str; 9] =
     ["engine", "host", "port", "dbname", "username", "password", "credential", "version", KEPT_KEYS];
 
 /// A declared key of a bundle cannot be filled.
@@ -42,10 +42,10 @@ pub struct Bundle {
     pub credential: CredentialName,
     pub version: u32,
     /// Where consumers connect.
-    pub address: Address,
+    pub address: TargetAddress,
     pub login: Login,
     /// The values of the additional keys that were declared, such as `DB_PASSWORD`.
-    pub named: Material,
+    pub extra_keys: Material,
     /// The declarations from which `named` was filled.
     pub templates: BTreeMap<String, String>,
     /// The address keys that do not simply follow the target.
@@ -60,7 +60,7 @@ impl Bundle {
         target: &Target,
         login: &Login,
     ) -> Result<Self, ParamError> {
-        let address = target::kind(&target.provider)?.address(target)?;
+        let address = target::find_target_kind(&target.provider)?.address(target)?;
         Ok(Self::at_address(credential, version, target, login, address))
     }
 
@@ -69,16 +69,16 @@ impl Bundle {
         version: u32,
         target: &Target,
         login: &Login,
-        address: Address,
+        address: TargetAddress,
     ) -> Self {
         Self {
             credential: credential.clone(),
             version,
             address,
             login: login.clone(),
-            named: Material::default(),
+            extra_keys: Material::default(),
             templates: BTreeMap::new(),
-            address_sources: address::declared_in(target),
+            address_sources: address::declared_sources(target),
         }
     }
 
@@ -90,8 +90,8 @@ impl Bundle {
     }
 
     fn fill_keys(&self, keys: &BTreeMap<String, String>, may_lack: &[&str]) -> Result<Self, BundleKeyError> {
-        let plain = Self { named: Material::default(), ..self.clone() };
-        let mut fields = fields(Some(&plain.to_json()));
+        let plain = Self { extra_keys: Material::default(), ..self.clone() };
+        let mut fields = parse_json_object(Some(&plain.to_json()));
         fields.retain(|key, value| key != KEPT_KEYS && !value.is_null());
         // A template can use the target's value for a key that an existing secret lacks.
         for (key, value) in self.target_address() {
@@ -109,7 +109,7 @@ impl Bundle {
                 Err(UnknownFieldError { name: name.to_owned(), available: fields.keys().cloned().collect() })
             }
         };
-        if let Some(reserved) = keys.keys().find(|key| plain.is_ours(key)) {
+        if let Some(reserved) = keys.keys().find(|key| plain.owns_key(key)) {
             return Err(BundleKeyError::Reserved { key: reserved.clone() });
         }
         let filled = keys.iter().map(|(key, source)| {
@@ -122,7 +122,7 @@ impl Bundle {
             filled.map(|text| (key.clone(), text.into()))
         });
         let named = Material::new(filled.collect::<Result<Vec<_>, _>>()?);
-        Ok(Self { named, templates: keys.clone(), ..plain })
+        Ok(Self { extra_keys: named, templates: keys.clone(), ..plain })
     }
 
     /// Serializes the bundle with the keys that AWS uses for database secrets (`engine`, `host`, `port`, `dbname`,
@@ -139,10 +139,10 @@ impl Bundle {
 
     /// Like `to_json`, but keeps the unrelated keys of `other` if that is a JSON object.
     #[must_use]
-    pub fn to_json_beside(&self, other: Option<&SecretString>) -> SecretString {
+    pub fn to_json_merged(&self, other: Option<&SecretString>) -> SecretString {
         let own = self.to_json();
-        let mut others = fields(other);
-        others.retain(|key, _| !self.is_ours(key));
+        let mut others = parse_json_object(other);
+        others.retain(|key, _| !self.owns_key(key));
         if others.is_empty() {
             return own;
         }
@@ -155,8 +155,8 @@ impl Bundle {
     /// Removes this bundle from `current`: restores its keys from `before` and leaves the other keys unchanged.
     #[must_use]
     pub fn to_json_without(&self, current: &SecretString, before: Option<&SecretString>) -> SecretString {
-        let (mut remaining, mut before) = (fields(Some(current)), fields(before));
-        let is_written = |key: &str| self.is_ours(key) && !self.kept_keys().any(|kept| kept == key);
+        let (mut remaining, mut before) = (parse_json_object(Some(current)), parse_json_object(before));
+        let is_written = |key: &str| self.owns_key(key) && !self.kept_keys().any(|kept| kept == key);
         remaining.retain(|key, _| !is_written(key));
         before.retain(|key, _| is_written(key));
         remaining.extend(before);
@@ -165,17 +165,17 @@ impl Bundle {
 
     /// The bundle's secrets by key.
     fn secrets(&self) -> impl Iterator<Item = (&str, &SecretString)> {
-        self.login.material.iter().chain(self.named.iter())
+        self.login.material.iter().chain(self.extra_keys.iter())
     }
 
-    pub fn is_ours(&self, key: &str) -> bool {
-        KEYS.contains(&key) || self.secrets().any(|(name, _)| name == key)
+    pub fn owns_key(&self, key: &str) -> bool {
+        BUNDLE_KEYS.contains(&key) || self.secrets().any(|(name, _)| name == key)
     }
 
     /// Whether `json` is a bundle with the same user and secrets.
     #[must_use]
-    pub fn same_login(&self, json: &SecretString) -> bool {
-        let stored = fields(Some(json));
+    pub fn has_same_login(&self, json: &SecretString) -> bool {
+        let stored = parse_json_object(Some(json));
         let has = |name: &str, text: &str| stored.get(name).and_then(Value::as_str) == Some(text);
         has("username", &self.login.principal)
             && self.login.material.iter().all(|(name, secret)| has(name, secret.expose_secret()))
@@ -183,7 +183,7 @@ impl Bundle {
 }
 
 /// Parses a JSON object. Returns an empty map for anything else.
-pub fn fields(json: Option<&SecretString>) -> Map<String, Value> {
+pub fn parse_json_object(json: Option<&SecretString>) -> Map<String, Value> {
     json.and_then(|json| serde_json::from_str(json.expose_secret()).ok()).unwrap_or_default()
 }
 

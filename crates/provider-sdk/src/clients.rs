@@ -5,7 +5,7 @@ use std::{cmp::Reverse, collections::BTreeMap};
 use crate::LoginActivity;
 
 /// Maximum number of clients that a summary lists by name.
-const SHOWN: usize = 5;
+const MAX_LISTED_CLIENTS: usize = 5;
 
 /// Session counts by application and address.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -32,8 +32,8 @@ impl From<ClientCounts> for LoginActivity {
         }
         let mut clients: Vec<_> = clients.into_iter().collect();
         clients.sort_by_key(|(_, count)| Reverse(*count));
-        let more = clients.len().saturating_sub(SHOWN);
-        let summary = clients.into_iter().take(SHOWN).map(|((application, address), count)| {
+        let more = clients.len().saturating_sub(MAX_LISTED_CLIENTS);
+        let summary = clients.into_iter().take(MAX_LISTED_CLIENTS).map(|((application, address), count)| {
             let sessions = if count == 1 { "session" } else { "sessions" };
             format!("{count} {sessions} of {application} from {address}")
         });

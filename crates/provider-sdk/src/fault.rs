@@ -55,33 +55,33 @@ impl Fault {
     }
 
     /// The response was lost, so the operation may have taken effect.
-    pub fn lost(message: impl Display) -> Self {
+    pub fn response_lost(message: impl Display) -> Self {
         Self { class: FailureClass::Unreachable, message: message.to_string(), effect: Effect::Unknown }
     }
 
     /// Returns the message without its `place: ` prefix, for a text that already names the place.
     #[must_use]
-    pub fn without(&self, place: &str) -> &str {
-        without_place(&self.message, place)
+    pub fn message_without_place(&self, place: &str) -> &str {
+        strip_place_prefix(&self.message, place)
     }
 
     /// Appends advice to the message.
     #[must_use]
-    pub fn advised(mut self, advice: &str) -> Self {
+    pub fn with_advice(mut self, advice: &str) -> Self {
         self.message = format!("{}; {advice}", self.message);
         self
     }
 
     /// Makes the failure retryable.
     #[must_use]
-    pub fn retried(mut self) -> Self {
+    pub fn into_retryable(mut self) -> Self {
         self.class = FailureClass::Retryable;
         self
     }
 
     /// Prefixes the message with `context: `.
     #[must_use]
-    pub fn within(mut self, context: &str) -> Self {
+    pub fn with_context(mut self, context: &str) -> Self {
         self.message = format!("{context}: {}", self.message);
         self
     }
@@ -89,6 +89,6 @@ impl Fault {
 
 /// Strips the `place: ` prefix from a message.
 #[must_use]
-pub fn without_place<'a>(message: &'a str, place: &str) -> &'a str {
+pub fn strip_place_prefix<'a>(message: &'a str, place: &str) -> &'a str {
     message.strip_prefix(place).and_then(|rest| rest.strip_prefix(": ")).unwrap_or(message)
 }

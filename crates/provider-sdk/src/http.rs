@@ -13,9 +13,9 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use guard::{NonPublicAddressError, Reach};
-use proxied::Proxied;
-use proxy::Proxy;
+use guard::{AddressGuard, NonPublicAddressError};
+use proxied::ProxiedClient;
+use proxy::OutboundProxy;
 use reqwest::{Client, Method, RequestBuilder, Response, StatusCode, header::HeaderMap, redirect::Policy};
 use rustls::{
     ClientConfig,
@@ -26,18 +26,18 @@ use zeroize::Zeroizing;
 
 use crate::{
     Fault,
-    outbound::Outbound,
-    tls::{client_config, client_config_as, trusted},
+    outbound::OutboundSettings,
+    tls::{client_config, client_config_with, load_trusted_cas},
 };
 
 /// Maximum response size, in bytes.
-const LONGEST_ANSWER: usize = 4 << 20;
+const MAX_RESPONSE_BYTES: usize = 4 << 20;
 /// Response limit for untrusted URLs, in bytes.
-const LONGEST_FOREIGN_ANSWER: usize = 64 << 10;
+const MAX_UNTRUSTED_RESPONSE_BYTES: usize = 64 << 10;
 /// Idle timeout of tunnels, and of connections to untrusted URLs.
-const KEPT_FOR: Duration = Duration::from_secs(60);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum number of characters of a response that a message quotes.
-const SHOWN: usize = 200;
+const MAX_EXCERPT_CHARS: usize = 200;
 /// Appended to the error about a certificate from an unknown CA.
 pub(crate) const PRIVATE_CA_ADVICE: &str =
     "; trust its private CA with `ca_file` (or a target's `ca_cert`), on a node under `[outbound]`";
@@ -45,16 +45,16 @@ const USER_AGENT: &str = concat!("revolve/", env!("CARGO_PKG_VERSION"));
 
 /// An HTTP client for one target or store, or a guarded client for untrusted URLs.
 #[derive(Clone, Debug)]
-pub struct Http {
+pub struct OutboundHttpClient {
     client: Client,
     /// Where a guarded client may connect.
-    reach: Option<Arc<Reach>>,
-    proxied: Option<Box<Proxied>>,
+    address_guard: Option<Arc<AddressGuard>>,
+    proxied: Option<Box<ProxiedClient>>,
     tls: Arc<ClientConfig>,
-    within: Duration,
+    timeout: Duration,
 }
 
-pub struct Reply {
+pub struct ParsedResponse {
     pub status: StatusCode,
     /// The `Retry-After` header in seconds, if there is one.
     pub retry_after: Option<u64>,
@@ -66,17 +66,17 @@ pub struct Reply {
 }
 
 /// A response with all its headers.
-pub struct Answer {
+pub struct RawResponse {
     pub status: StatusCode,
     pub headers: HeaderMap,
     pub body: Zeroizing<Vec<u8>>,
-    is_whole: bool,
+    is_complete: bool,
 }
 
-impl Http {
+impl OutboundHttpClient {
     /// Creates a client that trusts the CAs in `ca_file`, or else the system's and the node's.
     pub fn new(ca_file: Option<&Path>, time_limit: Duration) -> Result<Self, Fault> {
-        Self::over(client_config(ca_file)?, time_limit)
+        Self::with_tls(client_config(ca_file)?, time_limit)
     }
 
     /// Like `new`, with a client certificate and its key in PEM.
@@ -89,25 +89,36 @@ impl Http {
         let invalid_pem = |_| Fault::permanent("the client certificate or its key is not valid PEM");
         let chain = CertificateDer::pem_slice_iter(certificate.as_bytes()).collect::<Result<_, _>>();
         let key = PrivateKeyDer::from_pem_slice(key.as_bytes()).map_err(invalid_pem)?;
-        Self::over(client_config_as(trusted(ca_file)?, Some((chain.map_err(invalid_pem)?, key)))?, time_limit)
+        Self::with_tls(
+            client_config_with(load_trusted_cas(ca_file)?, Some((chain.map_err(invalid_pem)?, key)))?,
+            time_limit,
+        )
     }
 
-    pub fn over(config: ClientConfig, time_limit: Duration) -> Result<Self, Fault> {
+    pub fn with_tls(config: ClientConfig, time_limit: Duration) -> Result<Self, Fault> {
         Self::build(config, time_limit, None)
     }
 
     /// Creates a client that truncates responses and only connects to addresses that `reach` allows. It connects to
     /// the exact address that it checked, even if DNS changes later.
-    pub fn guarded(reach: Reach, time_limit: Duration) -> Result<Self, Fault> {
+    pub fn guarded(reach: AddressGuard, time_limit: Duration) -> Result<Self, Fault> {
         Self::build(client_config(None)?, time_limit, Some(Arc::new(reach)))
     }
 
     /// Like `guarded`, with a custom TLS configuration.
-    pub fn guarded_over(config: ClientConfig, reach: Reach, time_limit: Duration) -> Result<Self, Fault> {
+    pub fn guarded_with_tls(
+        config: ClientConfig,
+        reach: AddressGuard,
+        time_limit: Duration,
+    ) -> Result<Self, Fault> {
         Self::build(config, time_limit, Some(Arc::new(reach)))
     }
 
-    fn build(config: ClientConfig, time_limit: Duration, reach: Option<Arc<Reach>>) -> Result<Self, Fault> {
+    fn build(
+        config: ClientConfig,
+        time_limit: Duration,
+        reach: Option<Arc<AddressGuard>>,
+    ) -> Result<Self, Fault> {
         let mut builder = Client::builder()
             .tls_backend_preconfigured(config.clone())
             .redirect(Policy::none())
@@ -116,21 +127,25 @@ impl Http {
             .timeout(time_limit)
             .user_agent(USER_AGENT);
         if let Some(reach) = &reach {
-            builder =
-                builder.dns_resolver(Arc::clone(reach)).pool_max_idle_per_host(1).pool_idle_timeout(KEPT_FOR);
+            builder = builder
+                .dns_resolver(Arc::clone(reach))
+                .pool_max_idle_per_host(1)
+                .pool_idle_timeout(IDLE_TIMEOUT);
         }
-        let client = builder.build().map_err(|error| Fault::permanent(chain(&error)))?;
-        let http = Self { client, reach, proxied: None, tls: Arc::new(config), within: time_limit };
-        Ok(match Outbound::installed().proxy.clone() {
-            Some(proxy) => http.through(proxy),
+        let client = builder.build().map_err(|error| Fault::permanent(describe_request_error(&error)))?;
+        let http =
+            Self { client, address_guard: reach, proxied: None, tls: Arc::new(config), timeout: time_limit };
+        Ok(match OutboundSettings::installed().proxy.clone() {
+            Some(proxy) => http.with_proxy(proxy),
             None => http,
         })
     }
 
     /// Sends `https` requests through this proxy instead of the node's.
     #[must_use]
-    pub fn through(self, proxy: impl Into<Arc<Proxy>>) -> Self {
-        let proxied = Proxied::new(proxy.into(), Arc::clone(&self.tls), self.reach.clone(), self.within);
+    pub fn with_proxy(self, proxy: impl Into<Arc<OutboundProxy>>) -> Self {
+        let proxied =
+            ProxiedClient::new(proxy.into(), Arc::clone(&self.tls), self.address_guard.clone(), self.timeout);
         Self { proxied: Some(Box::new(proxied)), ..self }
     }
 
@@ -140,63 +155,75 @@ impl Http {
 
     /// Sends a request and returns the response, whatever its status. A failure has no effect before sending and an
     /// unknown effect afterwards. An oversized response is an error, except that a guarded client truncates it.
-    pub async fn send(&self, request: RequestBuilder) -> Result<Reply, Fault> {
-        let Answer { status, headers, body, .. } = self.exchange(request).await?;
+    pub async fn send(&self, request: RequestBuilder) -> Result<ParsedResponse, Fault> {
+        let RawResponse { status, headers, body, .. } = self.send_raw(request).await?;
         let header = |name: &str| headers.get(name)?.to_str().ok();
-        let retry_after = header("retry-after").and_then(seconds);
+        let retry_after = header("retry-after").and_then(parse_retry_after);
         let date = header("date").and_then(|it| httpdate::parse_http_date(it).ok());
-        let content_type = shortened(header("content-type").unwrap_or("of no type"));
+        let content_type = one_line_excerpt(header("content-type").unwrap_or("of no type"));
         let location = header("location").map(str::to_owned);
-        Ok(Reply { status, retry_after, content_type, location, date, body })
+        Ok(ParsedResponse { status, retry_after, content_type, location, date, body })
     }
 
     /// Like `send`, with all headers.
-    pub async fn exchange(&self, request: RequestBuilder) -> Result<Answer, Fault> {
-        let request = request.build().map_err(|error| Fault::unreachable(chain(&error)))?;
-        if let Some(reach) = &self.reach {
+    pub async fn send_raw(&self, request: RequestBuilder) -> Result<RawResponse, Fault> {
+        let request = request.build().map_err(|error| Fault::unreachable(describe_request_error(&error)))?;
+        if let Some(reach) = &self.address_guard {
             // An IP literal bypasses the resolver.
             reach.check_host(request.url().host_str().unwrap_or_default()).map_err(Fault::rejected)?;
         }
-        let max_bytes = if self.reach.is_some() { LONGEST_FOREIGN_ANSWER } else { LONGEST_ANSWER };
-        let received = match self.proxied.as_ref().filter(|proxied| proxied.carries(request.url())) {
-            Some(proxied) => Box::pin(proxied.exchange(request, max_bytes)).await?,
+        let max_bytes =
+            if self.address_guard.is_some() { MAX_UNTRUSTED_RESPONSE_BYTES } else { MAX_RESPONSE_BYTES };
+        let received = match self.proxied.as_ref().filter(|proxied| proxied.handles(request.url())) {
+            Some(proxied) => Box::pin(proxied.send_raw(request, max_bytes)).await?,
             None => {
                 let response = self.client.execute(request).await.map_err(|error| {
                     let unsent = error.is_connect() || error.is_builder();
-                    let message = chain(&error);
-                    if unsent { Fault::unreachable(message) } else { Fault::lost(message) }
+                    let message = describe_request_error(&error);
+                    if unsent { Fault::unreachable(message) } else { Fault::response_lost(message) }
                 })?;
-                read(response, max_bytes).await?
+                read_response(response, max_bytes).await?
             }
         };
-        if !received.is_whole && self.reach.is_none() {
-            return Err(Fault::lost(format!("the response is larger than {} MiB", LONGEST_ANSWER >> 20)));
+        if !received.is_complete && self.address_guard.is_none() {
+            return Err(Fault::response_lost(format!(
+                "the response is larger than {} MiB",
+                MAX_RESPONSE_BYTES >> 20
+            )));
         }
         Ok(received)
     }
 }
 
 /// Parses `Retry-After`, which is a number of seconds or a date, into seconds from now.
-fn seconds(text: &str) -> Option<u64> {
+fn parse_retry_after(text: &str) -> Option<u64> {
     let until = || httpdate::parse_http_date(text).ok()?.duration_since(SystemTime::now()).ok();
     text.parse().ok().or_else(|| until().map(|span| span.as_secs()))
 }
 
 /// Reads the response, keeping at most `max_bytes` of the body.
-async fn read(mut response: Response, max_bytes: usize) -> Result<Answer, Fault> {
+async fn read_response(mut response: Response, max_bytes: usize) -> Result<RawResponse, Fault> {
     let (mut body, mut is_whole) = (Zeroizing::new(Vec::new()), true);
-    while is_whole && let Some(part) = response.chunk().await.map_err(|error| Fault::lost(chain(&error)))? {
+    while is_whole
+        && let Some(part) =
+            response.chunk().await.map_err(|error| Fault::response_lost(describe_request_error(&error)))?
+    {
         let remaining = max_bytes - body.len();
         body.extend_from_slice(&part[..part.len().min(remaining)]);
         is_whole = part.len() <= remaining;
     }
-    Ok(Answer { status: response.status(), headers: std::mem::take(response.headers_mut()), body, is_whole })
+    Ok(RawResponse {
+        status: response.status(),
+        headers: std::mem::take(response.headers_mut()),
+        body,
+        is_complete: is_whole,
+    })
 }
 
-impl Reply {
+impl ParsedResponse {
     /// Where this response to a request for `url` redirects to, if it is a redirect.
     #[must_use]
-    pub fn redirect_from(&self, url: &str) -> Option<String> {
+    pub fn redirect_target(&self, url: &str) -> Option<String> {
         let location =
             self.location.as_ref().filter(|_| matches!(self.status.as_u16(), 301..=303 | 307 | 308))?;
         Some(reqwest::Url::parse(url).ok()?.join(location).ok()?.into())
@@ -215,8 +242,8 @@ impl Reply {
 
     /// Classifies an error status. Users read `detail`, so it must not contain a secret.
     #[must_use]
-    pub fn fault(&self, detail: &str) -> Fault {
-        let message = format!("HTTP {}: {}", self.status.as_u16(), shortened(detail));
+    pub fn to_fault(&self, detail: &str) -> Fault {
+        let message = format!("HTTP {}: {}", self.status.as_u16(), one_line_excerpt(detail));
         match self.status.as_u16() {
             401 => Fault::wrong_credential(message),
             408 | 409 | 423 | 425 | 429 => Fault::retryable(message),
@@ -267,20 +294,20 @@ pub fn check_url(url: &str) -> Result<(), UrlError> {
 }
 
 /// Normalizes a URL: lower case, no default port, no trailing slash.
-pub fn canonical(url: &str) -> Option<String> {
+pub fn canonical_url(url: &str) -> Option<String> {
     Some(reqwest::Url::parse(url).ok()?.as_str().trim_end_matches('/').to_owned())
 }
 
-pub fn shortened(text: &str) -> String {
+pub fn one_line_excerpt(text: &str) -> String {
     let line = text.split_whitespace().collect::<Vec<_>>().join(" ");
-    match line.char_indices().nth(SHOWN) {
+    match line.char_indices().nth(MAX_EXCERPT_CHARS) {
         Some((end, _)) => format!("{}…", &line[..end]),
         None => line,
     }
 }
 
 /// Formats the error and its causes, without the URL.
-fn chain(error: &reqwest::Error) -> String {
+fn describe_request_error(error: &reqwest::Error) -> String {
     let summary = match error {
         _ if error.is_timeout() => "the request timed out",
         _ if error.is_connect() => "failed to connect",

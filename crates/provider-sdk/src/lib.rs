@@ -3,7 +3,7 @@
 //!
 //! There are three extension points. A [`target::TargetKind`] describes a system whose logins Revolve rotates, and
 //! builds a [`Provider`] for it. A [`store::StoreKind`] describes a system from which applications read secrets. A
-//! [`notify::NotifierKind`] sends notifications. The [`Registry`] lists the kinds that a binary was built with.
+//! [`notify::NotifierKind`] sends notifications. The [`KindRegistry`] lists the kinds that a binary was built with.
 
 pub mod bundle;
 pub mod certificate;
@@ -30,10 +30,10 @@ pub use fault::{Effect, Fault};
 pub use node::NodeSettings;
 pub use preflight::{IssueSeverity, PreflightIssue, Requirements};
 pub use provider::{
-    ClosedSessions, InstallRequest, LoginActivity, Place, PlaceKind, Probe, Provider, RetireRequest, Rights,
-    TEMPORARY_PREFIX, TemporaryUser, Verification,
+    ClosedSessions, InstallRequest, LoginActivity, PlaceKind, Probe, Provider, RetireRequest, RightsByName,
+    TEMPORARY_PREFIX, TargetPlace, TemporaryUser, Verification,
     optional::{AccountControl, Inspector, KeyIssuer, TemporaryUsers, Topology},
 };
-pub use registry::Registry;
+pub use registry::KindRegistry;
 pub use secret::{Login, Material, Password};
-pub use target::{Address, Capabilities, Origin};
+pub use target::{Capabilities, TargetAddress, ValueOrigin};

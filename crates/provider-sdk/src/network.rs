@@ -9,36 +9,37 @@ use std::{
 use tokio::{net::TcpStream, time::timeout};
 
 use crate::{
-    Address,
-    params::{Form, Param, ParamError, Params},
-    tls::Tls,
+    TargetAddress,
+    params::{Param, ParamError, ParamType, Params},
+    tls::TargetTls,
 };
 
-pub const HOST: Param = Param::required("host", Form::Text, "host name or address of the server");
+pub const HOST: Param = Param::required("host", ParamType::Text, "host name or address of the server");
 pub const ADMIN_USER: Param =
-    Param::required("admin_user", Form::Text, "the user that changes other users").harmless();
+    Param::required("admin_user", ParamType::Text, "the user that changes other users").harmless();
 pub const CONNECT_TIMEOUT: Param =
-    Param::default("connect_timeout", Form::Duration, "5s", "timeout for connecting and logging in");
+    Param::default("connect_timeout", ParamType::Duration, "5s", "timeout for connecting and logging in");
 pub const STATEMENT_TIMEOUT: Param =
-    Param::default("statement_timeout", Form::Duration, "15s", "timeout for one request");
+    Param::default("statement_timeout", ParamType::Duration, "15s", "timeout for one request");
 pub const ENDPOINTS: Param = Param::optional(
     "endpoints",
-    Form::Text,
+    ParamType::Text,
     "the target's other servers, as comma-separated `host` or `host:port`",
 );
 pub const CONSUMER_HOST: Param =
-    Param::optional("consumer_host", Form::Text, "host for consumers; defaults to `host`");
+    Param::optional("consumer_host", ParamType::Text, "host for consumers; defaults to `host`");
 pub const CONSUMER_PORT: Param =
-    Param::optional("consumer_port", Form::Port, "port for consumers; defaults to `port`");
+    Param::optional("consumer_port", ParamType::Port, "port for consumers; defaults to `port`");
 pub const MANAGE_SECOND_USER: Param = Param::default(
     "manage_second_user",
-    Form::OneOf(&["false", "true"]),
+    ParamType::OneOf(&["false", "true"]),
     "false",
     "whether Revolve creates and repairs the second of two alternating users, as a copy of the first",
 );
 pub const MANAGE_SECOND_USER_HINT: &str = "with the target parameter `manage_second_user: true`, Revolve creates and repairs the second user itself";
 /// The secret of a kind that is administered with a user name and password.
-pub const PASSWORD: Param = Param::required("password", Form::Text, "password of the administrative user");
+pub const PASSWORD: Param =
+    Param::required("password", ParamType::Text, "password of the administrative user");
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Endpoint {
@@ -58,28 +59,28 @@ impl std::fmt::Display for Endpoint {
 
 /// The values of the shared parameters. Each kind lists the ones that it supports in its description.
 #[derive(Clone, Debug)]
-pub struct Network {
+pub struct NetworkSettings {
     /// `host` and `port`, then `endpoints`.
     pub servers: Vec<Endpoint>,
-    pub tls: Tls,
+    pub tls: TargetTls,
     pub connect_timeout: Duration,
     pub statement_timeout: Duration,
     consumer: Endpoint,
 }
 
-impl Network {
+impl NetworkSettings {
     /// Reads the shared parameters; `port` must have a default.
     pub fn read(params: Params<'_>) -> Result<Self, ParamError> {
         let host = params.required("host")?;
         check_host("host", host)?;
         let port = params.port("port")?.ok_or(ParamError::Missing("port"))?;
-        let tls = Tls::read(params, host)?;
+        let tls = TargetTls::read(params, host)?;
         let consumer_host = params.text("consumer_host")?.unwrap_or(host);
         check_host("consumer_host", consumer_host)?;
         let consumer =
             Endpoint { host: consumer_host.to_owned(), port: params.port("consumer_port")?.unwrap_or(port) };
         let mut servers = vec![Endpoint { host: host.to_owned(), port }];
-        servers.extend(endpoints("endpoints", params.text("endpoints")?, port)?);
+        servers.extend(parse_endpoints("endpoints", params.text("endpoints")?, port)?);
         Ok(Self {
             servers,
             tls,
@@ -91,18 +92,18 @@ impl Network {
 
     /// Where consumers connect.
     #[must_use]
-    pub fn address(&self, engine: &str, database: Option<&str>) -> Address {
+    pub fn consumer_address(&self, engine: &str, database: Option<&str>) -> TargetAddress {
         address(engine, &self.consumer, database)
     }
 
     /// Returns the consumers' endpoint if it is not one of the servers.
     #[must_use]
-    pub fn consumers_elsewhere(&self) -> Option<&Endpoint> {
+    pub fn separate_consumer_endpoint(&self) -> Option<&Endpoint> {
         Some(&self.consumer).filter(|consumer| !self.servers.contains(consumer))
     }
 
     #[must_use]
-    pub fn server(&self, engine: &str, database: Option<&str>) -> Address {
+    pub fn server_address(&self, engine: &str, database: Option<&str>) -> TargetAddress {
         address(engine, &self.servers[0], database)
     }
 
@@ -113,8 +114,8 @@ impl Network {
     }
 }
 
-fn address(engine: &str, endpoint: &Endpoint, database: Option<&str>) -> Address {
-    Address {
+fn address(engine: &str, endpoint: &Endpoint, database: Option<&str>) -> TargetAddress {
+    TargetAddress {
         engine: engine.to_owned(),
         host: Some(endpoint.host.clone()),
         port: Some(endpoint.port),
@@ -132,7 +133,7 @@ pub enum ReachError {
 }
 
 /// Checks that the endpoint accepts connections.
-pub async fn reach(server: &Endpoint, time_limit: Duration) -> Result<(), ReachError> {
+pub async fn check_reachable(server: &Endpoint, time_limit: Duration) -> Result<(), ReachError> {
     match timeout(time_limit, TcpStream::connect((server.host.as_str(), server.port))).await {
         Ok(connected) => connected.map(drop).map_err(ReachError::Io),
         Err(_) => Err(ReachError::Timeout(time_limit)),
@@ -156,7 +157,11 @@ pub fn check_host(name: &'static str, host: &str) -> Result<(), ParamError> {
 }
 
 /// Parses comma-separated `host` or `host:port`. An IPv6 address with a port needs brackets.
-pub fn endpoints(name: &'static str, text: Option<&str>, port: u16) -> Result<Vec<Endpoint>, ParamError> {
+pub fn parse_endpoints(
+    name: &'static str,
+    text: Option<&str>,
+    port: u16,
+) -> Result<Vec<Endpoint>, ParamError> {
     let read = |entry: &str| {
         let entry = entry.trim();
         let (host, port_text) = match entry.rsplit_once(':') {
@@ -183,14 +188,14 @@ pub fn is_loopback(host: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::params::Description;
+    use crate::params::KindDescription;
 
-    static KIND: Description = Description {
+    static KIND: KindDescription = KindDescription {
         name: "kind",
         about: "for tests",
         params: &[
             HOST,
-            Param::default("port", Form::Port, "3306", "TCP port"),
+            Param::default("port", ParamType::Port, "3306", "TCP port"),
             CONNECT_TIMEOUT,
             STATEMENT_TIMEOUT,
             ENDPOINTS,
@@ -201,9 +206,9 @@ mod tests {
         is_open: false,
     };
 
-    fn read(pairs: &[(&str, &str)]) -> Result<Network, ParamError> {
+    fn read(pairs: &[(&str, &str)]) -> Result<NetworkSettings, ParamError> {
         let given = pairs.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
-        Network::read(Params::read(&given, &KIND)?)
+        NetworkSettings::read(Params::read(&given, &KIND)?)
     }
 
     #[test]
@@ -212,10 +217,10 @@ mod tests {
             read(&[("host", "a"), ("endpoints", "b, c:7,[::1]:8,::2"), ("consumer_host", "p")]).unwrap();
         let named: Vec<String> = all.servers.iter().map(ToString::to_string).collect();
         assert_eq!(named, ["a:3306", "b:3306", "c:7", "[::1]:8", "[::2]:3306"]);
-        assert_eq!(all.address("mysql", None).host.as_deref(), Some("p"));
-        assert_eq!(all.consumers_elsewhere().map(ToString::to_string).as_deref(), Some("p:3306"));
-        assert_eq!(read(&[("host", "a")]).unwrap().consumers_elsewhere(), None);
-        assert_eq!(all.server("mysql", None).host.as_deref(), Some("a"));
+        assert_eq!(all.consumer_address("mysql", None).host.as_deref(), Some("p"));
+        assert_eq!(all.separate_consumer_endpoint().map(ToString::to_string).as_deref(), Some("p:3306"));
+        assert_eq!(read(&[("host", "a")]).unwrap().separate_consumer_endpoint(), None);
+        assert_eq!(all.server_address("mysql", None).host.as_deref(), Some("a"));
         for (name, value) in [("host", "a,b"), ("host", "a:1"), ("endpoints", "a,,b"), ("endpoints", "a:x")] {
             let mut pairs = vec![("host", "localhost")];
             pairs.retain(|(known, _)| *known != name);

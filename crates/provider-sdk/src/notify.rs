@@ -9,23 +9,23 @@ use std::{collections::BTreeMap, time::Duration};
 use async_trait::async_trait;
 use tokio::time::timeout;
 
-pub use self::message::{Message, Note, Sender};
+pub use self::message::{FindingNote, NotificationMessage, SenderInfo};
 use crate::{
     Fault, Material,
-    params::{AccessError, Description, Need, ParamError},
+    params::{AccessError, KindDescription, ParamError, Requiredness},
     registry,
-    secret::hide,
+    secret::redact_secrets,
 };
 
 /// The parameters of a notification, by name.
-pub type Params = BTreeMap<String, String>;
+pub type NotifierParams = BTreeMap<String, String>;
 
 /// A kind of notification, such as Slack.
 #[async_trait]
 pub trait NotifierKind: Send + Sync {
-    fn description(&self) -> &'static Description;
+    fn description(&self) -> &'static KindDescription;
 
-    fn check(&self, params: &Params) -> Result<(), ParamError>;
+    fn check(&self, params: &NotifierParams) -> Result<(), ParamError>;
 
     /// Validates the format of the secrets. Errors never quote them.
     fn check_access(&self, _access: &Material) -> Result<(), AccessError> {
@@ -33,28 +33,33 @@ pub trait NotifierKind: Send + Sync {
     }
 
     /// Whether the kind also reports resolved findings.
-    fn tells_end(&self) -> bool {
+    fn reports_resolved(&self) -> bool {
         false
     }
 
     /// Returns how many of the leading notes fit into one message, at least one. The rest need another message.
-    fn takes(&self, message: &Message) -> usize {
+    fn notes_per_message(&self, message: &NotificationMessage) -> usize {
         message.notes.len()
     }
 
     /// Returns the server's response. The message may have arrived despite an error. [`Fault::rejected`] means that a
     /// message with different content might be accepted.
-    async fn send(&self, params: &Params, access: &Material, message: &Message) -> Result<String, Fault>;
+    async fn send(
+        &self,
+        params: &NotifierParams,
+        access: &Material,
+        message: &NotificationMessage,
+    ) -> Result<String, Fault>;
 }
 
 /// Every kind of notification that this binary has.
 #[must_use]
-pub fn kinds() -> Vec<&'static dyn NotifierKind> {
-    registry::kinds(|registry| registry.notifiers)
+pub fn notifier_kinds() -> Vec<&'static dyn NotifierKind> {
+    registry::collect_kinds(|registry| registry.notifiers)
 }
 
-pub fn kind(name: &str) -> Result<&'static dyn NotifierKind, ParamError> {
-    registry::find_by_name(&kinds(), name, NotifierKind::description)
+pub fn find_notifier_kind(name: &str) -> Result<&'static dyn NotifierKind, ParamError> {
+    registry::find_by_name(&notifier_kinds(), name, NotifierKind::description)
 }
 
 /// Checks that a declaration has all the secrets that the kind requires, and no unknown ones. Errors never quote them.
@@ -63,7 +68,8 @@ pub fn check_access(kind: &dyn NotifierKind, access: &Material) -> Result<(), Ac
     let names = access.iter().map(|(name, _)| name);
     description.check_access(names)?;
     let is_missing = |name: &str| access.get(name).trim().is_empty();
-    let missing = description.access.iter().find(|it| it.need == Need::Required && is_missing(it.name));
+    let missing =
+        description.access.iter().find(|it| it.requiredness == Requiredness::Required && is_missing(it.name));
     match missing {
         Some(missing) => Err(AccessError::Missing { name: missing.name, help: missing.help }),
         None => kind.check_access(access),
@@ -74,16 +80,17 @@ pub fn check_access(kind: &dyn NotifierKind, access: &Material) -> Result<(), Ac
 /// arrived despite an error.
 pub async fn send(
     kind: &dyn NotifierKind,
-    params: &Params,
+    params: &NotifierParams,
     access: &Material,
-    message: &Message,
+    message: &NotificationMessage,
     time_limit: Duration,
 ) -> Result<String, Fault> {
     let sent = timeout(time_limit, kind.send(params, access, message)).await;
-    let sent = sent.unwrap_or_else(|_| Err(Fault::lost(format!("no response within {time_limit:?}"))));
+    let sent =
+        sent.unwrap_or_else(|_| Err(Fault::response_lost(format!("no response within {time_limit:?}"))));
     match sent {
-        Ok(response) => Ok(hide(&response, [access])),
-        Err(fault) => Err(Fault { message: hide(&fault.message, [access]), ..fault }),
+        Ok(response) => Ok(redact_secrets(&response, [access])),
+        Err(fault) => Err(Fault { message: redact_secrets(&fault.message, [access]), ..fault }),
     }
 }
 

@@ -5,24 +5,24 @@ use std::{
     sync::{Arc, LazyLock, PoisonError, RwLock},
 };
 
-use crate::{Fault, http::proxy::Proxy, tls::trusted};
+use crate::{Fault, http::proxy::OutboundProxy, tls::load_trusted_cas};
 
-static INSTALLED: LazyLock<RwLock<Arc<Outbound>>> = LazyLock::new(RwLock::default);
+static INSTALLED: LazyLock<RwLock<Arc<OutboundSettings>>> = LazyLock::new(RwLock::default);
 
 #[derive(Debug, Default)]
-pub struct Outbound {
-    pub proxy: Option<Arc<Proxy>>,
+pub struct OutboundSettings {
+    pub proxy: Option<Arc<OutboundProxy>>,
     /// CA certificates that are trusted in addition to the system's.
     pub ca_file: Option<PathBuf>,
     /// The dashboard's URL, for links in notifications.
     pub dashboard_url: Option<String>,
 }
 
-impl Outbound {
+impl OutboundSettings {
     /// Checks that the CA file and the proxy's password file can be used.
     pub fn check(&self) -> Result<(), Fault> {
         if let Some(file) = &self.ca_file {
-            trusted(Some(file))?;
+            load_trusted_cas(Some(file))?;
         }
         self.proxy.as_ref().map_or(Ok(()), |proxy| proxy.check())
     }

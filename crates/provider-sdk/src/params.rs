@@ -8,7 +8,7 @@ use serde::{Serialize, Serializer, ser::SerializeStruct as _};
 use crate::http::UrlError;
 
 /// Substrings that suggest that a parameter holds a secret.
-const SECRETIVE: [&str; 13] = [
+const SECRET_NAME_PARTS: [&str; 13] = [
     "password",
     "passwd",
     "passphrase",
@@ -27,7 +27,7 @@ const SECRETIVE: [&str; 13] = [
 /// Describes a kind of target, store or notifier, for display and validation.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Description {
+pub struct KindDescription {
     pub name: &'static str,
     /// A one-line summary.
     pub about: &'static str,
@@ -42,15 +42,15 @@ pub struct Description {
 #[derive(Debug)]
 pub struct Param {
     pub name: &'static str,
-    pub form: Form,
-    pub need: Need,
+    pub param_type: ParamType,
+    pub requiredness: Requiredness,
     pub help: &'static str,
     /// True if changing the parameter cannot send a secret to another destination. False by default.
     pub is_harmless: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Form {
+pub enum ParamType {
     Text,
     Port,
     /// A number from 1 to this maximum.
@@ -63,7 +63,7 @@ pub enum Form {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Need {
+pub enum Requiredness {
     Required,
     Optional,
     Default(&'static str),
@@ -73,18 +73,18 @@ impl Serialize for Param {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let mut param = serializer.serialize_struct("Param", 5)?;
         param.serialize_field("name", self.name)?;
-        param.serialize_field("form", &self.form.to_string())?;
-        param.serialize_field("required", &(self.need == Need::Required))?;
-        match self.need {
-            Need::Default(value) => param.serialize_field("default", value)?,
-            Need::Required | Need::Optional => param.skip_field("default")?,
+        param.serialize_field("form", &self.param_type.to_string())?;
+        param.serialize_field("required", &(self.requiredness == Requiredness::Required))?;
+        match self.requiredness {
+            Requiredness::Default(value) => param.serialize_field("default", value)?,
+            Requiredness::Required | Requiredness::Optional => param.skip_field("default")?,
         }
         param.serialize_field("help", self.help)?;
         param.end()
     }
 }
 
-impl fmt::Display for Form {
+impl fmt::Display for ParamType {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Text => f.write_str("text"),
@@ -98,16 +98,21 @@ impl fmt::Display for Form {
 }
 
 impl Param {
-    pub const fn required(name: &'static str, form: Form, help: &'static str) -> Self {
-        Self { name, form, need: Need::Required, help, is_harmless: false }
+    pub const fn required(name: &'static str, form: ParamType, help: &'static str) -> Self {
+        Self { name, param_type: form, requiredness: Requiredness::Required, help, is_harmless: false }
     }
 
-    pub const fn optional(name: &'static str, form: Form, help: &'static str) -> Self {
-        Self { name, form, need: Need::Optional, help, is_harmless: false }
+    pub const fn optional(name: &'static str, form: ParamType, help: &'static str) -> Self {
+        Self { name, param_type: form, requiredness: Requiredness::Optional, help, is_harmless: false }
     }
 
-    pub const fn default(name: &'static str, form: Form, value: &'static str, help: &'static str) -> Self {
-        Self { name, form, need: Need::Default(value), help, is_harmless: false }
+    pub const fn default(
+        name: &'static str,
+        form: ParamType,
+        value: &'static str,
+        help: &'static str,
+    ) -> Self {
+        Self { name, param_type: form, requiredness: Requiredness::Default(value), help, is_harmless: false }
     }
 
     /// Marks a parameter that cannot redirect a secret, so anyone who may apply the resource may change it.
@@ -116,8 +121,8 @@ impl Param {
         self
     }
 
-    const fn steers(&self) -> bool {
-        !self.is_harmless && !matches!(self.form, Form::Count(_) | Form::Duration)
+    const fn can_redirect_secrets(&self) -> bool {
+        !self.is_harmless && !matches!(self.param_type, ParamType::Count(_) | ParamType::Duration)
     }
 }
 
@@ -163,38 +168,38 @@ pub enum AccessError {
     Url { name: &'static str, error: UrlError },
 }
 
-impl Description {
+impl KindDescription {
     /// Whether the kind requires at least one secret.
     #[must_use]
     pub fn needs_access(&self) -> bool {
-        self.access.iter().any(|secret| secret.need == Need::Required)
+        self.access.iter().any(|secret| secret.requiredness == Requiredness::Required)
     }
 
     /// Returns the first parameter that differs between `old` and `new` and could send secrets to another destination.
     #[must_use]
-    pub fn steered<'a>(
+    pub fn redirecting_change<'a>(
         &'a self,
         old: &'a BTreeMap<String, String>,
         new: &'a BTreeMap<String, String>,
     ) -> Option<&'a str> {
         let names = old.keys().chain(new.keys()).map(String::as_str);
-        names.filter(|name| self.value(old, name) != self.value(new, name)).find(|name| {
+        names.filter(|name| self.effective_value(old, name) != self.effective_value(new, name)).find(|name| {
             let described = self.params.iter().find(|param| param.name == *name);
-            described.is_none_or(Param::steers)
+            described.is_none_or(Param::can_redirect_secrets)
         })
     }
 
-    fn value<'a>(&self, given: &'a BTreeMap<String, String>, name: &str) -> Option<&'a str> {
+    fn effective_value<'a>(&self, given: &'a BTreeMap<String, String>, name: &str) -> Option<&'a str> {
         let default = || {
             let described = self.params.iter().find(|param| param.name == name)?;
-            if let Need::Default(value) = described.need { Some(value) } else { None }
+            if let Requiredness::Default(value) = described.requiredness { Some(value) } else { None }
         };
         given.get(name).map(|value| value.trim()).or_else(default)
     }
 
     /// Whether the kind falls back to the node's ambient credentials: its secrets are optional, and none was given.
     #[must_use]
-    pub fn is_borrowed(&self, has_access: bool) -> bool {
+    pub fn uses_ambient_credentials(&self, has_access: bool) -> bool {
         !has_access && !self.access.is_empty() && !self.needs_access()
     }
 
@@ -212,16 +217,19 @@ impl Description {
 /// The parameters of one target or store, read by name.
 #[derive(Clone, Copy, Debug)]
 pub struct Params<'a> {
-    given: &'a BTreeMap<String, String>,
-    described: &'static [Param],
+    values: &'a BTreeMap<String, String>,
+    definitions: &'static [Param],
 }
 
 impl<'a> Params<'a> {
     /// Rejects the first unknown parameter.
-    pub fn read(given: &'a BTreeMap<String, String>, kind: &'static Description) -> Result<Self, ParamError> {
+    pub fn read(
+        given: &'a BTreeMap<String, String>,
+        kind: &'static KindDescription,
+    ) -> Result<Self, ParamError> {
         let is_known = |name: &str| kind.params.iter().any(|param| param.name == name);
         for (name, value) in given.iter().filter(|(name, _)| !is_known(name)) {
-            if is_secretive(name) || carries_login(value) {
+            if looks_like_secret_name(name) || is_url_with_password(value) {
                 return Err(ParamError::Secret(name.clone()));
             }
             if !kind.is_open {
@@ -229,19 +237,19 @@ impl<'a> Params<'a> {
                 return Err(ParamError::Unknown { name: name.clone(), known: known.join(", ") });
             }
         }
-        Ok(Self { given, described: kind.params })
+        Ok(Self { values: given, definitions: kind.params })
     }
 
     /// Returns the value or its default. Fails if it is empty, contains a NUL, or is required and missing.
     pub fn text(self, name: &'static str) -> Result<Option<&'a str>, ParamError> {
-        let need = self.described.iter().find(|param| param.name == name).map(|param| param.need);
-        match (self.given.get(name).map(|value| value.trim()), need) {
+        let need = self.definitions.iter().find(|param| param.name == name).map(|param| param.requiredness);
+        match (self.values.get(name).map(|value| value.trim()), need) {
             (Some(""), _) => Err(ParamError::invalid(name, "it is empty")),
             (Some(value), _) if value.contains('\0') => Err(ParamError::invalid(name, "it contains a NUL")),
             (Some(value), _) => Ok(Some(value)),
-            (None, Some(Need::Default(value))) => Ok(Some(value)),
-            (None, Some(Need::Required)) => Err(ParamError::Missing(name)),
-            (None, Some(Need::Optional) | None) => Ok(None),
+            (None, Some(Requiredness::Default(value))) => Ok(Some(value)),
+            (None, Some(Requiredness::Required)) => Err(ParamError::Missing(name)),
+            (None, Some(Requiredness::Optional) | None) => Ok(None),
         }
     }
 
@@ -257,10 +265,10 @@ impl<'a> Params<'a> {
         self.text(name)?.map(read).transpose()
     }
 
-    /// Reads a number from 1 to the maximum of its [`Form::Count`].
+    /// Reads a number from 1 to the maximum of its [`ParamType::Count`].
     pub fn count(self, name: &'static str) -> Result<usize, ParamError> {
-        let form = self.described.iter().find(|param| param.name == name).map(|param| param.form);
-        let max = if let Some(Form::Count(max)) = form { max } else { usize::MAX };
+        let form = self.definitions.iter().find(|param| param.name == name).map(|param| param.param_type);
+        let max = if let Some(ParamType::Count(max)) = form { max } else { usize::MAX };
         let text = self.required(name)?;
         match text.parse() {
             Ok(count) if (1..=max).contains(&count) => Ok(count),
@@ -281,13 +289,13 @@ impl<'a> Params<'a> {
 
     /// Reads a parameter whose choices are `false` and `true`.
     pub fn flag(self, name: &'static str) -> Result<bool, ParamError> {
-        Ok(self.word(name)? == Some("true"))
+        Ok(self.choice(name)? == Some("true"))
     }
 
-    /// Reads a parameter that must be one of the choices of its [`Form::OneOf`].
-    pub fn word(self, name: &'static str) -> Result<Option<&'a str>, ParamError> {
-        let form = self.described.iter().find(|param| param.name == name).map(|param| param.form);
-        let choices = if let Some(Form::OneOf(choices)) = form { choices } else { &[] };
+    /// Reads a parameter that must be one of the choices of its [`ParamType::OneOf`].
+    pub fn choice(self, name: &'static str) -> Result<Option<&'a str>, ParamError> {
+        let form = self.definitions.iter().find(|param| param.name == name).map(|param| param.param_type);
+        let choices = if let Some(ParamType::OneOf(choices)) = form { choices } else { &[] };
         match self.text(name)? {
             Some(word) if !choices.contains(&word) => {
                 Err(ParamError::invalid(name, format!("`{word}` is not one of {}", choices.join(", "))))
@@ -298,13 +306,13 @@ impl<'a> Params<'a> {
 }
 
 /// Whether the name suggests a secret.
-pub fn is_secretive(name: &str) -> bool {
+pub fn looks_like_secret_name(name: &str) -> bool {
     let name = name.to_lowercase().replace('-', "_");
-    name.ends_with("pass") || SECRETIVE.iter().any(|part| name.contains(part))
+    name.ends_with("pass") || SECRET_NAME_PARTS.iter().any(|part| name.contains(part))
 }
 
 /// Whether `value` is a URL with a password, such as `https://user:password@host`.
-fn carries_login(value: &str) -> bool {
+fn is_url_with_password(value: &str) -> bool {
     let authority = value.split_once("://").and_then(|(_, rest)| rest.split(['/', '?', '#']).next());
     authority.and_then(|authority| authority.rsplit_once('@')).is_some_and(|(login, _)| login.contains(':'))
 }
@@ -313,15 +321,15 @@ fn carries_login(value: &str) -> bool {
 mod tests {
     use super::*;
 
-    static KIND: Description = Description {
+    static KIND: KindDescription = KindDescription {
         name: "kind",
         about: "for tests",
         params: &[
-            Param::required("host", Form::Text, "where it is"),
-            Param::default("port", Form::Port, "5432", "its port"),
-            Param::default("wait", Form::Duration, "5s", "how long"),
-            Param::default("many", Form::Count(9), "4", "how many"),
-            Param::optional("mode", Form::OneOf(&["soft", "hard"]), "how"),
+            Param::required("host", ParamType::Text, "where it is"),
+            Param::default("port", ParamType::Port, "5432", "its port"),
+            Param::default("wait", ParamType::Duration, "5s", "how long"),
+            Param::default("many", ParamType::Count(9), "4", "how many"),
+            Param::optional("mode", ParamType::OneOf(&["soft", "hard"]), "how"),
         ],
         access: &[],
         is_open: false,
@@ -352,13 +360,13 @@ mod tests {
         let good = given(&[("host", " db "), ("many", "9"), ("mode", "hard")]);
         let params = Params::read(&good, &KIND).unwrap();
         assert_eq!((params.required("host"), params.port("port")), (Ok("db"), Ok(Some(5432))));
-        assert_eq!((params.count("many"), params.word("mode")), (Ok(9), Ok(Some("hard"))));
+        assert_eq!((params.count("many"), params.choice("mode")), (Ok(9), Ok(Some("hard"))));
         assert_eq!(params.duration("wait"), Ok(Duration::from_secs(5)));
         let bad = given(&[("port", "0"), ("wait", "1h"), ("many", "10"), ("mode", "so"), ("host", "")]);
         let params = Params::read(&bad, &KIND).unwrap();
         assert!(params.port("port").is_err() && params.duration("wait").is_err());
         assert!(
-            params.count("many").is_err() && params.word("mode").is_err() && params.text("host").is_err()
+            params.count("many").is_err() && params.choice("mode").is_err() && params.text("host").is_err()
         );
         assert_eq!(Params::read(&given(&[]), &KIND).unwrap().text("host"), Err(ParamError::Missing("host")));
     }
@@ -366,8 +374,8 @@ mod tests {
     #[test]
     fn an_explicit_default_value_is_not_a_change() {
         let written = BTreeMap::from([("port".to_owned(), " 5432".to_owned())]);
-        assert_eq!(KIND.steered(&BTreeMap::new(), &written), None);
+        assert_eq!(KIND.redirecting_change(&BTreeMap::new(), &written), None);
         let unknown = BTreeMap::from([("further".to_owned(), "x".to_owned())]);
-        assert_eq!(KIND.steered(&BTreeMap::new(), &unknown), Some("further"));
+        assert_eq!(KIND.redirecting_change(&BTreeMap::new(), &unknown), Some("further"));
     }
 }

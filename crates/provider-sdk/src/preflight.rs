@@ -82,7 +82,7 @@ impl PreflightIssue {
 }
 
 /// Fails if any issue is more than a notice. The error lists them with their fixes.
-pub fn pass(issues: &[PreflightIssue]) -> Result<(), Fault> {
+pub fn fail_if_blocking(issues: &[PreflightIssue]) -> Result<(), Fault> {
     let blocking: Vec<&PreflightIssue> =
         issues.iter().filter(|issue| issue.severity > IssueSeverity::Notice).collect();
     if blocking.is_empty() {
@@ -101,13 +101,13 @@ mod tests {
 
     #[test]
     fn one_message_lists_every_blocking_issue_and_its_fix() {
-        assert_eq!(pass(&[PreflightIssue::notice("worth knowing")]), Ok(()));
+        assert_eq!(fail_if_blocking(&[PreflightIssue::notice("worth knowing")]), Ok(()));
         let both = [
             PreflightIssue::missing("`r` may not change `a`", "GRANT a TO r"),
             PreflightIssue::notice("worth knowing"),
             PreflightIssue::missing("`r` may not change `b`", "GRANT b TO r"),
         ];
-        let fault = pass(&both).unwrap_err();
+        let fault = fail_if_blocking(&both).unwrap_err();
         assert_eq!(
             fault.message,
             "`r` may not change `a`; `r` may not change `b`; run: GRANT a TO r; GRANT b TO r"

@@ -9,22 +9,22 @@ use std::collections::{BTreeMap, BTreeSet};
 use async_trait::async_trait;
 use model::{
     process::attempt::Liveness,
-    resource::{permissions::Permissions, target::SecretPolicy},
+    resource::{permissions::LeasePermissions, target::SecretPolicy},
     time::Time,
 };
 use serde::{Deserialize, Serialize};
 
 use self::optional::{AccountControl, Inspector, KeyIssuer, TemporaryUsers, Topology, Unsupported};
-use crate::{Fault, Login, Password, PreflightIssue, Requirements, preflight::pass};
+use crate::{Fault, Login, Password, PreflightIssue, Requirements, preflight::fail_if_blocking};
 
 /// Consecutive logins, each on a new connection, that must succeed before a version counts as verified.
-const VERIFICATIONS: u32 = 2;
+const VERIFY_LOGIN_COUNT: u32 = 2;
 
 /// The prefix of temporary users' names. A user without it is never removed.
 pub const TEMPORARY_PREFIX: &str = "revolve_bg_";
 
 /// The prefix of the message of [`Probe::lagging`].
-const LAGGING: &str = "the change has not been replicated there yet";
+const LAGGING_PREFIX: &str = "the change has not been replicated there yet";
 
 /// The result of a login attempt.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -46,12 +46,12 @@ impl Probe {
     /// nodes and workers of the previous release could not deserialize it.
     #[must_use]
     pub fn lagging(reason: &str) -> Self {
-        Self::Unknown(Fault::unreachable(format!("{LAGGING}: {reason}")))
+        Self::Unknown(Fault::unreachable(format!("{LAGGING_PREFIX}: {reason}")))
     }
 
     #[must_use]
     pub fn is_lagging(&self) -> bool {
-        matches!(self, Self::Unknown(fault) if fault.message.starts_with(LAGGING))
+        matches!(self, Self::Unknown(fault) if fault.message.starts_with(LAGGING_PREFIX))
     }
 
     #[must_use]
@@ -66,7 +66,7 @@ impl Probe {
 
 /// Where logins of a target are accepted: a server, an account, or the address that consumers are given.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Place {
+pub struct TargetPlace {
     /// The display name, such as `db-2:5432` or `app@10.%`. [`Topology::probe_everywhere`] uses the same names.
     pub name: String,
     pub kind: PlaceKind,
@@ -110,7 +110,7 @@ pub struct InstallRequest<'a> {
 impl<'a> InstallRequest<'a> {
     /// A request for an account without a known current value.
     #[must_use]
-    pub const fn first(login: &'a Login) -> Self {
+    pub const fn initial(login: &'a Login) -> Self {
         Self { login, current: None, needed_until: Time(0), is_urgent: false, overlaps: false }
     }
 }
@@ -138,8 +138,8 @@ pub struct ClosedSessions {
 }
 
 impl ClosedSessions {
-    pub fn miss(&mut self, place: String, fault: &Fault) {
-        let reason = fault.without(&place).to_owned();
+    pub fn record_missed(&mut self, place: String, fault: &Fault) {
+        let reason = fault.message_without_place(&place).to_owned();
         self.missed.push((place, reason));
     }
 }
@@ -151,7 +151,7 @@ impl FromIterator<(String, Result<u64, Fault>)> for ClosedSessions {
         for (place, result) in results {
             match result {
                 Ok(count) => all.count += count,
-                Err(fault) => all.miss(place, &fault),
+                Err(fault) => all.record_missed(place, &fault),
             }
         }
         all
@@ -178,7 +178,7 @@ pub enum LoginActivity {
 }
 
 /// The privileges of users and roles, by name. Each string is one privilege, and never contains a password hash.
-pub type Rights = BTreeMap<String, BTreeSet<String>>;
+pub type RightsByName = BTreeMap<String, BTreeSet<String>>;
 
 /// A request to retire a login or to close its sessions.
 #[derive(Clone, Copy, Debug)]
@@ -197,7 +197,7 @@ pub struct TemporaryUser {
     /// The role that the user becomes a member of, unless `may` is set.
     pub role: String,
     /// The user's exact permissions, instead of a role.
-    pub may: Option<Permissions>,
+    pub may: Option<LeasePermissions>,
     /// The target itself refuses the login from then on, as a second safeguard.
     pub valid_until: Time,
 }
@@ -225,7 +225,7 @@ pub trait Provider: Send + Sync {
     /// Runs at the start of an install, and fails if a requirement is not met. It changes no login, but may prepare an
     /// idle user if the target's declaration allows that.
     async fn preflight(&self, requirements: Requirements<'_>) -> Result<(), Fault> {
-        pass(&self.check(requirements).await?)
+        fail_if_blocking(&self.check(requirements).await?)
     }
 
     /// Proves that `login` is accepted and that a wrong password is not.
@@ -257,7 +257,7 @@ pub trait Provider: Send + Sync {
 
 /// The operations of [`Topology`] for any target. One that has no topology is a single place without a name.
 impl dyn Provider + '_ {
-    pub async fn places(&self) -> Result<Vec<Place>, Fault> {
+    pub async fn places(&self) -> Result<Vec<TargetPlace>, Fault> {
         match self.topology() {
             Some(topology) => topology.places().await,
             None => Ok(Vec::new()),
@@ -288,7 +288,7 @@ impl dyn Provider + '_ {
 }
 
 /// Concatenates the lists that several servers returned. Fails only if all servers failed.
-pub fn from_all_that_answer<T>(
+pub fn merge_server_lists<T>(
     responses: impl IntoIterator<Item = Result<Vec<T>, Fault>>,
 ) -> Result<Vec<T>, Fault> {
     let (lists, faults): (Vec<_>, Vec<_>) = responses.into_iter().partition(Result::is_ok);
@@ -298,7 +298,7 @@ pub fn from_all_that_answer<T>(
     }
 }
 
-pub(crate) fn unknown_password() -> Fault {
+pub(crate) fn unknown_password_fault() -> Fault {
     Fault::permanent("this target can only revoke passwords that Revolve knows")
 }
 
@@ -315,7 +315,7 @@ pub async fn close_user(provider: &dyn Provider, stand_in: &Login, is_admin: boo
 pub async fn verify<P: Provider + ?Sized>(provider: &P, login: &Login) -> Result<String, Fault> {
     let name = &login.principal;
     // A temporary user has no earlier password that a server might still be using.
-    let times = if name.starts_with(TEMPORARY_PREFIX) { 1 } else { VERIFICATIONS };
+    let times = if name.starts_with(TEMPORARY_PREFIX) { 1 } else { VERIFY_LOGIN_COUNT };
     let mut no_session_reason = None;
     for _ in 0..times {
         match provider.probe(login).await {
@@ -329,7 +329,7 @@ pub async fn verify<P: Provider + ?Sized>(provider: &P, login: &Login) -> Result
             }
         }
     }
-    refuses_any_password(provider, login).await?;
+    check_wrong_password_refused(provider, login).await?;
     Ok(match no_session_reason {
         None if times == 1 => format!("`{name}` logged in; a wrong password was refused"),
         None => format!("`{name}` logged in {times} times; a wrong password was refused"),
@@ -340,9 +340,13 @@ pub async fn verify<P: Provider + ?Sized>(provider: &P, login: &Login) -> Result
 }
 
 /// Checks that the target rejects a wrong password.
-pub async fn refuses_any_password<P: Provider + ?Sized>(provider: &P, login: &Login) -> Result<(), Fault> {
+pub async fn check_wrong_password_refused<P: Provider + ?Sized>(
+    provider: &P,
+    login: &Login,
+) -> Result<(), Fault> {
     let name = &login.principal;
-    let wrong = Login::new(name, login.material.altered(&Password::generate(&SecretPolicy::default())));
+    let wrong =
+        Login::new(name, login.material.with_all_replaced(&Password::generate(&SecretPolicy::default())));
     match provider.probe(&wrong).await {
         Probe::Refused(_) => Ok(()),
         Probe::Live | Probe::Admitted(_) => Err(Fault::permanent(format!(

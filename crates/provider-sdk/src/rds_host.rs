@@ -2,13 +2,13 @@
 
 /// Whether `host` is an endpoint of RDS Proxy.
 pub fn is_rds_proxy(host: &str) -> bool {
-    split(host).is_some_and(|(id, _)| id.starts_with("proxy-"))
+    split_rds_host(host).is_some_and(|(id, _)| id.starts_with("proxy-"))
 }
 
 /// The host name of an instance, derived from another endpoint of its cluster. A global endpoint does not name the
 /// region.
 pub fn instance_host(endpoint: &str, instance: &str) -> Option<String> {
-    let (id, domain) = split(endpoint).filter(|(id, _)| !id.starts_with("global-"))?;
+    let (id, domain) = split_rds_host(endpoint).filter(|(id, _)| !id.starts_with("global-"))?;
     // The part after a prefix such as `cluster-ro-` or `proxy-` is the same for all endpoints of an account in a
     // region.
     Some(format!("{instance}.{}.{domain}", id.rsplit('-').next()?))
@@ -16,7 +16,7 @@ pub fn instance_host(endpoint: &str, instance: &str) -> Option<String> {
 
 /// Splits `NAME.ID.REGION.rds.amazonaws.com[.cn]` or `NAME.ID.rds.REGION.amazonaws.com[.cn]` into `ID` and what follows
 /// it.
-fn split(host: &str) -> Option<(String, String)> {
+fn split_rds_host(host: &str) -> Option<(String, String)> {
     let host = host.trim().trim_end_matches('.').to_ascii_lowercase();
     let suffix = ["amazonaws.com", "amazonaws.com.cn"].into_iter().find(|it| host.ends_with(it))?;
     let labels: Vec<&str> = host.strip_suffix(suffix)?.strip_suffix('.')?.split('.').collect();

@@ -2,29 +2,29 @@
 
 use crate::{
     notify,
-    params::{Description, ParamError},
+    params::{KindDescription, ParamError},
     store, target,
 };
 
 /// A list of kinds. The `providers` crate submits one with [`inventory::submit`]. Every binary that links that crate
 /// thereby has its kinds, and the crates that look kinds up are not recompiled when a provider changes.
-pub struct Registry {
+pub struct KindRegistry {
     pub targets: &'static [&'static dyn target::TargetKind],
     pub stores: &'static [&'static dyn store::StoreKind],
     pub notifiers: &'static [&'static dyn notify::NotifierKind],
 }
 
-inventory::collect!(Registry);
+inventory::collect!(KindRegistry);
 
 /// Collects the target, store or notifier kinds, as selected by `list`, from every submitted registry.
-pub(crate) fn kinds<K: ?Sized>(list: fn(&Registry) -> &'static [&'static K]) -> Vec<&'static K> {
-    inventory::iter::<Registry>().flat_map(list).copied().collect()
+pub(crate) fn collect_kinds<K: ?Sized>(list: fn(&KindRegistry) -> &'static [&'static K]) -> Vec<&'static K> {
+    inventory::iter::<KindRegistry>().flat_map(list).copied().collect()
 }
 
 pub(crate) fn find_by_name<K: ?Sized>(
     kinds: &[&'static K],
     name: &str,
-    describe: fn(&K) -> &'static Description,
+    describe: fn(&K) -> &'static KindDescription,
 ) -> Result<&'static K, ParamError> {
     kinds.iter().copied().find(|kind| describe(kind).name == name).ok_or_else(|| ParamError::UnknownKind {
         given: name.to_owned(),

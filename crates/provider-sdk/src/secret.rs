@@ -9,7 +9,7 @@ use secrecy::{ExposeSecret, SecretString};
 /// The name of the password field, which nearly every [`Material`] has.
 pub const PASSWORD: &str = "password";
 /// Prefixes the serialized form of a [`Material`] that is more than a password.
-const MARK: char = '\u{1}';
+const JSON_MARKER: char = '\u{1}';
 
 /// The named secrets of a version, or of a target's administrative credentials. The provider defines the names.
 #[derive(Clone, Debug, Default)]
@@ -38,8 +38,10 @@ impl Material {
     /// Serializes the secrets for sealing. A single password is stored as it is, which every release can read.
     #[must_use]
     pub fn to_text(&self) -> SecretString {
-        let only_password =
-            self.0.get(PASSWORD).filter(|it| self.0.len() == 1 && !it.expose_secret().starts_with(MARK));
+        let only_password = self
+            .0
+            .get(PASSWORD)
+            .filter(|it| self.0.len() == 1 && !it.expose_secret().starts_with(JSON_MARKER));
         if let Some(password) = only_password {
             return password.clone();
         }
@@ -47,8 +49,8 @@ impl Material {
             self.0.iter().map(|(name, secret)| (name.as_str(), secret.expose_secret())).collect();
         let json =
             zeroize::Zeroizing::new(serde_json::to_string(&fields).expect("strings can be written as JSON"));
-        let mut text = String::with_capacity(json.len() + MARK.len_utf8());
-        text.push(MARK);
+        let mut text = String::with_capacity(json.len() + JSON_MARKER.len_utf8());
+        text.push(JSON_MARKER);
         text.push_str(&json);
         text.into()
     }
@@ -56,7 +58,7 @@ impl Material {
     /// Parses the output of [`Self::to_text`].
     #[must_use]
     pub fn from_text(text: SecretString) -> Self {
-        let fields = text.expose_secret().strip_prefix(MARK).map(serde_json::from_str);
+        let fields = text.expose_secret().strip_prefix(JSON_MARKER).map(serde_json::from_str);
         match fields {
             Some(Ok(fields)) => Self(fields),
             Some(Err(_)) | None => text.into(),
@@ -65,7 +67,7 @@ impl Material {
 
     /// Returns a copy with every secret replaced by `other`, to test that a target rejects wrong secrets.
     #[must_use]
-    pub fn altered(&self, other: &Password) -> Self {
+    pub fn with_all_replaced(&self, other: &Password) -> Self {
         Self(self.0.keys().map(|name| (name.clone(), other.as_secret().clone())).collect())
     }
 }
@@ -151,7 +153,7 @@ pub fn contains_name_part(password: &str, name: &str) -> bool {
 }
 
 /// Redacts these secrets from `text`: a server's response may echo its input.
-pub fn hide<'a>(text: &str, materials: impl IntoIterator<Item = &'a Material>) -> String {
+pub fn redact_secrets<'a>(text: &str, materials: impl IntoIterator<Item = &'a Material>) -> String {
     let secrets = materials.into_iter().flat_map(Material::iter).map(|(_, secret)| secret.expose_secret());
     secrets
         .filter(|secret| !secret.is_empty())

@@ -1,7 +1,7 @@
 //! Builds shell commands for users to paste.
 
 /// Quotes one argument if it needs quoting.
-pub fn quoted(text: &str) -> String {
+pub fn shell_quote(text: &str) -> String {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_./:=,@%".contains(c);
     if !text.is_empty() && text.chars().all(is_plain) {
         return text.to_owned();
@@ -16,9 +16,9 @@ mod tests {
     #[test]
     fn shell_metacharacters_are_quoted() {
         assert_eq!(
-            (quoted("orders_a"), quoted(""), quoted(".*")),
+            (shell_quote("orders_a"), shell_quote(""), shell_quote(".*")),
             ("orders_a".into(), "''".into(), "'.*'".into())
         );
-        assert_eq!(quoted("a'; reboot"), r"'a'\''; reboot'");
+        assert_eq!(shell_quote("a'; reboot"), r"'a'\''; reboot'");
     }
 }

@@ -10,7 +10,7 @@ use secrecy::{ExposeSecret as _, SecretString};
 use crate::{
     Fault, Material, NodeSettings,
     bundle::Bundle,
-    params::{AccessError, Description, ParamError},
+    params::{AccessError, KindDescription, ParamError},
     registry,
 };
 
@@ -34,21 +34,21 @@ impl SecretPathError {
 /// A kind of store, such as AWS Secrets Manager.
 #[async_trait]
 pub trait StoreKind: Send + Sync {
-    fn description(&self) -> &'static Description;
+    fn description(&self) -> &'static KindDescription;
 
     fn check(&self, store: &Declared) -> Result<(), ParamError>;
 
     fn check_path(&self, path: &str) -> Result<(), SecretPathError>;
 
     /// Whether the store uses the node's ambient credentials, such as the host's cloud identity.
-    fn is_borrowed(&self, store: &Declared, has_access: bool) -> bool;
+    fn uses_ambient_credentials(&self, store: &Declared, has_access: bool) -> bool;
 
     /// Returns a key that identifies the secret, and is equal for all stores that refer to it. Returns `None` if that
     /// cannot be determined from the declaration.
-    fn place(&self, store: &Declared, path: &str) -> Option<String>;
+    fn secret_location(&self, store: &Declared, path: &str) -> Option<String>;
 
     /// Whether two paths may refer to the same secret.
-    fn may_be_same(&self, one: &str, other: &str) -> bool {
+    fn may_be_same_secret(&self, one: &str, other: &str) -> bool {
         one == other
     }
 
@@ -56,7 +56,7 @@ pub trait StoreKind: Send + Sync {
     fn check_access(&self, access: &SecretString) -> Result<(), AccessError>;
 
     /// Returns a warning if one rotation per `period` is too frequent for this store.
-    fn too_often(&self, _period: Span) -> Option<String> {
+    fn frequency_warning(&self, _period: Span) -> Option<String> {
         None
     }
 
@@ -73,7 +73,7 @@ pub struct StoredSecret {
     /// The secret's JSON object, or `None` if the secret does not exist or is empty.
     pub data: Option<SecretString>,
     /// A revision marker that changes with every write, by any writer.
-    pub mark: String,
+    pub revision: String,
 }
 
 /// The operations of a store. All are idempotent and run under the caller's deadline.
@@ -113,12 +113,12 @@ pub trait Store: Send + Sync {
 
 /// Every kind of store that this binary has.
 #[must_use]
-pub fn kinds() -> Vec<&'static dyn StoreKind> {
-    registry::kinds(|registry| registry.stores)
+pub fn store_kinds() -> Vec<&'static dyn StoreKind> {
+    registry::collect_kinds(|registry| registry.stores)
 }
 
-pub fn kind(name: &str) -> Result<&'static dyn StoreKind, ParamError> {
-    registry::find_by_name(&kinds(), name, StoreKind::description)
+pub fn find_store_kind(name: &str) -> Result<&'static dyn StoreKind, ParamError> {
+    registry::find_by_name(&store_kinds(), name, StoreKind::description)
 }
 
 /// Builds a client without contacting the store.
@@ -127,12 +127,12 @@ pub async fn connect(
     access: Option<&SecretString>,
     node: &NodeSettings,
 ) -> Result<Box<dyn Store>, Fault> {
-    let kind = kind(&store.kind).map_err(|error| refused(store, &error))?;
+    let kind = find_store_kind(&store.kind).map_err(|error| invalid_store_fault(store, &error))?;
     kind.connect(store, access, node).await
 }
 
 /// Parses the credentials of a store from the JSON object in which they are kept.
-pub fn secrets(access: &SecretString) -> Result<Material, AccessError> {
+pub fn parse_access(access: &SecretString) -> Result<Material, AccessError> {
     // The parser's error could quote a secret.
     let fields: BTreeMap<String, SecretString> = serde_json::from_str(access.expose_secret())
         .map_err(|_| AccessError::NotJson { expected: "a JSON object of strings" })?;
@@ -141,6 +141,6 @@ pub fn secrets(access: &SecretString) -> Result<Material, AccessError> {
 
 /// Converts a parameter error into a fault. A parameter that was validated can still be rejected by a different build.
 #[must_use]
-pub fn refused(store: &Declared, error: &ParamError) -> Fault {
+pub fn invalid_store_fault(store: &Declared, error: &ParamError) -> Fault {
     Fault::permanent(format!("store `{}`: {error}", store.name))
 }

@@ -13,7 +13,7 @@ use model::{
 
 use crate::{
     Fault, Material, NodeSettings, Provider, RetireRequest,
-    params::{Description, ParamError},
+    params::{KindDescription, ParamError},
     registry,
 };
 
@@ -70,11 +70,11 @@ pub enum OwnLoginError {
 
 /// Checks that the administrative login of `target` can rotate its own secret with `strategy`.
 pub fn check_own_login(target: &Target, strategy: &Strategy, has_value: bool) -> Result<(), OwnLoginError> {
-    let kind = kind(&target.provider)?;
-    if kind.capabilities(target).origin == Origin::Issued {
+    let kind = find_target_kind(&target.provider)?;
+    if kind.capabilities(target).origin == ValueOrigin::Issued {
         return Err(OwnLoginError::IssuedSecrets);
     }
-    let user = strategy.successor_of(None);
+    let user = strategy.next_username(None);
     let params = crate::params::Params::read(&target.params, kind.description());
     if kind.description().params.iter().any(|param| param.name == "admin_user")
         && let Ok(admin) = params.and_then(|params| params.required("admin_user"))
@@ -90,13 +90,13 @@ pub fn check_own_login(target: &Target, strategy: &Strategy, has_value: bool) ->
 
 /// A kind of target, such as PostgreSQL.
 pub trait TargetKind: Send + Sync {
-    fn description(&self) -> &'static Description;
+    fn description(&self) -> &'static KindDescription;
 
     /// Validates a target's parameters and break-glass roles.
     fn check(&self, target: &Target) -> Result<(), ParamError>;
 
     /// Checks that the strategy can be run at a target.
-    fn supports(&self, target: &Target, strategy: &Strategy) -> Result<(), StrategyError>;
+    fn check_strategy(&self, target: &Target, strategy: &Strategy) -> Result<(), StrategyError>;
 
     /// What the state machine must know of this kind. It is stored with each target.
     fn profile(&self) -> ProviderProfile {
@@ -117,7 +117,7 @@ pub trait TargetKind: Send + Sync {
     }
 
     /// Whether the provider can list sessions and privileges.
-    fn shows_sessions(&self) -> bool {
+    fn can_list_sessions(&self) -> bool {
         false
     }
 
@@ -128,10 +128,10 @@ pub trait TargetKind: Send + Sync {
     }
 
     /// The address that consumers connect to.
-    fn address(&self, target: &Target) -> Result<Address, ParamError>;
+    fn address(&self, target: &Target) -> Result<TargetAddress, ParamError>;
 
     /// The server's own address. A login there proves nothing about another server.
-    fn server(&self, target: &Target) -> Result<Address, ParamError> {
+    fn server_address(&self, target: &Target) -> Result<TargetAddress, ParamError> {
         self.address(target)
     }
 
@@ -141,7 +141,7 @@ pub trait TargetKind: Send + Sync {
     }
 
     /// How many steps one node may run concurrently at a target.
-    fn steps_at_once(&self, _: &Target) -> usize {
+    fn max_concurrent_steps(&self, _: &Target) -> usize {
         usize::MAX
     }
 
@@ -157,16 +157,16 @@ pub trait TargetKind: Send + Sync {
 /// The properties of a target that rotations depend on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Capabilities {
-    pub origin: Origin,
+    pub origin: ValueOrigin,
     /// Whether sessions can be attributed to one of a user's several values.
-    pub tells_sessions_apart: bool,
+    pub distinguishes_sessions: bool,
     /// Whether the target itself expires a temporary user, even if no node is running.
-    pub ends_by_itself: bool,
+    pub expires_users: bool,
 }
 
 /// Who creates a value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Origin {
+pub enum ValueOrigin {
     /// Revolve generates it and commits it before sending it to the target.
     Generated,
     /// The target creates it. A value that no version records is removed again.
@@ -175,7 +175,7 @@ pub enum Origin {
 
 /// The address that consumers connect to.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Address {
+pub struct TargetAddress {
     /// The protocol, such as `postgres`.
     pub engine: String,
     pub host: Option<String>,
@@ -185,12 +185,12 @@ pub struct Address {
 
 /// Every kind of target that this binary has.
 #[must_use]
-pub fn kinds() -> Vec<&'static dyn TargetKind> {
-    registry::kinds(|registry| registry.targets)
+pub fn target_kinds() -> Vec<&'static dyn TargetKind> {
+    registry::collect_kinds(|registry| registry.targets)
 }
 
-pub fn kind(name: &str) -> Result<&'static dyn TargetKind, ParamError> {
-    registry::find_by_name(&kinds(), name, TargetKind::description)
+pub fn find_target_kind(name: &str) -> Result<&'static dyn TargetKind, ParamError> {
+    registry::find_by_name(&target_kinds(), name, TargetKind::description)
 }
 
 /// Builds a provider without connecting.
@@ -199,7 +199,7 @@ pub fn connect(
     access: Option<&Material>,
     node: &NodeSettings,
 ) -> Result<Box<dyn Provider>, Fault> {
-    let kind = kind(&target.provider)
+    let kind = find_target_kind(&target.provider)
         .map_err(|error| Fault::permanent(format!("target `{}`: {error}", target.name)))?;
     match access {
         None if kind.description().needs_access() => {
@@ -224,6 +224,6 @@ pub fn protect_admin(request: &RetireRequest<'_>, is_admin: impl Fn(&str) -> boo
 
 /// Converts a parameter error into a fault. A parameter that was validated can still be rejected by a different build.
 #[must_use]
-pub fn refused(target: &Target, error: &ParamError) -> Fault {
+pub fn invalid_target_fault(target: &Target, error: &ParamError) -> Fault {
     Fault::permanent(format!("target `{}`: {error}", target.name))
 }

@@ -23,12 +23,13 @@ use crate::{
     certificate::ClientCertificate,
     http::PRIVATE_CA_ADVICE,
     network::is_loopback,
-    outbound::Outbound,
-    params::{Form, Param, ParamError, Params},
+    outbound::OutboundSettings,
+    params::{Param, ParamError, ParamType, Params},
 };
 
 /// The values of a parameter that selects a [`TlsMode`].
-pub const TLS_MODES: Form = Form::OneOf(&["disable", "require", "verify-ca", "verify-full", "verify"]);
+pub const TLS_MODES: ParamType =
+    ParamType::OneOf(&["disable", "require", "verify-ca", "verify-full", "verify"]);
 pub const TLS: Param = Param::optional(
     "tls",
     TLS_MODES,
@@ -36,18 +37,18 @@ pub const TLS: Param = Param::optional(
 );
 pub const CA_FILE: Param = Param::optional(
     "ca_file",
-    Form::File,
+    ParamType::File,
     "PEM file of trusted CA certificates, on every node; defaults to the system's",
 );
 pub const CA_CERT: Param =
-    Param::optional("ca_cert", Form::Text, "trusted CA certificates as PEM text, instead of `ca_file`");
+    Param::optional("ca_cert", ParamType::Text, "trusted CA certificates as PEM text, instead of `ca_file`");
 
 /// A client certificate with its chain, and its key.
 type ClientIdentity = (Vec<CertificateDer<'static>>, PrivateKeyDer<'static>);
 
 /// How connections to a target are protected.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Tls {
+pub struct TargetTls {
     pub mode: TlsMode,
     pub ca: TrustedCa,
 }
@@ -71,7 +72,7 @@ pub enum TrustedCa {
     Inline(Vec<CertificateDer<'static>>),
 }
 
-impl Tls {
+impl TargetTls {
     /// Reads `tls`, `ca_file` and `ca_cert`. The default mode depends on `host`.
     pub fn read(params: Params<'_>, host: &str) -> Result<Self, ParamError> {
         let ca = TrustedCa::read(params)?;
@@ -103,7 +104,7 @@ impl Tls {
         let roots = match self.mode {
             TlsMode::Disable if identity.is_some() => return Err(certificate_needs_tls()),
             TlsMode::Disable => return Ok(None),
-            TlsMode::VerifyFull => return client_config_as(self.ca.certificates()?, identity).map(Some),
+            TlsMode::VerifyFull => return client_config_with(self.ca.certificates()?, identity).map(Some),
             TlsMode::VerifyCa => Some(root_store(self.ca.certificates()?)?),
             TlsMode::Require => None,
         };
@@ -127,7 +128,7 @@ impl Tls {
 impl TlsMode {
     /// Reads a parameter of the form [`TLS_MODES`].
     pub fn read(params: Params<'_>, name: &'static str) -> Result<Option<Self>, ParamError> {
-        Ok(params.word(name)?.map(|word| match word {
+        Ok(params.choice(name)?.map(|word| match word {
             "disable" => Self::Disable,
             "require" => Self::Require,
             "verify-ca" => Self::VerifyCa,
@@ -163,8 +164,8 @@ impl TrustedCa {
 
     pub fn certificates(&self) -> Result<Vec<CertificateDer<'static>>, Fault> {
         match self {
-            Self::System => trusted(None),
-            Self::File(file) => trusted(Some(file)),
+            Self::System => load_trusted_cas(None),
+            Self::File(file) => load_trusted_cas(Some(file)),
             Self::Inline(certificates) => Ok(certificates.clone()),
         }
     }
@@ -194,7 +195,7 @@ pub fn with_certificate_advice(mut fault: Fault) -> Fault {
         "replace the server's certificate, or set `tls: require` to encrypt without verification"
     };
     fault.message = fault.message.replace(PRIVATE_CA_ADVICE, "");
-    fault.advised(advice)
+    fault.with_advice(advice)
 }
 
 pub fn certificate_needs_tls() -> Fault {
@@ -202,11 +203,11 @@ pub fn certificate_needs_tls() -> Fault {
 }
 
 /// The CAs to trust: those of a file, or else the system's and the node's.
-pub fn trusted(ca_file: Option<&Path>) -> Result<Vec<CertificateDer<'static>>, Fault> {
+pub fn load_trusted_cas(ca_file: Option<&Path>) -> Result<Vec<CertificateDer<'static>>, Fault> {
     let Some(file) = ca_file else {
         let mut found = rustls_native_certs::load_native_certs().certs;
-        if let Some(file) = &Outbound::installed().ca_file {
-            found.extend(trusted(Some(file))?);
+        if let Some(file) = &OutboundSettings::installed().ca_file {
+            found.extend(load_trusted_cas(Some(file))?);
         }
         let none = "this system has no CA certificates: give `ca_file`";
         return if found.is_empty() { Err(Fault::permanent(none)) } else { Ok(found) };
@@ -220,11 +221,11 @@ pub fn trusted(ca_file: Option<&Path>) -> Result<Vec<CertificateDer<'static>>, F
 
 /// Fully verified TLS that trusts the CAs of `ca_file`, or else the system's and the node's.
 pub fn client_config(ca_file: Option<&Path>) -> Result<ClientConfig, Fault> {
-    client_config_as(trusted(ca_file)?, None)
+    client_config_with(load_trusted_cas(ca_file)?, None)
 }
 
 /// Fully verified TLS that trusts `authorities`, with a client certificate if there is one.
-pub fn client_config_as(
+pub fn client_config_with(
     authorities: Vec<CertificateDer<'static>>,
     identity: Option<ClientIdentity>,
 ) -> Result<ClientConfig, Fault> {
@@ -335,7 +336,7 @@ impl ServerCertVerifier for AnyHostVerifier {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::params::Description;
+    use crate::params::KindDescription;
 
     const CA: &str = "\
 -----BEGIN CERTIFICATE-----
@@ -348,7 +349,7 @@ EaRV+70QMA8GA1UdEwEB/wQFMAMBAf8wBQYDK2VwA0EAlse2hR8WlB7kGEQ/vf67
 BQ==
 -----END CERTIFICATE-----";
 
-    static KIND: Description = Description {
+    static KIND: KindDescription = KindDescription {
         name: "kind",
         about: "for tests",
         params: &[TLS, CA_FILE, CA_CERT],
@@ -356,9 +357,9 @@ BQ==
         is_open: false,
     };
 
-    fn read(host: &str, pairs: &[(&str, &str)]) -> Result<Tls, ParamError> {
+    fn read(host: &str, pairs: &[(&str, &str)]) -> Result<TargetTls, ParamError> {
         let given = pairs.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
-        Tls::read(Params::read(&given, &KIND)?, host)
+        TargetTls::read(Params::read(&given, &KIND)?, host)
     }
 
     #[test]

@@ -3,54 +3,58 @@
 use model::resource::{credential::Strategy, target::Target};
 
 use crate::{
-    Capabilities, Fault, InstallRequest, Login, Origin, Provider, RetireRequest,
-    params::{Form, Param, ParamError, Params},
-    provider::unknown_password,
+    Capabilities, Fault, InstallRequest, Login, Provider, RetireRequest, ValueOrigin,
+    params::{Param, ParamError, ParamType, Params},
+    provider::unknown_password_fault,
     target::StrategyError,
 };
 
 pub const VALUE: Param = Param::default(
     "value",
-    Form::OneOf(&["generated", "issued"]),
+    ParamType::OneOf(&["generated", "issued"]),
     "generated",
     "who creates a value: Revolve (`install`), or the target (`issue` and `list`)",
 );
 pub const OVERLAP: Param = Param::default(
     "overlap",
-    Form::OneOf(&["one", "many"]),
+    ParamType::OneOf(&["one", "many"]),
     "one",
     "how many values an account has at a time",
 );
-pub const PORT: Param = Param::optional("port", Form::Port, "the port for consumers");
-pub const DATABASE: Param = Param::optional("database", Form::Text, "database for consumers");
+pub const PORT: Param = Param::optional("port", ParamType::Port, "the port for consumers");
+pub const DATABASE: Param = Param::optional("database", ParamType::Text, "database for consumers");
 
 #[derive(Clone, Copy, Debug)]
-pub struct Values {
-    pub origin: Origin,
+pub struct ValueSettings {
+    pub origin: ValueOrigin,
     /// Whether an account can have several valid values at the same time.
-    pub has_many: bool,
+    pub allows_multiple: bool,
 }
 
-impl Values {
+impl ValueSettings {
     pub fn read(params: Params<'_>) -> Result<Self, ParamError> {
-        let origin = if params.word("value")? == Some("issued") { Origin::Issued } else { Origin::Generated };
-        Ok(Self { origin, has_many: params.word("overlap")? == Some("many") })
+        let origin = if params.choice("value")? == Some("issued") {
+            ValueOrigin::Issued
+        } else {
+            ValueOrigin::Generated
+        };
+        Ok(Self { origin, allows_multiple: params.choice("overlap")? == Some("many") })
     }
 
     /// Rejects break-glass roles if the target cannot create users.
     pub fn check_roles(self, target: &Target) -> Result<(), ParamError> {
-        if self.origin == Origin::Generated || target.break_glass_roles.is_empty() {
+        if self.origin == ValueOrigin::Generated || target.break_glass_roles.is_empty() {
             return Ok(());
         }
         let reason = "a target that issues its own values cannot create temporary users: set `value: generated`, or remove the roles";
         Err(ParamError::invalid("breakGlassRoles", reason))
     }
 
-    pub fn supports(self, strategy: &Strategy) -> Result<(), StrategyError> {
+    pub fn check_strategy(self, strategy: &Strategy) -> Result<(), StrategyError> {
         match strategy {
-            Strategy::Overlapping { .. } if self.has_many => Ok(()),
+            Strategy::Overlapping { .. } if self.allows_multiple => Ok(()),
             Strategy::Overlapping { .. } => Err(StrategyError::NeedsOverlapMany),
-            Strategy::SingleUser { .. } | Strategy::AlternatingUsers { .. } if self.has_many => {
+            Strategy::SingleUser { .. } | Strategy::AlternatingUsers { .. } if self.allows_multiple => {
                 let reason = "an account of this target has several values at a time";
                 Err(StrategyError::NeedsOverlapping { reason })
             }
@@ -59,29 +63,33 @@ impl Values {
     }
 
     pub const fn capabilities(self) -> Capabilities {
-        Capabilities { origin: self.origin, tells_sessions_apart: self.has_many, ends_by_itself: true }
+        Capabilities {
+            origin: self.origin,
+            distinguishes_sessions: self.allows_multiple,
+            expires_users: true,
+        }
     }
 
     /// Revokes an unknown value by overwriting it with `stand_in` and retiring that. This only works if an account has
     /// a single value.
     pub async fn close_user(self, provider: &dyn Provider, stand_in: &Login) -> Result<String, Fault> {
-        if self.has_many {
-            return Err(unknown_password());
+        if self.allows_multiple {
+            return Err(unknown_password_fault());
         }
-        provider.install(&InstallRequest::first(stand_in)).await?;
+        provider.install(&InstallRequest::initial(stand_in)).await?;
         provider.retire(&RetireRequest { login: stand_in, survivor: None }).await
     }
 
     /// Returns a note if there is nothing to retire because a newer value has overwritten the old one.
-    pub fn replaced(self, request: &RetireRequest<'_>) -> Option<String> {
+    pub fn already_replaced_note(self, request: &RetireRequest<'_>) -> Option<String> {
         let name = &request.login.principal;
         let is_same = request.survivor.is_some_and(|survivor| survivor.principal == *name);
-        (is_same && !self.has_many).then(|| format!("`{name}` has one value, and it is a newer one"))
+        (is_same && !self.allows_multiple).then(|| format!("`{name}` has one value, and it is a newer one"))
     }
 }
 
-impl Default for Values {
+impl Default for ValueSettings {
     fn default() -> Self {
-        Self { origin: Origin::Generated, has_many: false }
+        Self { origin: ValueOrigin::Generated, allows_multiple: false }
     }
 }

@@ -3,15 +3,15 @@
 //!
 //! A binary or test that needs the providers links this crate with `use providers as _;`.
 
-use provider_sdk::Registry;
+use provider_sdk::KindRegistry;
 
-inventory::submit!(Registry {
+inventory::submit!(KindRegistry {
     targets: &[
         #[cfg(feature = "aws")]
         &provider_aws::AwsIam,
         &provider_demo::Demo,
         &provider_exec::ExecTarget,
-        &provider_http::Http,
+        &provider_http::HttpTarget,
         &provider_ldap::Ldap,
         &provider_manual::Manual,
         &provider_mysql::MySql,
@@ -31,7 +31,7 @@ inventory::submit!(Registry {
         &provider_notifiers::slack::Slack,
         &provider_notifiers::smtp::Smtp,
         &provider_notifiers::teams::Teams,
-        &provider_notifiers::webhook::Webhook,
+        &provider_notifiers::webhook::WebhookNotifier,
     ],
 });
 
@@ -39,20 +39,20 @@ inventory::submit!(Registry {
 mod tests {
     use std::collections::BTreeMap;
 
-    use provider_sdk::{notify, params::Form, store, target};
+    use provider_sdk::{notify, params::ParamType, store, target};
 
     #[test]
     fn only_the_listed_parameters_are_marked_as_unable_to_redirect_secrets() {
-        let kinds = target::kinds().into_iter().map(|kind| kind.description());
-        let kinds = kinds.chain(store::kinds().into_iter().map(|kind| kind.description()));
-        let kinds = kinds.chain(notify::kinds().into_iter().map(|kind| kind.description()));
+        let kinds = target::target_kinds().into_iter().map(|kind| kind.description());
+        let kinds = kinds.chain(store::store_kinds().into_iter().map(|kind| kind.description()));
+        let kinds = kinds.chain(notify::notifier_kinds().into_iter().map(|kind| kind.description()));
         let mut harmless = Vec::new();
         for kind in kinds {
             for param in kind.params {
                 let new = BTreeMap::from([(param.name.to_owned(), "another".to_owned())]);
-                match kind.steered(&BTreeMap::new(), &new) {
+                match kind.redirecting_change(&BTreeMap::new(), &new) {
                     Some(name) => assert_eq!(name, param.name),
-                    None if matches!(param.form, Form::Count(_) | Form::Duration) => {}
+                    None if matches!(param.param_type, ParamType::Count(_) | ParamType::Duration) => {}
                     None => harmless.push(format!("{} {}", kind.name, param.name)),
                 }
             }

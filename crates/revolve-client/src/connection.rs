@@ -21,7 +21,7 @@ use tonic::{
 
 use crate::{
     Error, Options, OptionsError, ReceiptStage,
-    transport::Transport,
+    transport::NodeTransport,
     v1::{
         AcknowledgeRequest, LeaveInstanceRequest, RevisionRange, TakeTurnRequest, WatchRequest,
         WatchResponse, admin_service_client::AdminServiceClient, feed_service_client::FeedServiceClient,
@@ -30,16 +30,16 @@ use crate::{
 };
 
 /// How long to retry when all addresses refuse the connection: a restarting node listens again soon.
-const STARTING: Duration = Duration::from_millis(400);
-const STARTING_POLL: Duration = Duration::from_millis(20);
+const CONNECT_RETRY_WINDOW: Duration = Duration::from_millis(400);
+const CONNECT_RETRY_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A client of a cluster. Clones share the connections.
 #[derive(Clone)]
 pub struct Client {
-    inner: Arc<Inner>,
+    inner: Arc<ClientInner>,
 }
 
-struct Inner {
+struct ClientInner {
     nodes: Vec<Node>,
     /// The index of the node that responded last.
     preferred: AtomicUsize,
@@ -49,12 +49,12 @@ struct Inner {
 
 pub(crate) struct Node {
     pub(crate) address: String,
-    pub(crate) transport: Transport,
+    pub(crate) transport: NodeTransport,
 }
 
 impl Node {
     async fn error(&self, status: Status) -> Error {
-        Error::from_status(&self.address, &self.transport.explain(status).await)
+        Error::from_status(&self.address, &self.transport.recover_cause(status).await)
     }
 }
 
@@ -85,10 +85,14 @@ impl Client {
             .checked_addresses()?
             .into_iter()
             .zip(&options.addresses)
-            .map(|(checked, address)| Node { address: address.clone(), transport: Transport::new(checked) })
+            .map(|(checked, address)| Node {
+                address: address.clone(),
+                transport: NodeTransport::new(checked),
+            })
             .collect();
-        let authorization = options.token.as_ref().map(bearer).transpose()?;
-        let inner = Inner { nodes, preferred: AtomicUsize::new(0), authorization, timeout: options.timeout };
+        let authorization = options.token.as_ref().map(bearer_header).transpose()?;
+        let inner =
+            ClientInner { nodes, preferred: AtomicUsize::new(0), authorization, timeout: options.timeout };
         Ok(Self { inner: Arc::new(inner) })
     }
 
@@ -172,14 +176,16 @@ impl Client {
     {
         let start = Instant::now();
         loop {
-            match self.call_each(effect, message.clone(), &send).await {
-                Err(Error::Unreachable { .. }) if start.elapsed() < STARTING => sleep(STARTING_POLL).await,
+            match self.try_each_node(effect, message.clone(), &send).await {
+                Err(Error::Unreachable { .. }) if start.elapsed() < CONNECT_RETRY_WINDOW => {
+                    sleep(CONNECT_RETRY_INTERVAL).await
+                }
                 outcome => return outcome,
             }
         }
     }
 
-    async fn call_each<M, R, F, T>(&self, effect: Effect, message: M, send: &F) -> Result<R, Error>
+    async fn try_each_node<M, R, F, T>(&self, effect: Effect, message: M, send: &F) -> Result<R, Error>
     where
         M: Clone,
         F: Fn(Channel, Request<M>) -> T,
@@ -191,7 +197,7 @@ impl Client {
         for step in 0..self.inner.nodes.len() {
             let index = (start + step) % self.inner.nodes.len();
             let node = &self.inner.nodes[index];
-            let error = match self.call_one(node, message.clone(), send).await {
+            let error = match self.call_node(node, message.clone(), send).await {
                 Ok(response) => {
                     self.inner.preferred.store(index, Ordering::Relaxed);
                     return Ok(response);
@@ -218,7 +224,7 @@ impl Client {
         Err(last_error.unwrap_or(Error::Unreachable { tried: failures }))
     }
 
-    async fn call_one<M, R, F, T>(&self, node: &Node, message: M, send: &F) -> Result<R, Error>
+    async fn call_node<M, R, F, T>(&self, node: &Node, message: M, send: &F) -> Result<R, Error>
     where
         F: Fn(Channel, Request<M>) -> T,
         T: Future<Output = Result<Response<R>, Status>>,
@@ -232,14 +238,14 @@ impl Client {
         }
     }
 
-    pub(crate) fn addresses(&self) -> usize {
+    pub(crate) fn address_count(&self) -> usize {
         self.inner.nodes.len()
     }
 
     /// Returns the index of the address after `last`, or without `last` the index of the one that responded last.
     pub(crate) fn address_after(&self, last: Option<usize>) -> usize {
         let preferred = || self.inner.preferred.load(Ordering::Relaxed);
-        last.map_or_else(preferred, |last| (last + 1) % self.addresses())
+        last.map_or_else(preferred, |last| (last + 1) % self.address_count())
     }
 
     /// Opens a feed stream to the node at `index`.
@@ -301,7 +307,7 @@ fn default_if_unimplemented<R: Default>(result: Result<Response<R>, Status>) -> 
     }
 }
 
-fn bearer(token: &secrecy::SecretString) -> Result<MetadataValue<Ascii>, OptionsError> {
+fn bearer_header(token: &secrecy::SecretString) -> Result<MetadataValue<Ascii>, OptionsError> {
     let header = format!("Bearer {}", token.expose_secret().trim());
     let mut value: MetadataValue<Ascii> = header.parse().map_err(|_| OptionsError::Token)?;
     value.set_sensitive(true);

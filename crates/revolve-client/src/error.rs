@@ -122,7 +122,7 @@ pub enum CertificateProblem {
 }
 
 /// The TLS alerts with which a server rejects a client's certificate.
-const ALERTS: [(AlertDescription, CertificateProblem); 9] = [
+const CERTIFICATE_ALERTS: [(AlertDescription, CertificateProblem); 9] = [
     (AlertDescription::CertificateRequired, CertificateProblem::Wanted),
     (AlertDescription::CertificateExpired, CertificateProblem::Expired),
     (AlertDescription::CertificateRevoked, CertificateProblem::Revoked),
@@ -149,7 +149,7 @@ impl CertificateProblem {
         use rustls::CertificateError as Bad;
         Some(match error {
             rustls::Error::AlertReceived(alert) => {
-                let entry = ALERTS.iter().find(|(entry, _)| entry == alert);
+                let entry = CERTIFICATE_ALERTS.iter().find(|(entry, _)| entry == alert);
                 return entry.map(|(_, problem)| *problem);
             }
             rustls::Error::InvalidCertificate(bad) => match bad {
@@ -168,11 +168,14 @@ impl CertificateProblem {
     /// Parses a TLS alert from an error message. For an alert on an open connection, HTTP/2 keeps only the text.
     fn from_text(text: &str) -> Option<Self> {
         let alert = text.split("received fatal alert: ").nth(1)?;
-        ALERTS.iter().find(|(entry, _)| alert.starts_with(&format!("{entry:?}"))).map(|(_, problem)| *problem)
+        CERTIFICATE_ALERTS
+            .iter()
+            .find(|(entry, _)| alert.starts_with(&format!("{entry:?}")))
+            .map(|(_, problem)| *problem)
     }
 
     fn from_status(status: &Status) -> Option<Self> {
-        causes(status).find_map(|error| {
+        error_chain(status).find_map(|error| {
             tls_error(error).and_then(Self::from_tls).or_else(|| Self::from_text(&error.to_string()))
         })
     }
@@ -237,13 +240,13 @@ impl Error {
             return Self::Certificate { address: address.to_owned(), problem };
         }
         if was_not_processed(status) {
-            return Self::Unreachable { tried: vec![(address.to_owned(), innermost(status))] };
+            return Self::Unreachable { tried: vec![(address.to_owned(), root_cause_message(status))] };
         }
-        if is_answer_too_large(status) {
+        if is_response_too_large(status) {
             let message = format!("the response is too large to be sent: {}", status.message());
             return Self::Unknown { message };
         }
-        let refused = refusal(status);
+        let refused = parse_refusal(status);
         match status.code() {
             Code::Unauthenticated => Self::Unauthenticated(refused),
             Code::PermissionDenied => Self::PermissionDenied(refused),
@@ -272,7 +275,7 @@ fn join_causes(tried: &[(String, String)]) -> String {
     causes.join(", ")
 }
 
-fn refusal(status: &Status) -> Refused {
+fn parse_refusal(status: &Status) -> Refused {
     let info = status.get_details_error_info();
     let code = info.as_ref().map_or_else(|| snake(status.code()), |info| info.reason.clone());
     let remedy = info.and_then(|mut info| info.metadata.remove("remedy")).unwrap_or_default();
@@ -293,7 +296,7 @@ fn snake(code: Code) -> String {
 
 /// Whether the server executed the call but could not send the response. For a request that is too large, tonic uses
 /// the same code with a different message.
-fn is_answer_too_large(status: &Status) -> bool {
+fn is_response_too_large(status: &Status) -> bool {
     status.code() == Code::OutOfRange && status.message().contains("encoded message length too large")
 }
 
@@ -303,7 +306,7 @@ fn was_not_processed(status: &Status) -> bool {
     let is_unprocessed = |error: &h2::Error| {
         error.is_remote() && (error.is_go_away() || error.reason() == Some(Reason::REFUSED_STREAM))
     };
-    causes(status).any(|error| {
+    error_chain(status).any(|error| {
         error.is::<ConnectError>()
             || error.downcast_ref().is_some_and(hyper::Error::is_canceled)
             || error.downcast_ref().is_some_and(is_unprocessed)
@@ -315,19 +318,19 @@ fn was_not_processed(status: &Status) -> bool {
 pub(crate) fn lacks_cause(status: &Status) -> bool {
     let is_not_http2 =
         |error: &h2::Error| !error.is_remote() && error.reason() == Some(Reason::FRAME_SIZE_ERROR);
-    causes(status).any(|error| {
+    error_chain(status).any(|error| {
         error.downcast_ref().is_some_and(hyper::Error::is_canceled)
             || error.downcast_ref().is_some_and(is_not_http2)
     })
 }
 
 /// Returns the innermost cause, which is more specific than tonic's "transport error".
-pub(crate) fn innermost(status: &Status) -> String {
+pub(crate) fn root_cause_message(status: &Status) -> String {
     let not_tls = rustls::Error::InvalidMessage(rustls::InvalidMessage::InvalidContentType);
-    if causes(status).any(|error| tls_error(error) == Some(&not_tls)) {
+    if error_chain(status).any(|error| tls_error(error) == Some(&not_tls)) {
         return "the server does not speak TLS: if it is a node with `client_tls = \"off\"`, write its address with `http://`".to_owned();
     }
-    causes(status).last().map_or_else(|| status.message().to_owned(), ToString::to_string)
+    error_chain(status).last().map_or_else(|| status.message().to_owned(), ToString::to_string)
 }
 
 /// Extracts a rustls error. `io::Error::source` skips the error that it wraps, so that case is checked separately.
@@ -337,7 +340,7 @@ fn tls_error<'a>(error: &'a (dyn StdError + 'static)) -> Option<&'a rustls::Erro
 }
 
 /// Returns the chain of causes of `status`, innermost last.
-fn causes(status: &Status) -> impl Iterator<Item = &(dyn StdError + 'static)> {
+fn error_chain(status: &Status) -> impl Iterator<Item = &(dyn StdError + 'static)> {
     successors(status.source(), |error| (**error).source())
 }
 
@@ -380,7 +383,7 @@ mod tests {
     #[test]
     fn tls_errors_map_to_certificate_problems() {
         use CertificateProblem as P;
-        for (alert, problem) in ALERTS {
+        for (alert, problem) in CERTIFICATE_ALERTS {
             let error = rustls::Error::AlertReceived(alert);
             assert_eq!(
                 (P::from_tls(&error), P::from_text(&format!("connection error: {error}"))),
@@ -399,7 +402,7 @@ mod tests {
     #[test]
     fn a_server_without_tls_is_named_as_the_cause() {
         let garbled = rustls::Error::InvalidMessage(rustls::InvalidMessage::InvalidContentType);
-        let cause = innermost(&Status::from_error(Box::new(std::io::Error::other(garbled))));
+        let cause = root_cause_message(&Status::from_error(Box::new(std::io::Error::other(garbled))));
         assert!(cause.contains("does not speak TLS") && cause.contains("`http://`"), "{cause}");
     }
 

@@ -4,10 +4,10 @@ use http_body_util::{BodyExt as _, Limited};
 use tonic::{Status, body::Body};
 use tower::ServiceExt as _;
 
-use crate::{Client, Error, OptionsError, connection::Node, error::innermost};
+use crate::{Client, Error, OptionsError, connection::Node, error::root_cause_message};
 
 /// The maximum number of bytes to read from a response.
-const ANSWER_BYTES: usize = 64 * 1024;
+const MAX_RESPONSE_BYTES: usize = 64 * 1024;
 
 /// Which health check to run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,12 +43,12 @@ impl Client {
             let response = match transport.channel.clone().oneshot(request).await {
                 Ok(response) => response,
                 Err(error) => {
-                    let status = transport.explain(Status::from_error(error.into())).await;
-                    return Err(unreachable(innermost(&status)));
+                    let status = transport.recover_cause(Status::from_error(error.into())).await;
+                    return Err(unreachable(root_cause_message(&status)));
                 }
             };
             let status = response.status();
-            let body = Limited::new(response.into_body(), ANSWER_BYTES).collect().await;
+            let body = Limited::new(response.into_body(), MAX_RESPONSE_BYTES).collect().await;
             let body = body.map_err(|error| unreachable(error.to_string()))?.to_bytes();
             let lines = String::from_utf8_lossy(&body).lines().map(ToOwned::to_owned).collect();
             match status {

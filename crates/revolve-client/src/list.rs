@@ -7,9 +7,9 @@ use crate::{
 };
 
 /// Rows per page.
-const PAGE_ROWS: u32 = 1_000;
+const PAGE_SIZE: u32 = 1_000;
 /// The default limit of lists that are ordered newest first.
-const NEWEST_ROWS: u32 = 100;
+const DEFAULT_LIMIT: u32 = 100;
 
 macro_rules! lists {
     ($($(#[$doc:meta])* $name:ident: $request:ident($size:ident, $limit:expr) -> $response:ident($rows:ident);)*) => {
@@ -26,7 +26,7 @@ macro_rules! lists {
                     if fetched >= limit {
                         return Ok(list);
                     }
-                    request.$size = PAGE_ROWS.min(limit - fetched);
+                    request.$size = PAGE_SIZE.min(limit - fetched);
                     let page = self
                         .call(Effect::Read, request.clone(), |channel, request| async move {
                             admin(channel).$name(request).await
@@ -46,21 +46,21 @@ macro_rules! lists {
 
 lists! {
     /// Lists all tokens, without their secrets.
-    list_tokens: ListTokensRequest(page_size, all) -> ListTokensResponse(tokens);
+    list_tokens: ListTokensRequest(page_size, no_limit) -> ListTokensResponse(tokens);
     /// Lists the client certificates and the revoked nodes.
-    list_certificates: ListCertificatesRequest(page_size, all) -> ListCertificatesResponse(certificates);
+    list_certificates: ListCertificatesRequest(page_size, no_limit) -> ListCertificatesResponse(certificates);
     /// Lists rotations, newest first. `next_page_token` is set if there are more than the limit.
-    list_rotations: ListRotationsRequest(limit, newest) -> ListRotationsResponse(rotations);
+    list_rotations: ListRotationsRequest(limit, limit_or_default) -> ListRotationsResponse(rotations);
     /// Lists revocations, newest first. `next_page_token` is set if there are more than the limit.
-    list_revocations: ListRevocationsRequest(limit, newest) -> ListRevocationsResponse(revocations);
+    list_revocations: ListRevocationsRequest(limit, limit_or_default) -> ListRevocationsResponse(revocations);
     /// Lists grants, newest first. `next_page_token` is set if there are more than the limit.
-    list_grants: ListGrantsRequest(limit, newest) -> ListGrantsResponse(grants);
+    list_grants: ListGrantsRequest(limit, limit_or_default) -> ListGrantsResponse(grants);
 }
 
-const fn all(_: u32) -> u32 {
+const fn no_limit(_: u32) -> u32 {
     u32::MAX
 }
 
-const fn newest(limit: u32) -> u32 {
-    if limit == 0 { NEWEST_ROWS } else { limit }
+const fn limit_or_default(limit: u32) -> u32 {
+    if limit == 0 { DEFAULT_LIMIT } else { limit }
 }

@@ -52,7 +52,7 @@ pub struct ClientCertificate {
 
 /// A checked address, with everything that is needed to connect to it.
 #[derive(Clone, Debug)]
-pub(crate) struct Address {
+pub(crate) struct NodeAddress {
     /// Scheme, host and port.
     pub(crate) uri: Uri,
     /// The name that the server's certificate must have, and the TLS configuration; none for plain text.
@@ -98,14 +98,14 @@ impl Options {
         self
     }
 
-    pub(crate) fn checked_addresses(&self) -> Result<Vec<Address>, OptionsError> {
+    pub(crate) fn checked_addresses(&self) -> Result<Vec<NodeAddress>, OptionsError> {
         if self.addresses.is_empty() {
             return Err(OptionsError::NoAddress);
         }
         self.addresses.iter().map(|address| self.checked_address(address)).collect()
     }
 
-    fn checked_address(&self, address: &str) -> Result<Address, OptionsError> {
+    fn checked_address(&self, address: &str) -> Result<NodeAddress, OptionsError> {
         let invalid = || OptionsError::Address { address: address.to_owned() };
         let uri: Uri = address.parse().map_err(|_| invalid())?;
         let host = uri.host().filter(|host| !host.is_empty()).ok_or_else(invalid)?;
@@ -117,12 +117,12 @@ impl Options {
         if !tls && self.token.is_some() && !self.insecure_plaintext && !is_loopback(host) {
             return Err(OptionsError::Plaintext { address: address.to_owned() });
         }
-        let tls = tls.then(|| self.tls(address, host)).transpose()?;
-        Ok(Address { uri, tls, connect_timeout: self.connect_timeout })
+        let tls = tls.then(|| self.tls_config(address, host)).transpose()?;
+        Ok(NodeAddress { uri, tls, connect_timeout: self.connect_timeout })
     }
 
     /// Returns the name that the server's certificate must have, and the TLS configuration.
-    fn tls(
+    fn tls_config(
         &self,
         address: &str,
         host: &str,
@@ -131,14 +131,14 @@ impl Options {
         let name =
             ServerName::try_from(name).map_err(|_| OptionsError::Address { address: address.to_owned() })?;
         let ca = self.ca.as_ref().ok_or_else(|| OptionsError::NoCa { address: address.to_owned() })?;
-        let roots = roots(ca).map_err(|source| OptionsError::Ca { source })?;
+        let roots = parse_root_store(ca).map_err(|source| OptionsError::Ca { source })?;
         let config = ClientConfig::builder_with_provider(Arc::new(aws_lc_rs::default_provider()))
             .with_safe_default_protocol_versions()
             .map_err(|source| OptionsError::Ca { source })?
             .with_root_certificates(roots);
         let mut config = match &self.certificate {
             Some(certificate) => certificate
-                .read()
+                .parse_pem()
                 .and_then(|(chain, key)| config.with_client_auth_cert(chain, key))
                 .map_err(|source| OptionsError::Certificate { source })?,
             None => config.with_no_client_auth(),
@@ -149,27 +149,27 @@ impl Options {
 }
 
 impl ClientCertificate {
-    fn read(&self) -> Result<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>), rustls::Error> {
-        let key = PrivateKeyDer::from_pem_slice(self.key.expose_secret().as_bytes()).map_err(unreadable)?;
-        Ok((certificates(&self.certificate)?, key))
+    fn parse_pem(&self) -> Result<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>), rustls::Error> {
+        let key = PrivateKeyDer::from_pem_slice(self.key.expose_secret().as_bytes()).map_err(pem_error)?;
+        Ok((parse_certificates(&self.certificate)?, key))
     }
 }
 
-fn roots(pem: &str) -> Result<RootCertStore, rustls::Error> {
+fn parse_root_store(pem: &str) -> Result<RootCertStore, rustls::Error> {
     let mut roots = RootCertStore::empty();
-    for certificate in certificates(pem)? {
+    for certificate in parse_certificates(pem)? {
         roots.add(certificate)?;
     }
     Ok(roots)
 }
 
-fn certificates(pem: &str) -> Result<Vec<CertificateDer<'static>>, rustls::Error> {
+fn parse_certificates(pem: &str) -> Result<Vec<CertificateDer<'static>>, rustls::Error> {
     let certificates: Vec<_> =
-        CertificateDer::pem_slice_iter(pem.as_bytes()).collect::<Result<_, _>>().map_err(unreadable)?;
-    if certificates.is_empty() { Err(unreadable(pem::Error::NoItemsFound)) } else { Ok(certificates) }
+        CertificateDer::pem_slice_iter(pem.as_bytes()).collect::<Result<_, _>>().map_err(pem_error)?;
+    if certificates.is_empty() { Err(pem_error(pem::Error::NoItemsFound)) } else { Ok(certificates) }
 }
 
-fn unreadable(error: pem::Error) -> rustls::Error {
+fn pem_error(error: pem::Error) -> rustls::Error {
     rustls::Error::General(error.to_string())
 }
 

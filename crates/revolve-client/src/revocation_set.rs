@@ -47,7 +47,9 @@ impl RevocationSet {
     /// Applies an update. Duplicates and late updates change nothing.
     pub fn observe(&mut self, update: &Update) {
         match update {
-            Update::Snapshot(snapshot) if snapshot.revision >= self.complete_up_to => self.replace(snapshot),
+            Update::Snapshot(snapshot) if snapshot.revision >= self.complete_up_to => {
+                self.apply_snapshot(snapshot)
+            }
             Update::Event(event) if event.revision > self.complete_up_to => self.apply(event),
             Update::CaughtUp { revision, .. } => self.complete_up_to = self.complete_up_to.max(*revision),
             Update::Snapshot(_) | Update::Event(_) => {}
@@ -93,7 +95,7 @@ impl RevocationSet {
         })
     }
 
-    fn replace(&mut self, snapshot: &Snapshot) {
+    fn apply_snapshot(&mut self, snapshot: &Snapshot) {
         self.complete_up_to = snapshot.revision;
         self.has_snapshot = true;
         self.versions.clear();

@@ -29,7 +29,7 @@ const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
 /// Missed heartbeats after which the connection counts as lost.
 const MISSED_HEARTBEATS: u32 = 3;
 /// The maximum number of updates that [`Subscriber::next_batch`] returns.
-const BATCH: usize = 256;
+const MAX_BATCH_SIZE: usize = 256;
 
 /// Which feed to follow, and where to start.
 #[derive(Debug, Clone)]
@@ -82,23 +82,23 @@ pub struct Subscriber {
     /// Connection attempts since the last message.
     attempt: u32,
     /// Index of the address that was tried last.
-    address: usize,
+    address_index: usize,
     /// How many addresses in a row failed because of a certificate.
     certificate_failures: usize,
     not_before: Instant,
-    unreached_since: Instant,
+    last_contact: Instant,
     /// The revision of the event that followed a gap. If the gap is still there after a reconnect, that is an error.
     gap_at: Option<u64>,
     /// The error that ended the last batch, which the next call returns.
-    failure: Option<Error>,
+    pending_error: Option<Error>,
 }
 
 /// The progress of a subscriber, which can be read while the subscriber waits. Clones share the same state.
 #[derive(Debug, Clone)]
-pub struct Progress(Arc<Mutex<Inner>>);
+pub struct Progress(Arc<Mutex<ProgressState>>);
 
 #[derive(Debug)]
-struct Inner {
+struct ProgressState {
     position: u64,
     updated_at: Instant,
     duplicates: u64,
@@ -125,7 +125,13 @@ impl Client {
 impl Progress {
     fn new(position: u64) -> Self {
         let updated_at = Instant::now();
-        Self(Arc::new(Mutex::new(Inner { position, updated_at, duplicates: 0, gaps: 0, connections: 0 })))
+        Self(Arc::new(Mutex::new(ProgressState {
+            position,
+            updated_at,
+            duplicates: 0,
+            gaps: 0,
+            connections: 0,
+        })))
     }
 
     /// Returns the revision up to which all updates were returned. Resume from here after a restart.
@@ -159,7 +165,7 @@ impl Progress {
         self.lock().connections
     }
 
-    fn lock(&self) -> MutexGuard<'_, Inner> {
+    fn lock(&self) -> MutexGuard<'_, ProgressState> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -170,7 +176,7 @@ impl Progress {
     }
 }
 
-enum Action {
+enum MessageAction {
     Return(Update),
     Skip,
     Reconnect,
@@ -187,12 +193,12 @@ impl Subscriber {
             options,
             stream: None,
             attempt: 0,
-            address: 0,
+            address_index: 0,
             certificate_failures: 0,
             not_before: now,
-            unreached_since: now,
+            last_contact: now,
             gap_at: None,
-            failure: None,
+            pending_error: None,
         }
     }
 
@@ -220,12 +226,12 @@ impl Subscriber {
     /// address, the feed has a gap ([`Error::Gap`]), a message is too large, or nothing was received for longer than
     /// `patience`.
     pub async fn next(&mut self) -> Result<Update, Error> {
-        if let Some(error) = self.failure.take() {
+        if let Some(error) = self.pending_error.take() {
             return Err(error);
         }
         loop {
             if self.stream.is_none() {
-                self.open().await?;
+                self.open_stream().await?;
             } else if let Some(update) = self.receive().await? {
                 return Ok(update);
             }
@@ -258,12 +264,12 @@ impl Subscriber {
     /// As [`Subscriber::next`]. An error that follows an update is returned by the next call.
     pub async fn next_batch(&mut self) -> Result<Vec<Update>, Error> {
         let mut updates = vec![self.next().await?];
-        while updates.len() < BATCH {
+        while updates.len() < MAX_BATCH_SIZE {
             match self.receive().now_or_never() {
                 Some(Ok(Some(update))) => updates.push(update),
                 Some(Ok(None)) | None => break,
                 Some(Err(error)) => {
-                    self.failure = Some(error);
+                    self.pending_error = Some(error);
                     break;
                 }
             }
@@ -320,14 +326,14 @@ impl Subscriber {
     }
 
     /// Waits for the backoff, then opens a stream. Dropping the future does not reset the backoff.
-    async fn open(&mut self) -> Result<(), Error> {
+    async fn open_stream(&mut self) -> Result<(), Error> {
         let metadata = [
             (api::INSTANCE, instance_metadata(&self.instance)?),
             (api::INSTANCE_CREDENTIALS, instance_metadata(&self.credentials)?),
         ];
         sleep_until(self.not_before).await;
         let attempt = self.attempt;
-        self.address = self.client.address_after((attempt > 0).then_some(self.address));
+        self.address_index = self.client.address_after((attempt > 0).then_some(self.address_index));
         self.attempt = attempt.saturating_add(1);
         self.not_before = Instant::now() + backoff(attempt);
         let request = WatchRequest {
@@ -336,8 +342,10 @@ impl Subscriber {
             consumer: self.options.consumer.clone().unwrap_or_default(),
             all: self.options.all,
         };
-        let opened =
-            timeout_at(Instant::now() + OPEN_TIMEOUT, self.client.watch(request, metadata, self.address));
+        let opened = timeout_at(
+            Instant::now() + OPEN_TIMEOUT,
+            self.client.watch(request, metadata, self.address_index),
+        );
         let timed_out = || Error::Unknown { message: format!("no response within {OPEN_TIMEOUT:?}") };
         match opened.await.unwrap_or_else(|_| Err(timed_out())) {
             Ok(stream) => {
@@ -354,10 +362,10 @@ impl Subscriber {
         let Some(stream) = &mut self.stream else { return Ok(None) };
         let idle_timeout = self.options.heartbeat.max(Duration::from_secs(1)) * MISSED_HEARTBEATS;
         match timeout(idle_timeout, stream.message()).await {
-            Ok(Ok(Some(WatchResponse { message: Some(message) }))) => match self.handle(message)? {
-                Action::Return(update) => return Ok(Some(update)),
-                Action::Skip => {}
-                Action::Reconnect => self.disconnect("an event is missing"),
+            Ok(Ok(Some(WatchResponse { message: Some(message) }))) => match self.handle_message(message)? {
+                MessageAction::Return(update) => return Ok(Some(update)),
+                MessageAction::Skip => {}
+                MessageAction::Reconnect => self.disconnect("an event is missing"),
             },
             Ok(Ok(Some(WatchResponse { message: None }))) => {}
             Ok(Ok(None)) => self.disconnect("the server ended the stream"),
@@ -379,12 +387,12 @@ impl Subscriber {
     fn retry_or_fail(&mut self, error: Error) -> Result<(), Error> {
         let is_certificate = matches!(error, Error::Certificate { .. });
         self.certificate_failures = if is_certificate { self.certificate_failures + 1 } else { 0 };
-        let has_untried_address = is_certificate && self.certificate_failures < self.client.addresses();
+        let has_untried_address = is_certificate && self.certificate_failures < self.client.address_count();
         if !error.is_transient() && !has_untried_address && !matches!(error, Error::Failed { .. }) {
             return Err(error);
         }
         let patience = self.options.patience.unwrap_or(Duration::MAX);
-        if self.unreached_since.elapsed() >= patience {
+        if self.last_contact.elapsed() >= patience {
             return Err(error);
         }
         tracing::debug!(%error, "lost the feed connection; reconnecting");
@@ -400,39 +408,42 @@ impl Subscriber {
         self.stream = None;
     }
 
-    fn handle(&mut self, message: Message) -> Result<Action, Error> {
+    fn handle_message(&mut self, message: Message) -> Result<MessageAction, Error> {
         (self.attempt, self.certificate_failures) = (0, 0);
-        self.unreached_since = Instant::now();
+        self.last_contact = Instant::now();
         let position = self.progress.position();
         match message {
             Message::Snapshot(snapshot) if snapshot.revision < position => Ok(self.skip_duplicate()),
             Message::Snapshot(snapshot) => {
                 self.gap_at = None;
                 self.progress.advance(snapshot.revision);
-                Ok(Action::Return(Update::Snapshot(snapshot)))
+                Ok(MessageAction::Return(Update::Snapshot(snapshot)))
             }
             Message::Event(event) if event.revision <= position => Ok(self.skip_duplicate()),
             Message::Event(event) if event.previous_revision > position => self.handle_gap(&event, position),
             Message::Event(event) => {
                 self.gap_at = None;
                 self.progress.advance(event.revision);
-                Ok(Action::Return(Update::Event(event)))
+                Ok(MessageAction::Return(Update::Event(event)))
             }
             // This heartbeat comes from a lagging node, so it does not confirm our position.
-            Message::Heartbeat(heartbeat) if heartbeat.revision < position => Ok(Action::Skip),
+            Message::Heartbeat(heartbeat) if heartbeat.revision < position => Ok(MessageAction::Skip),
             Message::Heartbeat(heartbeat) => {
                 self.progress.advance(heartbeat.revision);
-                Ok(Action::Return(Update::CaughtUp { revision: heartbeat.revision, at_ms: heartbeat.at_ms }))
+                Ok(MessageAction::Return(Update::CaughtUp {
+                    revision: heartbeat.revision,
+                    at_ms: heartbeat.at_ms,
+                }))
             }
         }
     }
 
-    fn skip_duplicate(&self) -> Action {
+    fn skip_duplicate(&self) -> MessageAction {
         self.progress.lock().duplicates += 1;
-        Action::Skip
+        MessageAction::Skip
     }
 
-    fn handle_gap(&mut self, event: &v1::Event, position: u64) -> Result<Action, Error> {
+    fn handle_gap(&mut self, event: &v1::Event, position: u64) -> Result<MessageAction, Error> {
         self.progress.lock().gaps += 1;
         if self.gap_at.replace(event.revision) == Some(event.revision) {
             self.stream = None;
@@ -442,7 +453,7 @@ impl Subscriber {
                 held: position,
             });
         }
-        Ok(Action::Reconnect)
+        Ok(MessageAction::Reconnect)
     }
 }
 

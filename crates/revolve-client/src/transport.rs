@@ -25,16 +25,16 @@ use tower::{Service as _, service_fn};
 use crate::{
     Options,
     error::lacks_cause,
-    options::{ALPN, Address},
+    options::{ALPN, NodeAddress},
 };
 
 /// The interval and the timeout of HTTP/2 pings.
 const KEEP_ALIVE: Duration = Duration::from_secs(10);
 /// The maximum size of response headers. Refusals are sent in headers and may quote the request; the default is 16 KiB.
-const HEADER_BYTES: u32 = 16 << 20;
+const MAX_HEADER_BYTES: u32 = 16 << 20;
 /// How long calls fail immediately after a connection attempt timed out. Calls that were queued behind the attempt get
 /// its error, instead of each waiting for an attempt of its own.
-const QUEUED_CALLS: Duration = Duration::from_millis(100);
+const FAIL_FAST_WINDOW: Duration = Duration::from_millis(100);
 
 /// The HTTP/2 client preface, followed by an empty SETTINGS frame (RFC 9113, section 3.4).
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
@@ -61,22 +61,22 @@ impl Options {
 }
 
 /// The connection to one node. It is opened on first use, and reopened when it is lost.
-pub(crate) struct Transport {
+pub(crate) struct NodeTransport {
     pub(crate) channel: Channel,
-    connector: Arc<Connector>,
+    connector: Arc<NodeConnector>,
 }
 
-impl Transport {
-    pub(crate) fn new(address: Address) -> Self {
+impl NodeTransport {
+    pub(crate) fn new(address: NodeAddress) -> Self {
         // tonic gets a plain HTTP URI because the connector does the TLS; requests name the real origin.
         let endpoint = Endpoint::from_static("http://node")
             .origin(address.uri.clone())
             .http2_keep_alive_interval(KEEP_ALIVE)
             .keep_alive_timeout(KEEP_ALIVE)
             .keep_alive_while_idle(true)
-            .http2_max_header_list_size(HEADER_BYTES);
-        let tcp = with_timeout(HttpConnector::new(), address.connect_timeout);
-        let connector = Arc::new(Connector { address, tcp, timed_out: Mutex::default() });
+            .http2_max_header_list_size(MAX_HEADER_BYTES);
+        let tcp = configure_tcp(HttpConnector::new(), address.connect_timeout);
+        let connector = Arc::new(NodeConnector { address, tcp, timed_out: Mutex::default() });
         let connecting = Arc::clone(&connector);
         let channel =
             endpoint.connect_with_connector_lazy(service_fn(move |_| Arc::clone(&connecting).connect()));
@@ -85,7 +85,7 @@ impl Transport {
 
     /// Adds the cause to the status of a failed call if tonic has lost it. In TLS 1.3 a server rejects a client
     /// certificate after the connection is open, so the status may say only that the connection was closed.
-    pub(crate) async fn explain(&self, status: Status) -> Status {
+    pub(crate) async fn recover_cause(&self, status: Status) -> Status {
         if !lacks_cause(&status) {
             return status;
         }
@@ -96,23 +96,23 @@ impl Transport {
     }
 }
 
-struct Connector {
-    address: Address,
+struct NodeConnector {
+    address: NodeAddress,
     tcp: HttpConnector,
     /// When an attempt last timed out.
     timed_out: Mutex<Option<Instant>>,
 }
 
-impl Connector {
+impl NodeConnector {
     async fn connect(self: Arc<Self>) -> Result<Stream, BoxError> {
         let limit = self.address.connect_timeout;
         let timeout_error =
             || io::Error::new(io::ErrorKind::TimedOut, format!("no connection within {limit:?}"));
-        if self.timed_out().is_some_and(|at| at.elapsed() < QUEUED_CALLS) {
+        if self.timed_out().is_some_and(|at| at.elapsed() < FAIL_FAST_WINDOW) {
             return Err(timeout_error().into());
         }
         let start = Instant::now();
-        match timeout(limit, self.open()).await {
+        match timeout(limit, self.open_stream()).await {
             Ok(Ok(stream)) => Ok(stream),
             Ok(Err(error)) if start.elapsed() < limit => Err(error),
             Ok(Err(_)) | Err(_) => {
@@ -122,7 +122,7 @@ impl Connector {
         }
     }
 
-    async fn open(&self) -> Result<Stream, BoxError> {
+    async fn open_stream(&self) -> Result<Stream, BoxError> {
         let stream = match self.tunnel() {
             Some(tunnel) => tunnel.await?,
             None => self.tcp.clone().call(self.address.uri.clone()).await?.into_inner(),
@@ -137,7 +137,7 @@ impl Connector {
 
     /// Returns a tunnel if a proxy applies. Plain text never goes through the proxy, which could read the token.
     fn tunnel(&self) -> Option<Tunnel> {
-        let Address { uri, tls, connect_timeout } = &self.address;
+        let NodeAddress { uri, tls, connect_timeout } = &self.address;
         let open = PROXY.get().filter(|_| tls.is_some())?;
         // The tunnel times out before the connection does, so that the error names the proxy.
         open(uri.host()?, uri.port_u16().unwrap_or(443), *connect_timeout * 3 / 4)
@@ -145,7 +145,7 @@ impl Connector {
 
     /// Opens a connection to see whether the server accepts it and speaks HTTP/2.
     async fn check_server(&self) -> Result<(), BoxError> {
-        let mut stream = self.open().await?.into_inner();
+        let mut stream = self.open_stream().await?.into_inner();
         stream.write_all(PREFACE).await?;
         let first = stream.read_u8().await?;
         if first == TLS_ALERT && self.address.tls.is_none() {
@@ -160,7 +160,7 @@ impl Connector {
 }
 
 /// Configures the TCP connector. The timeout is divided among a host name's addresses, because the first may be down.
-fn with_timeout<R>(mut tcp: HttpConnector<R>, timeout: Duration) -> HttpConnector<R> {
+fn configure_tcp<R>(mut tcp: HttpConnector<R>, timeout: Duration) -> HttpConnector<R> {
     tcp.enforce_http(false);
     tcp.set_nodelay(true);
     tcp.set_connect_timeout(Some(timeout));
@@ -196,7 +196,7 @@ mod tests {
         let addresses = vec![silent, gone, silent, alive].into_iter();
         let names = service_fn(move |_| ready(Ok::<_, io::Error>(addresses.clone())));
         let limit = Duration::from_secs(2);
-        let mut tcp = with_timeout(HttpConnector::new_with_resolver(names), limit);
+        let mut tcp = configure_tcp(HttpConnector::new_with_resolver(names), limit);
         let uri = format!("https://node:{}", alive.port()).parse().unwrap();
         let reached = timeout(limit, tcp.call(uri)).await.unwrap().unwrap();
         assert_eq!(reached.inner().peer_addr().unwrap(), alive);
@@ -212,12 +212,12 @@ mod tests {
             .with_root_certificates(RootCertStore::empty())
             .with_no_client_auth();
         // The server accepts connections and never responds.
-        let address = Address {
+        let address = NodeAddress {
             uri: format!("https://127.0.0.1:{port}").parse().unwrap(),
             tls: Some(("node".try_into().unwrap(), Arc::new(config))),
             connect_timeout: Duration::from_millis(300),
         };
-        let channel = Transport::new(address).channel;
+        let channel = NodeTransport::new(address).channel;
         let tried = async {
             let mut streams = Vec::new();
             loop {

@@ -12,7 +12,7 @@ use crate::{
 };
 
 /// The capacity of a worker's queue of outgoing messages.
-const QUEUE: usize = 16;
+const SEND_QUEUE_CAPACITY: usize = 16;
 
 impl Client {
     /// Issues a token with which one remote worker can enroll, or many if it is reusable.
@@ -62,7 +62,7 @@ impl Client {
         &self,
     ) -> Result<(mpsc::Sender<v1::WorkerMessage>, Streaming<v1::NodeMessage>), Error> {
         self.call(Effect::Read, (), |channel, request| async move {
-            let (sender, receiver) = mpsc::channel(QUEUE);
+            let (sender, receiver) = mpsc::channel(SEND_QUEUE_CAPACITY);
             let request = request.map(|()| ReceiverStream::new(receiver));
             let mut service = WorkerServiceClient::new(channel).max_decoding_message_size(MESSAGE_BYTES);
             Ok(service.attach(request).await?.map(|messages| (sender, messages)))

@@ -1,6 +1,6 @@
 //! Entry points for the fuzz targets in `fuzz/`. Each must return for any input. The tests below run them briefly.
 
-use node::{auth::bearer_token::BearerToken, config::Config, join::JoinToken};
+use node::{auth::bearer_token::BearerToken, config::NodeConfig, join::JoinToken};
 use secrecy::ExposeSecret as _;
 
 use crate::restore::consumer_file;
@@ -26,7 +26,7 @@ pub fn key_set(text: &str) {
 }
 
 pub fn config(text: &str) {
-    if let Ok(config) = toml::from_str::<Config>(text) {
+    if let Ok(config) = toml::from_str::<NodeConfig>(text) {
         let _ = (config.check(), config.peer_addresses(), config.schedule_floor());
     }
 }
@@ -40,7 +40,7 @@ pub fn consumer_file(text: &str) {
 }
 
 pub fn scim_filter(text: &str) {
-    if let Ok(filter) = http_api::scim::filter::Filter::parse(text) {
+    if let Ok(filter) = http_api::scim::filter::UserFilter::parse(text) {
         let user = model::access::directory::DirectoryUser::new("id".to_owned(), text.to_owned());
         filter.matches(&model::State::default(), &user);
     }

@@ -7,12 +7,12 @@ use cluster::Cluster;
 use dashboard;
 use futures::{FutureExt as _, TryStreamExt as _};
 use node::{
-    config::Admit,
+    config::AdmissionPolicy,
     service::{admin, context::ServiceContext, feed, join, worker},
     trace,
     transport::{
         authentication::authenticate,
-        connections::{Connections, max_connections},
+        connections::{ConnectionTracker, max_connections},
     },
 };
 use tokio::net::TcpListener;
@@ -25,53 +25,53 @@ use tonic::{
     },
 };
 use tonic_health::pb::health_server::{Health, HealthServer};
-use workers::remote::Networks;
+use workers::remote::WorkerRegistry;
 
 /// The interval and the timeout of HTTP/2 keep-alive pings.
 const KEEP_ALIVE: Duration = Duration::from_secs(15);
 const MAX_STREAMS_PER_CONNECTION: u32 = 1_024;
 const MAX_CALLS_PER_CONNECTION: usize = 256;
 /// The HTTP/2 flow control window: how much one connection may send before this node reads it.
-const UNREAD_BYTES: u32 = 256 << 10;
+const FLOW_CONTROL_WINDOW_BYTES: u32 = 256 << 10;
 /// How many calls a client may cancel before this node accepts them. A client cancels all its calls when the node
 /// stalls, and must not lose its connection because of that.
-const MAX_CANCELLED: usize = MAX_CALLS_PER_CONNECTION;
+const MAX_PENDING_RESET_STREAMS: usize = MAX_CALLS_PER_CONNECTION;
 
 pub(crate) fn router(
     context: &Arc<ServiceContext>,
     cluster: Cluster,
-    admit: Admit,
-    networks: Arc<Networks>,
+    admit: AdmissionPolicy,
+    networks: Arc<WorkerRegistry>,
     health: HealthServer<impl Health>,
 ) -> Router {
-    let grpc = Routes::new(admin::Service::mount(Arc::clone(context)))
-        .add_service(feed::Service::mount(Arc::clone(context)))
-        .add_service(feed::Service::mount_checkpoints(Arc::clone(context)))
-        .add_service(feed::Service::mount_turns(Arc::clone(context)))
-        .add_service(feed::Service::mount_instances(Arc::clone(context)))
-        .add_service(node::service::gate::Service::mount(Arc::clone(context)))
-        .add_service(node::service::gate::Service::mount_logins(Arc::clone(context)))
-        .add_service(join::Service::mount(Arc::clone(context), admit))
-        .add_service(node::service::records::Service::mount(Arc::clone(context)))
-        .add_service(worker::Service::mount(Arc::clone(context), networks))
-        .add_service(node::service::approval::Service::mount(Arc::clone(context)))
+    let grpc = Routes::new(admin::AdminHandler::grpc_server(Arc::clone(context)))
+        .add_service(feed::FeedHandler::grpc_server(Arc::clone(context)))
+        .add_service(feed::FeedHandler::checkpoint_grpc_server(Arc::clone(context)))
+        .add_service(feed::FeedHandler::turn_grpc_server(Arc::clone(context)))
+        .add_service(feed::FeedHandler::instance_grpc_server(Arc::clone(context)))
+        .add_service(node::service::gate::GateHandler::grpc_server(Arc::clone(context)))
+        .add_service(node::service::gate::GateHandler::login_grpc_server(Arc::clone(context)))
+        .add_service(join::JoinHandler::grpc_server(Arc::clone(context), admit))
+        .add_service(node::service::records::RecordHandler::grpc_server(Arc::clone(context)))
+        .add_service(worker::WorkerHandler::grpc_server(Arc::clone(context), networks))
+        .add_service(node::service::approval::ApprovalHandler::grpc_server(Arc::clone(context)))
         .add_service(health);
     let http = http_api::routes(cluster, context).merge(dashboard::routes(context));
     let authenticated = from_fn_with_state(Arc::clone(context), authenticate);
     let routes = grpc
         .into_axum_router()
         .merge(http)
-        .fallback(dashboard::unknown)
+        .fallback(dashboard::handle_unknown_path)
         .layer(authenticated)
         .layer(from_fn(trace::with_span));
     tonic::transport::Server::builder()
         .accept_http1(true)
         .http2_keepalive_interval(Some(KEEP_ALIVE))
         .http2_keepalive_timeout(Some(KEEP_ALIVE))
-        .initial_connection_window_size(Some(UNREAD_BYTES))
-        .initial_stream_window_size(Some(UNREAD_BYTES))
+        .initial_connection_window_size(Some(FLOW_CONTROL_WINDOW_BYTES))
+        .initial_stream_window_size(Some(FLOW_CONTROL_WINDOW_BYTES))
         .max_concurrent_streams(Some(MAX_STREAMS_PER_CONNECTION))
-        .http2_max_pending_accept_reset_streams(Some(MAX_CANCELLED))
+        .http2_max_pending_accept_reset_streams(Some(MAX_PENDING_RESET_STREAMS))
         .concurrency_limit_per_connection(MAX_CALLS_PER_CONNECTION)
         .add_routes(Routes::from(routes))
 }
@@ -85,7 +85,7 @@ pub(crate) async fn serve(
     drain: Duration,
     shutdown: CancellationToken,
 ) -> Result<(), Error> {
-    let connections = Connections::new(max_connections());
+    let connections = ConnectionTracker::new(max_connections());
     let close_idle = connections.clone().close_idle_until(shutdown.clone());
     let shutdown_signal = shutdown.clone().cancelled_owned();
     let serving = match context.tls.incoming(listener, Arc::clone(&context.refusals), shutdown.clone()) {

@@ -3,32 +3,33 @@
 use std::time::Duration;
 
 use api::v1::{admin_service_server, feed_service_server};
-use cluster::{Cluster, Progress};
+use cluster::{Cluster, RaftProgress};
 use node::consensus::readiness;
 use tokio::sync::watch::{Receiver, error::RecvError};
 use tokio_util::sync::CancellationToken;
 use tonic_health::{ServingStatus, server::HealthReporter};
 
 /// The service names that report readiness. The empty name stands for the whole server.
-const READY: [&str; 4] = ["", "ready", admin_service_server::SERVICE_NAME, feed_service_server::SERVICE_NAME];
-const LIVE: &str = "live";
+const READINESS_SERVICES: [&str; 4] =
+    ["", "ready", admin_service_server::SERVICE_NAME, feed_service_server::SERVICE_NAME];
+const LIVENESS_SERVICE: &str = "live";
 /// How often the node is checked while its leader stays the same.
-const CHECK: Duration = Duration::from_millis(250);
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Keeps the health status up to date until `shutdown`, when it reports that the node is not ready.
-pub(crate) async fn report(cluster: Cluster, reporter: HealthReporter, shutdown: CancellationToken) {
+pub(crate) async fn report_health(cluster: Cluster, reporter: HealthReporter, shutdown: CancellationToken) {
     let mut progress = cluster.watch();
     let mut reported = None;
     loop {
         progress.borrow_and_update();
         let status = cluster.status();
-        let is_ready = readiness::unready(&status, shutdown.is_cancelled()).is_empty();
-        let is_live = status.fatal.is_none();
+        let is_ready = readiness::unready_reasons(&status, shutdown.is_cancelled()).is_empty();
+        let is_live = status.fatal_error.is_none();
         if reported != Some((is_ready, is_live)) {
-            for service in READY {
-                reporter.set_service_status(service, serving(is_ready)).await;
+            for service in READINESS_SERVICES {
+                reporter.set_service_status(service, serving_status(is_ready)).await;
             }
-            reporter.set_service_status(LIVE, serving(is_live)).await;
+            reporter.set_service_status(LIVENESS_SERVICE, serving_status(is_live)).await;
             reported = Some((is_ready, is_live));
         }
         if shutdown.is_cancelled() {
@@ -36,17 +37,17 @@ pub(crate) async fn report(cluster: Cluster, reporter: HealthReporter, shutdown:
         }
         tokio::select! {
             () = shutdown.cancelled() => {}
-            () = tokio::time::sleep(CHECK) => {}
-            Ok(()) = leader_change(&mut progress) => {}
+            () = tokio::time::sleep(CHECK_INTERVAL) => {}
+            Ok(()) = wait_for_leader_change(&mut progress) => {}
         }
     }
 }
 
-async fn leader_change(progress: &mut Receiver<Progress>) -> Result<(), RecvError> {
+async fn wait_for_leader_change(progress: &mut Receiver<RaftProgress>) -> Result<(), RecvError> {
     let leader = progress.borrow().leader;
     progress.wait_for(|progress| progress.leader != leader).await.map(drop)
 }
 
-const fn serving(is_healthy: bool) -> ServingStatus {
+const fn serving_status(is_healthy: bool) -> ServingStatus {
     if is_healthy { ServingStatus::Serving } else { ServingStatus::NotServing }
 }

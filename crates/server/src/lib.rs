@@ -24,16 +24,16 @@ pub use restore::consumer_file;
 pub mod backup {
     pub use workers::{
         RootKey,
-        backup::{BackupError, BackupInfo, Reader},
+        backup::{BackupError, BackupInfo, BackupReader},
     };
 }
 
 /// Access to the data directory of a stopped node.
 pub mod offline {
-    pub use cluster::{Part, examine};
+    pub use cluster::{ComponentReport, inspect_data_dir};
 }
 
 /// Certificates and keys as PEM.
 pub mod pem {
-    pub use tls::{CertificateInfo, facts, tidy_pem};
+    pub use tls::{CertificateInfo, normalize_pem, parse_certificate};
 }

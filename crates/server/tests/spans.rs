@@ -12,9 +12,9 @@ use std::{
 use api::v1::{self, admin_service_client::AdminServiceClient};
 use providers as _;
 use server::{
-    config::Config,
-    init::{ADMIN_TOKEN_FILE, Addresses, Plan, init},
-    node::{Listeners, Server, reserve},
+    config::NodeConfig,
+    init::{ADMIN_TOKEN_FILE, InitPlan, NodeAddresses, init},
+    node::{NodeListeners, Server, reserve_port},
 };
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
@@ -110,12 +110,14 @@ fn target() -> v1::Target {
 async fn node(folder: &std::path::Path) -> (SocketAddr, Server) {
     // Open from the beginning, so that nobody else is given the ports.
     let any = (Ipv4Addr::LOCALHOST, 0);
-    let listeners =
-        Listeners { client: reserve(any.into()).unwrap(), peer: TcpListener::bind(any).await.unwrap() };
+    let listeners = NodeListeners {
+        client: reserve_port(any.into()).unwrap(),
+        peer: TcpListener::bind(any).await.unwrap(),
+    };
     let address = listeners.client.local_addr().unwrap();
-    let addresses = Addresses { client: address, peer: listeners.peer.local_addr().unwrap() };
-    init(&Plan { folder: folder.to_owned(), nodes: vec![addresses] }).unwrap();
-    let config = Config::load(&folder.join("node-1.toml")).unwrap();
+    let addresses = NodeAddresses { client: address, peer: listeners.peer.local_addr().unwrap() };
+    init(&InitPlan { folder: folder.to_owned(), nodes: vec![addresses] }).unwrap();
+    let config = NodeConfig::load(&folder.join("node-1.toml")).unwrap();
     (address, Server::start(config, listeners, CancellationToken::new()).await.unwrap())
 }
 

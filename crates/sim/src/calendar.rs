@@ -7,54 +7,53 @@ use model::{
     State,
     command::{Command, PutFreeze, PutSchedule, RemoveFreeze},
     resource::schedule::ScheduleSettings,
-    resource::{notification::Selector, schedule::Stagger},
+    resource::{notification::ResourceSelector, schedule::Stagger},
     time::{Span, Time},
-    timing::{Dates, Timing},
+    timing::{DateRange, Timing},
 };
 
-use crate::{
-    chance::Chance,
-    client::Client,
-    clock::truth,
-    member::any_node,
-    setup::{self, parsed},
-    world::World,
-};
+use crate::client::SimClient;
+use crate::clock::true_time;
+use crate::member::any_node;
+use crate::rng::SeededRng;
+use crate::setup;
+use crate::setup::parsed;
+use crate::world::World;
 
 /// The windows of schedules: the even minutes, and the odd ones.
 pub(crate) const WINDOWS: [&str; 2] = ["*/2 * * * *", "1-59/2 * * * *"];
 
 /// Changes the calendar until faults end.
-pub(crate) async fn run(world: Arc<World>, mut planner: Client) {
+pub(crate) async fn run(world: Arc<World>, mut planner: SimClient) {
     while !world.is_quiet() {
         if let Some(node) = any_node(&world.members, &mut planner.chance) {
-            let command = choose(&node.local(), &mut planner.chance);
-            planner.ask(&node, command).await;
+            let command = choose(&node.local_state(), &mut planner.chance);
+            planner.propose(&node, command).await;
         }
         time::sleep(planner.chance.millis(500..=5_000)).await;
     }
 }
 
 /// Formats a time for a freeze: in UTC, to the second.
-pub(crate) fn written(at: Time) -> String {
+pub(crate) fn format_freeze_time(at: Time) -> String {
     at.to_string()[.."2027-01-15T08:00:00".len()].to_owned()
 }
 
-fn choose(state: &State, chance: &mut Chance) -> Command {
+fn choose(state: &State, chance: &mut SeededRng) -> Command {
     let name = parsed(&format!("freeze-{}", chance.number(0..=1)));
     match chance.number(0..=9) {
         0 if state.freezes().contains(&name) => RemoveFreeze { name }.into(),
         0..=2 => {
-            let from = truth().plus(Span::seconds(chance.number(0..=5)));
+            let from = true_time().plus(Span::seconds(chance.number(0..=5)));
             let to = from.plus(Span::seconds(chance.number(3..=15)));
             let targets = chance.permille(400).then(setup::target_name).into_iter().collect();
             PutFreeze {
                 name,
                 owner: "finance".into(),
                 reason: "the end of the month".into(),
-                dates: vec![Dates { from: written(from), to: written(to) }],
+                dates: vec![DateRange { from: format_freeze_time(from), to: format_freeze_time(to) }],
                 zone: "UTC".into(),
-                selector: Selector { targets, ..Selector::default() },
+                selector: ResourceSelector { targets, ..ResourceSelector::default() },
                 labels: Default::default(),
             }
             .into()
@@ -63,7 +62,7 @@ fn choose(state: &State, chance: &mut Chance) -> Command {
     }
 }
 
-fn schedule(chance: &mut Chance) -> PutSchedule {
+fn schedule(chance: &mut SeededRng) -> PutSchedule {
     let number = chance.number(0..=3);
     let expression = chance.one_of(&WINDOWS).copied().filter(|_| chance.permille(500));
     PutSchedule {

@@ -4,24 +4,28 @@ use std::sync::Arc;
 
 use cluster::{
     ProposeError,
-    sim::{Node, time},
+    sim::{SimNode, time},
 };
 use model::{
     State,
     command::{
-        AbortRotation, ApproveGrant, Command, EndGrant, LiftRevocation, PauseSchedule, PutIdentity,
-        RequestGrant, ResumeSchedule, RetryRotation, RevealGrant, ReviewGrant, Revoke, TriggerSchedule,
+        AbortRotation, ApproveGrant, Command, CreateRevocation, EndGrant, LiftRevocation, PauseSchedule,
+        PutIdentity, RequestGrant, ResumeSchedule, RetryRotation, RevealGrant, ReviewGrant, TriggerSchedule,
         WaiveReceipt,
     },
-    feed::event::{ReasonCode, Subject},
+    feed::event::{ReasonCode, RevocationSubject},
     name::CredentialName,
-    process::{attempt::Job, grant::GrantStage, rotation::Stage},
+    process::{attempt::Job, grant::GrantStage, rotation::RotationStage},
     time::{Span, Time},
 };
 
-use crate::{
-    chance::Chance, check::Checker, member::any_node, secrets::login, setup, trace::Trace, world::World,
-};
+use crate::check::Checker;
+use crate::member::any_node;
+use crate::rng::SeededRng;
+use crate::secrets::login;
+use crate::setup;
+use crate::trace::Trace;
+use crate::world::World;
 
 /// Opens sessions at the target, as the users of the credentials would.
 fn log_in(world: &World, state: &State) {
@@ -31,15 +35,15 @@ fn log_in(world: &World, state: &State) {
 }
 
 /// A client with a unique name.
-pub(crate) struct Client {
+pub(crate) struct SimClient {
     pub(crate) number: u64,
-    pub(crate) chance: Chance,
+    pub(crate) chance: SeededRng,
     pub(crate) checker: Checker,
     pub(crate) trace: Trace,
     pub(crate) asked: u64,
 }
 
-impl Client {
+impl SimClient {
     /// Sends random requests until faults end.
     pub(crate) async fn run(mut self, world: Arc<World>) {
         let mut node = None;
@@ -47,22 +51,22 @@ impl Client {
             let pause = self.chance.millis(50..=1_500);
             time::sleep(pause).await;
             // Usually keep the same node, so that some requests reach a deposed leader.
-            if self.chance.permille(300) || node.as_ref().is_none_or(Node::is_dead) {
+            if self.chance.permille(300) || node.as_ref().is_none_or(SimNode::is_dead) {
                 node = any_node(&world.members, &mut self.chance);
             }
             let Some(node) = &node else { continue };
             if self.chance.permille(350) {
                 self.read(node).await;
             } else if self.chance.permille(100) {
-                log_in(&world, &node.local());
-            } else if let Some(command) = self.choose(&node.local()) {
-                self.ask(node, command).await;
+                log_in(&world, &node.local_state());
+            } else if let Some(command) = self.choose(&node.local_state()) {
+                self.propose(node, command).await;
             }
         }
     }
 
     /// Proposes a command under a unique actor name. Returns whether it succeeded.
-    pub(crate) async fn ask(&mut self, node: &Node, command: Command) -> bool {
+    pub(crate) async fn propose(&mut self, node: &SimNode, command: Command) -> bool {
         self.asked += 1;
         let actor = format!("client-{}-{}", self.number, self.asked);
         let action = command.action();
@@ -88,7 +92,7 @@ impl Client {
         matches!(answer, Ok(Ok(_)))
     }
 
-    async fn read(&self, node: &Node) {
+    async fn read(&self, node: &SimNode) {
         let wanted = self.checker.freshness();
         if let Ok(state) = node.read().await {
             self.checker.read(wanted, &state);
@@ -103,7 +107,7 @@ impl Client {
             37..=42 => self.lift(state),
             43..=64 => self.grant(state),
             65..=74 => self.pause(state),
-            75..=84 => self.meddle(state),
+            75..=84 => self.abort_or_resume(state),
             85..=89 => self.waive(state),
             _ => self.declare_more(state),
         }
@@ -147,13 +151,13 @@ impl Client {
         let name = self.chance.one_of(&names)?.clone();
         let current = state.credentials().get(&name).and_then(|row| row.current);
         let subject = match current.filter(|_| self.chance.permille(500)) {
-            Some(number) => Subject::Version(name, number),
-            None => Subject::Credential(name),
+            Some(number) => RevocationSubject::Version(name, number),
+            None => RevocationSubject::Credential(name),
         };
         let codes = [ReasonCode::KeyCompromise, ReasonCode::CessationOfOperation, ReasonCode::Hold];
         let code = *self.chance.one_of(&codes)?;
         let reason = "found in a public place".to_owned();
-        Some(Revoke { subject, code, reason, ack_within: Span::seconds(20) }.into())
+        Some(CreateRevocation { subject, code, reason, ack_within: Span::seconds(20) }.into())
     }
 
     fn lift(&mut self, state: &State) -> Option<Command> {
@@ -204,7 +208,7 @@ impl Client {
     }
 
     /// Aborts a rotation, or resumes a quarantined one.
-    fn meddle(&mut self, state: &State) -> Option<Command> {
+    fn abort_or_resume(&mut self, state: &State) -> Option<Command> {
         let open: Vec<_> = state
             .open_jobs()
             .filter_map(|job| match job {
@@ -214,7 +218,7 @@ impl Client {
             .map(|row| (row.id, row.stage))
             .collect();
         match self.chance.one_of(&open)? {
-            (id, Stage::Quarantined) => Some(RetryRotation { id: *id }.into()),
+            (id, RotationStage::Quarantined) => Some(RetryRotation { id: *id }.into()),
             (id, _) if self.chance.permille(400) => {
                 Some(AbortRotation { id: *id, reason: "not now".into() }.into())
             }
@@ -225,7 +229,7 @@ impl Client {
     fn waive(&mut self, state: &State) -> Option<Command> {
         let rows: Vec<_> = state.consumers().values().collect();
         let row = self.chance.one_of(&rows)?;
-        let revision = state.outstanding_of(row).next()?.revision;
+        let revision = state.outstanding_events(row).next()?.revision;
         Some(
             WaiveReceipt {
                 consumer: row.name.clone(),

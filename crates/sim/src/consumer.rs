@@ -10,22 +10,26 @@ use std::{
     time::Duration,
 };
 
-use cluster::sim::{Node, time};
+use cluster::sim::{SimNode, time};
 use model::{
-    command::{Acknowledge, Answer, Deliver, Receipt},
+    command::{AcknowledgeEvents, ConsumerAck, Receipt, RecordDelivery},
     feed::event::EventSubject,
     name::ConsumerName,
 };
 
-use crate::{chance::Chance, check::Checker, member::any_node, setup::CONSUMERS, world::World};
+use crate::check::Checker;
+use crate::member::any_node;
+use crate::rng::SeededRng;
+use crate::setup::CONSUMERS;
+use crate::world::World;
 
 /// Maximum events per delivery.
 const PAGE: usize = 8;
 
-pub(crate) struct Consumer {
+pub(crate) struct SimConsumer {
     pub(crate) name: ConsumerName,
     pub(crate) away: Arc<AtomicBool>,
-    pub(crate) chance: Chance,
+    pub(crate) chance: SeededRng,
     pub(crate) checker: Checker,
     /// The last revision delivered to it. `None` until it knows its starting revision.
     pub(crate) cursor: Option<u64>,
@@ -33,7 +37,7 @@ pub(crate) struct Consumer {
     pub(crate) open: BTreeSet<u64>,
 }
 
-impl Consumer {
+impl SimConsumer {
     /// Runs until the world ends.
     pub(crate) async fn run(mut self, world: Arc<World>) {
         while !world.is_over() {
@@ -43,46 +47,47 @@ impl Consumer {
                 continue;
             }
             let Some(node) = any_node(&world.members, &mut self.chance) else { continue };
-            self.take(&node).await;
-            self.answer(&node).await;
+            self.fetch_events(&node).await;
+            self.acknowledge_some(&node).await;
         }
     }
 
     /// Fetches new events; the delivery is committed before they are returned.
-    async fn take(&mut self, node: &Node) {
-        let state = node.local();
+    async fn fetch_events(&mut self, node: &SimNode) {
+        let state = node.local_state();
         let Some(row) = state.consumers().get(&self.name) else { return };
         let cursor = *self.cursor.get_or_insert(row.since);
-        let new: Vec<u64> = state.stream_of(row, cursor).take(PAGE).map(|event| event.revision).collect();
+        let new: Vec<u64> =
+            state.events_for_consumer(row, cursor).take(PAGE).map(|event| event.revision).collect();
         let Some(last) = new.last().copied() else { return };
-        let deliver = Deliver { upto: BTreeMap::from([(self.name.clone(), last)]) };
+        let deliver = RecordDelivery { upto: BTreeMap::from([(self.name.clone(), last)]) };
         let Ok(Ok(_)) = node.propose("system".into(), deliver.into()).await else { return };
-        self.checker.handed(self.name.as_str(), cursor, &new);
+        self.checker.check_delivery(self.name.as_str(), cursor, &new);
         self.cursor = Some(last);
         self.open.extend(&new);
         let ranges = new.iter().map(|revision| (*revision, *revision)).collect();
-        self.say(node, Receipt::Received, ranges).await;
+        self.send_receipt(node, Receipt::Received, ranges).await;
     }
 
     /// Acknowledges some events as enforced, in random order, and occasionally reports one as failed.
-    async fn answer(&mut self, node: &Node) {
+    async fn acknowledge_some(&mut self, node: &SimNode) {
         let chosen: Vec<u64> = self.open.iter().copied().filter(|_| self.chance.permille(600)).collect();
         if chosen.is_empty() {
             return;
         }
         if self.chance.permille(50) {
             let detail = "not today".to_owned();
-            self.say(node, Receipt::Failed { detail }, vec![(chosen[0], chosen[0])]).await;
+            self.send_receipt(node, Receipt::Failed { detail }, vec![(chosen[0], chosen[0])]).await;
             return;
         }
         self.switch_logins(&chosen);
         let ranges = chosen.iter().map(|revision| (*revision, *revision)).collect();
-        if self.say(node, Receipt::Enforced, ranges).await {
+        if self.send_receipt(node, Receipt::Enforced, ranges).await {
             self.open.retain(|revision| !chosen.contains(revision));
         }
         // A repeat does no harm.
         if self.chance.permille(100) {
-            self.say(node, Receipt::Enforced, vec![(chosen[0], chosen[0])]).await;
+            self.send_receipt(node, Receipt::Enforced, vec![(chosen[0], chosen[0])]).await;
         }
     }
 
@@ -100,16 +105,16 @@ impl Consumer {
         }
     }
 
-    async fn say(&self, node: &Node, receipt: Receipt, ranges: Vec<(u64, u64)>) -> bool {
-        let answer = Answer { consumer: self.name.clone(), receipt, ranges };
-        let command = Acknowledge { answers: vec![answer], instances: Vec::new() };
+    async fn send_receipt(&self, node: &SimNode, receipt: Receipt, ranges: Vec<(u64, u64)>) -> bool {
+        let answer = ConsumerAck { consumer: self.name.clone(), receipt, ranges };
+        let command = AcknowledgeEvents { answers: vec![answer], instances: Vec::new() };
         let said = node.propose(self.name.to_string(), command.into()).await;
         matches!(said, Ok(Ok(_)))
     }
 }
 
 /// How long a consumer may stay away.
-pub(crate) const AWAY: std::ops::RangeInclusive<u64> = 2_000..=30_000;
+pub(crate) const ABSENCE_MS: std::ops::RangeInclusive<u64> = 2_000..=30_000;
 
 /// Takes a consumer offline for `pause`.
 pub(crate) fn leave(away: &Arc<AtomicBool>, pause: Duration) {

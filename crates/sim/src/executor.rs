@@ -2,10 +2,10 @@
 
 use std::{sync::Arc, time::Duration};
 
-use cluster::sim::{Node, time};
+use cluster::sim::{SimNode, time};
 use futures::future::BoxFuture;
 use model::{
-    State, Work,
+    State, WorkItem,
     cluster::key::RootKeyId,
     command::{AddDataKey, Command},
     process::attempt::StepOutcome,
@@ -17,19 +17,19 @@ use crate::{
     provider::SimTools,
     remote::{SimRelay, Workers},
     secrets::PlaintextSeal,
-    target::{Caller, Target},
+    target::{Caller, SimTarget},
 };
 
 /// Executes the steps of one run of a node.
 pub(crate) struct SimExecutor {
-    pub(crate) node: Node,
-    pub(crate) target: Target,
+    pub(crate) node: SimNode,
+    pub(crate) target: SimTarget,
     pub(crate) workers: Workers,
 }
 
 impl StepExecutor for SimExecutor {
     fn bootstrap_commands(&self, state: &State) -> Vec<Command> {
-        if state.data_key().is_some() {
+        if state.active_data_key().is_some() {
             return Vec::new();
         }
         let (root, reason) = (RootKeyId([1; 8]), "the cluster is formed".to_owned());
@@ -39,22 +39,22 @@ impl StepExecutor for SimExecutor {
     fn perform<'a>(
         &'a self,
         state: &'a State,
-        work: &'a Work,
+        work: &'a WorkItem,
         fence: u64,
         within: Duration,
     ) -> BoxFuture<'a, StepOutcome> {
         Box::pin(async move {
-            let task = match task::build(state, &PlaintextSeal, work) {
+            let task = match task::build_task(state, &PlaintextSeal, work) {
                 Ok(task) => task,
-                Err(error) => return error.outcome(),
+                Err(error) => return error.to_outcome(),
             };
             let deadline = time::elapsed() + within;
             let caller = Caller { node: self.node.clone(), job: work.job, fence, deadline };
             let tools = SimTools { target: self.target.clone(), caller: Arc::new(caller) };
             let relay = Arc::new(SimRelay { workers: self.workers.clone(), tools: tools.clone() });
             let tools = RemoteTools { local: Arc::new(tools), relay };
-            let outcome = time::within(within, steps::step(&task, &tools)).await;
-            outcome.unwrap_or_else(|| steps::cut_off(&task, &tools, within))
+            let outcome = time::with_timeout(within, steps::step(&task, &tools)).await;
+            outcome.unwrap_or_else(|| steps::timeout_outcome(&task, &tools, within))
         })
     }
 }

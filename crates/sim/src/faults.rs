@@ -2,23 +2,26 @@
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use cluster::sim::{Link, Loss, Node, time};
+use cluster::sim::{CrashLoss, LinkQuality, SimNode, time};
 use model::name::NodeId;
 
-use crate::{
-    chance::Chance,
-    consumer::{AWAY, leave},
-    member::Member,
-    target::Condition,
-    turnover::{admit, can_lose_a_disk, crash_in_a_change, misses_a_disk, turn_out},
-    world::World,
-};
+use crate::consumer::ABSENCE_MS;
+use crate::consumer::leave;
+use crate::member::SimHost;
+use crate::rng::SeededRng;
+use crate::target::TargetCondition;
+use crate::turnover::admit;
+use crate::turnover::can_lose_a_disk;
+use crate::turnover::crash_during_change;
+use crate::turnover::misses_a_disk;
+use crate::turnover::remove_voter;
+use crate::world::World;
 
 /// How long a fault waits for its trigger.
-const WATCHED: Duration = Duration::from_secs(5);
+const TRIGGER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Injects faults until the fault phase ends.
-pub(crate) async fn run(world: Arc<World>, mut chance: Chance) {
+pub(crate) async fn run(world: Arc<World>, mut chance: SeededRng) {
     loop {
         let pause = chance.millis(300..=4_000);
         time::sleep(pause).await;
@@ -26,41 +29,42 @@ pub(crate) async fn run(world: Arc<World>, mut chance: Chance) {
             return;
         }
         match chance.number(0..=119) {
-            0..=13 => crash_one(&world, &mut chance, Loss::Nothing),
-            14..=27 => crash_one(&world, &mut chance, Loss::Unflushed),
+            0..=13 => crash_one(&world, &mut chance, CrashLoss::Nothing),
+            14..=27 => crash_one(&world, &mut chance, CrashLoss::Unflushed),
             28..=29 => crash_all(&world, &mut chance),
-            30..=34 => crash_all_after_an_answer(&world, &mut chance).await,
+            30..=34 => crash_all_after_ack(&world, &mut chance).await,
             35..=38 => crash_after_a_vote(&world, &mut chance).await,
             39..=42 => cut_one_way(&world, &mut chance),
             43..=48 => isolate(&world, &mut chance),
             49..=51 => split(&world, &mut chance),
-            52..=58 => worsen(&world, &mut chance),
-            59..=66 => jump(&world, &mut chance),
+            52..=58 => degrade_network(&world, &mut chance),
+            59..=66 => jump_clock(&world, &mut chance),
             67..=71 => slow_disk(&world, &mut chance),
-            72..=83 => upset_target(&world, &mut chance),
+            72..=83 => degrade_target(&world, &mut chance),
             84..=89 => consumer_away(&world, &mut chance),
             90..=95 => change_membership(&world, &mut chance),
-            96..=99 => hand_over(&world, &mut chance).await,
+            96..=99 => transfer_leadership(&world, &mut chance).await,
             100..=103 => admit(&world),
-            104..=107 => turn_out(&world, &mut chance),
+            104..=107 => remove_voter(&world, &mut chance),
             108..=113 => interrupt_a_change(&world, &mut chance).await,
             _ => lose_disk(&world, &mut chance).await,
         }
     }
 }
 
-fn crash_one(world: &Arc<World>, chance: &mut Chance, loss: Loss) {
-    let Some(place) = any_place(world, chance) else { return };
-    world.count(if loss == Loss::Nothing { "crash" } else { "power-loss" });
+fn crash_one(world: &Arc<World>, chance: &mut SeededRng, loss: CrashLoss) {
+    let Some(place) = any_host_index(world, chance) else { return };
+    world.count(if loss == CrashLoss::Nothing { "crash" } else { "power-loss" });
     world.members[place].crash(loss);
     start_later(world, place, chance.millis(100..=8_000));
 }
 
 /// A node loses its disk, and is killed a few times while it catches up.
-async fn lose_disk(world: &Arc<World>, chance: &mut Chance) {
+async fn lose_disk(world: &Arc<World>, chance: &mut SeededRng) {
     let first = chance.permille(500).then_some(0);
-    let Some(place) =
-        first.filter(|first| world.is_let_in(world.members[*first].id)).or_else(|| any_place(world, chance))
+    let Some(place) = first
+        .filter(|first| world.is_expected_member(world.members[*first].id))
+        .or_else(|| any_host_index(world, chance))
     else {
         return;
     };
@@ -77,7 +81,7 @@ async fn lose_disk(world: &Arc<World>, chance: &mut Chance) {
             let seen = member.node().map(|node| node.membership()).unwrap_or_default();
             !seen.members.is_empty() && seen.storages.get(&member.id) != Some(&member.disk.storage())
         };
-        let end = time::elapsed() + WATCHED;
+        let end = time::elapsed() + TRIGGER_TIMEOUT;
         while !is_on_its_way() && time::elapsed() < end && !world.is_quiet() {
             time::sleep(Duration::from_millis(1)).await;
         }
@@ -86,23 +90,23 @@ async fn lose_disk(world: &Arc<World>, chance: &mut Chance) {
             return;
         }
         world.count("crash-while-it-catches-up");
-        member.crash(if chance.permille(500) { Loss::Nothing } else { Loss::Unflushed });
+        member.crash(if chance.permille(500) { CrashLoss::Nothing } else { CrashLoss::Unflushed });
         time::sleep(chance.millis(1..=100)).await;
         member.start().await;
     }
 }
 
 /// All nodes lose power.
-fn crash_all(world: &Arc<World>, chance: &mut Chance) {
+fn crash_all(world: &Arc<World>, chance: &mut SeededRng) {
     world.count("power-loss-of-all");
     for place in 0..world.members.len() {
-        world.members[place].crash(Loss::Unflushed);
+        world.members[place].crash(CrashLoss::Unflushed);
         start_later(world, place, chance.millis(100..=5_000));
     }
 }
 
 /// All nodes lose power right after a write is acknowledged.
-async fn crash_all_after_an_answer(world: &Arc<World>, chance: &mut Chance) {
+async fn crash_all_after_ack(world: &Arc<World>, chance: &mut SeededRng) {
     let before = world.checker.freshness();
     if wait_until(world, || world.checker.freshness() > before).await {
         world.count("power-loss-after-an-answer");
@@ -111,7 +115,7 @@ async fn crash_all_after_an_answer(world: &Arc<World>, chance: &mut Chance) {
 }
 
 /// A node loses power right after it enters a new term, in which it may have voted. It restarts soon.
-async fn crash_after_a_vote(world: &Arc<World>, chance: &mut Chance) {
+async fn crash_after_a_vote(world: &Arc<World>, chance: &mut SeededRng) {
     if let Some(leader) = leader(world).filter(|_| chance.permille(700)) {
         let place = world.members.iter().position(|member| member.id == leader.id());
         place.into_iter().for_each(|place| fail(world, chance, place, 2_000..=4_000));
@@ -127,8 +131,8 @@ async fn crash_after_a_vote(world: &Arc<World>, chance: &mut Chance) {
     }
 }
 
-fn fail(world: &Arc<World>, chance: &mut Chance, place: usize, away_ms: std::ops::RangeInclusive<u64>) {
-    world.members[place].crash(Loss::Unflushed);
+fn fail(world: &Arc<World>, chance: &mut SeededRng, place: usize, away_ms: std::ops::RangeInclusive<u64>) {
+    world.members[place].crash(CrashLoss::Unflushed);
     start_later(world, place, chance.millis(away_ms));
 }
 
@@ -136,10 +140,10 @@ fn fail(world: &Arc<World>, chance: &mut Chance, place: usize, away_ms: std::ops
 async fn wait_until(world: &World, holds: impl Fn() -> bool + Sync) -> bool {
     let looking = async {
         while !holds() && !world.is_quiet() {
-            world.checker.moment().await;
+            world.checker.wait_for_activity().await;
         }
     };
-    time::within(WATCHED, looking).await.is_some() && !world.is_quiet()
+    time::with_timeout(TRIGGER_TIMEOUT, looking).await.is_some() && !world.is_quiet()
 }
 
 pub(crate) fn start_later(world: &Arc<World>, place: usize, pause: Duration) {
@@ -148,99 +152,100 @@ pub(crate) fn start_later(world: &Arc<World>, place: usize, pause: Duration) {
         time::sleep(pause).await;
         let member = &world.members[place];
         // A removed node may be restarted while faults last.
-        if world.was_let_in(member.id) && !(world.checker.is_gone(member.id) && world.is_quiet()) {
+        if world.was_admitted(member.id) && !(world.checker.is_gone(member.id) && world.is_quiet()) {
             member.start().await;
         }
     });
 }
 
-fn cut_one_way(world: &Arc<World>, chance: &mut Chance) {
+fn cut_one_way(world: &Arc<World>, chance: &mut SeededRng) {
     let (Some(from), Some(to)) = (any_id(world, chance), any_id(world, chance)) else { return };
     if from == to {
         return;
     }
     world.count("partition-one-way");
-    relink(world, chance, &[(from, to)], Link { cut: true, ..Link::default() });
+    relink(world, chance, &[(from, to)], LinkQuality { cut: true, ..LinkQuality::default() });
 }
 
 /// One node is cut off from all others, both ways.
-fn isolate(world: &Arc<World>, chance: &mut Chance) {
+fn isolate(world: &Arc<World>, chance: &mut SeededRng) {
     let Some(alone) = any_id(world, chance) else { return };
     world.count("isolation");
     let others = world.members.iter().map(|member| member.id).filter(|id| *id != alone);
     let links: Vec<_> = others.flat_map(|other| [(alone, other), (other, alone)]).collect();
-    relink(world, chance, &links, Link { cut: true, ..Link::default() });
+    relink(world, chance, &links, LinkQuality { cut: true, ..LinkQuality::default() });
 }
 
 /// Partitions the nodes into two groups.
-fn split(world: &Arc<World>, chance: &mut Chance) {
+fn split(world: &Arc<World>, chance: &mut SeededRng) {
     world.count("partition");
     let one: BTreeSet<NodeId> =
         world.members.iter().map(|member| member.id).filter(|_| chance.permille(500)).collect();
     let links: Vec<_> =
         pairs(world).into_iter().filter(|(from, to)| one.contains(from) != one.contains(to)).collect();
-    relink(world, chance, &links, Link { cut: true, ..Link::default() });
+    relink(world, chance, &links, LinkQuality { cut: true, ..LinkQuality::default() });
 }
 
 /// Drops, delays and duplicates messages on all links.
-fn worsen(world: &Arc<World>, chance: &mut Chance) {
+fn degrade_network(world: &Arc<World>, chance: &mut SeededRng) {
     world.count("bad-network");
-    let share = |chance: &mut Chance, most: u64| u32::try_from(chance.number(0..=most)).unwrap_or_default();
-    let link = Link {
+    let share =
+        |chance: &mut SeededRng, most: u64| u32::try_from(chance.number(0..=most)).unwrap_or_default();
+    let link = LinkQuality {
         cut: false,
-        lost: share(chance, 250),
-        repeated: share(chance, 250),
-        least: Duration::from_millis(1),
-        most: chance.millis(2..=300),
+        loss_per_mille: share(chance, 250),
+        duplicates_per_mille: share(chance, 250),
+        min_latency: Duration::from_millis(1),
+        max_latency: chance.millis(2..=300),
     };
     let links = pairs(world);
     relink(world, chance, &links, link);
 }
 
-fn relink(world: &Arc<World>, chance: &mut Chance, links: &[(NodeId, NodeId)], link: Link) {
+fn relink(world: &Arc<World>, chance: &mut SeededRng, links: &[(NodeId, NodeId)], link: LinkQuality) {
     let pause = chance.millis(300..=10_000);
     for (from, to) in links {
-        world.network.set(*from, *to, link);
+        world.network.set_link(*from, *to, link);
     }
     world.trace.line(format_args!("network {link:?} on {links:?}"));
     let (world, links) = (Arc::clone(world), links.to_vec());
     time::spawn(async move {
         time::sleep(pause).await;
         for (from, to) in links {
-            world.network.set(from, to, Link::default());
+            world.network.set_link(from, to, LinkQuality::default());
         }
     });
 }
 
 /// The maximum error of a clock that a node trusts. A node follows no larger jump, and a majority agrees within a
 /// second.
-const FURTHEST_CLOCK: u64 = 500;
+const MAX_CLOCK_SKEW_MS: u64 = 500;
 
-fn jump(world: &Arc<World>, chance: &mut Chance) {
-    let Some(place) = any_place(world, chance) else { return };
+fn jump_clock(world: &Arc<World>, chance: &mut SeededRng) {
+    let Some(place) = any_host_index(world, chance) else { return };
     world.count("clock-jump");
-    let millis = chance.number(0..=2 * FURTHEST_CLOCK);
+    let millis = chance.number(0..=2 * MAX_CLOCK_SKEW_MS);
     let millis =
-        i64::try_from(millis).unwrap_or_default() - i64::try_from(FURTHEST_CLOCK).unwrap_or_default();
-    let member: &Member = &world.members[place];
+        i64::try_from(millis).unwrap_or_default() - i64::try_from(MAX_CLOCK_SKEW_MS).unwrap_or_default();
+    let member: &SimHost = &world.members[place];
     member.skew.set(millis);
     world.trace.line(format_args!("{} has its clock wrong by {millis} ms", member.id));
 }
 
-fn slow_disk(world: &Arc<World>, chance: &mut Chance) {
-    let Some(place) = any_place(world, chance) else { return };
+fn slow_disk(world: &Arc<World>, chance: &mut SeededRng) {
+    let Some(place) = any_host_index(world, chance) else { return };
     world.count("slow-disk");
     let most = chance.millis(20..=1_500);
-    world.members[place].disk.be_slow(Duration::from_millis(1), most);
+    world.members[place].disk.set_latency(Duration::from_millis(1), most);
     let (world, pause) = (Arc::clone(world), chance.millis(1_000..=8_000));
     time::spawn(async move {
         time::sleep(pause).await;
-        world.soothe_disk(place);
+        world.reset_disk_latency(place);
     });
 }
 
-fn upset_target(world: &Arc<World>, chance: &mut Chance) {
-    let mut condition = Condition::default();
+fn degrade_target(world: &Arc<World>, chance: &mut SeededRng) {
+    let mut condition = TargetCondition::default();
     match chance.number(0..=3) {
         0 => {
             world.count("target-slow");
@@ -264,33 +269,33 @@ fn upset_target(world: &Arc<World>, chance: &mut Chance) {
     let (world, pause) = (Arc::clone(world), chance.millis(500..=8_000));
     time::spawn(async move {
         time::sleep(pause).await;
-        world.target.set_condition(Condition::default());
+        world.target.set_condition(TargetCondition::default());
     });
 }
 
-fn consumer_away(world: &Arc<World>, chance: &mut Chance) {
+fn consumer_away(world: &Arc<World>, chance: &mut SeededRng) {
     let Some(away) = chance.one_of(&world.away) else { return };
     world.count("consumer-away");
-    leave(away, chance.millis(AWAY));
+    leave(away, chance.millis(ABSENCE_MS));
 }
 
 /// Starts a change of the voters, and crashes the leader during it.
-async fn interrupt_a_change(world: &Arc<World>, chance: &mut Chance) {
+async fn interrupt_a_change(world: &Arc<World>, chance: &mut SeededRng) {
     match chance.number(0..=2) {
         0 => admit(world),
-        1 => turn_out(world, chance),
+        1 => remove_voter(world, chance),
         _ => change_membership(world, chance),
     }
-    crash_in_a_change(world, chance).await;
+    crash_during_change(world, chance).await;
 }
 
 /// Demotes one voter, or promotes all members again.
-fn change_membership(world: &Arc<World>, chance: &mut Chance) {
+fn change_membership(world: &Arc<World>, chance: &mut SeededRng) {
     let Some(leader) = leader(world).filter(|_| !misses_a_disk(world)) else { return };
     world.count("membership-change");
     let mut voters = leader.voters();
     let members = leader.membership().members;
-    let everyone: BTreeSet<NodeId> = members.into_iter().filter(|id| world.is_let_in(*id)).collect();
+    let everyone: BTreeSet<NodeId> = members.into_iter().filter(|id| world.is_expected_member(*id)).collect();
     let leaves: Vec<NodeId> = voters.iter().copied().collect();
     match chance.one_of(&leaves) {
         Some(leaving) if voters.len() > 2 => drop(voters.remove(leaving)),
@@ -303,27 +308,27 @@ fn change_membership(world: &Arc<World>, chance: &mut Chance) {
     });
 }
 
-async fn hand_over(world: &Arc<World>, chance: &mut Chance) {
+async fn transfer_leadership(world: &Arc<World>, chance: &mut SeededRng) {
     let (Some(leader), Some(to)) = (leader(world), any_id(world, chance)) else { return };
     if leader.id() != to && leader.voters().contains(&to) {
         world.count("leader-handed-over");
-        leader.hand_over(to).await;
+        leader.transfer_leadership(to).await;
     }
 }
 
 /// Returns a node that believes it is the leader.
-pub(crate) fn leader(world: &World) -> Option<Node> {
-    world.members.iter().filter_map(Member::node).find(|node| node.progress().is_leader)
+pub(crate) fn leader(world: &World) -> Option<SimNode> {
+    world.members.iter().filter_map(SimHost::node).find(|node| node.progress().is_leader)
 }
 
-fn any_place(world: &World, chance: &mut Chance) -> Option<usize> {
+fn any_host_index(world: &World, chance: &mut SeededRng) -> Option<usize> {
     let mut places: Vec<usize> = (0..world.members.len()).collect();
-    places.retain(|place| world.is_let_in(world.members[*place].id));
+    places.retain(|place| world.is_expected_member(world.members[*place].id));
     chance.one_of(&places).copied()
 }
 
-fn any_id(world: &World, chance: &mut Chance) -> Option<NodeId> {
-    any_place(world, chance).map(|place| world.members[place].id)
+fn any_id(world: &World, chance: &mut SeededRng) -> Option<NodeId> {
+    any_host_index(world, chance).map(|place| world.members[place].id)
 }
 
 fn pairs(world: &World) -> Vec<(NodeId, NodeId)> {

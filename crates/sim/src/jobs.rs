@@ -9,15 +9,14 @@ use model::{
     time::Span,
 };
 
-use crate::{
-    chance::Chance,
-    member::any_node,
-    setup::{self, parsed},
-    world::World,
-};
+use crate::member::any_node;
+use crate::rng::SeededRng;
+use crate::setup;
+use crate::setup::parsed;
+use crate::world::World;
 
 /// Runs one job after another until faults end.
-pub(crate) async fn run(world: Arc<World>, runner: u64, mut chance: Chance) {
+pub(crate) async fn run(world: Arc<World>, runner: u64, mut chance: SeededRng) {
     let consumer: ConsumerName = parsed(setup::CONSUMERS[0]);
     for number in 0_u64.. {
         time::sleep(chance.millis(200..=4_000)).await;
@@ -33,26 +32,26 @@ pub(crate) async fn run(world: Arc<World>, runner: u64, mut chance: Chance) {
             version: None,
             ttl: Span::seconds(chance.number(4..=10)),
         };
-        if !say(&world, &mut chance, start.into()).await {
+        if !propose(&world, &mut chance, start.into()).await {
             continue;
         }
         let renew =
             RenewJob { credential: credential.clone(), name: name.clone(), consumer: consumer.clone() };
         for _ in 0..chance.number(1..=6) {
             time::sleep(chance.millis(1_000..=3_000)).await;
-            say(&world, &mut chance, renew.clone().into()).await;
+            propose(&world, &mut chance, renew.clone().into()).await;
         }
         if chance.permille(200) {
             world.count("job-dies");
         } else {
             let end = EndJob { credential, name, consumer: Some(consumer.clone()), reason: String::new() };
-            say(&world, &mut chance, end.into()).await;
+            propose(&world, &mut chance, end.into()).await;
         }
     }
 }
 
 /// Returns whether the command is known to have succeeded.
-async fn say(world: &World, chance: &mut Chance, command: Command) -> bool {
+async fn propose(world: &World, chance: &mut SeededRng, command: Command) -> bool {
     let Some(node) = any_node(&world.members, chance) else { return false };
     matches!(node.propose(setup::CONSUMERS[0].to_owned(), command).await, Ok(Ok(_)))
 }

@@ -2,9 +2,8 @@
 //! reconcilers against simulated disks, network, clocks, target, store and consumers, and injects faults drawn from a
 //! seed. The seed is the only source of ordering, so the same seed gives the same trace, byte for byte.
 
-mod beginning;
+mod bootstrap;
 mod calendar;
-mod chance;
 mod check;
 mod client;
 mod clock;
@@ -15,6 +14,7 @@ mod jobs;
 mod member;
 mod provider;
 mod remote;
+mod rng;
 mod secrets;
 mod setup;
 mod takeover;
@@ -25,5 +25,5 @@ mod world;
 
 pub use check::{Invariant, Violation};
 use providers as _;
-pub use trace::Record;
-pub use world::{EXTENDED_FROM, Report, Tally, run};
+pub use trace::TraceRecord;
+pub use world::{EXTENDED_FROM, SimReport, SimStats, run};

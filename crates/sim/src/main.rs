@@ -13,7 +13,7 @@ use std::{
 };
 
 use clap::Parser;
-use sim::{EXTENDED_FROM, Invariant, Report, Tally};
+use sim::{EXTENDED_FROM, Invariant, SimReport, SimStats};
 
 /// How often progress is printed.
 const PROGRESS_EVERY: Duration = Duration::from_secs(10);
@@ -73,7 +73,7 @@ fn main() -> ExitCode {
     total.into_inner().unwrap_or_else(PoisonError::into_inner).summary(began.elapsed())
 }
 
-fn show(report: &Report, whole: bool) {
+fn show(report: &SimReport, whole: bool) {
     if whole {
         report.trace.lines.iter().for_each(|line| println!("{line}"));
     }
@@ -92,12 +92,12 @@ struct Total {
     seeds: u64,
     five: u64,
     lines: u64,
-    tally: Tally,
+    tally: SimStats,
     broken: Vec<(u64, Invariant)>,
 }
 
 impl Total {
-    fn add(&mut self, report: &Report) {
+    fn add(&mut self, report: &SimReport) {
         self.seeds += 1;
         self.five += u64::from(report.nodes == 5);
         self.lines += report.trace.count;

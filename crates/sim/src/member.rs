@@ -11,83 +11,85 @@ use std::{
 };
 
 use cluster::{
-    Progress, Retention, Settings, Timing,
-    sim::{Disk, Loss, Network, Node, time},
+    ClusterSettings, LogRetention, RaftProgress, RaftTiming,
+    sim::{CrashLoss, SimDisk, SimNetwork, SimNode, time},
 };
 use futures::future::BoxFuture;
 use model::{
     State,
     command::{AnnounceNode, Command},
     name::NodeId,
-    outcome::Outcome,
+    outcome::CommandOutcome,
     time::Time,
 };
 use node::{
     consensus::{ClusterView, Consensus, ConsensusError},
-    reconcile::{self, Context},
+    reconcile::{self, ReconcileContext},
 };
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use crate::{
-    chance::{Chance, derive},
-    check::{Checker, Invariant},
-    clock::{Skew, Virtual},
-    executor::SimExecutor,
-    remote::Workers,
-    target::Target,
-    trace::{Trace, lock},
-};
+use crate::check::Checker;
+use crate::check::Invariant;
+use crate::clock::ClockSkew;
+use crate::clock::VirtualRuntime;
+use crate::executor::SimExecutor;
+use crate::remote::Workers;
+use crate::rng::SeededRng;
+use crate::rng::derive;
+use crate::target::SimTarget;
+use crate::trace::Trace;
+use crate::trace::lock;
 
 /// Longer than the production timing, because a simulation spends most of its time on heartbeats.
-const TIMING: Timing = Timing {
+const TIMING: RaftTiming = RaftTiming {
     heartbeat: Duration::from_millis(400),
     election_min: Duration::from_millis(1_200),
     election_max: Duration::from_millis(2_000),
 };
 /// Wait before a node that cannot announce itself tries again.
-const ANNOUNCE_AGAIN: Duration = Duration::from_millis(200);
+const ANNOUNCE_RETRY_DELAY: Duration = Duration::from_millis(200);
 /// The maximum number of concurrent steps on one node.
 const CONCURRENT_STEPS: usize = 4;
 
 /// The state shared by all hosts.
 #[derive(Clone)]
-pub(crate) struct Surroundings {
-    pub(crate) network: Network,
-    pub(crate) target: Target,
+pub(crate) struct SharedEnvironment {
+    pub(crate) network: SimNetwork,
+    pub(crate) target: SimTarget,
     pub(crate) workers: Workers,
     pub(crate) checker: Checker,
     pub(crate) trace: Trace,
 }
 
 /// One host of the cluster.
-pub(crate) struct Member {
+pub(crate) struct SimHost {
     pub(crate) id: NodeId,
-    pub(crate) disk: Disk,
-    pub(crate) skew: Skew,
-    settings: Settings,
-    around: Surroundings,
-    running: Mutex<Option<(Node, CancellationToken)>>,
+    pub(crate) disk: SimDisk,
+    pub(crate) skew: ClockSkew,
+    settings: ClusterSettings,
+    around: SharedEnvironment,
+    running: Mutex<Option<(SimNode, CancellationToken)>>,
     has_run: AtomicBool,
 }
 
-impl Member {
+impl SimHost {
     pub(crate) fn new(
         id: NodeId,
         all: &BTreeSet<NodeId>,
-        retention: Retention,
+        retention: LogRetention,
         seed: u64,
-        around: Surroundings,
+        around: SharedEnvironment,
     ) -> Self {
         let peers = all.iter().map(|id| (*id, format!("{id}:1"))).collect();
-        let mut settings = Settings::new(id, peers, PathBuf::new());
+        let mut settings = ClusterSettings::new(id, peers, PathBuf::new());
         settings.retention = retention;
         settings.timing = TIMING;
-        let disk = Disk::new(derive(seed, 100 + id.0));
+        let disk = SimDisk::new(derive(seed, 100 + id.0));
         Self {
             id,
             disk,
-            skew: Skew::default(),
+            skew: ClockSkew::default(),
             settings,
             around,
             running: Mutex::default(),
@@ -96,7 +98,7 @@ impl Member {
     }
 
     /// The node, while it runs.
-    pub(crate) fn node(&self) -> Option<Node> {
+    pub(crate) fn node(&self) -> Option<SimNode> {
         lock(&self.running).as_ref().map(|(node, _)| node.clone())
     }
 
@@ -106,27 +108,27 @@ impl Member {
             return;
         }
         self.has_run.store(true, Ordering::Relaxed);
-        let Surroundings { network, target, workers, checker, trace } = &self.around;
+        let SharedEnvironment { network, target, workers, checker, trace } = &self.around;
         trace.line(format_args!("{} starts", self.id));
         checker.started(self.id);
         let skew = self.skew.clone();
         let clock = Arc::new(move || skew.now());
-        let started = Node::start(&self.settings, &self.disk, network, clock, checker.observer()).await;
+        let started = SimNode::start(&self.settings, &self.disk, network, clock, checker.observer()).await;
         let node = match started {
             Ok(node) => node,
             Err(error) => return checker.fail(Invariant::NodesGoOn, format!("{}: {error}", self.id)),
         };
         let shutdown = CancellationToken::new();
         *lock(&self.running) = Some((node.clone(), shutdown.clone()));
-        let context = Context {
+        let context = ReconcileContext {
             node: self.id,
-            consensus: Arc::new(Voice { node: node.clone(), skew: self.skew.clone() }),
+            consensus: Arc::new(SimConsensus { node: node.clone(), skew: self.skew.clone() }),
             executor: Arc::new(SimExecutor {
                 node: node.clone(),
                 target: target.clone(),
                 workers: workers.clone(),
             }),
-            runtime: Arc::new(Virtual(self.skew.clone())),
+            runtime: Arc::new(VirtualRuntime(self.skew.clone())),
             concurrent_steps: CONCURRENT_STEPS,
         };
         time::spawn(reconcile::leader::run(context.clone(), shutdown.clone()));
@@ -136,7 +138,7 @@ impl Member {
 
     /// The node crashes, and finds an empty disk when it is started again.
     pub(crate) fn lose_disk(&self) {
-        self.crash(Loss::Nothing);
+        self.crash(CrashLoss::Nothing);
         self.disk.wipe();
         self.around.checker.wiped(self.id);
         self.around.trace.line(format_args!("{} has lost its disk", self.id));
@@ -148,7 +150,7 @@ impl Member {
     }
 
     /// The node crashes, if it runs.
-    pub(crate) fn crash(&self, loss: Loss) {
+    pub(crate) fn crash(&self, loss: CrashLoss) {
         let Some((node, shutdown)) = lock(&self.running).take() else { return };
         let lost = node.crash(loss);
         shutdown.cancel();
@@ -157,31 +159,35 @@ impl Member {
 }
 
 /// Announces the node until the cluster confirms it or reports it removed.
-async fn announce(node: Node) {
+async fn announce(node: SimNode) {
     let command =
         AnnounceNode { id: node.id(), client_address: format!("{}:2", node.id()), version: "1".to_owned() };
     while !node.is_dead() {
         if node.propose(node.id().to_string(), command.clone().into()).await.is_ok() {
             return;
         }
-        time::sleep(ANNOUNCE_AGAIN).await;
+        time::sleep(ANNOUNCE_RETRY_DELAY).await;
     }
 }
 
 /// Returns a random running node.
-pub(crate) fn any_node(members: &[Member], chance: &mut Chance) -> Option<Node> {
-    let running: Vec<Node> = members.iter().filter_map(Member::node).collect();
+pub(crate) fn any_node(members: &[SimHost], chance: &mut SeededRng) -> Option<SimNode> {
+    let running: Vec<SimNode> = members.iter().filter_map(SimHost::node).collect();
     chance.one_of(&running).cloned()
 }
 
 /// Gives the reconcilers access to a simulated node.
-struct Voice {
-    node: Node,
-    skew: Skew,
+struct SimConsensus {
+    node: SimNode,
+    skew: ClockSkew,
 }
 
-impl Consensus for Voice {
-    fn propose(&self, actor: String, command: Command) -> BoxFuture<'_, Result<Outcome, ConsensusError>> {
+impl Consensus for SimConsensus {
+    fn propose(
+        &self,
+        actor: String,
+        command: Command,
+    ) -> BoxFuture<'_, Result<CommandOutcome, ConsensusError>> {
         Box::pin(async move { Ok(self.node.propose(actor, command).await?) })
     }
 
@@ -190,16 +196,16 @@ impl Consensus for Voice {
     }
 
     fn local(&self) -> Arc<State> {
-        self.node.local()
+        self.node.local_state()
     }
 
-    fn watch(&self) -> watch::Receiver<Progress> {
+    fn watch(&self) -> watch::Receiver<RaftProgress> {
         self.node.watch()
     }
 
     fn view(&self) -> ClusterView {
-        let Progress { applied, leader, term, is_leader } = self.node.progress();
-        let reachable = self.node.heard().into_iter().filter(|id| *id != self.node.id()).collect();
+        let RaftProgress { applied, leader, term, is_leader } = self.node.progress();
+        let reachable = self.node.reachable_peers().into_iter().filter(|id| *id != self.node.id()).collect();
         let applied = applied.unwrap_or_default();
         ClusterView {
             node: self.node.id(),

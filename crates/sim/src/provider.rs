@@ -8,43 +8,43 @@ use model::resource::{
     target::{SecretPolicy, Target as Declared},
 };
 use provider_sdk::{
-    Capabilities, ClosedSessions, Fault, InstallRequest, Login, Material, Origin, Password, PreflightIssue,
-    Probe, Provider, Requirements, RetireRequest, TemporaryUser, TemporaryUsers, bundle::Bundle,
+    Capabilities, ClosedSessions, Fault, InstallRequest, Login, Material, Password, PreflightIssue, Probe,
+    Provider, Requirements, RetireRequest, TemporaryUser, TemporaryUsers, ValueOrigin, bundle::Bundle,
     store::Store,
 };
 use secrecy::SecretString;
-use workers::{Tools, task::StorePlacement};
+use workers::{StepTools, task::StorePlacement};
 
 use crate::{
     secrets::number,
-    target::{Answer, Caller, Request, SEVERAL, Target},
+    target::{Caller, MULTI_SECRET_PREFIX, SimTarget, TargetRequest, TargetResponse},
 };
 
 /// The simulated tools for one attempt.
 #[derive(Clone)]
 pub(crate) struct SimTools {
-    pub(crate) target: Target,
+    pub(crate) target: SimTarget,
     pub(crate) caller: Arc<Caller>,
 }
 
 impl SimTools {
-    async fn ask(&self, request: Request) -> Result<Answer, Fault> {
-        self.target.ask(&self.caller, request).await
+    async fn send(&self, request: TargetRequest) -> Result<TargetResponse, Fault> {
+        self.target.send(&self.caller, request).await
     }
 
-    async fn order(&self, request: Request) -> Result<String, Fault> {
-        self.ask(request).await.map(|_| String::new())
+    async fn send_change(&self, request: TargetRequest) -> Result<String, Fault> {
+        self.send(request).await.map(|_| String::new())
     }
 }
 
 #[async_trait]
-impl Tools for SimTools {
+impl StepTools for SimTools {
     fn provider(&self, _: &Declared, _: Option<&Material>) -> Result<Box<dyn Provider>, Fault> {
         Ok(Box::new(self.clone()))
     }
 
     fn capabilities(&self, _: &Declared) -> Result<Capabilities, Fault> {
-        Ok(Capabilities { origin: Origin::Generated, tells_sessions_apart: true, ends_by_itself: true })
+        Ok(Capabilities { origin: ValueOrigin::Generated, distinguishes_sessions: true, expires_users: true })
     }
 
     async fn store(&self, _: &StorePlacement) -> Result<Box<dyn Store>, Fault> {
@@ -52,15 +52,15 @@ impl Tools for SimTools {
     }
 
     /// Every attempt has a fence of its own.
-    fn password(&self, _: &SecretPolicy) -> Password {
+    fn generate_password(&self, _: &SecretPolicy) -> Password {
         Password::from(SecretString::from(self.caller.fence.to_string()))
     }
 
-    fn suffix(&self) -> String {
+    fn random_suffix(&self) -> String {
         self.caller.fence.to_string()
     }
 
-    fn chance(&self) -> f64 {
+    fn random_fraction(&self) -> f64 {
         0.5
     }
 }
@@ -81,30 +81,35 @@ impl Provider for SimTools {
 
     async fn probe(&self, login: &Login) -> Probe {
         let (user, secret) = (login.principal.clone(), number(login));
-        match self.ask(Request::Probe { user, secret }).await {
-            Ok(Answer::Live) => Probe::Live,
-            Ok(Answer::Refused | Answer::Done) => Probe::Refused("wrong secret".to_owned()),
+        match self.send(TargetRequest::Probe { user, secret }).await {
+            Ok(TargetResponse::Live) => Probe::Live,
+            Ok(TargetResponse::Refused | TargetResponse::Done) => Probe::Refused("wrong secret".to_owned()),
             Err(fault) => Probe::Unknown(fault),
         }
     }
 
     async fn install(&self, installing: &InstallRequest<'_>) -> Result<String, Fault> {
         let login = installing.login;
-        self.order(Request::Install { user: login.principal.clone(), secret: number(login) }).await
+        self.send_change(TargetRequest::Install { user: login.principal.clone(), secret: number(login) })
+            .await
     }
 
     /// As at PostgreSQL, a user with one secret is disabled as a whole, unless the surviving version is its own.
     async fn retire(&self, ending: &RetireRequest<'_>) -> Result<String, Fault> {
         let (user, secret) = (ending.login.principal.clone(), number(ending.login));
-        let user_survives =
-            user.starts_with(SEVERAL) || ending.survivor.is_some_and(|survivor| survivor.principal == user);
-        self.order(if user_survives { Request::Retire { user, secret } } else { Request::Disable { user } })
-            .await
+        let user_survives = user.starts_with(MULTI_SECRET_PREFIX)
+            || ending.survivor.is_some_and(|survivor| survivor.principal == user);
+        self.send_change(if user_survives {
+            TargetRequest::Retire { user, secret }
+        } else {
+            TargetRequest::Disable { user }
+        })
+        .await
     }
 
     async fn sever(&self, ending: &RetireRequest<'_>) -> Result<ClosedSessions, Fault> {
         let RetireRequest { login, .. } = ending;
-        self.ask(Request::Sever { user: login.principal.clone(), secret: number(login) }).await?;
+        self.send(TargetRequest::Sever { user: login.principal.clone(), secret: number(login) }).await?;
         Ok(1.into())
     }
 
@@ -118,11 +123,11 @@ impl TemporaryUsers for SimTools {
     async fn install_user(&self, temporary: &TemporaryUser) -> Result<String, Fault> {
         let TemporaryUser { login, valid_until: until, .. } = temporary;
         let (user, secret) = (login.principal.clone(), number(login));
-        self.order(Request::InstallTemporary { user, secret, until: *until }).await
+        self.send_change(TargetRequest::InstallTemporary { user, secret, until: *until }).await
     }
 
     async fn remove_user(&self, principal: &str, _: &str) -> Result<String, Fault> {
-        self.order(Request::Remove { user: principal.to_owned() }).await
+        self.send_change(TargetRequest::Remove { user: principal.to_owned() }).await
     }
 }
 
@@ -130,17 +135,17 @@ impl TemporaryUsers for SimTools {
 impl Store for SimTools {
     async fn stage(&self, _: &str, bundle: &Bundle) -> Result<(), Fault> {
         let (credential, secret) = (bundle.credential.clone(), number(&bundle.login));
-        self.ask(Request::Stage { credential, secret }).await.map(drop)
+        self.send(TargetRequest::Stage { credential, secret }).await.map(drop)
     }
 
     async fn promote(&self, _: &str, bundle: &Bundle) -> Result<(), Fault> {
         let (credential, secret) = (bundle.credential.clone(), number(&bundle.login));
-        self.ask(Request::Publish { credential, secret }).await.map(drop)
+        self.send(TargetRequest::Publish { credential, secret }).await.map(drop)
     }
 
     async fn restore(&self, _: &str, candidate: &Bundle, current: Option<&Bundle>) -> Result<(), Fault> {
         let (credential, unstaged) = (candidate.credential.clone(), number(&candidate.login));
         let secret = current.map(|current| number(&current.login));
-        self.ask(Request::Restore { credential, unstaged, secret }).await.map(drop)
+        self.send(TargetRequest::Restore { credential, unstaged, secret }).await.map(drop)
     }
 }

@@ -12,12 +12,16 @@ use cluster::sim::time;
 use model::name::NetworkName;
 use provider_sdk::Fault;
 use tokio_util::sync::CancellationToken;
-use workers::remote::{Payload, Relay, SILENCE, answer};
+use workers::remote::{Payload, Relay, SILENCE_TIMEOUT, handle_call};
 
-use crate::{chance::Chance, check::Checker, provider::SimTools, trace::lock, world::World};
+use crate::check::Checker;
+use crate::provider::SimTools;
+use crate::rng::SeededRng;
+use crate::trace::lock;
+use crate::world::World;
 
 const WORKERS: u64 = 2;
-/// How much longer than [`SILENCE`] a node waits before it calls a change lost.
+/// How much longer than [`SILENCE_TIMEOUT`] a node waits before it calls a change lost.
 const MARGIN: Duration = Duration::from_millis(500);
 
 /// A shared handle to the network's workers.
@@ -30,7 +34,7 @@ pub(crate) struct Workers {
 struct Pool {
     /// Each worker's connection. Cancelling the token disconnects it.
     connections: Vec<CancellationToken>,
-    chance: Chance,
+    chance: SeededRng,
 }
 
 /// The relay of one attempt.
@@ -40,7 +44,7 @@ pub(crate) struct SimRelay {
 }
 
 /// Disconnects workers, sometimes all of them, until faults end.
-pub(crate) async fn run(world: Arc<World>, mut chance: Chance) {
+pub(crate) async fn run(world: Arc<World>, mut chance: SeededRng) {
     loop {
         time::sleep(chance.millis(500..=8_000)).await;
         if world.is_quiet() {
@@ -62,7 +66,7 @@ pub(crate) async fn run(world: Arc<World>, mut chance: Chance) {
 }
 
 impl Workers {
-    pub(crate) fn new(chance: Chance, checker: Checker) -> Self {
+    pub(crate) fn new(chance: SeededRng, checker: Checker) -> Self {
         let connections = (0..WORKERS).map(|_| CancellationToken::new()).collect();
         Self { pool: Arc::new(Mutex::new(Pool { connections, chance })), checker }
     }
@@ -73,7 +77,7 @@ impl Workers {
         let connected: Vec<_> = connections.iter().filter(|it| !it.is_cancelled()).collect();
         let connection = (*chance.one_of(&connected)?).clone();
         let goes_on =
-            if chance.permille(500) { Duration::ZERO } else { chance.millis(1..=4_000).min(SILENCE) };
+            if chance.permille(500) { Duration::ZERO } else { chance.millis(1..=4_000).min(SILENCE_TIMEOUT) };
         Some((connection, chance.millis(1..=60), goes_on))
     }
 }
@@ -85,19 +89,19 @@ impl SimRelay {
             self.workers.choose().ok_or_else(|| Fault::unreachable("no worker is connected"))?;
         let mut work = pin!(async {
             time::sleep(way).await;
-            let answered = answer(call, &self.tools).await;
+            let answered = handle_call(call, &self.tools).await;
             time::sleep(way).await;
             answered
         });
         if let Some(answered) = connection.run_until_cancelled(&mut work).await {
-            self.workers.checker.saw("worker-answers");
+            self.workers.checker.count_situation("worker-answers");
             return Ok(Some(answered));
         }
-        self.workers.checker.saw("worker-lost-in-a-call");
+        self.workers.checker.count_situation("worker-lost-in-a-call");
         if changes {
-            let given_up = time::elapsed() + SILENCE + MARGIN;
+            let given_up = time::elapsed() + SILENCE_TIMEOUT + MARGIN;
             // Its response is lost.
-            drop(time::within(goes_on, work).await);
+            drop(time::with_timeout(goes_on, work).await);
             time::sleep(given_up.saturating_sub(time::elapsed())).await;
         }
         Ok(None)
@@ -112,6 +116,6 @@ impl Relay for SimRelay {
                 return Ok(answered);
             }
         }
-        Err(Fault::lost("the worker was lost"))
+        Err(Fault::response_lost("the worker was lost"))
     }
 }

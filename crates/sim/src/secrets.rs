@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use model::{State, resource::credential::Version, sealed::Ciphertext};
-use node::{keys::KeyError, reconcile::task::Secrets};
+use node::{keys::KeyError, reconcile::task::SecretCipher};
 use provider_sdk::Login;
 use secrecy::{ExposeSecret, SecretString};
 use workers::{Seal, seal::SealError};
@@ -17,7 +17,7 @@ const SEPARATOR: char = '=';
 #[derive(Debug)]
 pub(crate) struct PlaintextSeal;
 
-impl Secrets for PlaintextSeal {
+impl SecretCipher for PlaintextSeal {
     fn open(&self, _: &State, sealed: &Ciphertext, place: &[u8]) -> Result<SecretString, KeyError> {
         let text = String::from_utf8_lossy(sealed.as_bytes());
         match text.split_once(SEPARATOR) {
@@ -26,7 +26,7 @@ impl Secrets for PlaintextSeal {
         }
     }
 
-    fn sealing(&self, _: &State) -> Result<Arc<dyn Seal>, KeyError> {
+    fn sealing_key(&self, _: &State) -> Result<Arc<dyn Seal>, KeyError> {
         Ok(Arc::new(Self))
     }
 }

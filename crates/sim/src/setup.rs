@@ -3,12 +3,14 @@
 use std::collections::BTreeMap;
 
 use model::{
-    command::{Adopt, Command, PutConsumer, PutCredential, PutIdentity, PutSchedule, PutStore, PutTarget},
+    command::{
+        AdoptedSecret, Command, PutConsumer, PutCredential, PutIdentity, PutSchedule, PutStore, PutTarget,
+    },
     name::{CredentialName, TargetName},
     resource::{
         consumer::{Channel, Subscription},
-        credential::{Placement, Strategy},
-        schedule::{Misfire, OverlapEnd, RotationPolicy},
+        credential::{SecretPlacement, Strategy},
+        schedule::{MisfirePolicy, OverlapEndAction, RotationPolicy},
         target::SecretPolicy,
     },
     sealed::associated,
@@ -16,11 +18,11 @@ use model::{
     timing::Timing,
 };
 
-use crate::{
-    chance::Chance,
-    secrets::{Secret, seal},
-    target::{SEVERAL, Target},
-};
+use crate::rng::SeededRng;
+use crate::secrets::Secret;
+use crate::secrets::seal;
+use crate::target::MULTI_SECRET_PREFIX;
+use crate::target::SimTarget;
 
 /// The role that grants are for.
 pub(crate) const ROLE: &str = "reader";
@@ -36,7 +38,7 @@ const CREDENTIALS: u64 = 3;
 const ADOPTED: Secret = 1_000_000;
 
 /// Returns the commands that declare the initial resources, in order.
-pub(crate) fn commands(chance: &mut Chance) -> Vec<Command> {
+pub(crate) fn commands(chance: &mut SeededRng) -> Vec<Command> {
     let mut commands: Vec<Command> = vec![
         PutIdentity {
             name: parsed("orders"),
@@ -82,7 +84,7 @@ pub(crate) fn commands(chance: &mut Chance) -> Vec<Command> {
 }
 
 /// Sets up the target to accept the administrative user and the logins that will be adopted.
-pub(crate) fn prepare(target: &Target) {
+pub(crate) fn prepare(target: &SimTarget) {
     target.add_user(ADMIN, ADMIN_SECRET);
     target.set_protected(ADMIN, true);
     for number in 0..CREDENTIALS {
@@ -115,13 +117,13 @@ pub(crate) fn credential_name(number: u64) -> CredentialName {
     parsed(&format!("credential-{number}"))
 }
 
-pub(crate) fn credential(number: u64, adopt: Option<Adopt>) -> PutCredential {
+pub(crate) fn credential(number: u64, adopt: Option<AdoptedSecret>) -> PutCredential {
     PutCredential {
         name: credential_name(number),
         identity: parsed("orders"),
         target: target_name(),
         strategy: strategy(number),
-        stores: vec![Placement {
+        stores: vec![SecretPlacement {
             store: parsed(STORE),
             path: format!("credential/{number}"),
             keys: Default::default(),
@@ -134,18 +136,18 @@ pub(crate) fn credential(number: u64, adopt: Option<Adopt>) -> PutCredential {
     }
 }
 
-pub(crate) fn schedule(number: u64, chance: &mut Chance) -> PutSchedule {
+pub(crate) fn schedule(number: u64, chance: &mut SeededRng) -> PutSchedule {
     let period = Span::seconds(chance.number(10..=40));
-    let ends = [OverlapEnd::Retire, OverlapEnd::Hold, OverlapEnd::Abort];
+    let ends = [OverlapEndAction::Retire, OverlapEndAction::Hold, OverlapEndAction::Abort];
     PutSchedule {
         name: parsed(&format!("schedule-{number}")),
         credential: credential_name(number),
         timing: Timing::Every { period, phase: Span(chance.number(0..=5_000)) },
         jitter: Span(chance.number(0..=1_000)),
-        misfire: if chance.permille(300) { Misfire::Skip } else { Misfire::RunOnce },
+        misfire: if chance.permille(300) { MisfirePolicy::Skip } else { MisfirePolicy::RunOnce },
         policy: RotationPolicy {
             overlap_max: Span::seconds(chance.number(2..=20)),
-            on_overlap_end: chance.one_of(&ends).copied().unwrap_or(OverlapEnd::Retire),
+            on_overlap_end: chance.one_of(&ends).copied().unwrap_or(OverlapEndAction::Retire),
             ack_within: Span::seconds(10),
             max_attempts: u32::try_from(chance.number(2..=8)).unwrap_or(8),
             step_timeout: Span::seconds(chance.number(2..=6)),
@@ -160,16 +162,16 @@ fn strategy(number: u64) -> Strategy {
     match number % 3 {
         0 => Strategy::AlternatingUsers { usernames: [user("_a"), user("_b")] },
         1 => Strategy::SingleUser { username: user("") },
-        _ => Strategy::Overlapping { username: format!("{SEVERAL}{number}") },
+        _ => Strategy::Overlapping { username: format!("{MULTI_SECRET_PREFIX}{number}") },
     }
 }
 
 /// The first credentials have a secret in use; the last of them has none yet.
-fn adopted(number: u64) -> Option<Adopt> {
-    let username = strategy(number).successor_of(None).to_owned();
+fn adopted(number: u64) -> Option<AdoptedSecret> {
+    let username = strategy(number).next_username(None).to_owned();
     let place = associated::version(&credential_name(number), 1);
     let sealed = seal(ADOPTED + number, &place);
-    (number + 1 < CREDENTIALS).then_some(Adopt { username, version: 1, sealed })
+    (number + 1 < CREDENTIALS).then_some(AdoptedSecret { username, version: 1, sealed })
 }
 
 pub(crate) fn parsed<N: std::str::FromStr>(text: &str) -> N

@@ -7,14 +7,14 @@ use cluster::sim::time;
 use model::{
     command::{AbortRotation, Command, PutCredential, PutSchedule, TriggerSchedule},
     name::CredentialName,
-    process::rotation::Stage,
+    process::rotation::RotationStage,
     resource::credential::Strategy,
     time::Span,
     timing::Timing,
 };
 
 use crate::{
-    client::Client,
+    client::SimClient,
     member::any_node,
     secrets::Secret,
     setup::{self, ADMIN},
@@ -36,12 +36,12 @@ pub(crate) fn admin_credential() -> CredentialName {
 }
 
 /// Takes over one login after another until faults end.
-pub(crate) async fn run(world: Arc<World>, mut operator: Client) {
+pub(crate) async fn run(world: Arc<World>, mut operator: SimClient) {
     for number in NUMBERS {
         let credential = prepare_login(&world, &mut operator, number);
         let timing = Timing::Every { period: Span::days(365), phase: Span(0) };
         let schedule = PutSchedule { timing, ..setup::schedule(number, &mut operator.chance) };
-        let first_user = credential.strategy.successor_of(None).to_owned();
+        let first_user = credential.strategy.next_username(None).to_owned();
         let (name, trigger) = (credential.name.clone(), TriggerSchedule { name: schedule.name.clone() });
         for command in [Command::from(credential), schedule.into()] {
             while !send(&world, &mut operator, command.clone()).await {
@@ -62,7 +62,7 @@ pub(crate) async fn run(world: Arc<World>, mut operator: Client) {
 }
 
 /// Lets an application log in as one of the credential's users, and returns the credential.
-fn prepare_login(world: &World, operator: &mut Client, number: u64) -> PutCredential {
+fn prepare_login(world: &World, operator: &mut SimClient, number: u64) -> PutCredential {
     let user = |suffix| format!("unadopted_{number}{suffix}");
     let strategy = match number {
         ADMIN_NUMBER => Strategy::SingleUser { username: ADMIN.into() },
@@ -76,18 +76,18 @@ fn prepare_login(world: &World, operator: &mut Client, number: u64) -> PutCreden
 }
 
 /// Aborts about when the candidate is on its way to the target, so that it may or may not arrive.
-async fn abort_after_prepare(world: &World, operator: &mut Client, credential: &CredentialName) {
+async fn abort_after_prepare(world: &World, operator: &mut SimClient, credential: &CredentialName) {
     let prepared = async {
         loop {
             let state = world.checker.reference();
             let id = state.credentials().get(credential).and_then(|row| row.rotation);
             match id.and_then(|id| state.rotations().get(&id)) {
-                Some(rotation) if rotation.stage != Stage::Prepare => return rotation.id,
+                Some(rotation) if rotation.stage != RotationStage::Prepare => return rotation.id,
                 Some(_) | None => time::sleep(POLL_INTERVAL).await,
             }
         }
     };
-    let Some(id) = time::within(PREPARED_WITHIN, prepared).await else { return };
+    let Some(id) = time::with_timeout(PREPARED_WITHIN, prepared).await else { return };
     if operator.chance.permille(500) {
         time::sleep(operator.chance.millis(1..=150)).await;
     }
@@ -95,8 +95,8 @@ async fn abort_after_prepare(world: &World, operator: &mut Client, credential: &
 }
 
 /// Returns whether the command is known to have succeeded. Sends nothing once faults have ended.
-async fn send(world: &World, operator: &mut Client, command: Command) -> bool {
+async fn send(world: &World, operator: &mut SimClient, command: Command) -> bool {
     let node = any_node(&world.members, &mut operator.chance).filter(|_| !world.is_quiet());
     let Some(node) = node else { return false };
-    operator.ask(&node, command).await
+    operator.propose(&node, command).await
 }

@@ -7,28 +7,27 @@ use std::{
     time::Duration,
 };
 
-use cluster::sim::{Node, time};
+use cluster::sim::{SimNode, time};
 use model::{name::CredentialName, process::attempt::Job, time::Time};
 use provider_sdk::Fault;
 use tokio::sync::oneshot;
 
-use crate::{
-    chance::Chance,
-    check::Checker,
-    clock::truth,
-    secrets::Secret,
-    trace::{Trace, lock},
-};
+use crate::check::Checker;
+use crate::clock::true_time;
+use crate::rng::SeededRng;
+use crate::secrets::Secret;
+use crate::trace::Trace;
+use crate::trace::lock;
 
 /// A request that arrives this long after its caller's deadline is dropped, because the connection is gone.
-const STRAGGLER: Duration = Duration::from_secs(1);
+const LATE_REQUEST_LIMIT: Duration = Duration::from_secs(1);
 
 /// The name prefix of users that can have several secrets at once.
-pub(crate) const SEVERAL: &str = "keys_";
+pub(crate) const MULTI_SECRET_PREFIX: &str = "keys_";
 
 /// A request to the target or the store.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Request {
+pub(crate) enum TargetRequest {
     Probe {
         user: String,
         secret: Secret,
@@ -80,7 +79,7 @@ pub(crate) enum Request {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Answer {
+pub(crate) enum TargetResponse {
     Done,
     Live,
     Refused,
@@ -88,7 +87,7 @@ pub(crate) enum Answer {
 
 #[derive(Clone)]
 pub(crate) struct Caller {
-    pub(crate) node: Node,
+    pub(crate) node: SimNode,
     pub(crate) job: Job,
     pub(crate) fence: u64,
     /// In virtual time.
@@ -97,7 +96,7 @@ pub(crate) struct Caller {
 
 /// The target's latency and failure rates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Condition {
+pub(crate) struct TargetCondition {
     pub(crate) unreachable: bool,
     /// Per thousand requests.
     pub(crate) fails: u64,
@@ -106,7 +105,7 @@ pub(crate) struct Condition {
     pub(crate) slowest_ms: u64,
 }
 
-impl Default for Condition {
+impl Default for TargetCondition {
     fn default() -> Self {
         Self { unreachable: false, fails: 0, loses_replies: 0, slowest_ms: 30 }
     }
@@ -114,7 +113,7 @@ impl Default for Condition {
 
 /// The contents of the target and the store.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Holdings {
+pub(crate) struct TargetContents {
     /// The secrets accepted, by user.
     pub(crate) users: BTreeMap<String, BTreeSet<Secret>>,
     /// The secrets that applications use and Revolve was never given, by user, until one is installed for that user.
@@ -129,53 +128,57 @@ pub(crate) struct Holdings {
     pub(crate) published: BTreeMap<CredentialName, Secret>,
 }
 
-impl Holdings {
-    pub(crate) fn honours(&self, user: &str, secret: Secret) -> bool {
-        let ended = self.temporary.get(user).is_some_and(|until| *until <= truth());
+impl TargetContents {
+    pub(crate) fn accepts(&self, user: &str, secret: Secret) -> bool {
+        let ended = self.temporary.get(user).is_some_and(|until| *until <= true_time());
         !ended && self.users.get(user).is_some_and(|secrets| secrets.contains(&secret))
     }
 
-    fn perform(&mut self, request: &Request) -> Answer {
+    fn perform(&mut self, request: &TargetRequest) -> TargetResponse {
         match request {
-            Request::Probe { user, secret } => {
-                return if self.honours(user, *secret) { Answer::Live } else { Answer::Refused };
+            TargetRequest::Probe { user, secret } => {
+                return if self.accepts(user, *secret) {
+                    TargetResponse::Live
+                } else {
+                    TargetResponse::Refused
+                };
             }
-            Request::Install { user, secret } => {
+            TargetRequest::Install { user, secret } => {
                 self.unadopted.remove(user);
                 let secrets = self.users.entry(user.clone()).or_default();
-                if !user.starts_with(SEVERAL) {
+                if !user.starts_with(MULTI_SECRET_PREFIX) {
                     secrets.clear();
                 }
                 secrets.insert(*secret);
             }
-            Request::Retire { user, secret } => {
+            TargetRequest::Retire { user, secret } => {
                 if let Some(secrets) = self.users.get_mut(user) {
                     secrets.remove(secret);
                 }
             }
-            Request::Disable { user } => {
+            TargetRequest::Disable { user } => {
                 self.users.remove(user);
             }
-            Request::Sever { user, secret } => {
+            TargetRequest::Sever { user, secret } => {
                 self.sessions.remove(&(user.clone(), *secret));
             }
-            Request::InstallTemporary { user, secret, until } => {
+            TargetRequest::InstallTemporary { user, secret, until } => {
                 self.users.insert(user.clone(), BTreeSet::from([*secret]));
                 self.temporary.insert(user.clone(), *until);
             }
-            Request::Remove { user } => {
+            TargetRequest::Remove { user } => {
                 self.users.remove(user);
                 self.temporary.remove(user);
                 self.sessions.retain(|(of, _), _| of != user);
             }
-            Request::Publish { credential, secret } => {
+            TargetRequest::Publish { credential, secret } => {
                 self.staged.remove(&(credential.clone(), *secret));
                 self.published.insert(credential.clone(), *secret);
             }
-            Request::Stage { credential, secret } => {
+            TargetRequest::Stage { credential, secret } => {
                 self.staged.insert((credential.clone(), *secret));
             }
-            Request::Restore { credential, unstaged, secret } => {
+            TargetRequest::Restore { credential, unstaged, secret } => {
                 self.staged.remove(&(credential.clone(), *unstaged));
                 match secret {
                     Some(secret) => self.published.insert(credential.clone(), *secret),
@@ -183,40 +186,40 @@ impl Holdings {
                 };
             }
         }
-        Answer::Done
+        TargetResponse::Done
     }
 }
 
 struct Inner {
-    holdings: Holdings,
+    holdings: TargetContents,
     /// Users that Revolve may not change: their rotations fail the checks before the install.
     protected: BTreeSet<String>,
-    condition: Condition,
-    chance: Chance,
+    condition: TargetCondition,
+    chance: SeededRng,
     effects: u64,
 }
 
 /// A shared handle to the target and the store.
 #[derive(Clone)]
-pub(crate) struct Target {
+pub(crate) struct SimTarget {
     inner: Arc<Mutex<Inner>>,
     checker: Checker,
     trace: Trace,
 }
 
-impl Target {
-    pub(crate) fn new(chance: Chance, checker: Checker, trace: Trace) -> Self {
+impl SimTarget {
+    pub(crate) fn new(chance: SeededRng, checker: Checker, trace: Trace) -> Self {
         let inner = Inner {
-            holdings: Holdings::default(),
+            holdings: TargetContents::default(),
             protected: BTreeSet::new(),
-            condition: Condition::default(),
+            condition: TargetCondition::default(),
             chance,
             effects: 0,
         };
         Self { inner: Arc::new(Mutex::new(inner)), checker, trace }
     }
 
-    pub(crate) fn set_condition(&self, condition: Condition) {
+    pub(crate) fn set_condition(&self, condition: TargetCondition) {
         lock(&self.inner).condition = condition;
     }
 
@@ -247,12 +250,12 @@ impl Target {
     /// Opens a session if the secret is accepted.
     pub(crate) fn open_session(&self, user: &str, secret: Secret) {
         let mut inner = lock(&self.inner);
-        if inner.holdings.honours(user, secret) {
+        if inner.holdings.accepts(user, secret) {
             *inner.holdings.sessions.entry((user.to_owned(), secret)).or_default() += 1;
         }
     }
 
-    pub(crate) fn holdings(&self) -> Holdings {
+    pub(crate) fn contents(&self) -> TargetContents {
         lock(&self.inner).holdings.clone()
     }
 
@@ -261,9 +264,13 @@ impl Target {
         lock(&self.inner).effects
     }
 
-    pub(crate) async fn ask(&self, caller: &Caller, request: Request) -> Result<Answer, Fault> {
+    pub(crate) async fn send(
+        &self,
+        caller: &Caller,
+        request: TargetRequest,
+    ) -> Result<TargetResponse, Fault> {
         if caller.node.is_dead() {
-            return Err(Fault::lost("the node is dead"));
+            return Err(Fault::response_lost("the node is dead"));
         }
         let (condition, there, back, fails, lost) = {
             let mut inner = lock(&self.inner);
@@ -286,7 +293,7 @@ impl Target {
         let (target, caller) = (self.clone(), caller.clone());
         time::spawn(async move {
             time::sleep(there).await;
-            if time::elapsed() > caller.deadline + STRAGGLER {
+            if time::elapsed() > caller.deadline + LATE_REQUEST_LIMIT {
                 return;
             }
             let answer = if fails {
@@ -300,10 +307,10 @@ impl Target {
                 let _ = reply.send(answer);
             }
         });
-        wait.await.unwrap_or_else(|_| Err(Fault::lost("the connection was lost")))
+        wait.await.unwrap_or_else(|_| Err(Fault::response_lost("the connection was lost")))
     }
 
-    fn perform(&self, caller: &Caller, request: &Request) -> Answer {
+    fn perform(&self, caller: &Caller, request: &TargetRequest) -> TargetResponse {
         let (answer, holdings) = {
             let mut inner = lock(&self.inner);
             inner.effects += 1;

@@ -10,7 +10,7 @@ use cluster::sim::time;
 use sha2::{Digest as _, Sha256};
 
 /// How many of the last lines are kept for a failure report, unless the whole trace is kept.
-const KEPT: usize = 60;
+const TAIL_LINES: usize = 60;
 
 /// A shared handle to the trace.
 #[derive(Clone)]
@@ -25,7 +25,7 @@ struct Lines {
 
 /// A finished trace.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Record {
+pub struct TraceRecord {
     /// The lines kept: all of them, or the last ones.
     pub lines: Vec<String>,
     /// The total number of lines written.
@@ -48,15 +48,15 @@ impl Trace {
         lines.hash.update(line.as_bytes());
         lines.hash.update(b"\n");
         lines.count += 1;
-        if !lines.whole && lines.kept.len() >= KEPT {
+        if !lines.whole && lines.kept.len() >= TAIL_LINES {
             lines.kept.pop_front();
         }
         lines.kept.push_back(line);
     }
 
-    pub(crate) fn record(&self) -> Record {
+    pub(crate) fn record(&self) -> TraceRecord {
         let lines = self.lock();
-        Record {
+        TraceRecord {
             lines: lines.kept.iter().cloned().collect(),
             count: lines.count,
             hash: lines.hash.clone().finalize().into(),

@@ -9,41 +9,50 @@ use std::{
     time::Duration,
 };
 
-use cluster::sim::{Membership, Network, Node, Traffic, time};
+use cluster::sim::{SimMembership, SimNetwork, SimNode, TrafficStats, time};
 use model::{
     State,
     command::{ApproveGrant, Command, PauseSchedule, RetryRotation, ReviewGrant},
     name::NodeId,
-    process::{attempt::Job, grant::GrantStage, rotation::Stage},
+    process::{attempt::Job, grant::GrantStage, rotation::RotationStage},
 };
 
-use crate::{
-    beginning::StartState,
-    calendar,
-    chance::{Chance, derive},
-    check::{Checker, Invariant, Violation},
-    client::Client,
-    consumer::Consumer,
-    faults, jobs,
-    member::{Member, Surroundings, any_node},
-    remote::{self, Workers},
-    setup, takeover,
-    target::{Condition, Target},
-    trace::{Record, Trace, lock},
-    turnover,
-};
+use crate::bootstrap::StartState;
+use crate::calendar;
+use crate::check::Checker;
+use crate::check::Invariant;
+use crate::check::Violation;
+use crate::client::SimClient;
+use crate::consumer::SimConsumer;
+use crate::faults;
+use crate::jobs;
+use crate::member::SharedEnvironment;
+use crate::member::SimHost;
+use crate::member::any_node;
+use crate::remote;
+use crate::remote::Workers;
+use crate::rng::SeededRng;
+use crate::rng::derive;
+use crate::setup;
+use crate::takeover;
+use crate::target::SimTarget;
+use crate::target::TargetCondition;
+use crate::trace::Trace;
+use crate::trace::TraceRecord;
+use crate::trace::lock;
+use crate::turnover;
 
 /// Worlds from this seed on also have windows, freezes, jobs, remote workers and unadopted logins. Those below must go on drawing the
 /// same numbers, because the planted bugs are searched from their seeds.
 pub const EXTENDED_FROM: u64 = 1_000_000_000;
 
 /// Timeouts for forming the cluster, and for settling after the faults.
-pub(crate) const BEGINS_WITHIN: Duration = Duration::from_secs(60);
-const SETTLES_WITHIN: Duration = Duration::from_secs(1_800);
+pub(crate) const START_TIMEOUT: Duration = Duration::from_secs(60);
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(1_800);
 /// How often to check whether the cluster has settled.
-pub(crate) const LOOK_EVERY: Duration = Duration::from_millis(500);
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// How long faults are injected, in milliseconds.
-const UNDER_FAULTS: std::ops::RangeInclusive<u64> = 10_000..=35_000;
+const FAULT_PHASE_MS: std::ops::RangeInclusive<u64> = 10_000..=35_000;
 /// Extra time for an extended world, so that it crosses a minute boundary and a window closes.
 const EXTENDED_BY: Duration = Duration::from_secs(55);
 const CLIENTS: u64 = 3;
@@ -53,19 +62,19 @@ const DISK: (Duration, Duration) = (Duration::from_micros(200), Duration::from_m
 
 /// The result of one simulation run.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Report {
+pub struct SimReport {
     pub seed: u64,
     /// The number of nodes.
     pub nodes: u64,
     /// The violated invariant, if any.
     pub violation: Option<Violation>,
-    pub trace: Record,
-    pub tally: Tally,
+    pub trace: TraceRecord,
+    pub tally: SimStats,
 }
 
 /// Activity counters of one run.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Tally {
+pub struct SimStats {
     pub commands: u64,
     /// Requests executed at the target and the store.
     pub effects: u64,
@@ -80,9 +89,9 @@ pub struct Tally {
 
 /// The state shared by all participants of a run.
 pub(crate) struct World {
-    pub(crate) members: Vec<Member>,
-    pub(crate) network: Network,
-    pub(crate) target: Target,
+    pub(crate) members: Vec<SimHost>,
+    pub(crate) network: SimNetwork,
+    pub(crate) target: SimTarget,
     pub(crate) workers: Workers,
     pub(crate) trace: Trace,
     pub(crate) away: Vec<Arc<AtomicBool>>,
@@ -101,13 +110,13 @@ pub(crate) struct World {
 impl World {
     fn new(seed: u64, size: u64, beginning: StartState, trace: Trace) -> Self {
         let checker = Checker::new(trace.clone());
-        let network = Network::new(derive(seed, 1));
-        let target = Target::new(Chance::new(seed, 2), checker.clone(), trace.clone());
+        let network = SimNetwork::new(derive(seed, 1));
+        let target = SimTarget::new(SeededRng::new(seed, 2), checker.clone(), trace.clone());
         setup::prepare(&target);
-        let workers = Workers::new(Chance::new(seed, 6), checker.clone());
+        let workers = Workers::new(SeededRng::new(seed, 6), checker.clone());
         let founders: BTreeSet<NodeId> = (1..=size).map(NodeId).collect();
-        let all: BTreeSet<NodeId> = (1..=size + turnover::SPARE).map(NodeId).collect();
-        let around = Surroundings {
+        let all: BTreeSet<NodeId> = (1..=size + turnover::SPARE_HOSTS).map(NodeId).collect();
+        let around = SharedEnvironment {
             network: network.clone(),
             target: target.clone(),
             workers: workers.clone(),
@@ -116,7 +125,7 @@ impl World {
         };
         let members = all
             .iter()
-            .map(|id| Member::new(*id, &all, beginning.retention(), seed, around.clone()))
+            .map(|id| SimHost::new(*id, &all, beginning.retention(), seed, around.clone()))
             .collect();
         Self {
             members,
@@ -145,18 +154,18 @@ impl World {
     }
 
     /// Whether a node is a founder or was admitted later.
-    pub(crate) fn was_let_in(&self, node: NodeId) -> bool {
+    pub(crate) fn was_admitted(&self, node: NodeId) -> bool {
         self.founders.contains(&node) || self.checker.was_admitted(node)
     }
 
     /// Whether a node should be a member: it was admitted and not removed.
-    pub(crate) fn is_let_in(&self, node: NodeId) -> bool {
-        self.was_let_in(node) && !self.checker.is_turned_out(node)
+    pub(crate) fn is_expected_member(&self, node: NodeId) -> bool {
+        self.was_admitted(node) && !self.checker.is_removed(node)
     }
 
     /// Returns the nodes that should be members.
-    pub(crate) fn present(&self) -> BTreeSet<NodeId> {
-        self.members.iter().map(|member| member.id).filter(|id| self.is_let_in(*id)).collect()
+    pub(crate) fn expected_members(&self) -> BTreeSet<NodeId> {
+        self.members.iter().map(|member| member.id).filter(|id| self.is_expected_member(*id)).collect()
     }
 
     pub(crate) fn count(&self, fault: &'static str) {
@@ -164,13 +173,13 @@ impl World {
         self.trace.line(format_args!("fault {fault}"));
     }
 
-    pub(crate) fn soothe_disk(&self, place: usize) {
-        self.members[place].disk.be_slow(DISK.0, DISK.1);
+    pub(crate) fn reset_disk_latency(&self, place: usize) {
+        self.members[place].disk.set_latency(DISK.0, DISK.1);
     }
 
-    fn tally(&self) -> Tally {
-        let Traffic { sent, .. } = self.network.traffic();
-        Tally {
+    fn tally(&self) -> SimStats {
+        let TrafficStats { sent, .. } = self.network.traffic();
+        SimStats {
             commands: self.checker.commands(),
             effects: self.target.effects(),
             messages: sent,
@@ -183,137 +192,144 @@ impl World {
 
 /// Runs the world of a seed. All lines of its trace are kept when `whole`, the last ones otherwise.
 #[must_use]
-pub fn run(seed: u64, whole: bool) -> Report {
+pub fn run(seed: u64, whole: bool) -> SimReport {
     time::run(seed, async move {
         let trace = Trace::new(whole);
-        let mut chance = Chance::new(seed, 0);
+        let mut chance = SeededRng::new(seed, 0);
         let size = if chance.permille(350) { 5 } else { 3 };
-        let beginning = StartState::choose(Chance::new(seed, 5));
+        let beginning = StartState::choose(SeededRng::new(seed, 5));
         let world = Arc::new(World::new(seed, size, beginning, trace.clone()));
-        if live(&world, beginning, seed, &mut chance).await.is_none() && world.checker.violation().is_none() {
-            world.checker.fail(Invariant::Settles, unsettled(&world));
+        if simulate(&world, beginning, seed, &mut chance).await.is_none()
+            && world.checker.violation().is_none()
+        {
+            world.checker.fail(Invariant::Settles, describe_pending_work(&world));
         }
         world.over.store(true, Ordering::Relaxed);
         let (violation, tally) = (world.checker.violation(), world.tally());
-        Report { seed, nodes: size, violation, trace: trace.record(), tally }
+        SimReport { seed, nodes: size, violation, trace: trace.record(), tally }
     })
 }
 
 /// Returns `None` on a timeout or an invariant violation.
-async fn live(world: &Arc<World>, beginning: StartState, seed: u64, chance: &mut Chance) -> Option<()> {
+async fn simulate(
+    world: &Arc<World>,
+    beginning: StartState,
+    seed: u64,
+    chance: &mut SeededRng,
+) -> Option<()> {
     let mut operator = client(world, seed, 0);
-    beginning.make(world, &mut operator, chance).await?;
+    beginning.form_cluster(world, &mut operator, chance).await?;
     // The application is running with the adopted login.
     world.checker.consumer_switches(&setup::credential_name(0));
     for number in 1..=CLIENTS {
         time::spawn(client(world, seed, number).run(Arc::clone(world)));
     }
     for (place, name) in setup::CONSUMERS.iter().enumerate() {
-        let consumer = Consumer {
+        let consumer = SimConsumer {
             name: name.parse().expect("the names of a world are valid"),
             away: Arc::clone(&world.away[place]),
-            chance: Chance::new(seed, 40 + place as u64),
+            chance: SeededRng::new(seed, 40 + place as u64),
             checker: world.checker.clone(),
             cursor: None,
             open: BTreeSet::new(),
         };
         time::spawn(consumer.run(Arc::clone(world)));
     }
-    time::spawn(faults::run(Arc::clone(world), Chance::new(seed, 3)));
-    time::spawn(turnover::run(Arc::clone(world), Chance::new(seed, 4)));
-    let mut end = time::elapsed() + chance.millis(UNDER_FAULTS);
+    time::spawn(faults::run(Arc::clone(world), SeededRng::new(seed, 3)));
+    time::spawn(turnover::run(Arc::clone(world), SeededRng::new(seed, 4)));
+    let mut end = time::elapsed() + chance.millis(FAULT_PHASE_MS);
     if world.is_remote {
-        time::spawn(remote::run(Arc::clone(world), Chance::new(seed, 7)));
+        time::spawn(remote::run(Arc::clone(world), SeededRng::new(seed, 7)));
     }
     if seed >= EXTENDED_FROM {
         end += EXTENDED_BY;
         time::spawn(calendar::run(Arc::clone(world), client(world, seed, CLIENTS + 1)));
         time::spawn(takeover::run(Arc::clone(world), client(world, seed, CLIENTS + 2)));
         for runner in 0..JOB_RUNNERS {
-            time::spawn(jobs::run(Arc::clone(world), runner, Chance::new(seed, 60 + runner)));
+            time::spawn(jobs::run(Arc::clone(world), runner, SeededRng::new(seed, 60 + runner)));
         }
     }
     while time::elapsed() < end {
-        time::sleep(LOOK_EVERY).await;
+        time::sleep(POLL_INTERVAL).await;
         if world.checker.violation().is_some() {
             return None;
         }
     }
-    make_peace(world).await;
+    heal_faults(world).await;
     settle(world, &mut operator, chance).await
 }
 
-fn client(world: &World, seed: u64, number: u64) -> Client {
-    Client {
+fn client(world: &World, seed: u64, number: u64) -> SimClient {
+    SimClient {
         number,
-        chance: Chance::new(seed, 20 + number),
+        chance: SeededRng::new(seed, 20 + number),
         checker: world.checker.clone(),
         trace: world.trace.clone(),
         asked: 0,
     }
 }
 
-async fn make_peace(world: &World) {
+async fn heal_faults(world: &World) {
     world.quiet.store(true, Ordering::Relaxed);
     world.trace.line("peace");
     world.network.heal();
-    world.target.set_condition(Condition::default());
+    world.target.set_condition(TargetCondition::default());
     for away in &world.away {
         away.store(false, Ordering::Relaxed);
     }
     for (place, member) in world.members.iter().enumerate() {
         member.skew.set(0);
-        world.soothe_disk(place);
+        world.reset_disk_latency(place);
         // A removed node is still needed to commit its own removal.
-        if world.was_let_in(member.id) && !world.checker.is_gone(member.id) {
+        if world.was_admitted(member.id) && !world.checker.is_gone(member.id) {
             member.start().await;
         }
     }
 }
 
 /// Acts as an operator who stops the schedules and makes pending decisions, until no work remains.
-async fn settle(world: &World, operator: &mut Client, chance: &mut Chance) -> Option<()> {
-    let end = time::elapsed() + SETTLES_WITHIN;
+async fn settle(world: &World, operator: &mut SimClient, chance: &mut SeededRng) -> Option<()> {
+    let end = time::elapsed() + SETTLE_TIMEOUT;
     while time::elapsed() < end {
         if world.checker.violation().is_some() {
             return None;
         }
-        let all: Vec<_> = world.members.iter().filter_map(Member::node).collect();
+        let all: Vec<_> = world.members.iter().filter_map(SimHost::node).collect();
         let state = world.checker.reference();
-        let decisions = decisions(&state);
+        let decisions = operator_decisions(&state);
         if let Some(command) = decisions.into_iter().next() {
             match any_node(&world.members, chance) {
-                Some(node) => drop(operator.ask(&node, command).await),
-                None => time::sleep(LOOK_EVERY).await,
+                Some(node) => drop(operator.propose(&node, command).await),
+                None => time::sleep(POLL_INTERVAL).await,
             }
             continue;
         }
-        let same = all.iter().all(|node| node.local().digest() == state.digest());
-        if owes_nothing(&state) && same && has_followed(world, &all) {
-            let states: Vec<_> = all.iter().map(|node| (node.id(), node.local())).collect();
-            world.checker.ended(&states, &world.target.holdings());
+        let same = all.iter().all(|node| node.local_state().digest() == state.digest());
+        if has_no_pending_work(&state) && same && has_membership_converged(world, &all) {
+            let states: Vec<_> = all.iter().map(|node| (node.id(), node.local_state())).collect();
+            world.checker.ended(&states, &world.target.contents());
             return Some(());
         }
-        time::sleep(LOOK_EVERY).await;
+        time::sleep(POLL_INTERVAL).await;
     }
     None
 }
 
 /// Whether exactly the expected members are running and voting.
-fn has_followed(world: &World, all: &[Node]) -> bool {
-    let present = world.present();
+fn has_membership_converged(world: &World, all: &[SimNode]) -> bool {
+    let present = world.expected_members();
     let voting = world.members.iter().filter(|member| present.contains(&member.id));
-    let settled = Membership {
+    let settled = SimMembership {
         voters: vec![present.clone()],
         members: present.clone(),
         storages: voting.map(|member| (member.id, member.disk.storage())).collect(),
     };
-    let running: BTreeSet<NodeId> = all.iter().map(Node::id).collect();
+    let running: BTreeSet<NodeId> = all.iter().map(SimNode::id).collect();
     running == present && faults::leader(world).is_some_and(|leader| leader.membership() == settled)
 }
 
 /// Returns the commands that resolve everything waiting for an operator.
-fn decisions(state: &State) -> Vec<Command> {
+fn operator_decisions(state: &State) -> Vec<Command> {
     let running = state.schedules().values().filter(|row| row.paused.is_none());
     let mut commands: Vec<Command> = running
         .map(|row| PauseSchedule { name: row.name.clone(), reason: "the end".into(), until: None }.into())
@@ -322,7 +338,7 @@ fn decisions(state: &State) -> Vec<Command> {
         match job {
             Job::Rotation(id) => {
                 let stage = state.rotations().get(&id).map(|row| row.stage);
-                if stage == Some(Stage::Quarantined) {
+                if stage == Some(RotationStage::Quarantined) {
                     commands.push(RetryRotation { id }.into());
                 }
             }
@@ -344,14 +360,14 @@ fn feasible_jobs(state: &State) -> impl Iterator<Item = Job> {
     state.open_jobs().filter(move |job| Some(*job) != refused.map(Job::Rotation))
 }
 
-fn owes_nothing(state: &State) -> bool {
+fn has_no_pending_work(state: &State) -> bool {
     let caught_up =
-        |consumer: &model::resource::consumer::Consumer| state.outstanding_of(consumer).next().is_none();
+        |consumer: &model::resource::consumer::Consumer| state.outstanding_events(consumer).next().is_none();
     feasible_jobs(state).next().is_none() && state.consumers().values().all(caught_up)
 }
 
 /// Describes the unfinished work for the report.
-fn unsettled(world: &World) -> String {
+fn describe_pending_work(world: &World) -> String {
     let state = world.checker.reference();
     let nodes: Vec<String> = world
         .members

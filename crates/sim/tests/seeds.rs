@@ -78,10 +78,10 @@ fn every_promise_has_a_name_of_its_own() {
 }
 
 /// Runs the worlds, and asserts that no promise was broken.
-fn run_whole(seeds: Range<u64>) -> Vec<sim::Report> {
+fn run_whole(seeds: Range<u64>) -> Vec<sim::SimReport> {
     let next = AtomicU64::new(seeds.start);
     let threads = thread::available_parallelism().map_or(2, usize::from);
-    let reports: Vec<sim::Report> = thread::scope(|scope| {
+    let reports: Vec<sim::SimReport> = thread::scope(|scope| {
         let work = || {
             let drawn = std::iter::from_fn(|| Some(next.fetch_add(1, Ordering::Relaxed)));
             drawn.take_while(|seed| *seed < seeds.end).map(|seed| sim::run(seed, false)).collect::<Vec<_>>()
@@ -95,7 +95,7 @@ fn run_whole(seeds: Range<u64>) -> Vec<sim::Report> {
     reports
 }
 
-fn describe(report: &sim::Report, violation: &sim::Violation) -> String {
+fn describe(report: &sim::SimReport, violation: &sim::Violation) -> String {
     format!(
         "seed {}: `{}` is broken: {}\n{}\nreplay: cargo xtask sim --seeds 1 --from {} --trace",
         report.seed,

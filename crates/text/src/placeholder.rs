@@ -30,7 +30,7 @@ pub fn fill<E>(
         text.push_str(before);
         match filter.trim() {
             "" => text.push_str(&value),
-            "url" => text.push_str(&quoted_for_url(&value)),
+            "url" => text.push_str(&percent_encode(&value)),
             "json" => text.push_str(&serde_json::Value::from(value).to_string()),
             other => return Err(PlaceholderError::UnknownFilter { line: line(), filter: other.to_owned() }),
         }
@@ -46,7 +46,7 @@ pub fn check_syntax(template: &str) -> Result<(), PlaceholderError<Infallible>> 
 
 /// Percent-encodes everything except the unreserved characters of RFC 3986, section 2.3.
 #[must_use]
-pub fn quoted_for_url(text: &str) -> String {
+pub fn percent_encode(text: &str) -> String {
     let mut quoted = String::new();
     for byte in text.bytes() {
         if byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) {

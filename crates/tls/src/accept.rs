@@ -13,29 +13,29 @@ use tokio_rustls::{TlsAcceptor, server::TlsStream};
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 
-use crate::{Connections, Cut, Refusal, refusal};
+use crate::{ConnectionTracker, HandshakeFailure, TrackedStream, classify_handshake_error};
 
 /// Maximum number of concurrent handshakes.
-const HANDSHAKES: usize = 256;
+const MAX_CONCURRENT_HANDSHAKES: usize = 256;
 /// A connection that has not finished its handshake by then is dropped.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Limits on time and reads for draining a refused connection.
-const PARTING: Duration = Duration::from_secs(1);
-const PARTING_READS: usize = 64;
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
+const MAX_DRAIN_READS: usize = 64;
 /// Maximum number of accepted connections that wait to be served.
-const WAITING: usize = 64;
+const ACCEPT_QUEUE_LEN: usize = 64;
 /// The delay after `accept` fails, for example because the process is out of file descriptors.
-const ACCEPT_AGAIN: Duration = Duration::from_millis(50);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
 
-pub type AcceptedConnection = Cut<TlsStream<TcpStream>>;
+pub type AcceptedConnection = TrackedStream<TlsStream<TcpStream>>;
 
 /// Called for each refused connection.
-pub type OnRefused = Arc<dyn Fn(SocketAddr, &Refusal) + Send + Sync>;
+pub type OnRefused = Arc<dyn Fn(SocketAddr, &HandshakeFailure) + Send + Sync>;
 
 pub struct AcceptOptions {
     pub config: Arc<ServerConfig>,
-    pub connections: Connections,
-    pub refused: OnRefused,
+    pub connections: ConnectionTracker,
+    pub on_refused: OnRefused,
     pub shutdown: CancellationToken,
 }
 
@@ -45,19 +45,19 @@ pub fn accept(
     listener: TcpListener,
     options: AcceptOptions,
 ) -> ReceiverStream<io::Result<AcceptedConnection>> {
-    let (sender, receiver) = mpsc::channel(WAITING);
-    tokio::spawn(run(listener, options, sender));
+    let (sender, receiver) = mpsc::channel(ACCEPT_QUEUE_LEN);
+    tokio::spawn(accept_loop(listener, options, sender));
     ReceiverStream::new(receiver)
 }
 
-async fn run(
+async fn accept_loop(
     listener: TcpListener,
     options: AcceptOptions,
     sender: mpsc::Sender<io::Result<AcceptedConnection>>,
 ) {
-    let AcceptOptions { config, connections, refused, shutdown } = options;
+    let AcceptOptions { config, connections, on_refused: refused, shutdown } = options;
     let acceptor = TlsAcceptor::from(config);
-    let handshakes = Arc::new(Semaphore::new(HANDSHAKES));
+    let handshakes = Arc::new(Semaphore::new(MAX_CONCURRENT_HANDSHAKES));
     loop {
         let next = async {
             let permit =
@@ -74,14 +74,14 @@ async fn run(
                 let handshake = Handshake {
                     acceptor: acceptor.clone(),
                     connections: connections.clone(),
-                    refused: Arc::clone(&refused),
+                    on_refused: Arc::clone(&refused),
                     permit,
                 };
-                tokio::spawn(handshake.shake(stream, from, sender.clone()));
+                tokio::spawn(handshake.run(stream, from, sender.clone()));
             }
             Err(error) => {
                 tracing::warn!(%error, "failed to accept a connection");
-                tokio::time::sleep(ACCEPT_AGAIN).await;
+                tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
             }
         }
     }
@@ -89,13 +89,13 @@ async fn run(
 
 struct Handshake {
     acceptor: TlsAcceptor,
-    connections: Connections,
-    refused: OnRefused,
+    connections: ConnectionTracker,
+    on_refused: OnRefused,
     permit: OwnedSemaphorePermit,
 }
 
 impl Handshake {
-    async fn shake(
+    async fn run(
         self,
         stream: TcpStream,
         from: SocketAddr,
@@ -109,17 +109,17 @@ impl Handshake {
             Ok(Ok(stream)) => {
                 let peer_certificate =
                     stream.get_ref().1.peer_certificates().and_then(|chain| chain.first()).cloned();
-                let connection = self.connections.keep(stream, peer_certificate);
+                let connection = self.connections.track(stream, peer_certificate);
                 drop(self.permit);
                 // Sending fails only if the port is shutting down.
                 drop(sender.send(Ok(connection)).await);
             }
             Ok(Err((error, stream))) => {
-                match refusal(&error) {
-                    Some(refusal) => (self.refused)(from, &refusal),
+                match classify_handshake_error(&error) {
+                    Some(refusal) => (self.on_refused)(from, &refusal),
                     None => tracing::debug!(%from, %error, "the peer aborted the TLS handshake"),
                 }
-                part(stream).await;
+                drain_and_close(stream).await;
             }
             Err(_) => tracing::debug!(%from, "the TLS handshake timed out"),
         }
@@ -127,11 +127,11 @@ impl Handshake {
 }
 
 /// Drains and closes a refused connection. Unread data would cause a reset, and the peer would lose the TLS alert.
-async fn part(mut stream: TcpStream) {
+async fn drain_and_close(mut stream: TcpStream) {
     let mut rest = [0; 1_024];
     let drain = async {
         stream.shutdown().await?;
-        for _ in 0..PARTING_READS {
+        for _ in 0..MAX_DRAIN_READS {
             if stream.read(&mut rest).await? == 0 {
                 break;
             }
@@ -139,5 +139,5 @@ async fn part(mut stream: TcpStream) {
         io::Result::Ok(())
     };
     // The connection is closed whether or not draining succeeds.
-    drop(tokio::time::timeout(PARTING, drain).await);
+    drop(tokio::time::timeout(DRAIN_TIMEOUT, drain).await);
 }

@@ -12,17 +12,17 @@ use rustls::{
 use crate::TlsError;
 
 #[derive(Clone, Debug)]
-pub struct Chain {
+pub struct CertificateChain {
     pub leaf: CertificateDer<'static>,
     pub intermediates: Vec<CertificateDer<'static>>,
 }
 
-impl Chain {
+impl CertificateChain {
     /// Whether the chain is valid under one of `authorities` (PEM) at `now`, the time since the Unix epoch.
     #[must_use]
-    pub fn is_vouched_by(&self, authorities: &str, now: Duration) -> bool {
+    pub fn is_issued_by(&self, authorities: &str, now: Duration) -> bool {
         let now = UnixTime::since_unix_epoch(now);
-        let verifier = verifier_of([authorities]);
+        let verifier = build_client_verifier([authorities]);
         verifier.is_ok_and(|it| it.verify_client_cert(&self.leaf, &self.intermediates, now).is_ok())
     }
 }
@@ -31,13 +31,13 @@ impl Chain {
 ///
 /// # Errors
 /// [`TlsError`] if they contain no certificate, or if one cannot be parsed.
-pub fn verifier_of<'a>(
+pub fn build_client_verifier<'a>(
     authorities: impl IntoIterator<Item = &'a str>,
 ) -> Result<Arc<dyn ClientCertVerifier>, TlsError> {
     let mut roots = RootCertStore::empty();
     for text in authorities {
         for certificate in CertificateDer::pem_slice_iter(text.as_bytes()) {
-            roots.add(certificate.map_err(|_| TlsError::Unreadable)?)?;
+            roots.add(certificate.map_err(|_| TlsError::InvalidCertificate)?)?;
         }
     }
     let provider = Arc::new(default_provider());

@@ -7,9 +7,9 @@ use rustls::{pki_types::UnixTime, time_provider::TimeProvider};
 
 /// Provides the time since the Unix epoch.
 #[derive(Clone)]
-pub struct Clock(Arc<dyn Fn() -> Duration + Send + Sync>);
+pub struct CertificateClock(Arc<dyn Fn() -> Duration + Send + Sync>);
 
-impl Clock {
+impl CertificateClock {
     pub fn new(now: impl Fn() -> Duration + Send + Sync + 'static) -> Self {
         Self(Arc::new(now))
     }
@@ -20,13 +20,13 @@ impl Clock {
     }
 }
 
-impl fmt::Debug for Clock {
+impl fmt::Debug for CertificateClock {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Clock({:?})", self.now())
     }
 }
 
-impl TimeProvider for Clock {
+impl TimeProvider for CertificateClock {
     fn current_time(&self) -> Option<UnixTime> {
         Some(UnixTime::since_unix_epoch(self.now()))
     }

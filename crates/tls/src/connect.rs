@@ -9,26 +9,26 @@ use tokio::net::TcpStream;
 use tokio_rustls::{TlsConnector, client::TlsStream};
 use tower::Service;
 
-use crate::{Connections, Cut};
+use crate::{ConnectionTracker, TrackedStream};
 
 /// Opens TLS connections. It is a `tower` service because tonic requires one.
 #[derive(Clone)]
-pub struct Connector {
+pub struct TrackedTlsConnector {
     connector: TlsConnector,
     name: ServerName<'static>,
-    connections: Connections,
+    connections: ConnectionTracker,
     timeout: Duration,
     tcp: HttpConnector,
 }
 
-impl Connector {
+impl TrackedTlsConnector {
     /// Requires a server certificate for `name`. `timeout` includes the handshake, because the kernel accepts
     /// connections even for a hung process.
     #[must_use]
     pub fn new(
         config: Arc<ClientConfig>,
         name: ServerName<'static>,
-        connections: Connections,
+        connections: ConnectionTracker,
         timeout: Duration,
     ) -> Self {
         Self {
@@ -36,21 +36,21 @@ impl Connector {
             name,
             connections,
             timeout,
-            tcp: shared_out(HttpConnector::new(), timeout),
+            tcp: split_connect_timeout(HttpConnector::new(), timeout),
         }
     }
 
-    async fn connect(mut self, uri: Uri) -> io::Result<TokioIo<Cut<TlsStream<TcpStream>>>> {
+    async fn connect(mut self, uri: Uri) -> io::Result<TokioIo<TrackedStream<TlsStream<TcpStream>>>> {
         let stream = self.tcp.call(uri).await.map_err(io::Error::other)?.into_inner();
         let stream = self.connector.connect(self.name, stream).await?;
         let peer_certificate =
             stream.get_ref().1.peer_certificates().and_then(|chain| chain.first()).cloned();
-        Ok(TokioIo::new(self.connections.keep(stream, peer_certificate)))
+        Ok(TokioIo::new(self.connections.track(stream, peer_certificate)))
     }
 }
 
 /// Splits the timeout among a name's addresses: the first may be dead or firewalled.
-fn shared_out<R>(mut tcp: HttpConnector<R>, timeout: Duration) -> HttpConnector<R> {
+fn split_connect_timeout<R>(mut tcp: HttpConnector<R>, timeout: Duration) -> HttpConnector<R> {
     tcp.enforce_http(false);
     tcp.set_nodelay(true);
     tcp.set_connect_timeout(Some(timeout));
@@ -58,8 +58,8 @@ fn shared_out<R>(mut tcp: HttpConnector<R>, timeout: Duration) -> HttpConnector<
     tcp
 }
 
-impl Service<Uri> for Connector {
-    type Response = TokioIo<Cut<TlsStream<TcpStream>>>;
+impl Service<Uri> for TrackedTlsConnector {
+    type Response = TokioIo<TrackedStream<TlsStream<TcpStream>>>;
     type Error = io::Error;
     type Future = Pin<Box<dyn Future<Output = io::Result<Self::Response>> + Send>>;
 
@@ -97,7 +97,7 @@ mod tests {
         }
         let names = tower::service_fn(move |_| ready(Ok::<_, io::Error>(vec![dead, alive].into_iter())));
         let timeout = Duration::from_secs(1);
-        let mut tcp = shared_out(HttpConnector::new_with_resolver(names), timeout);
+        let mut tcp = split_connect_timeout(HttpConnector::new_with_resolver(names), timeout);
         let uri = format!("https://node:{}", alive.port()).parse().unwrap();
         let reached = tokio::time::timeout(timeout, tcp.call(uri)).await.unwrap().unwrap();
         assert_eq!(reached.inner().peer_addr().unwrap(), alive);

@@ -17,10 +17,10 @@ use tokio::{
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 use tonic::transport::server::Connected;
 
-use crate::{Clock, RevocationList, facts};
+use crate::{CertificateClock, RevocationList, parse_certificate};
 
 /// Longest wait between expiry checks, because the trusted time may jump.
-const LOOK: Duration = Duration::from_secs(30);
+const MAX_CHECK_INTERVAL: Duration = Duration::from_secs(30);
 /// The pause between revocation checks, so that one check covers a burst of changes.
 const RELOAD_PAUSE: Duration = Duration::from_millis(20);
 /// A certificate is valid until the end of its last second.
@@ -28,59 +28,59 @@ const SECOND: Duration = Duration::from_secs(1);
 
 /// The open connections of a port. Clones share them.
 #[derive(Clone, Debug, Default)]
-pub struct Connections(Arc<Inner>);
+pub struct ConnectionTracker(Arc<Inner>);
 
 #[derive(Debug, Default)]
 struct Inner {
     revoked: RevocationList,
-    open: Mutex<Open>,
+    open: Mutex<OpenConnections>,
     /// Signals a new connection that expires before the next check.
-    sooner: Notify,
+    earlier_expiry: Notify,
 }
 
 #[derive(Debug, Default)]
-struct Open {
-    last: u64,
-    parties: BTreeMap<u64, Party>,
+struct OpenConnections {
+    last_id: u64,
+    peers: BTreeMap<u64, TrackedPeer>,
     /// The time of the next expiry check, since the Unix epoch.
-    look: Option<Duration>,
+    next_check: Option<Duration>,
 }
 
 /// The peer of a connection.
 #[derive(Debug)]
-struct Party {
+struct TrackedPeer {
     certificate: CertificateDer<'static>,
     /// The certificate's last valid second, since the Unix epoch.
     not_after: Duration,
-    end: CancellationToken,
+    close: CancellationToken,
 }
 
-impl Connections {
+impl ConnectionTracker {
     #[must_use]
-    pub fn revoked(&self) -> &RevocationList {
+    pub fn revocation_list(&self) -> &RevocationList {
         &self.0.revoked
     }
 
     /// Replaces the revoked serials (hexadecimal) and host names, closes their connections, and returns how many.
     pub fn revoke(&self, serials: BTreeSet<String>, hosts: BTreeSet<String>) -> usize {
         self.0.revoked.set(serials, hosts);
-        let open = self.open();
-        let revoked = open.parties.values().filter(|peer| self.0.revoked.covers(&peer.certificate));
-        revoked.map(|peer| peer.end.cancel()).count()
+        let open = self.lock_open();
+        let revoked = open.peers.values().filter(|peer| self.0.revoked.is_revoked(&peer.certificate));
+        revoked.map(|peer| peer.close.cancel()).count()
     }
 
     /// Closes connections with expired or revoked certificates until `shutdown`. Calls `reload` to update the
     /// revocations at the start, and whenever `changes` fires and `version` has changed.
-    pub async fn keep_good<T, Version: PartialEq>(
+    pub async fn enforce_validity<T, Version: PartialEq>(
         &self,
-        clock: &Clock,
+        clock: &CertificateClock,
         changes: watch::Receiver<T>,
         version: impl Fn() -> Version,
         reload: impl Fn(),
         shutdown: CancellationToken,
     ) {
         let enforcing = async {
-            tokio::join!(reload_on_change(changes, version, reload), self.cut_when_over(clock));
+            tokio::join!(reload_on_change(changes, version, reload), self.close_on_expiry(clock));
         };
         tokio::select! {
             () = shutdown.cancelled() => {}
@@ -89,68 +89,72 @@ impl Connections {
     }
 
     /// Closes each connection when its certificate expires. Never returns.
-    async fn cut_when_over(&self, clock: &Clock) {
+    async fn close_on_expiry(&self, clock: &CertificateClock) {
         loop {
             let now = clock.now();
-            let (closed, wait) = self.cut_over(now);
+            let (closed, wait) = self.close_expired(now);
             if closed > 0 {
                 tracing::info!(connections = closed, "closed connections with expired certificates");
             }
             tokio::select! {
                 () = tokio::time::sleep(wait) => {}
-                () = self.0.sooner.notified() => {}
+                () = self.0.earlier_expiry.notified() => {}
             }
         }
     }
 
     /// Closes expired connections; returns how many, and when to check again.
-    fn cut_over(&self, now: Duration) -> (usize, Duration) {
-        let mut open = self.open();
-        let expired = open.parties.values().filter(|peer| peer.is_over(now) && !peer.end.is_cancelled());
-        let closed = expired.map(|peer| peer.end.cancel()).count();
-        let valid = open.parties.values().filter(|peer| !peer.is_over(now));
+    fn close_expired(&self, now: Duration) -> (usize, Duration) {
+        let mut open = self.lock_open();
+        let expired = open.peers.values().filter(|peer| peer.is_expired(now) && !peer.close.is_cancelled());
+        let closed = expired.map(|peer| peer.close.cancel()).count();
+        let valid = open.peers.values().filter(|peer| !peer.is_expired(now));
         let next = valid.map(|peer| peer.not_after.saturating_add(SECOND)).min();
-        let wait = next.map_or(LOOK, |next| next.saturating_sub(now).min(LOOK));
-        open.look = Some(now.saturating_add(wait));
+        let wait = next.map_or(MAX_CHECK_INTERVAL, |next| next.saturating_sub(now).min(MAX_CHECK_INTERVAL));
+        open.next_check = Some(now.saturating_add(wait));
         (closed, wait)
     }
 
     #[must_use]
     pub fn count(&self) -> usize {
-        self.open().parties.len()
+        self.lock_open().peers.len()
     }
 
     /// Tracks a connection until it is dropped.
-    pub(crate) fn keep<S>(&self, stream: S, certificate: Option<CertificateDer<'static>>) -> Cut<S> {
+    pub(crate) fn track<S>(
+        &self,
+        stream: S,
+        certificate: Option<CertificateDer<'static>>,
+    ) -> TrackedStream<S> {
         let end = CancellationToken::new();
         let entry = certificate.map(|certificate| {
-            let mut open = self.open();
-            open.last += 1;
-            let number = open.last;
+            let mut open = self.lock_open();
+            open.last_id += 1;
+            let number = open.last_id;
             // A certificate that cannot be parsed counts as revoked below.
-            let not_after = facts(&certificate).map(|facts| facts.not_after).unwrap_or_default();
-            let peer = Party { certificate: certificate.clone(), not_after, end: end.clone() };
-            open.parties.insert(number, peer);
-            if open.look.is_some_and(|next_check| not_after.saturating_add(SECOND) < next_check) {
-                self.0.sooner.notify_one();
+            let not_after = parse_certificate(&certificate).map(|facts| facts.not_after).unwrap_or_default();
+            let peer = TrackedPeer { certificate: certificate.clone(), not_after, close: end.clone() };
+            open.peers.insert(number, peer);
+            if open.next_check.is_some_and(|next_check| not_after.saturating_add(SECOND) < next_check) {
+                self.0.earlier_expiry.notify_one();
             }
             drop(open);
             // The certificate may have been revoked since the handshake. Later revocations find the entry above.
-            if self.0.revoked.covers(&certificate) {
+            if self.0.revoked.is_revoked(&certificate) {
                 end.cancel();
             }
-            Entry { number, connections: self.clone() }
+            TrackingGuard { id: number, connections: self.clone() }
         });
-        Cut { stream, ended: Box::pin(end.cancelled_owned()), _entry: entry }
+        TrackedStream { stream, closed: Box::pin(end.cancelled_owned()), _entry: entry }
     }
 
-    fn open(&self) -> MutexGuard<'_, Open> {
+    fn lock_open(&self) -> MutexGuard<'_, OpenConnections> {
         self.0.open.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Party {
-    fn is_over(&self, now: Duration) -> bool {
+impl TrackedPeer {
+    fn is_expired(&self, now: Duration) -> bool {
         now >= self.not_after.saturating_add(SECOND)
     }
 }
@@ -176,28 +180,28 @@ async fn reload_on_change<T, Version: PartialEq>(
     }
 }
 
-struct Entry {
-    number: u64,
-    connections: Connections,
+struct TrackingGuard {
+    id: u64,
+    connections: ConnectionTracker,
 }
 
-impl Drop for Entry {
+impl Drop for TrackingGuard {
     fn drop(&mut self) {
-        self.connections.open().parties.remove(&self.number);
+        self.connections.lock_open().peers.remove(&self.id);
     }
 }
 
 /// A connection that is closed when the peer's certificate is revoked or expires.
-pub struct Cut<S> {
+pub struct TrackedStream<S> {
     stream: S,
-    ended: Pin<Box<WaitForCancellationFutureOwned>>,
-    _entry: Option<Entry>,
+    closed: Pin<Box<WaitForCancellationFutureOwned>>,
+    _entry: Option<TrackingGuard>,
 }
 
-impl<S> Cut<S> {
+impl<S> TrackedStream<S> {
     /// Fails if the connection was closed. Otherwise arranges for the task to be woken when it is.
-    fn poll_ended(&mut self, context: &mut Context<'_>) -> io::Result<()> {
-        match self.ended.as_mut().poll(context) {
+    fn check_open(&mut self, context: &mut Context<'_>) -> io::Result<()> {
+        match self.closed.as_mut().poll(context) {
             Poll::Ready(()) => Err(io::Error::new(
                 io::ErrorKind::ConnectionAborted,
                 "the peer's certificate was revoked or has expired",
@@ -207,24 +211,24 @@ impl<S> Cut<S> {
     }
 }
 
-impl<S: AsyncRead + Unpin> AsyncRead for Cut<S> {
+impl<S: AsyncRead + Unpin> AsyncRead for TrackedStream<S> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        self.poll_ended(context)?;
+        self.check_open(context)?;
         Pin::new(&mut self.stream).poll_read(context, buffer)
     }
 }
 
-impl<S: AsyncWrite + Unpin> AsyncWrite for Cut<S> {
+impl<S: AsyncWrite + Unpin> AsyncWrite for TrackedStream<S> {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        self.poll_ended(context)?;
+        self.check_open(context)?;
         Pin::new(&mut self.stream).poll_write(context, bytes)
     }
 
@@ -233,7 +237,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Cut<S> {
         context: &mut Context<'_>,
         bytes: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        self.poll_ended(context)?;
+        self.check_open(context)?;
         Pin::new(&mut self.stream).poll_write_vectored(context, bytes)
     }
 
@@ -242,7 +246,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Cut<S> {
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.poll_ended(context)?;
+        self.check_open(context)?;
         Pin::new(&mut self.stream).poll_flush(context)
     }
 
@@ -251,7 +255,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Cut<S> {
     }
 }
 
-impl<S: Connected> Connected for Cut<S> {
+impl<S: Connected> Connected for TrackedStream<S> {
     type ConnectInfo = S::ConnectInfo;
 
     fn connect_info(&self) -> Self::ConnectInfo {

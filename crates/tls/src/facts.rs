@@ -26,10 +26,10 @@ pub struct CertificateInfo {
 }
 
 /// Parses a certificate without verifying it.
-pub fn facts(certificate: &CertificateDer<'_>) -> Result<CertificateInfo, TlsError> {
-    let (_, parsed) = X509Certificate::from_der(certificate).map_err(|_| TlsError::Unreadable)?;
+pub fn parse_certificate(certificate: &CertificateDer<'_>) -> Result<CertificateInfo, TlsError> {
+    let (_, parsed) = X509Certificate::from_der(certificate).map_err(|_| TlsError::InvalidCertificate)?;
     let (mut hosts, mut uris) = (Vec::new(), Vec::new());
-    let alternatives = parsed.subject_alternative_name().map_err(|_| TlsError::Unreadable)?;
+    let alternatives = parsed.subject_alternative_name().map_err(|_| TlsError::InvalidCertificate)?;
     for name in alternatives.iter().flat_map(|extension| &extension.value.general_names) {
         if let GeneralName::DNSName(host) = name {
             hosts.push((*host).to_owned());

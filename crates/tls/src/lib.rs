@@ -9,8 +9,8 @@ mod connect;
 mod connections;
 mod facts;
 mod files;
-mod own;
-mod refused;
+mod handshake_failure;
+mod resolver;
 mod revoked;
 mod setup;
 mod spiffe;
@@ -18,40 +18,40 @@ mod throttle;
 mod trust;
 
 pub use accept::{AcceptOptions, AcceptedConnection, OnRefused, accept};
-pub use authority::{Authority, CertificateWithKey, Kind, Leaf, new_serial};
-pub use chain::{Chain, verifier_of};
-pub use clock::Clock;
-pub use connect::Connector;
-pub use connections::{Connections, Cut};
-pub use facts::{CertificateInfo, facts};
-pub use files::{Files, tidy_pem};
-pub use own::Own;
-pub use refused::{Refusal, refusal};
+pub use authority::{Authority, AuthorityKind, CertificateSpec, CertificateWithKey, new_serial};
+pub use chain::{CertificateChain, build_client_verifier};
+pub use clock::CertificateClock;
+pub use connect::TrackedTlsConnector;
+pub use connections::{ConnectionTracker, TrackedStream};
+pub use facts::{CertificateInfo, parse_certificate};
+pub use files::{CertificateFiles, normalize_pem};
+pub use handshake_failure::{HandshakeFailure, classify_handshake_error};
+pub use resolver::CertificateResolver;
 pub use revoked::RevocationList;
 pub use setup::{client_config, server_config};
 pub use spiffe::spiffe_client_config;
-pub use throttle::Throttle;
-pub use trust::Trust;
+pub use throttle::LogThrottle;
+pub use trust::TrustStore;
 
 #[derive(Debug, thiserror::Error)]
 pub enum TlsError {
     #[error("failed to derive the CA key from the root key")]
-    Derive,
+    KeyDerivation,
     #[error("failed to create the certificate")]
     Issue(#[from] rcgen::Error),
     /// A certificate signing request is invalid.
     #[error("{0}")]
-    Request(&'static str),
+    InvalidSigningRequest(&'static str),
     /// A certificate or key cannot be used by rustls.
     #[error("the certificate or its key cannot be used")]
-    Use(#[from] rustls::Error),
+    Rustls(#[from] rustls::Error),
     #[error("failed to build a verifier from the CA certificates")]
-    Trust(#[from] rustls::client::VerifierBuilderError),
+    BuildVerifier(#[from] rustls::client::VerifierBuilderError),
     #[error("not a certificate")]
-    Unreadable,
+    InvalidCertificate,
     /// A time that a certificate cannot express.
     #[error("the expiry time of the certificate is out of range")]
-    Time,
+    TimeOutOfRange,
     #[error("`{path}` cannot be read: {problem}")]
     File {
         path: std::path::PathBuf,

@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, sync::Arc};
 use arc_swap::ArcSwap;
 use rustls::pki_types::CertificateDer;
 
-use crate::facts;
+use crate::parse_certificate;
 
 /// The revoked certificates of a port. Clones share the set.
 #[derive(Clone, Debug, Default)]
@@ -25,9 +25,9 @@ impl RevocationList {
 
     /// Whether the certificate is revoked. One that cannot be parsed counts as revoked.
     #[must_use]
-    pub fn covers(&self, certificate: &CertificateDer<'_>) -> bool {
+    pub fn is_revoked(&self, certificate: &CertificateDer<'_>) -> bool {
         let listed = self.0.load();
-        facts(certificate).map_or(true, |info| {
+        parse_certificate(certificate).map_or(true, |info| {
             listed.serials.contains(&info.serial) || info.hosts.iter().any(|host| listed.hosts.contains(host))
         })
     }

@@ -7,13 +7,13 @@ use rustls::{
     crypto::aws_lc_rs::default_provider, server::NoServerSessionStorage,
 };
 
-use crate::{Clock, Own, TlsError, Trust};
+use crate::{CertificateClock, CertificateResolver, TlsError, TrustStore};
 
 /// Presents `own`, and requests client certificates if `clients` is set.
 pub fn server_config(
-    own: Own,
-    clients: Option<Trust>,
-    clock: &Clock,
+    own: CertificateResolver,
+    clients: Option<TrustStore>,
+    clock: &CertificateClock,
     versions: &[&'static SupportedProtocolVersion],
     protocols: &[&str],
 ) -> Result<ServerConfig, TlsError> {
@@ -24,7 +24,7 @@ pub fn server_config(
         None => builder.with_no_client_auth(),
     };
     let mut config = builder.with_cert_resolver(Arc::new(own));
-    config.alpn_protocols = names(protocols);
+    config.alpn_protocols = alpn_protocols(protocols);
     // A resumed session skips the certificate check, and would admit a revoked or expired one.
     config.session_storage = Arc::new(NoServerSessionStorage {});
     config.send_tls13_tickets = 0;
@@ -33,9 +33,9 @@ pub fn server_config(
 
 /// Verifies servers with `trust` and presents `own`.
 pub fn client_config(
-    own: Own,
-    trust: Trust,
-    clock: &Clock,
+    own: CertificateResolver,
+    trust: TrustStore,
+    clock: &CertificateClock,
     versions: &[&'static SupportedProtocolVersion],
     protocols: &[&str],
 ) -> Result<ClientConfig, TlsError> {
@@ -45,11 +45,11 @@ pub fn client_config(
             .dangerous()
             .with_custom_certificate_verifier(Arc::new(trust))
             .with_client_cert_resolver(Arc::new(own));
-    config.alpn_protocols = names(protocols);
+    config.alpn_protocols = alpn_protocols(protocols);
     config.resumption = Resumption::disabled();
     Ok(config)
 }
 
-fn names(protocols: &[&str]) -> Vec<Vec<u8>> {
+fn alpn_protocols(protocols: &[&str]) -> Vec<Vec<u8>> {
     protocols.iter().map(|name| name.as_bytes().to_vec()).collect()
 }

@@ -16,26 +16,29 @@ use rustls::{
     server::ParsedCertificate,
 };
 
-use crate::{TlsError, facts};
+use crate::{TlsError, parse_certificate};
 
 /// Accepts a server whose certificate chains to `roots` and has `id` as its only URI.
 pub fn spiffe_client_config(roots: RootCertStore, id: &str) -> Result<ClientConfig, TlsError> {
     let provider = default_provider();
-    let verifier =
-        Server { roots, id: id.to_owned(), algorithms: provider.signature_verification_algorithms };
+    let verifier = SpiffeServerVerifier {
+        roots,
+        id: id.to_owned(),
+        algorithms: provider.signature_verification_algorithms,
+    };
     let builder =
         ClientConfig::builder_with_provider(provider.into()).with_safe_default_protocol_versions()?;
     Ok(builder.dangerous().with_custom_certificate_verifier(Arc::new(verifier)).with_no_client_auth())
 }
 
 #[derive(Debug)]
-struct Server {
+struct SpiffeServerVerifier {
     roots: RootCertStore,
     id: String,
     algorithms: WebPkiSupportedAlgorithms,
 }
 
-impl ServerCertVerifier for Server {
+impl ServerCertVerifier for SpiffeServerVerifier {
     fn verify_server_cert(
         &self,
         end_entity: &CertificateDer<'_>,
@@ -52,7 +55,7 @@ impl ServerCertVerifier for Server {
             now,
             self.algorithms.all,
         )?;
-        let uris = facts(end_entity).map_err(|_| CertificateError::BadEncoding)?.uris;
+        let uris = parse_certificate(end_entity).map_err(|_| CertificateError::BadEncoding)?.uris;
         if uris.as_slice() != [self.id.as_str()] {
             return Err(Error::General(format!("the server's SPIFFE ID is not `{}`", self.id)));
         }

@@ -26,41 +26,48 @@ use tokio_stream::StreamExt as _;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    AcceptOptions, Authority, CertificateWithKey, Clock, Connections, Files, Kind, Leaf, Own, Refusal,
-    RevocationList, Trust, accept, facts, server_config,
+    AcceptOptions, Authority, AuthorityKind, CertificateClock, CertificateFiles, CertificateResolver,
+    CertificateSpec, CertificateWithKey, ConnectionTracker, HandshakeFailure, RevocationList, TrustStore,
+    accept, parse_certificate, server_config,
 };
 
 const NOW: u64 = 1_800_000_000;
 const LIFETIME: Duration = Duration::from_secs(3_600);
 const WITHIN: Duration = Duration::from_secs(60);
 
-fn clock() -> (Arc<AtomicU64>, Clock) {
+fn clock() -> (Arc<AtomicU64>, CertificateClock) {
     let seconds = Arc::new(AtomicU64::new(NOW));
     let read = Arc::clone(&seconds);
-    (seconds, Clock::new(move || Duration::from_secs(read.load(Ordering::SeqCst))))
+    (seconds, CertificateClock::new(move || Duration::from_secs(read.load(Ordering::SeqCst))))
 }
 
 fn authority(root: u8) -> Authority {
-    Authority::derive(&[root; 32], Kind::Peer).unwrap()
+    Authority::derive(&[root; 32], AuthorityKind::Peer).unwrap()
 }
 
-fn leaf(host: &str) -> Leaf {
-    Leaf { name: host.into(), hosts: vec![host.into()], serves: true, calls: true, lifetime: LIFETIME }
+fn leaf(host: &str) -> CertificateSpec {
+    CertificateSpec {
+        name: host.into(),
+        hosts: vec![host.into()],
+        server_auth: true,
+        client_auth: true,
+        lifetime: LIFETIME,
+    }
 }
 
 fn issue(root: u8, host: &str) -> CertificateWithKey {
     authority(root).issue(&leaf(host), &clock().1).unwrap()
 }
 
-fn refused(trust: &Trust, certificate: &CertificateDer<'_>, at: u64) -> Option<String> {
+fn refused(trust: &TrustStore, certificate: &CertificateDer<'_>, at: u64) -> Option<String> {
     let at = UnixTime::since_unix_epoch(Duration::from_secs(at));
     trust.verify_client_cert(certificate, &[], at).err().map(|error| format!("{error:?}"))
 }
 
 #[test]
 fn only_currently_valid_certificates_from_a_trusted_authority_are_accepted() {
-    let connections = Connections::default();
-    let trust = Trust::new(&[authority(1)], connections.revoked().clone()).unwrap();
+    let connections = ConnectionTracker::default();
+    let trust = TrustStore::new(&[authority(1)], connections.revocation_list().clone()).unwrap();
     let certificate = issue(1, "a").certificate;
     assert_eq!(refused(&trust, &certificate, NOW), None);
     for (given, at, why) in [
@@ -71,33 +78,34 @@ fn only_currently_valid_certificates_from_a_trusted_authority_are_accepted() {
         let found = refused(&trust, given, at).unwrap();
         assert!(found.contains(why), "{found}");
     }
-    let server_only = authority(1).issue(&Leaf { calls: false, ..leaf("a") }, &clock().1).unwrap();
+    let server_only =
+        authority(1).issue(&CertificateSpec { client_auth: false, ..leaf("a") }, &clock().1).unwrap();
     assert!(refused(&trust, &server_only.certificate, NOW).unwrap().contains("InvalidPurpose"));
     let other_port =
-        Authority::derive(&[1; 32], Kind::Client).unwrap().issue(&leaf("a"), &clock().1).unwrap();
+        Authority::derive(&[1; 32], AuthorityKind::Client).unwrap().issue(&leaf("a"), &clock().1).unwrap();
     assert!(refused(&trust, &other_port.certificate, NOW).unwrap().contains("UnknownIssuer"));
 }
 
 #[test]
 fn certificates_revoked_by_serial_or_by_name_are_refused() {
-    let connections = Connections::default();
-    let trust = Trust::new(&[authority(1)], connections.revoked().clone()).unwrap();
+    let connections = ConnectionTracker::default();
+    let trust = TrustStore::new(&[authority(1)], connections.revocation_list().clone()).unwrap();
     let (one, other) = (issue(1, "a").certificate, issue(1, "a").certificate);
-    connections.revoke([facts(&one).unwrap().serial].into(), BTreeSet::new());
+    connections.revoke([parse_certificate(&one).unwrap().serial].into(), BTreeSet::new());
     assert!(refused(&trust, &one, NOW).unwrap().contains("Revoked"));
     assert_eq!(refused(&trust, &other, NOW), None);
     connections.revoke(BTreeSet::new(), ["a".to_owned()].into());
     assert!(refused(&trust, &other, NOW).unwrap().contains("Revoked"));
     assert_eq!(refused(&trust, &issue(1, "b").certificate, NOW), None);
     assert!(
-        connections.revoked().covers(&CertificateDer::from(b"no certificate".to_vec())),
+        connections.revocation_list().is_revoked(&CertificateDer::from(b"no certificate".to_vec())),
         "an invalid certificate counts as revoked"
     );
 }
 
 #[test]
 fn both_authorities_are_trusted_during_a_root_key_change() {
-    let trust = Trust::new(&[authority(1)], RevocationList::default()).unwrap();
+    let trust = TrustStore::new(&[authority(1)], RevocationList::default()).unwrap();
     let (old, new) = (issue(1, "a").certificate, issue(2, "a").certificate);
     trust.replace(&[authority(2), authority(1)]).unwrap();
     assert_eq!((refused(&trust, &old, NOW), refused(&trust, &new, NOW)), (None, None));
@@ -109,29 +117,30 @@ fn both_authorities_are_trusted_during_a_root_key_change() {
 
 #[test]
 fn a_certificate_is_renewed_when_a_third_is_left_or_it_is_not_yet_valid() {
-    let own = Own::new(issue(1, "a").certified().unwrap()).unwrap();
+    let own = CertificateResolver::new(issue(1, "a").to_certified_key().unwrap()).unwrap();
     let at = Duration::from_secs;
     assert_eq!(own.renew_in(at(NOW)), at(2_300), "valid for 3,900 s, backdated by 300 s");
     assert_eq!(own.renew_in(at(NOW + 2_300)), Duration::ZERO);
     assert_eq!(own.renew_in(at(NOW - 301)), Duration::ZERO);
-    let before = own.facts().serial;
-    own.replace(issue(1, "a").certified().unwrap()).unwrap();
-    assert_ne!(own.facts().serial, before);
+    let before = own.certificate_info().serial;
+    own.replace(issue(1, "a").to_certified_key().unwrap()).unwrap();
+    assert_ne!(own.certificate_info().serial, before);
 }
 
 #[test]
 fn files_are_used_when_certificate_and_key_belong_together() {
     let directory = tempfile::tempdir().unwrap();
-    let files = Files { certificate: directory.path().join("c.pem"), key: directory.path().join("k.pem") };
-    assert!(files.load().is_err() && files.stamp().is_err());
+    let files =
+        CertificateFiles { certificate: directory.path().join("c.pem"), key: directory.path().join("k.pem") };
+    assert!(files.load().is_err() && files.change_stamps().is_err());
     let (one, other) = (issue(1, "a"), issue(1, "a"));
     std::fs::write(&files.certificate, &one.pem).unwrap();
     std::fs::write(&files.key, other.key_pem.as_bytes()).unwrap();
     assert!(files.load().is_err());
-    let before = files.stamp().unwrap();
+    let before = files.change_stamps().unwrap();
     std::fs::write(&files.key, one.key_pem.as_bytes()).unwrap();
     files.load().unwrap();
-    assert_ne!(files.stamp().unwrap(), before);
+    assert_ne!(files.change_stamps().unwrap(), before);
     std::fs::write(&files.key, "no key").unwrap();
     let problem = files.load().unwrap_err().to_string();
     assert!(problem.contains("no private key"), "{problem}");
@@ -140,8 +149,8 @@ fn files_are_used_when_certificate_and_key_belong_together() {
 /// An echo server.
 struct Port {
     address: SocketAddr,
-    connections: Connections,
-    refused: Arc<Mutex<Vec<Refusal>>>,
+    connections: ConnectionTracker,
+    refused: Arc<Mutex<Vec<HandshakeFailure>>>,
     clock: Arc<AtomicU64>,
     _end: tokio_util::sync::DropGuard,
 }
@@ -150,10 +159,10 @@ impl Port {
     async fn open() -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
-        let connections = Connections::default();
+        let connections = ConnectionTracker::default();
         let (clock, time) = clock();
-        let own = Own::new(issue(1, "server").certified().unwrap()).unwrap();
-        let trust = Trust::new(&[authority(1)], connections.revoked().clone()).unwrap();
+        let own = CertificateResolver::new(issue(1, "server").to_certified_key().unwrap()).unwrap();
+        let trust = TrustStore::new(&[authority(1)], connections.revocation_list().clone()).unwrap();
         let config = Arc::new(server_config(own, Some(trust), &time, &[&TLS13], &["h2"]).unwrap());
         let refused = Arc::new(Mutex::new(Vec::new()));
         let noted = Arc::clone(&refused);
@@ -161,7 +170,7 @@ impl Port {
         let accepting = AcceptOptions {
             config,
             connections: connections.clone(),
-            refused: Arc::new(move |_, refusal| noted.lock().unwrap().push(refusal.clone())),
+            on_refused: Arc::new(move |_, refusal| noted.lock().unwrap().push(refusal.clone())),
             shutdown: shutdown.clone(),
         };
         let mut incoming = accept(listener, accepting);
@@ -188,7 +197,7 @@ impl Port {
         let builder = builder.with_safe_default_protocol_versions().unwrap().with_root_certificates(roots);
         let config = match own {
             Some(issued) => {
-                let own = Own::new(issued.certified().unwrap()).unwrap();
+                let own = CertificateResolver::new(issued.to_certified_key().unwrap()).unwrap();
                 builder.with_client_cert_resolver(Arc::new(own))
             }
             None => builder.with_no_client_auth(),
@@ -261,11 +270,11 @@ async fn only_connections_with_revoked_certificates_are_closed() {
 async fn only_connections_with_expired_certificates_are_closed() {
     let port = Port::open().await;
     let brief = |host| {
-        let leaf = Leaf { lifetime: Duration::from_secs(1), ..leaf(host) };
+        let leaf = CertificateSpec { lifetime: Duration::from_secs(1), ..leaf(host) };
         authority(1).issue(&leaf, &clock().1).unwrap()
     };
     let seconds = Arc::clone(&port.clock);
-    let time = Clock::new(move || Duration::from_secs(seconds.load(Ordering::SeqCst)));
+    let time = CertificateClock::new(move || Duration::from_secs(seconds.load(Ordering::SeqCst)));
     let (reload_count, shutdown) = (Arc::new(AtomicU64::new(0)), CancellationToken::new());
     let (changes, connections) = (watch::Sender::new(0), port.connections.clone());
     let (receiver, end, reloads, source) =
@@ -274,7 +283,7 @@ async fn only_connections_with_expired_certificates_are_closed() {
         let reload = || {
             reloads.fetch_add(1, Ordering::SeqCst);
         };
-        connections.keep_good(&time, receiver, || *source.borrow() / 10, reload, end).await;
+        connections.enforce_validity(&time, receiver, || *source.borrow() / 10, reload, end).await;
     });
 
     let mut good = port.call(Some(issue(1, "a"))).await.unwrap();

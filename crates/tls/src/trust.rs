@@ -17,74 +17,71 @@ use rustls::{
     },
 };
 
-use crate::{Authority, RevocationList, TlsError, chain::verifier_of};
+use crate::{Authority, RevocationList, TlsError, chain::build_client_verifier};
 
 /// Verifies the certificates of clients and servers. Clones share the authorities.
 #[derive(Clone, Debug)]
-pub struct Trust(Arc<Inner>);
+pub struct TrustStore(Arc<Inner>);
 
 #[derive(Debug)]
 struct Inner {
     revoked: RevocationList,
-    checks: ArcSwap<Checks>,
+    verifiers: ArcSwap<CertificateVerifiers>,
     /// External authorities, whose clients may connect to authenticate.
-    guests: ArcSwap<Option<Arc<dyn ClientCertVerifier>>>,
+    external_verifier: ArcSwap<Option<Arc<dyn ClientCertVerifier>>>,
 }
 
 #[derive(Debug)]
-struct Checks {
-    of_servers: Arc<WebPkiServerVerifier>,
-    of_clients: Arc<dyn ClientCertVerifier>,
+struct CertificateVerifiers {
+    server: Arc<WebPkiServerVerifier>,
+    client: Arc<dyn ClientCertVerifier>,
 }
 
-impl Checks {
+impl CertificateVerifiers {
     fn new(roots: &RootCertStore) -> Result<Self, TlsError> {
         let (roots, provider) = (Arc::new(roots.clone()), Arc::new(default_provider()));
         Ok(Self {
-            of_servers: WebPkiServerVerifier::builder_with_provider(
-                Arc::clone(&roots),
-                Arc::clone(&provider),
-            )
-            .build()?,
-            of_clients: WebPkiClientVerifier::builder_with_provider(roots, provider).build()?,
+            server: WebPkiServerVerifier::builder_with_provider(Arc::clone(&roots), Arc::clone(&provider))
+                .build()?,
+            client: WebPkiClientVerifier::builder_with_provider(roots, provider).build()?,
         })
     }
 }
 
-impl Trust {
+impl TrustStore {
     /// Trusts the certificates that these authorities issued, unless revoked. Fails if there is no authority.
     pub fn new(authorities: &[Authority], revoked: RevocationList) -> Result<Self, TlsError> {
-        let roots = roots(authorities)?;
-        let checks = ArcSwap::from_pointee(Checks::new(&roots)?);
-        Ok(Self(Arc::new(Inner { revoked, checks, guests: ArcSwap::default() })))
+        let roots = build_root_store(authorities)?;
+        let checks = ArcSwap::from_pointee(CertificateVerifiers::new(&roots)?);
+        Ok(Self(Arc::new(Inner { revoked, verifiers: checks, external_verifier: ArcSwap::default() })))
     }
 
     /// On an error the previous authorities stay.
     pub fn replace(&self, authorities: &[Authority]) -> Result<(), TlsError> {
-        self.0.checks.store(Arc::new(Checks::new(&roots(authorities)?)?));
+        self.0.verifiers.store(Arc::new(CertificateVerifiers::new(&build_root_store(authorities)?)?));
         Ok(())
     }
 
     /// Replaces the external authorities (PEM); on an error the previous ones stay. The caller must check which
     /// authority issued a client's certificate.
-    pub fn invite(&self, authorities: &[&str]) -> Result<(), TlsError> {
+    pub fn set_external_authorities(&self, authorities: &[&str]) -> Result<(), TlsError> {
         let external = match authorities {
             [] => None,
-            some => Some(verifier_of(some.iter().copied())?),
+            some => Some(build_client_verifier(some.iter().copied())?),
         };
-        self.0.guests.store(Arc::new(external));
+        self.0.external_verifier.store(Arc::new(external));
         Ok(())
     }
 
     fn refuse_revoked(&self, certificate: &CertificateDer<'_>) -> Result<(), Error> {
-        if self.0.revoked.covers(certificate) {
+        if self.0.revoked.is_revoked(certificate) {
             return Err(Error::InvalidCertificate(CertificateError::Revoked));
         }
         Ok(())
     }
 }
 
-fn roots(authorities: &[Authority]) -> Result<RootCertStore, TlsError> {
+fn build_root_store(authorities: &[Authority]) -> Result<RootCertStore, TlsError> {
     let mut roots = RootCertStore::empty();
     for authority in authorities {
         roots.add(authority.certificate().clone())?;
@@ -92,7 +89,7 @@ fn roots(authorities: &[Authority]) -> Result<RootCertStore, TlsError> {
     Ok(roots)
 }
 
-impl ServerCertVerifier for Trust {
+impl ServerCertVerifier for TrustStore {
     fn verify_server_cert(
         &self,
         end_entity: &CertificateDer<'_>,
@@ -101,14 +98,9 @@ impl ServerCertVerifier for Trust {
         ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let checks = self.0.checks.load();
-        let verified = checks.of_servers.verify_server_cert(
-            end_entity,
-            intermediates,
-            server_name,
-            ocsp_response,
-            now,
-        )?;
+        let checks = self.0.verifiers.load();
+        let verified =
+            checks.server.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now)?;
         self.refuse_revoked(end_entity)?;
         Ok(verified)
     }
@@ -119,7 +111,7 @@ impl ServerCertVerifier for Trust {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.0.checks.load().of_servers.verify_tls12_signature(message, certificate, signed)
+        self.0.verifiers.load().server.verify_tls12_signature(message, certificate, signed)
     }
 
     fn verify_tls13_signature(
@@ -128,15 +120,15 @@ impl ServerCertVerifier for Trust {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.0.checks.load().of_servers.verify_tls13_signature(message, certificate, signed)
+        self.0.verifiers.load().server.verify_tls13_signature(message, certificate, signed)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.0.checks.load().of_servers.supported_verify_schemes()
+        self.0.verifiers.load().server.supported_verify_schemes()
     }
 }
 
-impl ClientCertVerifier for Trust {
+impl ClientCertVerifier for TrustStore {
     /// Sends no hints, because some clients would then withhold a certificate from another authority.
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         &[]
@@ -148,8 +140,8 @@ impl ClientCertVerifier for Trust {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        let own = self.0.checks.load().of_clients.verify_client_cert(end_entity, intermediates, now);
-        let verified = own.or_else(|error| match self.0.guests.load().as_ref() {
+        let own = self.0.verifiers.load().client.verify_client_cert(end_entity, intermediates, now);
+        let verified = own.or_else(|error| match self.0.external_verifier.load().as_ref() {
             Some(external) => external.verify_client_cert(end_entity, intermediates, now).map_err(|_| error),
             None => Err(error),
         })?;
@@ -163,7 +155,7 @@ impl ClientCertVerifier for Trust {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.0.checks.load().of_clients.verify_tls12_signature(message, certificate, signed)
+        self.0.verifiers.load().client.verify_tls12_signature(message, certificate, signed)
     }
 
     fn verify_tls13_signature(
@@ -172,10 +164,10 @@ impl ClientCertVerifier for Trust {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.0.checks.load().of_clients.verify_tls13_signature(message, certificate, signed)
+        self.0.verifiers.load().client.verify_tls13_signature(message, certificate, signed)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.0.checks.load().of_clients.supported_verify_schemes()
+        self.0.verifiers.load().client.supported_verify_schemes()
     }
 }

@@ -32,9 +32,9 @@ const MAGIC: &[u8; 8] = b"RVBACKUP";
 /// The only format this build reads or writes.
 const FORMAT: u16 = 1;
 /// Key derivation label of the key that wraps backup keys.
-const WRAPPING: &str = "backup";
+const WRAPPING_LABEL: &str = "backup";
 /// The associated data of the wrapped key.
-const PLACE: &[u8] = b"backup-key";
+const KEY_ASSOCIATED_DATA: &[u8] = b"backup-key";
 const PREFIX_BYTES: usize = 7;
 const KEY_BYTES: usize = 32;
 const DIGEST_BYTES: usize = 32;
@@ -62,7 +62,7 @@ pub struct BackupInfo {
 }
 
 #[derive(Serialize, Deserialize)]
-struct Header {
+struct BackupHeader {
     about: BackupInfo,
     prefix: [u8; PREFIX_BYTES],
     wrapped_key: Vec<u8>,
@@ -93,7 +93,7 @@ pub enum BackupError {
 }
 
 /// Writes a backup incrementally.
-pub struct Writer {
+pub struct BackupWriter {
     key: LessSafeKey,
     prefix: [u8; PREFIX_BYTES],
     header_digest: [u8; DIGEST_BYTES],
@@ -101,16 +101,17 @@ pub struct Writer {
     digest: Sha256,
 }
 
-impl Writer {
+impl BackupWriter {
     /// Starts a backup. Returns the writer and the first bytes of the file.
     pub fn begin(about: BackupInfo, root_key: &RootKey) -> Result<(Self, Vec<u8>), BackupError> {
         let mut bytes = Zeroizing::new([0; KEY_BYTES]);
         let mut prefix = [0; PREFIX_BYTES];
         aws_lc_rs::rand::fill(bytes.as_mut()).expect("the system's random generator answers");
         aws_lc_rs::rand::fill(&mut prefix).expect("the system's random generator answers");
-        let wrapped_key = seal::encrypt(&root_key.derive(WRAPPING), 0, bytes.as_ref(), PLACE)
-            .map_err(|_| BackupError::Header)?;
-        let header = postcard::to_stdvec(&(Header { about, prefix, wrapped_key }, root_key.id()))
+        let wrapped_key =
+            seal::encrypt(&root_key.derive(WRAPPING_LABEL), 0, bytes.as_ref(), KEY_ASSOCIATED_DATA)
+                .map_err(|_| BackupError::Header)?;
+        let header = postcard::to_stdvec(&(BackupHeader { about, prefix, wrapped_key }, root_key.id()))
             .expect("plain data always encodes into memory");
         let mut begin = MAGIC.to_vec();
         begin.extend_from_slice(&FORMAT.to_le_bytes());
@@ -124,7 +125,11 @@ impl Writer {
 
     /// Encrypts a chunk and returns the bytes to write. The last chunk is followed by the checksum. Fails beyond 2^32
     /// chunks.
-    pub fn chunk(&mut self, plaintext: Zeroizing<Vec<u8>>, last: bool) -> Result<Vec<u8>, BackupError> {
+    pub fn encrypt_chunk(
+        &mut self,
+        plaintext: Zeroizing<Vec<u8>>,
+        last: bool,
+    ) -> Result<Vec<u8>, BackupError> {
         let mut body = plaintext;
         self.key
             .seal_in_place_append_tag(
@@ -145,9 +150,9 @@ impl Writer {
     }
 }
 
-pub struct Reader {
+pub struct BackupReader {
     file: BufReader<File>,
-    header: Header,
+    header: BackupHeader,
     root_key: Option<RootKeyId>,
     header_digest: [u8; DIGEST_BYTES],
     /// The file offsets between which the chunks lie.
@@ -155,7 +160,7 @@ pub struct Reader {
     end: u64,
 }
 
-impl Reader {
+impl BackupReader {
     /// Opens a backup, reads its header and checks the checksum over the whole file.
     pub fn open(path: &Path) -> Result<Self, BackupError> {
         let mut file = BufReader::new(File::open(path)?);
@@ -179,7 +184,8 @@ impl Reader {
         let begin = whole.len() as u64;
         let end =
             size.checked_sub(DIGEST_BYTES as u64).filter(|end| *end >= begin).ok_or(BackupError::Checksum)?;
-        let (header, rest) = postcard::take_from_bytes::<Header>(&header).map_err(|_| BackupError::Header)?;
+        let (header, rest) =
+            postcard::take_from_bytes::<BackupHeader>(&header).map_err(|_| BackupError::Header)?;
         let root_key = postcard::from_bytes(rest).ok();
         let mut digest = Sha256::new();
         digest.update(&whole);
@@ -194,7 +200,7 @@ impl Reader {
     }
 
     #[must_use]
-    pub const fn about(&self) -> &BackupInfo {
+    pub const fn info(&self) -> &BackupInfo {
         &self.header.about
     }
 
@@ -205,8 +211,9 @@ impl Reader {
     }
 
     /// Returns an iterator that decrypts the chunks in order. Fails with the wrong root key.
-    pub fn chunks(self, root: &RootKey) -> Result<Chunks, BackupError> {
-        let opened = seal::decrypt(&root.derive(WRAPPING), 0, &self.header.wrapped_key, PLACE);
+    pub fn chunks(self, root: &RootKey) -> Result<BackupChunks, BackupError> {
+        let opened =
+            seal::decrypt(&root.derive(WRAPPING_LABEL), 0, &self.header.wrapped_key, KEY_ASSOCIATED_DATA);
         let opened = opened.map_err(|error| match error {
             SealError::Altered => BackupError::WrongRootKey,
             SealError::TooLong
@@ -215,34 +222,34 @@ impl Reader {
             | SealError::WrongRootKey(_) => BackupError::Header,
         })?;
         let bytes: &[u8; KEY_BYTES] = opened.as_slice().try_into().map_err(|_| BackupError::Header)?;
-        Ok(Chunks { key: cipher(bytes), at: self.begin, number: 0, ended: false, reader: self })
+        Ok(BackupChunks { key: cipher(bytes), offset: self.begin, number: 0, ended: false, reader: self })
     }
 }
 
-pub struct Chunks {
-    reader: Reader,
+pub struct BackupChunks {
+    reader: BackupReader,
     key: LessSafeKey,
-    at: u64,
+    offset: u64,
     number: u32,
     ended: bool,
 }
 
-impl Chunks {
+impl BackupChunks {
     fn read(&mut self) -> Result<Zeroizing<Vec<u8>>, BackupError> {
         let damaged = BackupError::Chunk(self.number);
         let mut length = [0; 4];
-        if self.at + 4 > self.reader.end {
+        if self.offset + 4 > self.reader.end {
             return Err(damaged);
         }
         self.reader.file.read_exact(&mut length)?;
         let length = u32::from_le_bytes(length) as usize;
-        self.at += 4 + length as u64;
-        if length > CHUNK_BYTES_MAX || self.at > self.reader.end {
+        self.offset += 4 + length as u64;
+        if length > CHUNK_BYTES_MAX || self.offset > self.reader.end {
             return Err(damaged);
         }
         let mut body = Zeroizing::new(vec![0; length]);
         self.reader.file.read_exact(&mut body)?;
-        let last = self.at == self.reader.end;
+        let last = self.offset == self.reader.end;
         let nonce = nonce(&self.reader.header.prefix, self.number, last);
         let plain = self.key.open_in_place(nonce, Aad::from(self.reader.header_digest), &mut body);
         let plain = plain.map_err(|_| damaged)?.len();
@@ -253,7 +260,7 @@ impl Chunks {
     }
 }
 
-impl Iterator for Chunks {
+impl Iterator for BackupChunks {
     type Item = Result<Zeroizing<Vec<u8>>, BackupError>;
 
     fn next(&mut self) -> Option<Self::Item> {
@@ -311,9 +318,9 @@ mod tests {
     }
 
     fn written(root: &RootKey) -> Vec<u8> {
-        let (mut writer, mut bytes) = Writer::begin(about(), root).unwrap();
+        let (mut writer, mut bytes) = BackupWriter::begin(about(), root).unwrap();
         for (number, last) in [(1_u8, false), (2, false), (3, true)] {
-            bytes.extend(writer.chunk(Zeroizing::new(vec![number; 100]), last).unwrap());
+            bytes.extend(writer.encrypt_chunk(Zeroizing::new(vec![number; 100]), last).unwrap());
         }
         bytes
     }
@@ -323,7 +330,7 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("backup");
         fs::write(&path, bytes).unwrap();
-        let chunks = Reader::open(&path).ok()?.chunks(root).ok()?;
+        let chunks = BackupReader::open(&path).ok()?.chunks(root).ok()?;
         chunks.map(|chunk| chunk.ok().map(|chunk| chunk.to_vec())).collect()
     }
 
@@ -343,8 +350,8 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("backup");
         fs::write(&path, &bytes).unwrap();
-        assert_eq!(*Reader::open(&path).unwrap().about(), about());
-        let other = Reader::open(&path).unwrap().chunks(&RootKey::generate());
+        assert_eq!(*BackupReader::open(&path).unwrap().info(), about());
+        let other = BackupReader::open(&path).unwrap().chunks(&RootKey::generate());
         assert!(matches!(other, Err(BackupError::WrongRootKey)));
         assert!(!bytes.windows(20).any(|window| window == [2; 20]), "nothing of the content is in the clear");
     }

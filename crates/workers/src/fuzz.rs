@@ -32,7 +32,7 @@ pub fn sealed(blob: &[u8]) {
     if let Ok(sealed) = Ciphertext::try_from(blob.to_vec()) {
         let opened = DataKey::generate(1).open(&sealed, b"place");
         assert!(opened.is_err(), "a blob that was never sealed is opened");
-        let _ = DataKey::needed(&sealed);
+        let _ = DataKey::required_key_id(&sealed);
     }
 }
 
@@ -40,17 +40,17 @@ pub fn sealed(blob: &[u8]) {
 pub fn keys(text: &str) {
     let _ = RootKey::from_text(text);
     let access = SecretString::from(text.to_owned());
-    for kind in store::kinds() {
+    for kind in store::store_kinds() {
         let _ = kind.check_access(&access);
     }
 }
 
 /// The text of an envelope, of a share, or of a holder's public key.
 pub fn envelope(text: &str) {
-    use crate::envelope::{Printing, PublicKey, Share};
+    use crate::envelope::{ParsedEnvelope, PublicKey, Share};
     let _ = PublicKey::parse(text);
-    if let (Ok(printing), Ok(share)) = (Printing::read(text), Share::read(text)) {
-        let _ = printing.password(&[share]);
+    if let (Ok(printing), Ok(share)) = (ParsedEnvelope::read(text), Share::read(text)) {
+        let _ = printing.recover_password(&[share]);
     }
 }
 
@@ -59,7 +59,7 @@ pub fn params(text: &str) {
     let pairs = text.lines().filter_map(|line| line.split_once('='));
     let params: BTreeMap<String, String> =
         pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
-    for kind in target::kinds() {
+    for kind in target::target_kinds() {
         let name = "db".parse().expect("a valid name");
         let provider = kind.description().name.to_owned();
         let (params, secrets) = (params.clone(), SecretPolicy::default());
@@ -74,7 +74,7 @@ pub fn params(text: &str) {
             profile: None,
         });
     }
-    for kind in store::kinds() {
+    for kind in store::store_kinds() {
         let name = "files".parse().expect("a valid name");
         let store =
             Store { name, kind: kind.description().name.to_owned(), params: params.clone(), access: None };

@@ -1,8 +1,8 @@
 //! The steps that act on other systems through providers and stores, and the encryption of secrets.
-//! [`perform`] runs one pending step. This crate knows nothing of Raft, the server or the model's clock, and keeps secrets
+//! [`perform_step`] runs one pending step. This crate knows nothing of Raft, the server or the model's clock, and keeps secrets
 //! out of messages, errors and traces.
 //!
-//! A caller unseals the secrets, builds a [`Task`], performs it under a deadline and commits the resulting
+//! A caller unseals the secrets, builds a [`StepTask`], performs it under a deadline and commits the resulting
 //! [`model::process::attempt::StepOutcome`]. Every step is idempotent.
 
 pub mod backup;
@@ -27,6 +27,7 @@ use providers as _;
 pub use root_key::RootKey;
 pub use seal::{DataKey, Seal};
 pub use steps::{
-    RealTools, Tools, check, list_logins, list_places, look_at_stores, perform, survey, try_login,
+    RealTools, StepTools, check, check_stores, list_logins, list_places, perform_step, survey_target,
+    try_login,
 };
-pub use task::Task;
+pub use task::StepTask;

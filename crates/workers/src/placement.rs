@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, fmt, sync::Arc};
 use async_trait::async_trait;
 use provider_sdk::{
     Fault, NodeSettings,
-    bundle::{Bundle, fields},
+    bundle::{Bundle, parse_json_object},
     store::{Store, StoredSecret, connect},
 };
 use serde_json::Value;
@@ -16,16 +16,16 @@ type HasSecret = dyn Fn(&str, &str) -> bool + Send + Sync;
 
 /// Decides whether the named credential owns the secret at a path. An unknown name counts as an owner.
 #[derive(Clone)]
-pub struct Claims(Arc<HasSecret>);
+pub struct SecretOwnership(Arc<HasSecret>);
 
-impl Claims {
+impl SecretOwnership {
     pub fn new(has_secret: impl Fn(&str, &str) -> bool + Send + Sync + 'static) -> Self {
         Self(Arc::new(has_secret))
     }
 
     /// Fails if the stored secret is marked as belonging to another credential.
     pub fn check(&self, path: &str, stored: &StoredSecret, bundle: &Bundle) -> Result<(), Fault> {
-        let (fields, own) = (fields(stored.data.as_ref()), bundle.credential.as_str());
+        let (fields, own) = (parse_json_object(stored.data.as_ref()), bundle.credential.as_str());
         match fields.get("credential").and_then(Value::as_str) {
             Some(owner) if owner != own && (self.0)(owner, path) => Err(Fault::rejected(format!(
                 "the secret is that of credential `{}`: name another `path`, or write `{own}` into its key `credential` to take it over",
@@ -36,14 +36,14 @@ impl Claims {
     }
 }
 
-impl Default for Claims {
+impl Default for SecretOwnership {
     /// Knows no credentials, so every existing claim holds.
     fn default() -> Self {
         Self::new(|_, _| true)
     }
 }
 
-impl fmt::Debug for Claims {
+impl fmt::Debug for SecretOwnership {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Claims")
     }
@@ -58,11 +58,11 @@ pub async fn open(placement: &StorePlacement, node: &NodeSettings) -> Result<Box
 struct PlacementStore {
     store: Box<dyn Store>,
     keys: BTreeMap<String, String>,
-    claims: Claims,
+    claims: SecretOwnership,
 }
 
 impl PlacementStore {
-    fn named(&self, bundle: &Bundle) -> Result<Bundle, Fault> {
+    fn with_declared_keys(&self, bundle: &Bundle) -> Result<Bundle, Fault> {
         bundle.with_keys(&self.keys).map_err(Fault::rejected)
     }
 
@@ -78,12 +78,12 @@ impl PlacementStore {
 impl Store for PlacementStore {
     async fn stage(&self, path: &str, bundle: &Bundle) -> Result<(), Fault> {
         self.check_claim(path, bundle).await?;
-        self.store.stage(path, &self.named(bundle)?).await
+        self.store.stage(path, &self.with_declared_keys(bundle)?).await
     }
 
     async fn check(&self, path: &str, like: &Bundle) -> Result<(), Fault> {
         self.check_claim(path, like).await?;
-        self.store.check(path, &self.named(like)?).await
+        self.store.check(path, &self.with_declared_keys(like)?).await
     }
 
     async fn renew_access(&self) -> Result<Option<String>, Fault> {
@@ -96,15 +96,15 @@ impl Store for PlacementStore {
 
     async fn replace(&self, path: &str, stored: &StoredSecret, bundle: &Bundle) -> Result<(), Fault> {
         self.claims.check(path, stored, bundle)?;
-        self.store.replace(path, stored, &self.named(bundle)?).await
+        self.store.replace(path, stored, &self.with_declared_keys(bundle)?).await
     }
 
     async fn promote(&self, path: &str, bundle: &Bundle) -> Result<(), Fault> {
-        self.store.promote(path, &self.named(bundle)?).await
+        self.store.promote(path, &self.with_declared_keys(bundle)?).await
     }
 
     async fn restore(&self, path: &str, candidate: &Bundle, current: Option<&Bundle>) -> Result<(), Fault> {
-        let current = current.map(|current| self.named(current)).transpose()?;
-        self.store.restore(path, &self.named(candidate)?, current.as_ref()).await
+        let current = current.map(|current| self.with_declared_keys(current)).transpose()?;
+        self.store.restore(path, &self.with_declared_keys(candidate)?, current.as_ref()).await
     }
 }

@@ -15,7 +15,7 @@ const DOUBLINGS: u32 = 16;
 #[must_use]
 pub fn delay(count: u32, class: FailureClass, random: f64) -> Span {
     let (first, cap) = bounds(class);
-    let nominal = doubled(first, cap, count);
+    let nominal = exponential_delay(first, cap, count);
     let wait = nominal.mul_f64(1.0 + JITTER * (2.0 * random.clamp(0.0, 1.0) - 1.0)).min(cap);
     Span(u64::try_from(wait.as_millis()).unwrap_or(u64::MAX))
 }
@@ -23,7 +23,7 @@ pub fn delay(count: u32, class: FailureClass, random: f64) -> Span {
 /// Returns the delay after `count` earlier failures. Callers add their own jitter, which keeps simulations
 /// deterministic.
 #[must_use]
-pub fn doubled(first: Duration, cap: Duration, count: u32) -> Duration {
+pub fn exponential_delay(first: Duration, cap: Duration, count: u32) -> Duration {
     let mut waits = ExponentialBackoffBuilder::new()
         .with_initial_interval(first)
         .with_max_interval(cap)

@@ -16,7 +16,7 @@ use zeroize::Zeroizing;
 /// Length of a root key, in bytes.
 pub const BYTES: usize = 32;
 /// The maximum size of a key file.
-const TEXT_BYTES: u64 = 256;
+const MAX_FILE_BYTES: u64 = 256;
 
 /// The key that wraps the cluster's data keys, and from which keys for other purposes are derived.
 pub struct RootKey {
@@ -38,7 +38,7 @@ pub enum RootKeyError {
     #[error("the root key file `{0}` is not a regular file")]
     NotAFile(PathBuf),
     /// Others may read or write it.
-    #[error("the root key file `{path}` is open to others (mode {mode:04o}); next: {}", how_to_close(.path))]
+    #[error("the root key file `{path}` is open to others (mode {mode:04o}); next: {}", permission_advice(.path))]
     OpenToOthers { path: PathBuf, mode: u32 },
     #[error("a root key is 32 bytes as 44 characters of base64 or 64 of hexadecimal")]
     NotAKey,
@@ -46,7 +46,7 @@ pub enum RootKeyError {
 
 /// Returns advice on restricting a secret file's permissions. In Kubernetes, the mode is set on the volume.
 #[must_use]
-pub fn how_to_close(path: &Path) -> String {
+pub fn permission_advice(path: &Path) -> String {
     if path.parent().is_some_and(|folder| folder.join("..data").exists()) {
         "give the volume `defaultMode: 0440`, and the pod an `fsGroup`".to_owned()
     } else {
@@ -89,12 +89,12 @@ impl RootKey {
             return Err(RootKeyError::NotAFile(path.into()));
         }
         let mode = metadata.mode() & 0o7777;
-        if mode & forbidden(metadata.uid(), nix::unistd::geteuid().as_raw()) != 0 {
+        if mode & forbidden_mode_bits(metadata.uid(), nix::unistd::geteuid().as_raw()) != 0 {
             return Err(RootKeyError::OpenToOthers { path: path.into(), mode });
         }
-        let capacity = usize::try_from(TEXT_BYTES + 1).expect("a small number");
+        let capacity = usize::try_from(MAX_FILE_BYTES + 1).expect("a small number");
         let mut text = Zeroizing::new(String::with_capacity(capacity));
-        file.take(TEXT_BYTES + 1).read_to_string(&mut text).map_err(unreadable)?;
+        file.take(MAX_FILE_BYTES + 1).read_to_string(&mut text).map_err(unreadable)?;
         Self::from_text(&text)
     }
 
@@ -150,7 +150,7 @@ impl std::fmt::Debug for RootKey {
 
 /// Returns the permission bits that a key file must not have. A file owned by root may be group-readable, because that
 /// is how systemd (`LoadCredential=`) and Kubernetes (a Secret with `fsGroup`) pass it to a non-root process.
-const fn forbidden(owner: u32, reader: u32) -> u32 {
+const fn forbidden_mode_bits(owner: u32, reader: u32) -> u32 {
     if owner == 0 && reader != 0 { 0o037 } else { 0o077 }
 }
 
@@ -193,12 +193,12 @@ mod tests {
         RootKey::read_from(&path).unwrap();
         // As Kubernetes mounts a secret.
         fs::create_dir(folder.path().join("..data")).unwrap();
-        assert!(how_to_close(&path).contains("`defaultMode: 0440`"));
+        assert!(permission_advice(&path).contains("`defaultMode: 0440`"));
     }
 
     #[test]
     fn a_key_owned_by_root_may_be_group_readable() {
-        let is_refused = |owner, reader, mode: u32| mode & forbidden(owner, reader) != 0;
+        let is_refused = |owner, reader, mode: u32| mode & forbidden_mode_bits(owner, reader) != 0;
         for mode in [0o400, 0o440, 0o640] {
             assert!(!is_refused(0, 65_532, mode), "{mode:o}");
         }

@@ -16,7 +16,7 @@ const FORMAT: u8 = 1;
 const HEADER_BYTES: usize = 5;
 const KEY_BYTES: usize = 32;
 /// Key derivation label of the key that wraps data keys.
-const WRAPPING: &str = "wrap-data-key";
+const WRAPPING_LABEL: &str = "wrap-data-key";
 
 /// A key of the cluster that seals secrets.
 pub struct DataKey {
@@ -58,14 +58,14 @@ impl DataKey {
     /// Encrypts the key for the log, bound to its id.
     #[must_use]
     pub fn wrap(&self, root: &RootKey) -> Vec<u8> {
-        encrypt(&root.derive(WRAPPING), self.id, self.bytes.expose_secret(), b"data-key")
+        encrypt(&root.derive(WRAPPING_LABEL), self.id, self.bytes.expose_secret(), b"data-key")
             .expect("a data key is short enough")
     }
 
     /// Opens a wrapped key. Fails if `root` or `id` does not match.
     pub fn unwrap(id: u32, wrapped: &[u8], root: &RootKey) -> Result<Self, SealError> {
         let opened =
-            decrypt(&root.derive(WRAPPING), id, wrapped, b"data-key").map_err(|error| match error {
+            decrypt(&root.derive(WRAPPING_LABEL), id, wrapped, b"data-key").map_err(|error| match error {
                 SealError::Altered => SealError::WrongRootKey(id),
                 SealError::TooLong
                 | SealError::Format
@@ -97,7 +97,7 @@ impl DataKey {
     }
 
     /// Returns the id of the data key that `sealed` was encrypted with.
-    pub fn needed(sealed: &Ciphertext) -> Result<u32, SealError> {
+    pub fn required_key_id(sealed: &Ciphertext) -> Result<u32, SealError> {
         header(sealed.as_bytes()).map(|(id, _)| id)
     }
 }
@@ -188,7 +188,7 @@ mod tests {
         let key = DataKey::generate(7);
         let sealed = key.seal(&secret(), PLACE).unwrap();
         assert_eq!(key.open(&sealed, PLACE).unwrap().expose_secret(), "correct-horse");
-        assert_eq!(DataKey::needed(&sealed), Ok(7));
+        assert_eq!(DataKey::required_key_id(&sealed), Ok(7));
         assert_ne!(sealed, key.seal(&secret(), PLACE).unwrap(), "nonces differ");
     }
 

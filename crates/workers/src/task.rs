@@ -4,20 +4,20 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use model::{
     name::{CredentialName, GrantId},
-    process::attempt::{AtPlace, PlaceStatus, Step},
-    resource::{credential::Strategy, permissions::Permissions, store::Store, target::Target},
+    process::attempt::{PlaceObservation, PlaceStatus, Step},
+    resource::{credential::Strategy, permissions::LeasePermissions, store::Store, target::Target},
     sealed::Ciphertext,
     time::{Span, Time},
 };
 use provider_sdk::{Fault, Login, Material, bundle::Bundle};
 use secrecy::SecretString;
 
-use crate::{placement::Claims, seal::Seal};
+use crate::{placement::SecretOwnership, seal::Seal};
 
 #[derive(Clone, Debug)]
-pub struct Task {
+pub struct StepTask {
     pub step: Step,
-    pub subject: Subject,
+    pub subject: StepSubject,
     pub target: Target,
     /// The admin credentials. `Prepare` does not need them if Revolve generates the values.
     pub access: Option<Material>,
@@ -26,16 +26,16 @@ pub struct Task {
     pub failures: u32,
 }
 
-impl Task {
+impl StepTask {
     /// The secrets to redact from messages.
     pub(crate) fn secrets(&self) -> Vec<Material> {
         let held: Vec<&Login> = match &self.subject {
-            Subject::Rotation(rotation) => {
+            StepSubject::Rotation(rotation) => {
                 let single = [&rotation.candidate, &rotation.current, &rotation.survivor];
                 let versions = single.into_iter().flatten().chain(&rotation.retiring);
                 versions.map(|held| &held.login).collect()
             }
-            Subject::Grant(grant) => grant.login.iter().collect(),
+            StepSubject::Grant(grant) => grant.login.iter().collect(),
         };
         self.access.iter().chain(held.into_iter().map(|login| &login.material)).cloned().collect()
     }
@@ -51,15 +51,15 @@ impl Task {
     clippy::large_enum_variant,
     reason = "a task is held for as long as its step takes, and there are few"
 )]
-pub enum Subject {
+pub enum StepSubject {
     /// A version of a credential is replaced or ended.
-    Rotation(Rotation),
+    Rotation(RotationContext),
     /// A temporary user is created or removed.
-    Grant(Grant),
+    Grant(GrantContext),
 }
 
 #[derive(Clone, Debug)]
-pub struct Rotation {
+pub struct RotationContext {
     pub credential: CredentialName,
     pub strategy: Strategy,
     /// The user of the previous version, even if its secret is destroyed. With alternating users, the other one is
@@ -87,7 +87,7 @@ pub struct Rotation {
     /// The stores other than `builtin`.
     pub placements: Vec<StorePlacement>,
     /// The principals of all versions that are not destroyed.
-    pub recorded: Vec<String>,
+    pub recorded_principals: Vec<String>,
     /// If the target expires passwords, they must stay valid until this time.
     pub needed_until: Time,
     /// Use of an old version counts from this instant: its last sighting, or else the publication of the new version.
@@ -97,7 +97,7 @@ pub struct Rotation {
     /// How long each value has to work, where a schedule says when the next one comes.
     pub lifetime: Option<Span>,
     /// The last observed status of each version at each place.
-    pub places: BTreeMap<u32, Vec<AtPlace>>,
+    pub places: BTreeMap<u32, Vec<PlaceObservation>>,
 }
 
 /// Whether the candidate of a rotation has reached the target.
@@ -110,11 +110,11 @@ pub enum InstallProgress {
     Installed,
 }
 
-impl Rotation {
+impl RotationContext {
     /// Returns the places where a version has yet to be retired, if it is already refused at others. Those others must
     /// be left alone, because the same user's next version may be in use there.
     #[must_use]
-    pub fn owed_at(&self, version: u32) -> Option<Vec<String>> {
+    pub fn pending_places(&self, version: u32) -> Option<Vec<String>> {
         let at = |status| {
             let places = self.places.get(&version).into_iter().flatten();
             places.filter(move |at| at.found == status).map(|at| at.place.clone())
@@ -149,7 +149,7 @@ pub struct StorePlacement {
     pub path: String,
     /// Additional keys to write, each with the template of its value.
     pub keys: BTreeMap<String, String>,
-    pub claims: Claims,
+    pub claims: SecretOwnership,
 }
 
 /// A published version, and the stores from which consumers read it.
@@ -165,7 +165,7 @@ pub struct Publication {
     /// The credential's users.
     pub users: Vec<String>,
     /// The earlier versions whose secrets are still kept.
-    pub former: Vec<Login>,
+    pub former_logins: Vec<Login>,
     pub stores: Vec<StorePlacement>,
 }
 
@@ -173,7 +173,7 @@ impl Publication {
     /// The secrets to redact from messages.
     pub(crate) fn secrets(&self) -> Vec<Material> {
         let logins =
-            [&self.version.login].into_iter().chain(&self.former).map(|login| login.material.clone());
+            [&self.version.login].into_iter().chain(&self.former_logins).map(|login| login.material.clone());
         let stores = self.stores.iter().filter_map(|placed| placed.access.clone()).map(Material::from);
         self.access.clone().into_iter().chain(logins).chain(stores).collect()
     }
@@ -188,12 +188,12 @@ impl Publication {
 }
 
 #[derive(Clone, Debug)]
-pub struct Grant {
+pub struct GrantContext {
     pub id: GrantId,
     /// The role the temporary user becomes a member of, unless it has `may`.
     pub role: String,
     /// Explicit permissions, instead of a role.
-    pub may: Option<Permissions>,
+    pub may: Option<LeasePermissions>,
     /// The grant is for an autonomous identity without an exception, so its role must not have access to all data.
     pub is_confined: bool,
     /// The temporary user and its password, once prepared; every step but `Prepare` needs it.
@@ -204,7 +204,7 @@ pub struct Grant {
 
 /// One attempt to log in, to see whether a version is accepted.
 #[derive(Clone, Debug)]
-pub struct Trial {
+pub struct LoginProbeRequest {
     pub target: Target,
     /// The admin credentials. The probe does not use them.
     pub access: Option<Material>,
@@ -213,7 +213,7 @@ pub struct Trial {
 
 /// The input of a read-only check of a target.
 #[derive(Clone, Debug)]
-pub struct Check {
+pub struct TargetCheck {
     pub target: Target,
     pub access: Option<Material>,
     pub strategy: Option<Strategy>,
@@ -229,15 +229,15 @@ pub struct Check {
     pub template: Option<TemplateAccess>,
 }
 
-/// The access that a template's leases get. The fields are those of [`Grant`].
+/// The access that a template's leases get. The fields are those of [`GrantContext`].
 #[derive(Clone, Debug)]
 pub struct TemplateAccess {
     pub role: String,
-    pub may: Option<Permissions>,
+    pub may: Option<LeasePermissions>,
     pub is_confined: bool,
 }
 
-impl Check {
+impl TargetCheck {
     /// The secrets to redact from messages.
     pub(crate) fn secrets(&self) -> Vec<Material> {
         self.access.iter().chain(self.login.iter().map(|login| &login.material)).cloned().collect()

@@ -4,7 +4,7 @@
 
 use std::{any::Any, future::Future, num::NonZero, sync::LazyLock, thread::available_parallelism};
 
-use provider_sdk::{Effect, Fault, Material, secret::hide};
+use provider_sdk::{Effect, Fault, Material, secret::redact_secrets};
 use tokio::runtime::{Builder, Runtime};
 use tokio_util::task::AbortOnDropHandle;
 
@@ -13,7 +13,7 @@ static THREADS: LazyLock<Runtime> = LazyLock::new(|| {
     Builder::new_multi_thread()
         .worker_threads((cores / 2).max(1))
         .thread_name("targets")
-        .on_thread_start(stand_back)
+        .on_thread_start(lower_priority)
         .enable_all()
         .build()
         .expect("a process that runs can start threads")
@@ -27,19 +27,19 @@ pub async fn run<T: Send + 'static>(
     AbortOnDropHandle::new(THREADS.spawn(work)).await.map_err(|error| {
         let cause = error
             .try_into_panic()
-            .map_or_else(|_| "the task was cancelled".to_owned(), |panic| said(&*panic));
-        let message = format!("internal error, please report it: {}", hide(&cause, &secrets));
+            .map_or_else(|_| "the task was cancelled".to_owned(), |panic| panic_message(&*panic));
+        let message = format!("internal error, please report it: {}", redact_secrets(&cause, &secrets));
         Fault { effect: Effect::Unknown, ..Fault::permanent(message) }
     })
 }
 
-fn said(panic: &(dyn Any + Send)) -> String {
+fn panic_message(panic: &(dyn Any + Send)) -> String {
     let text = panic.downcast_ref::<&str>().copied();
     text.or_else(|| panic.downcast_ref::<String>().map(String::as_str)).unwrap_or("no message").to_owned()
 }
 
 /// Lets Raft and API calls go first when processors are scarce. Only Linux has a nice value for each thread.
-fn stand_back() {
+fn lower_priority() {
     #[cfg(target_os = "linux")]
     if let Err(error) = rustix::process::setpriority_process(Some(rustix::thread::gettid()), 10) {
         tracing::debug!(%error, "failed to lower the priority of the target thread pool");

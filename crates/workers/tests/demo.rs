@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 
 use model::{
     name::{CredentialName, GrantId},
-    process::attempt::{AtPlace, FailureClass, Liveness, PlaceStatus, Step, StepOutcome},
+    process::attempt::{FailureClass, Liveness, PlaceObservation, PlaceStatus, Step, StepOutcome},
     resource::{
         credential::Strategy,
         target::{SecretPolicy, Target},
@@ -21,8 +21,8 @@ use tokio::{
     net::{TcpListener, TcpStream},
 };
 use workers::{
-    DataKey, RealTools, Task,
-    task::{Grant, OpenedVersion, Rotation, Subject},
+    DataKey, RealTools, StepTask,
+    task::{GrantContext, OpenedVersion, RotationContext, StepSubject},
 };
 
 const WITHIN: Duration = Duration::from_secs(60);
@@ -50,7 +50,7 @@ async fn a_rotation_overlaps_and_ends_with_the_old_password_refused_and_its_sess
     note(&stage.perform(Step::ProveRefused, &ending).await);
 
     assert_eq!(other.ask("PING").await.as_deref(), Some("PONG"), "the new session lives on");
-    assert_eq!(stage.service.sessions("app"), 1);
+    assert_eq!(stage.service.session_count("app"), 1);
     // Every step again does no harm.
     for step in [Step::Install, Step::Verify, Step::Publish, Step::Retire, Step::Sever, Step::ProveRefused] {
         note(&stage.perform(step, &ending).await);
@@ -68,7 +68,8 @@ async fn a_probe_tells_what_the_target_honours() {
     assert_eq!(seen(&probed), (Liveness::Refused, Liveness::Live));
     let probed = stage.perform(Step::Probe, &rotation(Some(&first), None)).await;
     assert_eq!(seen(&probed), (Liveness::Live, Liveness::Absent));
-    let again = task(&stage.target, &stage.key, Step::Probe, Subject::Rotation(rotation(Some(&first), None)));
+    let again =
+        task(&stage.target, &stage.key, Step::Probe, StepSubject::Rotation(rotation(Some(&first), None)));
     drop(stage.service);
     assert_eq!(seen(&perform(&again, WITHIN).await), (Liveness::Unknown, Liveness::Absent));
 }
@@ -108,7 +109,7 @@ async fn a_rollback_removes_a_candidate_whose_install_was_never_confirmed() {
     let stage = Stage::new().await;
     let first = stage.introduced(None, 1).await;
     let second = stage.introduced(Some(&first), 2).await;
-    let back = Rotation {
+    let back = RotationContext {
         install: workers::task::InstallProgress::Uncertain,
         ..rotation(Some(&second), Some(&first))
     };
@@ -120,7 +121,7 @@ async fn a_rollback_removes_a_candidate_whose_install_was_never_confirmed() {
 async fn failures_are_classed_by_what_can_be_done_about_them() {
     let stage = Stage::new().await;
     let first = stage.introduced(None, 1).await;
-    let subject = Subject::Rotation(rotation(Some(&first), None));
+    let subject = StepSubject::Rotation(rotation(Some(&first), None));
 
     let mut wrong = task(&stage.target, &stage.key, Step::Install, subject.clone());
     wrong.access = Some(SecretString::from("not the administrator's").into());
@@ -142,7 +143,7 @@ async fn failures_are_classed_by_what_can_be_done_about_them() {
     let outcome = perform(&hangs, Duration::from_millis(100)).await;
     assert!(matches!(outcome, StepOutcome::Unknown { .. }), "{outcome:?}");
     hangs.step = Step::Retire;
-    let Subject::Rotation(ending) = &mut hangs.subject else { unreachable!() };
+    let StepSubject::Rotation(ending) = &mut hangs.subject else { unreachable!() };
     ending.retiring = vec![first];
     assert_eq!(class(&perform(&hangs, Duration::from_millis(100)).await), FailureClass::Retryable);
 }
@@ -150,7 +151,7 @@ async fn failures_are_classed_by_what_can_be_done_about_them() {
 #[tokio::test]
 async fn a_grant_ends_by_the_targets_own_clock_and_leaves_nothing() {
     let stage = Stage::new().await;
-    let mut grant = Grant {
+    let mut grant = GrantContext {
         id: GrantId(7),
         role: "operators".into(),
         may: None,
@@ -198,7 +199,7 @@ const ADMIN_PASSWORD: &str = "the-administrator";
 
 /// A demo service and a declared target that leads to it.
 struct Stage {
-    service: provider_demo::Service,
+    service: provider_demo::DemoService,
     target: Target,
     key: Arc<DataKey>,
 }
@@ -207,7 +208,7 @@ impl Stage {
     async fn new() -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let admin = Login::new("admin", SecretString::from(ADMIN_PASSWORD));
-        let service = provider_demo::Service::start(listener, &admin).unwrap();
+        let service = provider_demo::DemoService::start(listener, &admin).unwrap();
         let port = service.address().port().to_string();
         let target = Target {
             name: "demo".parse().unwrap(),
@@ -219,7 +220,7 @@ impl Stage {
             network: None,
             profile: None,
         };
-        target::kind("demo").unwrap().check(&target).unwrap();
+        target::find_target_kind("demo").unwrap().check(&target).unwrap();
         Self { service, target, key: Arc::new(DataKey::generate(1)) }
     }
 
@@ -238,17 +239,17 @@ impl Stage {
         held
     }
 
-    async fn perform(&self, step: Step, rotation: &Rotation) -> StepOutcome {
-        perform(&task(&self.target, &self.key, step, Subject::Rotation(rotation.clone())), WITHIN).await
+    async fn perform(&self, step: Step, rotation: &RotationContext) -> StepOutcome {
+        perform(&task(&self.target, &self.key, step, StepSubject::Rotation(rotation.clone())), WITHIN).await
     }
 
-    async fn grant(&self, step: Step, grant: &Grant) -> StepOutcome {
-        perform(&task(&self.target, &self.key, step, Subject::Grant(grant.clone())), WITHIN).await
+    async fn grant(&self, step: Step, grant: &GrantContext) -> StepOutcome {
+        perform(&task(&self.target, &self.key, step, StepSubject::Grant(grant.clone())), WITHIN).await
     }
 }
 
-fn rotation(candidate: Option<&OpenedVersion>, current: Option<&OpenedVersion>) -> Rotation {
-    Rotation {
+fn rotation(candidate: Option<&OpenedVersion>, current: Option<&OpenedVersion>) -> RotationContext {
+    RotationContext {
         credential: credential(),
         strategy: Strategy::Overlapping { username: "app".into() },
         former_user: current.map(|held| held.login.principal.clone()),
@@ -263,7 +264,7 @@ fn rotation(candidate: Option<&OpenedVersion>, current: Option<&OpenedVersion>) 
         last_used: None,
         is_own_login: false,
         inherited: Vec::new(),
-        recorded: Vec::new(),
+        recorded_principals: Vec::new(),
         needed_until: Time(4_000_000_000_000),
         watched_since: Time(0),
         lifetime: None,
@@ -275,13 +276,13 @@ fn rotation(candidate: Option<&OpenedVersion>, current: Option<&OpenedVersion>) 
 fn a_version_is_ended_everywhere_until_it_has_ended_somewhere() {
     use PlaceStatus::{CannotBeAsked, NotReached, Refused, Works};
     let owed = |found: &[PlaceStatus]| {
-        let at = |(number, found): (usize, &PlaceStatus)| AtPlace {
+        let at = |(number, found): (usize, &PlaceStatus)| PlaceObservation {
             place: number.to_string(),
             found: *found,
             note: String::new(),
         };
         let places = [(1, found.iter().enumerate().map(at).collect())].into();
-        Rotation { places, ..rotation(None, None) }.owed_at(1)
+        RotationContext { places, ..rotation(None, None) }.pending_places(1)
     };
     for everywhere in [&[][..], &[Works, Works], &[NotReached, NotReached], &[Refused, CannotBeAsked]] {
         assert_eq!(owed(everywhere), None, "{everywhere:?}");
@@ -289,13 +290,13 @@ fn a_version_is_ended_everywhere_until_it_has_ended_somewhere() {
     assert_eq!(owed(&[Refused, NotReached, CannotBeAsked]), Some(vec!["1".to_owned()]));
 }
 
-fn task(target: &Target, key: &Arc<DataKey>, step: Step, subject: Subject) -> Task {
+fn task(target: &Target, key: &Arc<DataKey>, step: Step, subject: StepSubject) -> StepTask {
     let access = Some(SecretString::from(ADMIN_PASSWORD).into());
-    Task { step, subject, target: target.clone(), access, key: Arc::clone(key) as Arc<_>, failures: 0 }
+    StepTask { step, subject, target: target.clone(), access, key: Arc::clone(key) as Arc<_>, failures: 0 }
 }
 
-async fn perform(task: &Task, within: Duration) -> StepOutcome {
-    workers::perform(task.clone(), Arc::new(RealTools::default()), within).await
+async fn perform(task: &StepTask, within: Duration) -> StepOutcome {
+    workers::perform_step(task.clone(), Arc::new(RealTools::default()), within).await
 }
 
 fn credential() -> CredentialName {

@@ -16,8 +16,8 @@ use provider_sdk::{Login, Material, NodeSettings};
 use providers as _;
 use tempfile::TempDir;
 use workers::{
-    DataKey, RealTools, Task,
-    task::{OpenedVersion, Rotation, Subject},
+    DataKey, RealTools, StepTask,
+    task::{OpenedVersion, RotationContext, StepSubject},
 };
 
 const PROGRAMS: [(&str, &str); 4] = [
@@ -63,7 +63,7 @@ impl Stage {
 
     async fn perform(&self, step: Step, candidate: Option<&Login>, recorded: &[&str]) -> StepOutcome {
         let opened = |login: &Login| OpenedVersion { number: 2, login: login.clone() };
-        let rotation = Rotation {
+        let rotation = RotationContext {
             credential: "erp-key".parse().unwrap(),
             strategy: Strategy::Overlapping { username: "erp".into() },
             former_user: None,
@@ -78,7 +78,7 @@ impl Stage {
             last_used: None,
             is_own_login: false,
             inherited: Vec::new(),
-            recorded: recorded.iter().map(|name| (*name).to_owned()).collect(),
+            recorded_principals: recorded.iter().map(|name| (*name).to_owned()).collect(),
             needed_until: Time(0),
             watched_since: Time(0),
             lifetime: None,
@@ -95,11 +95,11 @@ impl Stage {
             network: None,
             profile: None,
         };
-        let (subject, key) = (Subject::Rotation(rotation), Arc::clone(&self.key) as Arc<_>);
-        let task = Task { step, subject, target, access: None, key, failures: 0 };
+        let (subject, key) = (StepSubject::Rotation(rotation), Arc::clone(&self.key) as Arc<_>);
+        let task = StepTask { step, subject, target, access: None, key, failures: 0 };
         let node =
             NodeSettings { exec_folder: Some(self.folder.path().to_owned()), ..NodeSettings::default() };
-        workers::perform(task, Arc::new(RealTools { node }), Duration::from_secs(30)).await
+        workers::perform_step(task, Arc::new(RealTools { node }), Duration::from_secs(30)).await
     }
 }
 

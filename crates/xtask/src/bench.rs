@@ -6,9 +6,9 @@ use std::process::{Command, ExitCode};
 use anyhow::{Context, Result};
 use clap::Subcommand;
 
-use crate::cargo::{cargo, root, succeed};
+use crate::cargo::{cargo, run_checked, workspace_root};
 use crate::release;
-use crate::steps::ended;
+use crate::steps::exit_code;
 use crate::tools;
 use crate::tools::catalog::{OPENBAO, PGBOUNCER, POSTGRES, Tools, program};
 
@@ -23,7 +23,7 @@ const ETCD: Tools = &[
 
 /// The available benchmarks.
 #[derive(Subcommand)]
-pub enum Bench {
+pub enum BenchCommand {
     /// Compare three Revolve nodes with three etcd nodes: writes, failover, restart, memory, disk, rejoin, readers.
     #[command(disable_help_flag = true)]
     Raft {
@@ -76,46 +76,50 @@ pub enum Bench {
 }
 
 /// Builds and runs a benchmark. The exit code says whether every measurement completed, not which side was faster.
-pub fn run(bench: &Bench) -> ExitCode {
+pub fn run(bench: &BenchCommand) -> ExitCode {
     match bench {
-        Bench::Raft { args } => ended(raft(args)),
-        Bench::Rotate { args } => ended(with_cluster("bench-rotate", &[POSTGRES], args)),
-        Bench::Feed { args } => ended(with_cluster("bench-feed", &[NATS], args)),
-        Bench::Gate { args } => ended(with_cluster("bench-gate", &[POSTGRES, PGBOUNCER], args)),
-        Bench::Size { args } => ended(with_cluster("bench-size", &[], args)),
-        Bench::Webhooks { args } => ended(with_cluster("bench-webhooks", &[], args)),
-        Bench::Lease { args } => ended(with_cluster("bench-lease", &[POSTGRES, OPENBAO], args)),
+        BenchCommand::Raft { args } => exit_code(run_raft_bench(args)),
+        BenchCommand::Rotate { args } => exit_code(run_cluster_bench("bench-rotate", &[POSTGRES], args)),
+        BenchCommand::Feed { args } => exit_code(run_cluster_bench("bench-feed", &[NATS], args)),
+        BenchCommand::Gate { args } => {
+            exit_code(run_cluster_bench("bench-gate", &[POSTGRES, PGBOUNCER], args))
+        }
+        BenchCommand::Size { args } => exit_code(run_cluster_bench("bench-size", &[], args)),
+        BenchCommand::Webhooks { args } => exit_code(run_cluster_bench("bench-webhooks", &[], args)),
+        BenchCommand::Lease { args } => {
+            exit_code(run_cluster_bench("bench-lease", &[POSTGRES, OPENBAO], args))
+        }
     }
 }
 
-fn raft(args: &[String]) -> Result<()> {
-    let mut bench = prepared(&release::build()?)?;
+fn run_raft_bench(args: &[String]) -> Result<()> {
+    let mut bench = raft_bench_command(&release::build()?)?;
     bench.args(args);
-    succeed(&mut bench).context("the benchmark did not complete")
+    run_checked(&mut bench).context("the benchmark did not complete")
 }
 
 /// Builds and runs a binary of `benches/cluster`.
-fn with_cluster(program: &str, needs: &[Tools], args: &[String]) -> Result<()> {
+fn run_cluster_bench(program: &str, needs: &[Tools], args: &[String]) -> Result<()> {
     let variables = tools::install(&needs.concat())?;
     let packages = ["--package", "revolve", "--package", "benches", "--bin", "revolve", "--bin", program];
-    succeed(cargo().env_remove("CARGO_TARGET_DIR").args(["build", "--release"]).args(packages))?;
-    let built = root().join("target/release");
+    run_checked(cargo().env_remove("CARGO_TARGET_DIR").args(["build", "--release"]).args(packages))?;
+    let built = workspace_root().join("target/release");
     let mut bench = Command::new(built.join(program));
     bench.env("REVOLVE_BIN", built.join("revolve")).envs(variables);
-    succeed(bench.args(args)).context("the benchmark did not complete")
+    run_checked(bench.args(args)).context("the benchmark did not complete")
 }
 
 /// Installs etcd, builds the Raft benchmark, and returns the command that runs it against `revolve`.
-fn prepared(revolve: &Path) -> Result<Command> {
+fn raft_bench_command(revolve: &Path) -> Result<Command> {
     tools::install(ETCD)?;
-    let etcd = tools::on_path("etcd").context("`etcd` is not on the PATH")?;
-    let package_dir = root().join("benches/raft");
+    let etcd = tools::find_on_path("etcd").context("`etcd` is not on the PATH")?;
+    let package_dir = workspace_root().join("benches/raft");
     let mut build = cargo();
     // This package is a separate workspace, so it must not use the main workspace's target directory.
     build.current_dir(&package_dir).env_remove("CARGO_TARGET_DIR").args(["build", "--release"]);
-    succeed(&mut build)?;
+    run_checked(&mut build)?;
     let mut bench = Command::new(package_dir.join("target/release/raft-bench"));
     bench.arg("--revolve").arg(revolve).arg("--etcd").arg(etcd);
-    bench.arg("--folder").arg(root().join("target/bench/raft"));
+    bench.arg("--folder").arg(workspace_root().join("target/bench/raft"));
     Ok(bench)
 }

@@ -6,12 +6,12 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use anyhow::Result;
 use clap::Args;
 
-use crate::cargo::{cargo, root, succeed};
-use crate::steps::ended;
+use crate::cargo::{cargo, run_checked, workspace_root};
+use crate::steps::exit_code;
 
 /// The duration and faults of a chaos run.
 #[derive(Args)]
-pub struct Chaos {
+pub struct ChaosArgs {
     /// How long to run.
     #[arg(long, default_value_t = 10)]
     minutes: u64,
@@ -24,25 +24,25 @@ pub struct Chaos {
 }
 
 /// Builds and runs the chaos test. Fails if a guarantee was violated or the result is inconclusive.
-pub fn run(chaos: &Chaos) -> ExitCode {
-    ended(try_run(chaos))
+pub fn run(chaos: &ChaosArgs) -> ExitCode {
+    exit_code(try_run(chaos))
 }
 
-fn try_run(chaos: &Chaos) -> Result<()> {
+fn try_run(chaos: &ChaosArgs) -> Result<()> {
     let seed = match chaos.seed {
         Some(seed) => seed,
         None => SystemTime::now().duration_since(UNIX_EPOCH)?.as_secs(),
     };
     let packages = ["--package", "revolve", "--package", "tests", "--bin", "revolve", "--bin", "chaos"];
     // Ignore a custom target directory, because the binaries are expected in target/release.
-    succeed(cargo().env_remove("CARGO_TARGET_DIR").args(["build", "--release"]).args(packages))?;
-    let built = root().join("target/release");
+    run_checked(cargo().env_remove("CARGO_TARGET_DIR").args(["build", "--release"]).args(packages))?;
+    let built = workspace_root().join("target/release");
     let mut command = Command::new(built.join("chaos"));
     command.env("REVOLVE_BIN", built.join("revolve"));
     command.args(["--minutes", &chaos.minutes.to_string(), "--seed", &seed.to_string()]);
-    command.arg("--folder").arg(root().join(format!("target/chaos/{seed}")));
+    command.arg("--folder").arg(workspace_root().join(format!("target/chaos/{seed}")));
     if chaos.proxied {
         command.arg("--proxied");
     }
-    succeed(&mut command)
+    run_checked(&mut command)
 }

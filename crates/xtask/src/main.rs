@@ -30,16 +30,16 @@ enum Task {
     /// Build `revolve` in release mode, and print its path.
     Release,
     /// Build all release packages, with checksums and an SBOM.
-    Package(package::Package),
+    Package(package::PackageArgs),
     /// Run a benchmark that compares Revolve with the alternatives.
     Bench {
         #[command(subcommand)]
-        bench: bench::Bench,
+        bench: bench::BenchCommand,
     },
     /// Put a cluster under load and faults, and check that its clients' history is linearizable.
-    Chaos(chaos::Chaos),
+    Chaos(chaos::ChaosArgs),
     /// Simulate whole clusters in virtual time under seeded faults, and check every invariant at every step.
-    Sim(sim::Sim),
+    Sim(sim::SimArgs),
     /// Check formatting, lints, dependencies, documentation, deploy/ and the GitHub workflows. Never writes.
     Verify {
         /// Skip lints and documentation, which need a build.
@@ -61,7 +61,7 @@ fn main() -> ExitCode {
         Task::Chaos(chaos) => chaos::run(&chaos),
         Task::Sim(sim) => sim::run(&sim),
         Task::Verify { quick } => verify::run(quick),
-        Task::Deploy => verify::deploy(),
+        Task::Deploy => verify::run_deploy_check(),
         Task::Fix => fix::run(),
     }
 }

@@ -8,18 +8,18 @@ use std::process::{Command, ExitCode};
 use anyhow::{Context, Result};
 use clap::Args;
 
-use crate::cargo::{plain, root, succeed, test_env};
+use crate::cargo::{clean_command, run_checked, test_env_dir, workspace_root};
 use crate::release;
-use crate::steps::ended;
+use crate::steps::exit_code;
 use crate::tools::catalog::{PACKAGE_VENV, PACKAGING};
 use crate::tools::{self, CachedInstall};
 
 /// The packages that the test host has in addition to a minimal Debian 12.
-const MACHINE: &str = "systemd,dbus,procps,ca-certificates,openssh-server,redis-server";
+const TEST_HOST_PACKAGES: &str = "systemd,dbus,procps,ca-certificates,openssh-server,redis-server";
 
 /// The binary to package, and the output directory.
 #[derive(Args)]
-pub struct Package {
+pub struct PackageArgs {
     /// Package this binary with fast compression, instead of a release build.
     #[arg(long, value_name = "PATH")]
     program: Option<PathBuf>,
@@ -29,20 +29,20 @@ pub struct Package {
 }
 
 /// Builds the packages, and lists them with their sizes.
-pub fn run(package: &Package) -> ExitCode {
-    ended(make(package))
+pub fn run(package: &PackageArgs) -> ExitCode {
+    exit_code(build_packages(package))
 }
 
 /// Returns a command that runs a script from deploy/package in its Python environment.
-pub fn script(name: &str) -> Result<Command> {
-    let mut command = plain(PACKAGE_VENV.prepare()?.join("python"));
-    command.arg("-B").arg(root().join("deploy/package").join(name));
+pub fn script_command(name: &str) -> Result<Command> {
+    let mut command = clean_command(PACKAGE_VENV.prepare()?.join("python"));
+    command.arg("-B").arg(workspace_root().join("deploy/package").join(name));
     Ok(command)
 }
 
 /// Installs the Debian 12 on which the tests install the .deb, and returns its directory.
 pub fn prepare_test_host() -> Result<PathBuf> {
-    let cache = CachedInstall { directory: test_env().join("debian"), packages: MACHINE };
+    let cache = CachedInstall { directory: test_env_dir().join("debian"), packages: TEST_HOST_PACKAGES };
     cache.prepare(|directory| {
         let log = directory.with_extension("log");
         // In a namespace, so that an interrupted run leaves nothing mounted.
@@ -51,18 +51,18 @@ pub fn prepare_test_host() -> Result<PathBuf> {
             "--mount",
             "debootstrap",
             "--variant=minbase",
-            &format!("--include={MACHINE}"),
+            &format!("--include={TEST_HOST_PACKAGES}"),
             "bookworm",
         ]);
         install.arg(directory).stdout(File::create(&log)?);
-        succeed(&mut install).with_context(|| format!("see `{}`", log.display()))
+        run_checked(&mut install).with_context(|| format!("see `{}`", log.display()))
     })?;
     Ok(cache.directory)
 }
 
-fn make(package: &Package) -> Result<()> {
+fn build_packages(package: &PackageArgs) -> Result<()> {
     tools::install(PACKAGING)?;
-    let mut pack = script("pack.py")?;
+    let mut pack = script_command("pack.py")?;
     match &package.program {
         Some(program) => pack.arg("--quick").arg(program),
         None => pack.arg(release::build()?),
@@ -70,5 +70,5 @@ fn make(package: &Package) -> Result<()> {
     if let Some(out) = &package.out {
         pack.arg("--out").arg(out);
     }
-    succeed(&mut pack)
+    run_checked(&mut pack)
 }

@@ -5,15 +5,15 @@ use std::process::ExitCode;
 
 use anyhow::Result;
 
-use crate::cargo::{cargo, succeed, target};
-use crate::steps::ended;
+use crate::cargo::{cargo, run_checked, target_dir};
+use crate::steps::exit_code;
 
 /// Builds the binary, and prints its path.
 pub fn run() -> ExitCode {
-    ended(build().map(|binary| println!("{}", binary.display())))
+    exit_code(build().map(|binary| println!("{}", binary.display())))
 }
 
 pub fn build() -> Result<PathBuf> {
-    succeed(cargo().args(["build", "--locked", "--release", "--package", "revolve"]))?;
-    Ok(target().join("release/revolve"))
+    run_checked(cargo().args(["build", "--locked", "--release", "--package", "revolve"]))?;
+    Ok(target_dir().join("release/revolve"))
 }

@@ -4,12 +4,12 @@ use std::process::ExitCode;
 
 use clap::Args;
 
-use crate::cargo::{cargo, succeed};
-use crate::steps::ended;
+use crate::cargo::{cargo, run_checked};
+use crate::steps::exit_code;
 
 /// The seeds to simulate.
 #[derive(Args)]
-pub struct Sim {
+pub struct SimArgs {
     /// The number of seeds.
     #[arg(long, default_value_t = 300)]
     seeds: u64,
@@ -25,7 +25,7 @@ pub struct Sim {
 }
 
 /// Builds the simulation and runs it. Fails if an invariant was violated.
-pub fn run(sim: &Sim) -> ExitCode {
+pub fn run(sim: &SimArgs) -> ExitCode {
     let mut command = cargo();
     command.args(["run", "--quiet", "--release", "--package", "sim", "--"]);
     command.args(["--seeds", &sim.seeds.to_string(), "--from", &sim.from.to_string()]);
@@ -35,5 +35,5 @@ pub fn run(sim: &Sim) -> ExitCode {
     if sim.trace {
         command.arg("--trace");
     }
-    ended(succeed(&mut command))
+    exit_code(run_checked(&mut command))
 }

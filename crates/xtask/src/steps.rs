@@ -6,7 +6,7 @@ use std::time::Instant;
 use anyhow::Result;
 
 /// Converts a task's result to an exit code, and prints an error to standard error.
-pub fn ended(outcome: Result<()>) -> ExitCode {
+pub fn exit_code(outcome: Result<()>) -> ExitCode {
     match outcome {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
@@ -17,28 +17,28 @@ pub fn ended(outcome: Result<()>) -> ExitCode {
 }
 
 /// How much a successful step checked.
-pub enum Coverage {
+pub enum StepCoverage {
     /// The step checked everything.
-    Whole,
+    Complete,
     /// An external resource was unavailable; the text says what was not checked.
-    Partly(String),
+    Partial(String),
 }
 
 /// The results of the steps so far.
 #[derive(Default)]
-pub struct Steps {
+pub struct StepRunner {
     failed: Vec<&'static str>,
     unchecked: Vec<String>,
 }
 
-impl Steps {
+impl StepRunner {
     /// Runs one step under a heading and prints its duration. A failure does not stop later steps.
-    pub fn run(&mut self, name: &'static str, step: impl FnOnce() -> Result<Coverage>) {
+    pub fn run(&mut self, name: &'static str, step: impl FnOnce() -> Result<StepCoverage>) {
         println!("\n== {name}");
         let start = Instant::now();
         let verdict = match step() {
-            Ok(Coverage::Whole) => "ok",
-            Ok(Coverage::Partly(skipped)) => {
+            Ok(StepCoverage::Complete) => "ok",
+            Ok(StepCoverage::Partial(skipped)) => {
                 println!("NOT CHECKED: {skipped}");
                 self.unchecked.push(skipped);
                 "not checked"
@@ -53,7 +53,7 @@ impl Steps {
     }
 
     /// Prints the summary; the exit code is a failure when any step failed.
-    pub fn close(self, task: &str) -> ExitCode {
+    pub fn finish(self, task: &str) -> ExitCode {
         if self.print_summary(task) { ExitCode::SUCCESS } else { ExitCode::FAILURE }
     }
 

@@ -18,10 +18,10 @@ use clap::builder::PossibleValuesParser;
 
 use self::build::Lints;
 use self::jobs::PreparedSuite;
-use self::report::Report;
-use self::runner::Runner;
+use self::report::TestReport;
+use self::runner::JobRunner;
 use self::suites::{PACKAGES, QUICK, SUITES, Suite};
-use crate::cargo::test_env;
+use crate::cargo::test_env_dir;
 use crate::tools::{self, InstallPlan, catalog};
 use crate::{package, verify};
 
@@ -62,7 +62,7 @@ pub fn run(args: &TestArgs) -> ExitCode {
         print_suites();
         return ExitCode::SUCCESS;
     }
-    let mut report = Report::default();
+    let mut report = TestReport::default();
     if let Err(error) = run_suites(args, &mut report) {
         eprintln!("error: {error:#}");
         return ExitCode::FAILURE;
@@ -95,7 +95,7 @@ fn print_suites() {
     );
 }
 
-fn run_suites(args: &TestArgs, report: &mut Report) -> Result<()> {
+fn run_suites(args: &TestArgs, report: &mut TestReport) -> Result<()> {
     let suites = args.selected_suites();
     let mut needed: Vec<_> = suites.iter().flat_map(|suite| suite.tools()).collect();
     if args.verify {
@@ -109,15 +109,15 @@ fn run_suites(args: &TestArgs, report: &mut Report) -> Result<()> {
 
     let (started, lints) = (Instant::now(), if args.verify { Lints::Reported } else { Lints::Skipped });
     if args.verify && !verify::run_checks_without_build() {
-        report.fail("the checks of `cargo xtask verify`");
+        report.record_step_failure("the checks of `cargo xtask verify`");
     }
     let built = build::build(&suites, lints)?;
     if args.verify && !built.warnings.is_empty() {
-        report.fail("the lints and the documentation");
+        report.record_step_failure("the lints and the documentation");
     }
     let build_time = started.elapsed();
 
-    let durations_file = test_env().join("durations.txt");
+    let durations_file = test_env_dir().join("durations.txt");
     let mut jobs = jobs::collect(&prepared, &built, lints, &args.filters)?;
     ensure!(
         !jobs.is_empty(),
@@ -127,12 +127,12 @@ fn run_suites(args: &TestArgs, report: &mut Report) -> Result<()> {
     );
     // End-to-end tests spend about half of their time waiting.
     let default_jobs = 2 * thread::available_parallelism()?.get();
-    let run_directory = test_env().join(format!("run-{}", std::process::id()));
+    let run_directory = test_env_dir().join(format!("run-{}", std::process::id()));
     fs::create_dir_all(&run_directory)?;
     for job in &mut jobs {
         job.command.env("REVOLVE_TEST_SHARED", &run_directory);
     }
-    let runner = Runner {
+    let runner = JobRunner {
         parallel_jobs: args.jobs.map_or(default_jobs, NonZeroUsize::get),
         timeout: if args.thorough { Duration::MAX } else { TEST_TIMEOUT },
         output_directory: &run_directory,

@@ -17,20 +17,20 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail, ensure};
 
-pub use self::apt::{DebianPackage, is_root, on_path};
+pub use self::apt::{DebianPackage, find_on_path, is_root};
 pub use self::conda::CondaEnvironment;
 pub use self::maven::MavenJars;
 pub use self::npm::NpmPackages;
 pub use self::source::{SourceOrigin, SourceTree};
 pub use self::venv::Venv;
-use crate::cargo::test_env;
+use crate::cargo::test_env_dir;
 use crate::releases;
 
 /// The variable that lists the programs of all [`Tool::Program`]s. A test cannot start one that its suite has not declared.
 const PROGRAMS_VARIABLE: &str = "REVOLVE_TEST_PROGRAMS";
 
 /// Environment variables for a test.
-pub type Variables = BTreeMap<&'static str, OsString>;
+pub type TestVariables = BTreeMap<&'static str, OsString>;
 
 /// Something that has to be on the host before a test can run.
 #[derive(Clone, Copy)]
@@ -90,7 +90,7 @@ impl InstallPlan {
             println!("Will install with apt-get: {}", Vec::from_iter(self.debian.iter().copied()).join(" "));
         }
         if !self.local.is_empty() {
-            println!("Will prepare, by default in {}:", test_env().display());
+            println!("Will prepare, by default in {}:", test_env_dir().display());
             self.local.iter().for_each(|item| println!("  {item}"));
         }
         Ok(())
@@ -133,7 +133,7 @@ impl InstallPlan {
             Tool::Source(_, tree) if !tree.is_ready() => {
                 self.local.insert(format!("the sources of {} {}", tree.name, tree.version));
             }
-            Tool::Releases => match releases::pending() {
+            Tool::Releases => match releases::describe_pending_work() {
                 Ok(work) => self.local.extend(work),
                 Err(error) => self.problems.extend([format!("{error:#}")]),
             },
@@ -150,7 +150,7 @@ impl InstallPlan {
 }
 
 /// Announces and installs what is missing of `tools`, and returns the variables that point to them.
-pub fn install(tools: &[Tool]) -> Result<Variables> {
+pub fn install(tools: &[Tool]) -> Result<TestVariables> {
     let plan = InstallPlan::new(tools);
     plan.announce()?;
     plan.install_system_packages()?;
@@ -158,8 +158,8 @@ pub fn install(tools: &[Tool]) -> Result<Variables> {
 }
 
 /// Installs what is missing except system packages, and returns the variables that point to all of `tools`.
-pub fn prepare(tools: &[Tool]) -> Result<Variables> {
-    let (mut variables, mut programs) = (Variables::new(), Vec::new());
+pub fn prepare(tools: &[Tool]) -> Result<TestVariables> {
+    let (mut variables, mut programs) = (TestVariables::new(), Vec::new());
     for tool in tools {
         match *tool {
             Tool::File(variable, _) | Tool::Conda(variable, ..) | Tool::Source(variable, _)

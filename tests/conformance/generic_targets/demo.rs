@@ -12,7 +12,7 @@ async fn the_demo_service_keeps_every_promise_of_a_target() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let port = listener.local_addr().unwrap().port().to_string();
     let admin = Login::new("admin", SecretString::from("administrator"));
-    let _service = provider_demo::Service::start(listener, &admin).unwrap();
+    let _service = provider_demo::DemoService::start(listener, &admin).unwrap();
     let examined = Examined {
         kind: "demo",
         params: [("host", "127.0.0.1".to_owned()), ("port", port)].into(),

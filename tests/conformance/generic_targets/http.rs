@@ -13,7 +13,7 @@ use model::{
         target::{SecretPolicy, Target},
     },
 };
-use provider_sdk::{Material, NodeSettings, Requirements, target::kind};
+use provider_sdk::{Material, NodeSettings, Requirements, target::find_target_kind};
 use secrecy::SecretString;
 use service::{ADMIN, Service};
 
@@ -65,7 +65,8 @@ async fn a_web_api_that_issues_keys_keeps_every_promise_of_a_target() {
         outage: None,
     };
     // Keys of somebody else fill the first pages, and are none of our business.
-    let provider = kind("http").unwrap().connect(&examined.target(), access(), &examined.node).unwrap();
+    let provider =
+        find_target_kind("http").unwrap().connect(&examined.target(), access(), &examined.node).unwrap();
     for _ in 0..3 {
         provider.issuer().issue_key(other, "exam").await.unwrap();
     }
@@ -107,7 +108,8 @@ async fn a_private_ca_can_be_given_inline() {
     };
     examined.params.insert("url", format!("https://127.0.0.1:{port}/api"));
     let check = async |examined: &Examined<'_>| {
-        let provider = kind("http").unwrap().connect(&examined.target(), access(), &examined.node).unwrap();
+        let provider =
+            find_target_kind("http").unwrap().connect(&examined.target(), access(), &examined.node).unwrap();
         provider.check(Requirements::rotation(&examined.strategy)).await
     };
     let fault = check(&examined).await.unwrap_err();
@@ -136,12 +138,12 @@ fn every_recipe_is_a_complete_target() {
             network: None,
             profile: None,
         };
-        let http = kind(&target.provider).unwrap();
+        let http = find_target_kind(&target.provider).unwrap();
         assert_eq!(http.check(&target), Ok(()), "{path:?}");
         let access = Material::new(spec.access.into_keys().map(|name| (name, "a secret".into())));
         assert!(http.connect(&target, access, &NodeSettings::default()).is_ok(), "{path:?}");
         let strategy = Strategy::Overlapping { username: "account".into() };
-        assert_eq!(http.supports(&target, &strategy), Ok(()), "{path:?}");
+        assert_eq!(http.check_strategy(&target, &strategy), Ok(()), "{path:?}");
         assert!(target.params.values().all(|text| text.len() <= caps::TEXT_BYTES), "{path:?} is too long");
         read += 1;
     }

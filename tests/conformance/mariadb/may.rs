@@ -2,9 +2,9 @@
 
 use harness::{MySql, eventually};
 use model::{
-    resource::permissions::Permissions,
+    resource::permissions::LeasePermissions,
     time::Time,
-    usage::{Action, Coverage, Right},
+    usage::{AccessAction, AccessRight, UsageCoverage},
 };
 use provider_sdk::{IssueSeverity, PreflightIssue, Provider, TemporaryUser};
 
@@ -22,7 +22,7 @@ async fn a_login_at_mariadb_has_what_may_names_and_no_more() {
     let server = MySql::mariadb(&[]).await;
     server.run(SETUP).await;
     let usage = provider(&server).inspector().access_stats("app").await.unwrap();
-    assert!(usage.coverage == Coverage::Unmeasured && usage.gap.contains("userstat = ON"), "{usage:?}");
+    assert!(usage.coverage == UsageCoverage::Unmeasured && usage.gap.contains("userstat = ON"), "{usage:?}");
     server.run("SET GLOBAL userstat = ON").await;
     server.run("GRANT ALL ON `test\\_%`.* TO PUBLIC; CREATE ROLE everybody; GRANT everybody TO PUBLIC").await;
     server.run("INSERT INTO mysql.db (Host, Db, User, Select_priv) VALUES ('%', 'te\\\\_st', '', 'Y')").await;
@@ -43,7 +43,10 @@ pub async fn holds(server: &MySql, defaults: usize) {
     what_reaches_further_is_refused(server).await;
     the_only_table_is_named_as_used(server).await;
     let standing = provider(server).inspector().granted_rights("app_a").await.unwrap();
-    assert_eq!(standing, [Action::Read, Action::Write].map(|it| Right::new(it, "shop.*")).into());
+    assert_eq!(
+        standing,
+        [AccessAction::Read, AccessAction::Write].map(|it| AccessRight::new(it, "shop.*")).into()
+    );
 }
 
 /// The login has its grants at a server that follows, and what it does there is counted.
@@ -60,7 +63,7 @@ pub async fn holds_at_another(provider: &dyn Provider, primary: &MySql, other: &
     assert!(session.ask("SELECT id FROM shop.people").await.unwrap_err().contains("denied"));
     eventually("its use", WITHIN, async || {
         let used = provider.inspector().access_stats(name).await.unwrap().used;
-        used.iter().any(|(right, _)| *right == Right::new(Action::Read, "shop.orders"))
+        used.iter().any(|(right, _)| *right == AccessRight::new(AccessAction::Read, "shop.orders"))
     })
     .await;
     provider.temporary_users().remove_user(name, "nightly").await.unwrap();
@@ -114,10 +117,12 @@ async fn nothing_else_is_allowed(server: &MySql) {
         assert!(ask(statement).await.unwrap_err().contains("denied"), "{statement}");
     }
     let usage = provider.inspector().access_stats(name).await.unwrap();
-    let rights: Vec<Right> = usage.used.iter().map(|(right, _)| right.clone()).collect();
-    let expected =
-        [Right::new(Action::Write, "shop.da`i.ly"), Right::new(Action::Other, "reading statements")];
-    assert_eq!((usage.coverage, &rights[..]), (Coverage::Partial, &expected[..]), "{usage:?}");
+    let rights: Vec<AccessRight> = usage.used.iter().map(|(right, _)| right.clone()).collect();
+    let expected = [
+        AccessRight::new(AccessAction::Write, "shop.da`i.ly"),
+        AccessRight::new(AccessAction::Other, "reading statements"),
+    ];
+    assert_eq!((usage.coverage, &rights[..]), (UsageCoverage::Partial, &expected[..]), "{usage:?}");
     let refusals: u64 = usage.refused.iter().map(|(_, count)| count).sum();
     assert_eq!(refusals > 0, !server.run("SELECT VERSION()").await.contains("MariaDB"), "{usage:?}");
     let said = provider.temporary_users().remove_user(name, "nightly").await.unwrap();
@@ -130,7 +135,7 @@ async fn what_reaches_further_is_refused(server: &MySql) {
         .run("GRANT SELECT ON `sh_p`.* TO revolve@'%' WITH GRANT OPTION; REVOKE orders FROM revolve@'%'")
         .await;
     let provider = provider(server);
-    let only = async |may: Permissions| {
+    let only = async |may: LeasePermissions| {
         let [obstacle] = <[PreflightIssue; 1]>::try_from(
             provider.temporary_users().check_permissions(&may).await.unwrap(),
         )
@@ -146,9 +151,11 @@ async fn what_reaches_further_is_refused(server: &MySql) {
     }
     assert!(only(reading("shop.typo")).await.message.contains("there is no table"));
     let columns = [("shop.orders".to_owned(), ["typo".to_owned()].into())].into();
-    assert!(only(Permissions { columns, ..reading("shop.orders") }).await.message.contains("no column"));
+    assert!(only(LeasePermissions { columns, ..reading("shop.orders") }).await.message.contains("no column"));
     let rows = [("shop.orders".to_owned(), [("id".to_owned(), "1".to_owned())].into())].into();
-    assert!(only(Permissions { rows, ..reading("shop.orders") }).await.message.contains("create a view"));
+    assert!(
+        only(LeasePermissions { rows, ..reading("shop.orders") }).await.message.contains("create a view")
+    );
     server
         .run("GRANT SHOW VIEW ON shop.first TO revolve@'%'; GRANT orders TO revolve@'%' WITH ADMIN OPTION")
         .await;
@@ -159,7 +166,7 @@ async fn the_only_table_is_named_as_used(server: &MySql) {
     provider.temporary_users().install_user(&temporary(name, reading("shop.first"))).await.unwrap();
     let is_read = async || {
         let used = provider.inspector().access_stats(name).await.unwrap().used;
-        used.iter().any(|(right, _)| *right == Right::new(Action::Read, "shop.first"))
+        used.iter().any(|(right, _)| *right == AccessRight::new(AccessAction::Read, "shop.first"))
     };
     let mut session = server.open(name, PASSWORD).await.unwrap();
     assert!(!is_read().await, "a statement without a table reads none");
@@ -172,20 +179,20 @@ fn provider(server: &MySql) -> Box<dyn Provider> {
     connect(&examined(server, overlapping(), &App(server)))
 }
 
-fn reading(table: &str) -> Permissions {
-    Permissions { read: [table.to_owned()].into(), ..Permissions::default() }
+fn reading(table: &str) -> LeasePermissions {
+    LeasePermissions { read: [table.to_owned()].into(), ..LeasePermissions::default() }
 }
 
-fn nightly() -> Permissions {
-    Permissions {
+fn nightly() -> LeasePermissions {
+    LeasePermissions {
         read: ["shop.orders".to_owned(), "shop.people".to_owned()].into(),
         write: ["shop.da`i.ly".to_owned()].into(),
         columns: [("shop.people".to_owned(), ["id".to_owned()].into())].into(),
-        ..Permissions::default()
+        ..LeasePermissions::default()
     }
 }
 
-fn temporary(name: &str, may: Permissions) -> TemporaryUser {
+fn temporary(name: &str, may: LeasePermissions) -> TemporaryUser {
     TemporaryUser {
         login: login(name, PASSWORD),
         role: "nightly".into(),

@@ -67,7 +67,7 @@ async fn takes_over(server: &MySql, provider: &dyn Provider, second: &str) {
     let (current, new) = (login("one", "in use"), login(second, "the new password"));
     preflight(provider, second).await.unwrap();
     provider
-        .install(&InstallRequest { current: Some(&current), ..InstallRequest::first(&new) })
+        .install(&InstallRequest { current: Some(&current), ..InstallRequest::initial(&new) })
         .await
         .unwrap();
     let mut session = server.open(second, new.password()).await.unwrap();

@@ -2,7 +2,7 @@
 
 use futures::future::join_all;
 use harness::{Postgres, surroundings::other_postgres};
-use model::resource::permissions::Permissions;
+use model::resource::permissions::LeasePermissions;
 use provider_sdk::IssueSeverity;
 
 use super::shop::{Shop, TEMPLATE, assert_denied, may, number};
@@ -79,7 +79,7 @@ async fn tables_and_columns(shop: &Shop) {
 }
 
 async fn rows(shop: &Shop) {
-    let limited = |column: &str, value: &str| Permissions {
+    let limited = |column: &str, value: &str| LeasePermissions {
         rows: [("shop.orders".into(), [(column.into(), value.into())].into())].into(),
         ..may(&["shop.orders"], &["shop.orders"])
     };

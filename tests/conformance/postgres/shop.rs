@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use harness::Postgres;
-use model::{resource::permissions::Permissions, time::Time};
+use model::{resource::permissions::LeasePermissions, time::Time};
 use provider_sdk::{
     Fault, IssueSeverity, Login, Material, NodeSettings, PreflightIssue, Provider, TemporaryUser,
 };
@@ -56,21 +56,21 @@ impl Shop {
     }
 
     /// What keeps a login from being made.
-    pub async fn obstacles(&self, may: &Permissions) -> Vec<PreflightIssue> {
+    pub async fn obstacles(&self, may: &LeasePermissions) -> Vec<PreflightIssue> {
         let mut found = self.provider().temporary_users().check_permissions(may).await.unwrap();
         found.retain(|it| it.severity > IssueSeverity::Notice);
         found
     }
 
     /// Runs the statements that the check names, which must be enough.
-    pub async fn mend(&self, may: &Permissions) {
+    pub async fn mend(&self, may: &LeasePermissions) {
         for obstacle in self.obstacles(may).await {
             self.run(obstacle.fix.as_deref().unwrap_or_else(|| panic!("{obstacle:?}"))).await;
         }
         assert_eq!(self.obstacles(may).await, []);
     }
 
-    pub async fn install(&self, name: &str, may: &Permissions) -> Result<String, Fault> {
+    pub async fn install(&self, name: &str, may: &LeasePermissions) -> Result<String, Fault> {
         let login = Login::new(name, SecretString::from(PASSWORD));
         let (role, may) = (TEMPLATE.to_owned(), Some(may.clone()));
         let temporary = TemporaryUser { login, role, may, valid_until: Time(4_000_000_000_000) };
@@ -78,7 +78,7 @@ impl Shop {
     }
 
     /// A new login, and a session of it.
-    pub async fn lease(&self, may: &Permissions) -> (String, Client) {
+    pub async fn lease(&self, may: &LeasePermissions) -> (String, Client) {
         static NEXT: AtomicU32 = AtomicU32::new(0);
         let name = format!("revolve_bg_{}_x", NEXT.fetch_add(1, Ordering::Relaxed));
         self.install(&name, may).await.unwrap();
@@ -96,9 +96,9 @@ impl Shop {
     }
 }
 
-pub fn may(read: &[&str], write: &[&str]) -> Permissions {
+pub fn may(read: &[&str], write: &[&str]) -> LeasePermissions {
     let set = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect();
-    Permissions { read: set(read), write: set(write), ..Permissions::default() }
+    LeasePermissions { read: set(read), write: set(write), ..LeasePermissions::default() }
 }
 
 pub async fn number(session: &Client, query: &str) -> i64 {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use harness::{Postgres, eventually};
-use model::usage::{Coverage, ForwardedRequest, GateEvidence, Usage};
+use model::usage::{ForwardedRequest, GateEvidence, ObservedUsage, UsageCoverage};
 
 use super::shop::{PASSWORD, Shop, may};
 
@@ -13,7 +13,7 @@ const WITHIN: Duration = Duration::from_secs(30);
 async fn the_tables_of_a_login_are_counted_once_the_server_is_set_up_as_told() {
     let shop = Shop::open(Postgres::start().await).await;
     let usage = shop.provider().inspector().access_stats("revolve").await.unwrap();
-    assert_eq!(usage.coverage, Coverage::Unmeasured);
+    assert_eq!(usage.coverage, UsageCoverage::Unmeasured);
     assert!(
         usage.gap.contains("shared_preload_libraries") && usage.gap.contains("CREATE EXTENSION"),
         "{usage:?}"
@@ -53,7 +53,7 @@ async fn standbys_are_counted_and_lost_entries_are_noticed() {
     let usage = shop.provider().inspector().access_stats(&name).await.unwrap();
     assert_eq!(
         (usage.coverage, listed(&usage).as_str()),
-        (Coverage::Whole, "read shop.items 1, read shop.orders 2"),
+        (UsageCoverage::Whole, "read shop.items 1, read shop.orders 2"),
         "{usage:?}"
     );
     shop.standby.as_mut().unwrap().stop().await;
@@ -81,7 +81,11 @@ pub async fn tables(shop: &Shop) {
     let (usage, version) =
         (shop.provider().inspector().access_stats(&name).await.unwrap(), shop.version().await);
     assert_eq!(listed(&usage), "read shop.orders 3, write reports.daily 1");
-    assert_eq!(usage.coverage, if version < 15 { Coverage::Partial } else { Coverage::Whole }, "{usage:?}");
+    assert_eq!(
+        usage.coverage,
+        if version < 15 { UsageCoverage::Partial } else { UsageCoverage::Whole },
+        "{usage:?}"
+    );
     assert!(!format!("{usage:?}").contains("literal"));
 
     session.batch_execute("SELECT count(*) FROM orders t; SELECT count(*) FROM items t").await.unwrap();
@@ -119,7 +123,7 @@ async fn hidden_uses(shop: &Shop) {
     let usage = shop.provider().inspector().access_stats(&name).await.unwrap();
     assert_eq!(
         (usage.coverage, listed(&usage).as_str()),
-        (Coverage::Whole, "read shop.plain 1"),
+        (UsageCoverage::Whole, "read shop.plain 1"),
         "{usage:?}"
     );
 }
@@ -139,7 +143,7 @@ async fn standing_users(shop: &Shop) {
     let usage = shop.provider().inspector().access_stats("app").await.unwrap();
     assert_eq!(
         (usage.coverage, listed(&usage).as_str()),
-        (Coverage::Whole, "read shop.orders 1"),
+        (UsageCoverage::Whole, "read shop.orders 1"),
         "{usage:?}"
     );
     session.batch_execute("SET ROLE reader; TABLE shop.items").await.unwrap();
@@ -168,10 +172,10 @@ async fn lost_statements(shop: &Shop) {
     let both = "read shop.items 1, read shop.orders 1";
     let unknown = "read shop.orders 1";
     for (text, runs, gap, expected) in [
-        (Some("begin; select * from shop.items where id > $?"), 1, None, (Coverage::Whole, both)),
-        (Some("table shop.items"), 1, Some("some are not listed"), (Coverage::Partial, both)),
-        (Some("table shop.items"), 0, None, (Coverage::Partial, unknown)),
-        (None, 1, None, (Coverage::Partial, unknown)),
+        (Some("begin; select * from shop.items where id > $?"), 1, None, (UsageCoverage::Whole, both)),
+        (Some("table shop.items"), 1, Some("some are not listed"), (UsageCoverage::Partial, both)),
+        (Some("table shop.items"), 0, None, (UsageCoverage::Partial, unknown)),
+        (None, 1, None, (UsageCoverage::Partial, unknown)),
     ] {
         let requests = [(Some("table shop.orders"), 1), (text, runs)].map(|(text, runs)| ForwardedRequest {
             protocol: "postgres".into(),
@@ -197,17 +201,20 @@ async fn lost_statements(shop: &Shop) {
     ] {
         let evidence = GateEvidence { requests, gap: None };
         let usage = shop.provider().inspector().access_stats_with_gate(&name, &evidence).await.unwrap();
-        assert!(usage.coverage == Coverage::Partial && usage.gap.contains(gap), "{evidence:?}: {usage:?}");
+        assert!(
+            usage.coverage == UsageCoverage::Partial && usage.gap.contains(gap),
+            "{evidence:?}: {usage:?}"
+        );
         assert_eq!(listed(&usage), unknown);
     }
 }
 
 async fn assert_partial(shop: &Shop, login: &str, gap: &str) {
     let usage = shop.provider().inspector().access_stats(login).await.unwrap();
-    assert!(usage.coverage == Coverage::Partial && usage.gap.contains(gap), "{gap}: {usage:?}");
+    assert!(usage.coverage == UsageCoverage::Partial && usage.gap.contains(gap), "{gap}: {usage:?}");
 }
 
-fn listed(usage: &Usage) -> String {
+fn listed(usage: &ObservedUsage) -> String {
     let used =
         usage.used.iter().map(|(right, count)| format!("{} {} {count}", right.action.as_str(), right.object));
     used.collect::<Vec<_>>().join(", ")

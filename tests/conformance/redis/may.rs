@@ -2,9 +2,9 @@
 
 use harness::Redis;
 use model::{
-    resource::permissions::Permissions,
+    resource::permissions::LeasePermissions,
     time::Time,
-    usage::{Action, Coverage, Right},
+    usage::{AccessAction, AccessRight, UsageCoverage},
 };
 use provider_sdk::{IssueSeverity, Login, Provider, TemporaryUser};
 use secrecy::SecretString;
@@ -40,12 +40,12 @@ async fn a_login_has_the_keys_that_may_names_and_no_more_also_after_a_restart() 
     let all = || ["*".to_owned(), "a".to_owned()].into();
     provider
         .temporary_users()
-        .install_user(&temporary(Permissions { read: all(), write: all(), ..nightly() }))
+        .install_user(&temporary(LeasePermissions { read: all(), write: all(), ..nightly() }))
         .await
         .unwrap();
     server.restart().await;
     assert!(server.open(NAME, PASSWORD).await.unwrap().ask("INCR any").await.is_ok());
-    let standing = [Action::Read, Action::Write].map(|action| Right::new(action, "app:*"));
+    let standing = [AccessAction::Read, AccessAction::Write].map(|action| AccessRight::new(action, "app:*"));
     assert_eq!(provider.inspector().granted_rights("app").await.unwrap(), standing.into());
 }
 
@@ -57,7 +57,7 @@ async fn refusals_are_told_by_user_without_data_and_commands_by_server() {
     provider.temporary_users().install_user(&lent).await.unwrap();
     provider.verify(&lent.login).await.unwrap();
     let hidden = provider.inspector().access_stats(NAME).await.unwrap();
-    assert_eq!(hidden.coverage, Coverage::Unmeasured);
+    assert_eq!(hidden.coverage, UsageCoverage::Unmeasured);
     server.run(hidden.gap.split_once("run: ").unwrap().1).await;
 
     let mut session = server.open(NAME, PASSWORD).await.unwrap();
@@ -67,8 +67,11 @@ async fn refusals_are_told_by_user_without_data_and_commands_by_server() {
     }
     let usage = provider.inspector().access_stats(NAME).await.unwrap();
     let refused = [("command keys", 1), ("key *", 1), ("key session:*", 2)];
-    assert_eq!(usage.refused, refused.map(|(what, count)| (Right::new(Action::Other, what), count)));
-    assert!(usage.coverage == Coverage::Partial && usage.used.is_empty(), "{usage:?}");
+    assert_eq!(
+        usage.refused,
+        refused.map(|(what, count)| (AccessRight::new(AccessAction::Other, what), count))
+    );
+    assert!(usage.coverage == UsageCoverage::Partial && usage.used.is_empty(), "{usage:?}");
     assert!(usage.gap.contains("all users together (reads: 0, writes: 1)"), "{usage:?}");
     assert_eq!(provider.inspector().access_stats("app").await.unwrap().refused, []);
 }
@@ -79,7 +82,7 @@ async fn what_redis_cannot_limit_is_refused_or_told() {
     let provider = provider(&server);
     let columns = [("in:*".to_owned(), ["id".to_owned()].into())].into();
     let rules = ["a +@all".to_owned()].into();
-    for may in [Permissions { columns, ..nightly() }, Permissions { write: rules, ..nightly() }] {
+    for may in [LeasePermissions { columns, ..nightly() }, LeasePermissions { write: rules, ..nightly() }] {
         assert_eq!(
             provider.temporary_users().check_permissions(&may).await.unwrap()[0].severity,
             IssueSeverity::Refused
@@ -110,7 +113,7 @@ pub async fn holds_at_each(servers: &[&Redis]) {
     let count = u64::try_from(servers.len()).unwrap();
     assert_eq!(
         provider.inspector().access_stats(NAME).await.unwrap().refused,
-        [(Right::new(Action::Other, "key out:*"), count)]
+        [(AccessRight::new(AccessAction::Other, "key out:*"), count)]
     );
     provider.temporary_users().remove_user(NAME, "nightly").await.unwrap();
     for server in servers {
@@ -122,15 +125,15 @@ fn provider(server: &Redis) -> Box<dyn Provider> {
     connect(&examined(server, overlapping(), &App(server)))
 }
 
-fn nightly() -> Permissions {
-    Permissions {
+fn nightly() -> LeasePermissions {
+    LeasePermissions {
         read: ["in:*".to_owned(), "both:*".to_owned()].into(),
         write: ["out:*".to_owned(), "both:*".to_owned()].into(),
-        ..Permissions::default()
+        ..LeasePermissions::default()
     }
 }
 
-fn temporary(may: Permissions) -> TemporaryUser {
+fn temporary(may: LeasePermissions) -> TemporaryUser {
     let login = Login::new(NAME, SecretString::from(PASSWORD));
     TemporaryUser { login, role: "nightly".into(), may: Some(may), valid_until: Time(0) }
 }

@@ -2,7 +2,7 @@
 
 use async_trait::async_trait;
 use harness::{Redis, eventually, port, redis::Sentinel};
-use provider_conformance::{BoxError, Outage};
+use provider_conformance::{BoxError, ServerOutage};
 use provider_sdk::{InstallRequest, IssueSeverity, Probe, Requirements, RetireRequest};
 use tokio::{runtime::Handle, sync::Mutex, task::block_in_place};
 
@@ -20,7 +20,7 @@ struct Away<'a> {
 }
 
 #[async_trait(?Send)]
-impl Outage for Away<'_> {
+impl ServerOutage for Away<'_> {
     async fn begin(&self) -> Result<(), BoxError> {
         block_in_place(|| Handle::current().block_on(self.kill()));
         Ok(())
@@ -110,10 +110,10 @@ async fn a_login_ends_at_every_redis_that_answers_and_later_at_the_others() {
     examined.params.insert("endpoints", format!("127.0.0.1:{}", second.port()));
     let provider = connect(&examined);
     let [old, new, newest] = ["the_old_password", "the_new_password", "the_newest_password"].map(login);
-    provider.install(&InstallRequest::first(&old)).await.unwrap();
+    provider.install(&InstallRequest::initial(&old)).await.unwrap();
     let mut sessions =
         [first.open("app", old.password()).await.unwrap(), second.open("app", old.password()).await.unwrap()];
-    provider.install(&InstallRequest { current: Some(&old), ..InstallRequest::first(&new) }).await.unwrap();
+    provider.install(&InstallRequest { current: Some(&old), ..InstallRequest::initial(&new) }).await.unwrap();
     let ending = RetireRequest { login: &old, survivor: Some(&new) };
     provider.retire(&ending).await.unwrap();
     assert_eq!(provider.sever(&ending).await.unwrap().count, 2);
@@ -125,7 +125,7 @@ async fn a_login_ends_at_every_redis_that_answers_and_later_at_the_others() {
 
     // While one is away nothing is changed, unless nobody has a login.
     second.kill();
-    let ordinary = InstallRequest { current: Some(&new), ..InstallRequest::first(&newest) };
+    let ordinary = InstallRequest { current: Some(&new), ..InstallRequest::initial(&newest) };
     provider.install(&ordinary).await.unwrap_err();
     assert_eq!(
         connect(&examined).places().await.unwrap().iter().filter(|it| it.hindrance.is_some()).count(),
@@ -134,7 +134,7 @@ async fn a_login_ends_at_every_redis_that_answers_and_later_at_the_others() {
     let leaked = RetireRequest { login: &new, survivor: None };
     provider.retire(&leaked).await.unwrap();
     assert_eq!(provider.sever(&leaked).await.unwrap().missed.len(), 1);
-    provider.install(&InstallRequest { is_urgent: true, ..InstallRequest::first(&newest) }).await.unwrap();
+    provider.install(&InstallRequest { is_urgent: true, ..InstallRequest::initial(&newest) }).await.unwrap();
     let places = provider.verify(&newest).await.unwrap().places;
     assert!(matches!(&places[..], [(_, Probe::Live), (_, Probe::Unknown(_))]), "{places:?}");
 

@@ -13,7 +13,7 @@ use model::{
 use provider_sdk::{Fault, Login, NodeSettings, bundle::Bundle, store, store::Store};
 use secrecy::{ExposeSecret as _, SecretString};
 use serde_json::{Map, Value};
-use workers::{placement::Claims, task::StorePlacement};
+use workers::{placement::SecretOwnership, task::StorePlacement};
 
 /// What a secret holds, each key as text.
 pub type Held = BTreeMap<String, String>;
@@ -44,14 +44,14 @@ impl Opened {
         let params = params.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
         let declared =
             Declared { name: "examined".parse().unwrap(), kind: kind.into(), params, access: None };
-        assert_eq!(store::kind(kind).unwrap().check(&declared), Ok(()));
+        assert_eq!(store::find_store_kind(kind).unwrap().check(&declared), Ok(()));
         Self { declared, access: None, node: NodeSettings::default() }
     }
 
     /// With this secret to open it.
     pub fn with(self, name: &str, secret: &str) -> Self {
         let access = SecretString::from(serde_json::json!({ name: secret }).to_string());
-        assert_eq!(store::kind(&self.declared.kind).unwrap().check_access(&access), Ok(()));
+        assert_eq!(store::find_store_kind(&self.declared.kind).unwrap().check_access(&access), Ok(()));
         Self { access: Some(access), ..self }
     }
 
@@ -199,13 +199,13 @@ async fn what_others_wrote_is_seen_and_replaced_only_as_it_was_seen(place: &dyn 
     let read = async || store.read(path).await.unwrap().expect("this kind tells what it holds");
     assert!(read().await.data.is_none(), "there is no secret yet");
     store.promote(path, &bundle(2)).await.unwrap();
-    assert!(bundle(2).same_login(&read().await.data.unwrap()));
+    assert!(bundle(2).has_same_login(&read().await.data.unwrap()));
     let before = read().await;
     place.write(path, "password", "theirs").await;
     store.replace(path, &before, &bundle(2)).await.unwrap_err();
     assert_eq!(place.read(path).await["password"], "theirs", "it was read before they wrote");
     let seen = read().await;
-    assert!(!bundle(2).same_login(seen.data.as_ref().unwrap()));
+    assert!(!bundle(2).has_same_login(seen.data.as_ref().unwrap()));
     match store.replace(path, &seen, &bundle(2)).await {
         Ok(()) => assert_eq!(place.read(path).await, held(2, &[])),
         // Kubernetes leaves a key to whoever wrote it last, and programs have no such verb.
@@ -220,7 +220,8 @@ async fn what_others_wrote_is_seen_and_replaced_only_as_it_was_seen(place: &dyn 
 async fn placed(place: &dyn Place, path: &str, keys: &[(&str, &str)]) -> Box<dyn Store> {
     let Opened { declared: store, access, node } = place.store();
     let keys = keys.iter().map(|(key, holds)| ((*key).to_owned(), (*holds).to_owned())).collect();
-    let placed = StorePlacement { store, access, path: path.to_owned(), keys, claims: Claims::default() };
+    let placed =
+        StorePlacement { store, access, path: path.to_owned(), keys, claims: SecretOwnership::default() };
     workers::placement::open(&placed, &node).await.unwrap()
 }
 

@@ -2,7 +2,7 @@
 
 use async_trait::async_trait;
 use harness::{MySql, eventually};
-use provider_conformance::{BoxError, Outage};
+use provider_conformance::{BoxError, ServerOutage};
 
 use crate::mariadb::{App, SETUP, WITHIN, connect, examined, may, overlapping};
 
@@ -10,7 +10,7 @@ use crate::mariadb::{App, SETUP, WITHIN, connect, examined, may, overlapping};
 struct Away<'a>(&'a MySql);
 
 #[async_trait(?Send)]
-impl Outage for Away<'_> {
+impl ServerOutage for Away<'_> {
     async fn begin(&self) -> Result<(), BoxError> {
         // MariaDB does not change accounts and its replication position atomically: killed between the two, it stops following.
         // Replication starts again with the server.

@@ -18,9 +18,9 @@ use secrecy::{ExposeSecret, SecretString};
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
 use workers::{
-    DataKey, RealTools, Task, perform,
-    placement::Claims,
-    task::{OpenedVersion, Rotation, StorePlacement, Subject},
+    DataKey, RealTools, StepTask, perform_step,
+    placement::SecretOwnership,
+    task::{OpenedVersion, RotationContext, StepSubject, StorePlacement},
 };
 
 const WITHIN: Duration = Duration::from_secs(60);
@@ -120,7 +120,7 @@ async fn a_value_that_somebody_else_made_current_is_seen_and_replaced_with_what_
     store.replace(PATH, &before, &two).await.unwrap_err();
     assert_eq!(stage.labels().await["AWSCURRENT"], theirs, "it was read before they wrote");
     let seen = store.read(PATH).await.unwrap().unwrap();
-    assert!(!two.same_login(seen.data.as_ref().unwrap()));
+    assert!(!two.has_same_login(seen.data.as_ref().unwrap()));
     store.replace(PATH, &seen, &two).await.unwrap();
     assert_eq!(stage.current().await, (2, "password-2".to_owned()));
     let labels = stage.labels().await;
@@ -167,9 +167,9 @@ async fn a_secret_is_known_by_its_arn_too() {
     let store = stage.store().await;
     let made = stage.moto.call("create_secret", json!({ "Name": PATH, "SecretString": "{}" })).await.unwrap();
     let arn = made["ARN"].as_str().unwrap();
-    let kind = store::kind("aws-secrets-manager").unwrap();
+    let kind = store::find_store_kind("aws-secrets-manager").unwrap();
     assert_eq!(kind.check_path(arn), Ok(()));
-    assert!(kind.may_be_same(arn, PATH) && !kind.may_be_same(arn, "prod/orders"));
+    assert!(kind.may_be_same_secret(arn, PATH) && !kind.may_be_same_secret(arn, "prod/orders"));
     for bad in ["arn:aws:s3:::bucket", "arn:aws:secretsmanager:eu-west-1::secret:a", "a:b", "a b"] {
         assert!(kind.check_path(bad).is_err(), "{bad}");
     }
@@ -240,14 +240,14 @@ async fn a_rotation_stages_before_it_installs_and_flips_when_it_publishes() {
     let stage = Stage::new().await;
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let admin = Login::new("admin", SecretString::from("the-administrator"));
-    let service = provider_demo::Service::start(listener, &admin).unwrap();
+    let service = provider_demo::DemoService::start(listener, &admin).unwrap();
     let port = service.address().port().to_string();
     let mut task = stage.task(admin.material, &port);
     let mut held = Vec::new();
     for number in 1..=2 {
         let login = Login::new("app", Password::generate(&SecretPolicy::default()));
         held.push(OpenedVersion { number, login });
-        let Subject::Rotation(rotation) = &mut task.subject else { unreachable!() };
+        let StepSubject::Rotation(rotation) = &mut task.subject else { unreachable!() };
         rotation.candidate = held.last().cloned();
         rotation.current = held.len().checked_sub(2).map(|before| held[before].clone());
         done(&mut task, Step::Install).await;
@@ -278,7 +278,7 @@ impl Stage {
             params: [("region".into(), "us-east-1".into()), ("endpoint_url".into(), moto.endpoint())].into(),
             access: None,
         };
-        store::kind(&declared.kind).unwrap().check(&declared).unwrap();
+        store::find_store_kind(&declared.kind).unwrap().check(&declared).unwrap();
         Self { moto, declared }
     }
 
@@ -293,7 +293,7 @@ impl Stage {
 
     /// Another writer replaces the current value.
     async fn write_current(&self, value: &str) {
-        let before = self.store().await.read(PATH).await.unwrap().unwrap().mark;
+        let before = self.store().await.read(PATH).await.unwrap().unwrap().revision;
         // moto forgets to take the label from a version that had it by a move, so theirs is moved too.
         let put = json!({ "SecretId": PATH, "SecretString": value, "VersionStages": ["THEIRS"] });
         let made = self.moto.call("put_secret_value", put).await.unwrap();
@@ -318,15 +318,15 @@ impl Stage {
         (version, bundle["password"].as_str().unwrap().to_owned())
     }
 
-    fn task(&self, access: Material, port: &str) -> Task {
+    fn task(&self, access: Material, port: &str) -> StepTask {
         let placed = StorePlacement {
             store: self.declared.clone(),
             access: Some(self::access("testing")),
             path: PATH.into(),
             keys: BTreeMap::new(),
-            claims: Claims::default(),
+            claims: SecretOwnership::default(),
         };
-        let rotation = Rotation {
+        let rotation = RotationContext {
             credential: "orders-db".parse().unwrap(),
             strategy: Strategy::Overlapping { username: "app".into() },
             former_user: None,
@@ -341,15 +341,15 @@ impl Stage {
             last_used: None,
             is_own_login: false,
             inherited: Vec::new(),
-            recorded: Vec::new(),
+            recorded_principals: Vec::new(),
             needed_until: Time(4_000_000_000_000),
             watched_since: Time(0),
             lifetime: None,
             places: std::collections::BTreeMap::new(),
         };
-        Task {
+        StepTask {
             step: Step::Install,
-            subject: Subject::Rotation(rotation),
+            subject: StepSubject::Rotation(rotation),
             target: target(port),
             access: Some(access),
             key: Arc::new(DataKey::generate(1)),
@@ -380,8 +380,8 @@ fn labels(expected: &[(&str, &Bundle)]) -> BTreeMap<String, String> {
     expected.iter().map(|(label, bundle)| ((*label).to_owned(), value(bundle))).collect()
 }
 
-async fn done(task: &mut Task, step: Step) {
+async fn done(task: &mut StepTask, step: Step) {
     task.step = step;
-    let outcome = perform(task.clone(), Arc::new(RealTools::default()), WITHIN).await;
+    let outcome = perform_step(task.clone(), Arc::new(RealTools::default()), WITHIN).await;
     assert!(matches!(outcome, StepOutcome::Done { .. }), "{step:?}: {outcome:?}");
 }

@@ -16,7 +16,7 @@ use harness::{Child, eventually, granted};
 use nix::sys::signal::Signal;
 use secrecy::ExposeSecret as _;
 use tempfile::TempDir;
-use tls::Kind;
+use tls::AuthorityKind;
 
 use harness::stage::demo::DemoStage;
 use harness::stage::{CREDENTIAL, WITHIN, schedule, told};
@@ -203,7 +203,7 @@ async fn the_agent_renews_its_certificate_in_the_last_third() {
     let twenty_hours_ago =
         SystemTime::now().duration_since(UNIX_EPOCH).unwrap() - Duration::from_secs(20 * 3_600);
     let authorities = Authorities::of(story.stage.cluster.folder());
-    let own = authorities.issue(Kind::Client, CONSUMER, move || twenty_hours_ago);
+    let own = authorities.issue(AuthorityKind::Client, CONSUMER, move || twenty_hours_ago);
     story.write("orders.pem", &own.pem, 0o600);
     story.write("orders.key", &own.key_pem, 0o600);
     let _agent = story.agent();

@@ -11,7 +11,7 @@ use std::{
 use client::{Client, Error, ReceiptStage, SubscribeOptions, v1};
 use futures::{StreamExt as _, stream};
 use harness::{Cluster, Setup, answered, eventually, granted, stage::WITHIN};
-use provider_demo::Service;
+use provider_demo::DemoService;
 use provider_sdk::Login;
 use secrecy::SecretString;
 use tokio::{
@@ -165,7 +165,7 @@ async fn what_only_a_consumer_saw_stays_dead() {
 struct Scene {
     cluster: Cluster,
     client: Client,
-    service: Service,
+    service: DemoService,
     alice: Client,
     bob: Client,
     each: usize,
@@ -188,7 +188,7 @@ impl Scene {
     async fn begin(nodes: u64, each: usize) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let service =
-            Service::start(listener, &Login::new("admin", SecretString::from(ADMIN_PASSWORD))).unwrap();
+            DemoService::start(listener, &Login::new("admin", SecretString::from(ADMIN_PASSWORD))).unwrap();
         let limits = vec![("concurrent_steps".to_owned(), 96)];
         let cluster = Cluster::start_with(Setup { nodes, limits, ..Setup::default() }).await;
         let alice = cluster.client(cluster.token("alice", "alice", "operator").await);
@@ -219,7 +219,7 @@ impl Scene {
         };
         self.apply(vec![harness::stage::identity().into(), target.into(), consumer.into()]).await;
         let all = (0..2 * self.each).map(|number| async move {
-            self.service.honour(&Login::new(user(number), SecretString::from(password(number))));
+            self.service.add_password(&Login::new(user(number), SecretString::from(password(number))));
             let request =
                 || v1::ApplyRequest { resources: vec![credential(number).into()], ..Default::default() };
             asked("declared", async || match self.client.apply(request()).await {

@@ -12,7 +12,7 @@ use api::v1::{self, peer_client::PeerClient};
 use client::{CertificateProblem, Client, Error};
 use harness::certificates::{Authorities, connector, now, speak_plainly};
 use harness::{Cluster, Setup, eventually};
-use tls::{CertificateInfo, Kind, facts};
+use tls::{AuthorityKind, CertificateInfo, parse_certificate};
 use tonic::Code;
 use tonic::transport::Endpoint;
 
@@ -82,17 +82,20 @@ async fn the_client_port_takes_nobody_without_a_good_certificate() {
     let cluster = mutual().await;
     let (good, bad) = (Authorities::of(cluster.folder()), Authorities::false_ones());
     let (address, name) = (client_port(&cluster, 1), "node-1.client.revolve");
-    good.call(Kind::Client, address, name, &good.client("ci")).await.unwrap();
+    good.call(AuthorityKind::Client, address, name, &good.client("ci")).await.unwrap();
 
     let plain = speak_plainly(address).await;
     assert!(plain.is_empty() || plain[0] == 21, "at most an alert: {plain:?}");
     let foreign = bad.client("ci");
-    has(good.call(Kind::Client, address, name, &foreign).await, "alert");
-    let over = good.issue(Kind::Client, "ci", || now() - 2 * DAY);
-    has(good.call(Kind::Client, address, name, &over).await, "CertificateExpired");
-    has(good.call(Kind::Client, address, name, &good.node(1)).await, "alert");
-    has(good.call(Kind::Client, address, "node-2.client.revolve", &good.client("ci")).await, "certificate");
-    has(bad.call(Kind::Client, address, name, &bad.client("ci")).await, "certificate");
+    has(good.call(AuthorityKind::Client, address, name, &foreign).await, "alert");
+    let over = good.issue(AuthorityKind::Client, "ci", || now() - 2 * DAY);
+    has(good.call(AuthorityKind::Client, address, name, &over).await, "CertificateExpired");
+    has(good.call(AuthorityKind::Client, address, name, &good.node(1)).await, "alert");
+    has(
+        good.call(AuthorityKind::Client, address, "node-2.client.revolve", &good.client("ci")).await,
+        "certificate",
+    );
+    has(bad.call(AuthorityKind::Client, address, name, &bad.client("ci")).await, "certificate");
 
     let bare = Client::connect(client::Options { certificate: None, ..cluster.options_of(1) }).unwrap();
     let error = bare.get_cluster(v1::GetClusterRequest {}).await.unwrap_err();
@@ -152,8 +155,8 @@ async fn a_connection_does_not_outlive_its_certificate() {
     let cluster = mutual().await;
     let good = Authorities::of(cluster.folder());
     // Issued nearly a day ago, for a day.
-    let brief = good.issue(Kind::Client, "ci", || now() - DAY + BRIEF);
-    let authority = good.at(Kind::Client).pem().to_owned();
+    let brief = good.issue(AuthorityKind::Client, "ci", || now() - DAY + BRIEF);
+    let authority = good.at(AuthorityKind::Client).pem().to_owned();
     let options =
         cluster.options_of(1).ca(authority).certificate(brief.pem.clone(), brief.key_pem.to_string().into());
     let client = Client::connect(options).unwrap();
@@ -163,7 +166,7 @@ async fn a_connection_does_not_outlive_its_certificate() {
 
     let cut = async { while let Ok(Some(_)) = feed.message().await {} };
     tokio::time::timeout(WITHIN, cut).await.expect("the open connection is cut");
-    assert!(now() > facts(&brief.certificate).unwrap().not_after, "not before its time");
+    assert!(now() > parse_certificate(&brief.certificate).unwrap().not_after, "not before its time");
     let problem = eventually("a refusal for the certificate", WITHIN, async || {
         match client.get_cluster(v1::GetClusterRequest {}).await {
             Err(Error::Certificate { problem, .. }) => Ok(problem),
@@ -176,9 +179,11 @@ async fn a_connection_does_not_outlive_its_certificate() {
 
     // Between nodes it is the same.
     let (address, name) = (cluster.peer_address(1), "node-1.peer.revolve");
-    let over = good.issue(Kind::Peer, "node-2.peer.revolve", || now() - DAY + BRIEF_AND_SILENT);
-    tokio::time::timeout(WITHIN, good.hold(Kind::Peer, address, name, &over)).await.expect("it is cut");
-    assert!(now() > facts(&over.certificate).unwrap().not_after, "not before its time");
+    let over = good.issue(AuthorityKind::Peer, "node-2.peer.revolve", || now() - DAY + BRIEF_AND_SILENT);
+    tokio::time::timeout(WITHIN, good.hold(AuthorityKind::Peer, address, name, &over))
+        .await
+        .expect("it is cut");
+    assert!(now() > parse_certificate(&over.certificate).unwrap().not_after, "not before its time");
     write(&cluster.admin(), "goes-on").await.unwrap();
 }
 
@@ -187,15 +192,15 @@ async fn the_peer_port_takes_nobody_but_nodes_and_each_in_its_own_name() {
     let cluster = Cluster::start().await;
     let (good, bad) = (Authorities::of(cluster.folder()), Authorities::false_ones());
     let (address, name) = (cluster.peer_address(1), "node-1.peer.revolve");
-    good.call(Kind::Peer, address, name, &good.node(2)).await.unwrap();
+    good.call(AuthorityKind::Peer, address, name, &good.node(2)).await.unwrap();
 
     let plain = speak_plainly(address).await;
     assert!(plain.is_empty() || plain[0] == 21, "at most an alert: {plain:?}");
-    has(good.call(Kind::Peer, address, name, &bad.node(2)).await, "alert");
-    let over = good.issue(Kind::Peer, "node-2.peer.revolve", || now() - 2 * DAY);
-    has(good.call(Kind::Peer, address, name, &over).await, "CertificateExpired");
-    has(good.call(Kind::Peer, address, name, &good.client("node-2.peer.revolve")).await, "alert");
-    has(good.call(Kind::Peer, address, "node-2.peer.revolve", &good.node(2)).await, "certificate");
+    has(good.call(AuthorityKind::Peer, address, name, &bad.node(2)).await, "alert");
+    let over = good.issue(AuthorityKind::Peer, "node-2.peer.revolve", || now() - 2 * DAY);
+    has(good.call(AuthorityKind::Peer, address, name, &over).await, "CertificateExpired");
+    has(good.call(AuthorityKind::Peer, address, name, &good.client("node-2.peer.revolve")).await, "alert");
+    has(good.call(AuthorityKind::Peer, address, "node-2.peer.revolve", &good.node(2)).await, "certificate");
 
     // With the certificate of node 2, a vote in the name of node 3.
     let endpoint = Endpoint::from_shared(format!("http://{address}")).unwrap();
@@ -232,7 +237,7 @@ async fn a_node_that_is_revoked_is_cut_off_and_the_others_go_on() {
     let gone = cluster.ids().into_iter().find(|id| *id != leader).unwrap();
     let good = Authorities::of(cluster.folder());
     let (address, name) = (cluster.peer_address(leader), format!("node-{leader}.peer.revolve"));
-    good.call(Kind::Peer, address, &name, &good.node(gone)).await.unwrap();
+    good.call(AuthorityKind::Peer, address, &name, &good.node(gone)).await.unwrap();
 
     let party = format!("node-{gone}");
     // Refused while one of the others is not heard for a moment: without both of them there would be no majority.
@@ -244,7 +249,7 @@ async fn a_node_that_is_revoked_is_cut_off_and_the_others_go_on() {
     .await;
     // What is revoked is heeded as soon as the leader has applied it, and the answer may be another node's.
     eventually("the revoked node is refused", WITHIN, async || {
-        let answer = good.call(Kind::Peer, address, &name, &good.node(gone)).await;
+        let answer = good.call(AuthorityKind::Peer, address, &name, &good.node(gone)).await;
         if answer.as_ref().is_err_and(|told| told.contains("CertificateRevoked")) {
             Ok(())
         } else {
@@ -319,10 +324,10 @@ async fn certificates_are_renewed_under_load_and_no_write_fails() {
     let good = Authorities::of(cluster.folder());
     let shown = async |kind| {
         let (address, name) = match kind {
-            Kind::Client => (client_port(&cluster, 1), "node-1.client.revolve"),
-            Kind::Peer => (cluster.peer_address(1), "node-1.peer.revolve"),
+            AuthorityKind::Client => (client_port(&cluster, 1), "node-1.client.revolve"),
+            AuthorityKind::Peer => (cluster.peer_address(1), "node-1.peer.revolve"),
         };
-        let own = if kind == Kind::Client { good.client("ci") } else { good.node(2) };
+        let own = if kind == AuthorityKind::Client { good.client("ci") } else { good.node(2) };
         good.call(kind, address, name, &own).await.unwrap()
     };
 
@@ -334,7 +339,7 @@ async fn certificates_are_renewed_under_load_and_no_write_fails() {
             write(&client, &format!("w-{number}")).await.unwrap();
         }
     });
-    for kind in [Kind::Client, Kind::Peer] {
+    for kind in [AuthorityKind::Client, AuthorityKind::Peer] {
         let mut serials = BTreeSet::new();
         let begin = shown(kind).await.not_after;
         eventually(format!("the third certificate of {kind:?}"), WITHIN, async || {
@@ -368,18 +373,21 @@ async fn files_that_are_written_anew_are_shown_and_broken_ones_are_not() {
     let put = |issued: &tls::CertificateWithKey| {
         std::fs::write(&certificate, &issued.pem).unwrap();
         std::fs::write(&key, issued.key_pem.as_bytes()).unwrap();
-        tls::facts(&issued.certificate).unwrap().serial
+        tls::parse_certificate(&issued.certificate).unwrap().serial
     };
     let first = put(&maker.client("127.0.0.1"));
     let configuration =
         format!("[tls]\ncert_file = \"{}\"\nkey_file = \"{}\"\n", certificate.display(), key.display());
     // The certificates of clients are still those of the cluster.
-    let ca = Some(maker.at(Kind::Client).pem().to_owned());
+    let ca = Some(maker.at(AuthorityKind::Client).pem().to_owned());
     let setup = Setup { nodes: 1, mutual_tls: true, configuration, ca, ..Setup::default() };
     let cluster = Cluster::start_with(setup).await;
     let own = Authorities::of(cluster.folder()).client("ci");
     let shown = async || {
-        maker.call(Kind::Client, client_port(&cluster, 1), "127.0.0.1", &own).await.map(|facts| facts.serial)
+        maker
+            .call(AuthorityKind::Client, client_port(&cluster, 1), "127.0.0.1", &own)
+            .await
+            .map(|facts| facts.serial)
     };
     assert_eq!(shown().await.unwrap(), first);
 

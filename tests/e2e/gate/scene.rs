@@ -125,7 +125,7 @@ impl Scene {
         scene
     }
 
-    /// A gate that lets callers in. `yaml` begins with `listeners:`; write `listen: 127.0.0.1:0`, and ask [`Gate::address`].
+    /// A gate that lets callers in. `yaml` begins with `listeners:`; write `listen: 127.0.0.1:0`, and ask [`Gate::listener_address`].
     pub async fn gate(&self, yaml: &str) -> Gate {
         let mut gate = self.unstarted_gate(yaml);
         gate.start().await;

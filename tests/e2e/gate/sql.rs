@@ -4,8 +4,8 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use futures::{SinkExt, TryStreamExt};
 use gate::{
-    Statement,
-    sql::{Catalog, CatalogQuery, Reader},
+    AnalyzedStatement,
+    sql::{CatalogQuery, SqlAnalyzer, SqlCatalog},
 };
 use harness::{Postgres, eventually, postgres::connect};
 use tokio_postgres::{Client, error::SqlState, types::Type};
@@ -57,7 +57,7 @@ const PLACES: [&str; 30] = [
 #[tokio::test]
 async fn a_role_with_just_what_is_reported_may_run_the_statement() {
     let (_postgres, admin) = start().await;
-    let reader = Reader::watched();
+    let reader = SqlAnalyzer::for_tracked_connections();
     let written = include_str!("sql/statements.sql").lines().filter(|it| !it.starts_with("--"));
     let combined = PLACES.iter().flat_map(|place| QUERIES.map(|query| place.replace("{}", query)));
     for text in written.map(|it| it.replace('⏎', "\n")).chain(combined) {
@@ -76,7 +76,7 @@ async fn a_role_with_just_what_is_reported_may_run_the_statement() {
 #[tokio::test]
 async fn the_catalog_shows_what_stands_behind_a_name_whatever_the_search_path() {
     let (_postgres, admin) = start().await;
-    let reader = Reader::watched();
+    let reader = SqlAnalyzer::for_tracked_connections();
     let decoy = "CREATE TABLE shop.pg_class (); SET ROLE caller; SET search_path = shop, pg_catalog";
     admin.batch_execute(decoy).await.unwrap();
     for (text, tables) in [
@@ -101,7 +101,11 @@ async fn the_catalog_shows_what_stands_behind_a_name_whatever_the_search_path() 
 #[tokio::test]
 async fn looking_up_a_texts_own_names_gives_the_same_as_the_whole_catalog() {
     let postgres = Postgres::start().await;
-    let (admin, stale, whole) = (postgres.admin().await, Reader::watched(), Reader::watched());
+    let (admin, stale, whole) = (
+        postgres.admin().await,
+        SqlAnalyzer::for_tracked_connections(),
+        SqlAnalyzer::for_tracked_connections(),
+    );
     read(&stale, &admin, "TABLE pg_type").await;
     admin.batch_execute(include_str!("sql/schema.sql")).await.unwrap();
     for text in [
@@ -113,7 +117,7 @@ async fn looking_up_a_texts_own_names_gives_the_same_as_the_whole_catalog() {
         "TRUNCATE customers, staff CASCADE",
     ] {
         let (found, expected) = (read(&stale, &admin, text).await, read(&whole, &admin, text).await);
-        assert_eq!(Statement { id: expected.id, ..(*found).clone() }, *expected);
+        assert_eq!(AnalyzedStatement { id: expected.id, ..(*found).clone() }, *expected);
     }
 }
 
@@ -155,17 +159,17 @@ async fn start() -> (Postgres, Client) {
     (postgres, admin)
 }
 
-async fn read(reader: &Reader, client: &Client, text: &str) -> Arc<Statement> {
+async fn read(reader: &SqlAnalyzer, client: &Client, text: &str) -> Arc<AnalyzedStatement> {
     let load = |query: CatalogQuery| async move {
         let parameters: Vec<_> = query.parameters.iter().map(|it| (it as _, Type::TEXT)).collect();
         let rows = client.query_typed(query.sql, &parameters).await.unwrap();
-        Ok(Catalog::from_rows(rows.iter().map(|row| vec![row.get(0), row.get(1)]).collect()))
+        Ok(SqlCatalog::from_rows(rows.iter().map(|row| vec![row.get(0), row.get(1)]).collect()))
     };
-    reader.read(text, load).await.unwrap()
+    reader.analyze(text, load).await.unwrap()
 }
 
 /// Rights on single columns, even for a star: the columns have to be complete without it.
-fn grants(statement: &Statement) -> String {
+fn grants(statement: &AnalyzedStatement) -> String {
     let quoted = |name: &str| if name.starts_with('"') { name.to_owned() } else { format!("\"{name}\"") };
     let mut grants = String::new();
     for table in statement.tables.iter().filter(|it| !it.ends_with(".fresh")) {

@@ -10,7 +10,7 @@ use harness::{
     tinyproxy::{PASSWORD, Tinyproxy, USER},
     tls_front::TlsFront,
 };
-use provider_sdk::http::{Http, guard::Reach, proxy::Proxy};
+use provider_sdk::http::{OutboundHttpClient, guard::AddressGuard, proxy::OutboundProxy};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
@@ -24,10 +24,10 @@ async fn the_guard_holds_behind_a_proxy() {
     let password = tempfile::NamedTempFile::new().unwrap();
     fs::write(&password, PASSWORD).unwrap();
     let refusal = async |allowed: &[&str], by_name: bool, url: &str| {
-        let reach = Reach::new(allowed.iter().map(|it| it.parse().unwrap()).collect());
-        let through = Proxy::new(&format!("http://{}", proxy.address()), &[]).unwrap();
-        let through = through.with_login(USER.into(), password.path().into()).resolving_names(by_name);
-        let http = Http::guarded(reach, WITHIN).unwrap().through(through);
+        let reach = AddressGuard::new(allowed.iter().map(|it| it.parse().unwrap()).collect());
+        let through = OutboundProxy::new(&format!("http://{}", proxy.address()), &[]).unwrap();
+        let through = through.with_login(USER.into(), password.path().into()).with_name_resolution(by_name);
+        let http = OutboundHttpClient::guarded(reach, WITHIN).unwrap().with_proxy(through);
         http.send(http.request("GET".parse().unwrap(), url)).await.err().unwrap().message
     };
     for by_name in [false, true] {
@@ -151,8 +151,10 @@ async fn the_node_and_the_command_line_ask_the_issuer(site: &mut Site) {
     let (port, url) = site.front.url(&issuer.url()).await;
     let spec = json!({"issuer": url, "clientId": "revolve", "roles": {"ops": "operator"}});
     site.declare("SignIn", "corp", spec).await;
-    let (http, node) =
-        (Http::new(None, WITHIN).unwrap(), format!("http://{}", site.cluster.client_address(1)));
+    let (http, node) = (
+        OutboundHttpClient::new(None, WITHIN).unwrap(),
+        format!("http://{}", site.cluster.client_address(1)),
+    );
     http.send(http.request("GET".parse().unwrap(), &format!("{node}/ui/sign-in/corp"))).await.unwrap();
     assert_eq!(issuer.count(), 1, "the node has asked");
     site.assert_asked("127.0.0.1", port);

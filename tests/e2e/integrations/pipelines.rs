@@ -15,7 +15,7 @@ use harness::{
     stage::{GROUP, LOOPBACK, ROTATOR_PASSWORD, Setup, Stage, TARGET, WITHIN},
 };
 use jsonwebtoken::get_current_timestamp;
-use provider_sdk::http::{Http, Reply};
+use provider_sdk::http::{OutboundHttpClient, ParsedResponse};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
@@ -276,27 +276,27 @@ async fn job(cluster: &Cluster, proof: &Path, number: u32) -> std::process::Outp
     tokio::process::Command::from(command).kill_on_drop(true).output().await.unwrap()
 }
 
-fn http() -> Http {
-    Http::new(None, WITHIN).unwrap()
+fn http() -> OutboundHttpClient {
+    OutboundHttpClient::new(None, WITHIN).unwrap()
 }
 
-async fn exchange(cluster: &Cluster, proof: &str) -> Reply {
+async fn exchange(cluster: &Cluster, proof: &str) -> ParsedResponse {
     post(&http(), "http", cluster, &format!("{EXCHANGE}{proof}")).await.unwrap()
 }
 
 async fn post(
-    http: &Http,
+    http: &OutboundHttpClient,
     scheme: &str,
     cluster: &Cluster,
     form: &str,
-) -> Result<Reply, provider_sdk::Fault> {
+) -> Result<ParsedResponse, provider_sdk::Fault> {
     let url = format!("{scheme}://{}/oauth/token", cluster.client_address(1));
     let request = http.request("POST".parse().unwrap(), &url).body(form.to_owned());
     http.send(request.header("content-type", "application/x-www-form-urlencoded")).await
 }
 
 #[track_caller]
-fn assert_says(reply: &Reply, status: u16, said: &str) {
+fn assert_says(reply: &ParsedResponse, status: u16, said: &str) {
     let body = String::from_utf8_lossy(&reply.body);
     assert!(
         reply.status == status && body.contains(said),

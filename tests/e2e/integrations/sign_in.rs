@@ -17,7 +17,7 @@ use harness::{
     stage::{LOOPBACK, WITHIN},
     surroundings,
 };
-use provider_sdk::http::Http;
+use provider_sdk::http::OutboundHttpClient;
 use serde_json::{Value, json};
 use workers::openid;
 
@@ -213,7 +213,7 @@ impl Provider {
     }
 
     async fn loses_an_answer(&self) {
-        let http = Http::new(None, Duration::from_secs(30)).unwrap();
+        let http = OutboundHttpClient::new(None, Duration::from_secs(30)).unwrap();
         openid::post(&http, &format!("{}/lose-an-answer", self.issuer), &[]).await.unwrap();
     }
 }

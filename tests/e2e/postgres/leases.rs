@@ -14,7 +14,7 @@ use harness::{
     surroundings,
 };
 use jsonwebtoken::get_current_timestamp;
-use provider_sdk::http::Http;
+use provider_sdk::http::OutboundHttpClient;
 use serde_json::{Value, json};
 
 const IDENTITY: &str = "nightly-report";
@@ -59,7 +59,7 @@ async fn stage(issuer: &Issuer) -> Stage {
 
 /// Asks a node for a token of the cluster (RFC 8693).
 async fn exchange(stage: &Stage, node: u64, proof: &str) -> (u16, Value) {
-    let http = Http::new(None, WITHIN).unwrap();
+    let http = OutboundHttpClient::new(None, WITHIN).unwrap();
     let url = format!("http://{}/oauth/token", stage.cluster.client_address(node));
     let form = format!(
         "grant_type=urn:ietf:params:oauth:grant-type:token-exchange&subject_token={proof}\

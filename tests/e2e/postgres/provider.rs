@@ -26,7 +26,7 @@ use model::{
 use provider_sdk::Login;
 use secrecy::SecretString;
 use stage::{SOON, Stage, alive, certificate, class, note, perform, seen};
-use workers::task::{Grant, OpenedVersion, Rotation, Subject};
+use workers::task::{GrantContext, OpenedVersion, RotationContext, StepSubject};
 
 #[tokio::test]
 async fn two_roles_in_turn_overlap_until_the_old_one_is_retired_severed_and_proven_refused() {
@@ -39,7 +39,7 @@ async fn two_roles_in_turn_overlap_until_the_old_one_is_retired_severed_and_prov
     let new = stage.session(&second).await;
     assert!(alive(&old).await && alive(&new).await, "both live during the overlap");
 
-    let ending = Rotation {
+    let ending = RotationContext {
         candidate: Some(second.clone()),
         current: Some(first.clone()),
         retiring: vec![first.clone()],
@@ -66,7 +66,7 @@ async fn one_role_takes_a_new_password_and_sessions_of_the_old_one_end() {
     let first = stage.introduced(&run, None, 1).await;
     let old = stage.session(&first).await;
     let second = stage.introduced(&run, Some(&first), 2).await;
-    let ending = Rotation {
+    let ending = RotationContext {
         candidate: Some(second.clone()),
         current: Some(first.clone()),
         retiring: vec![first.clone()],
@@ -80,7 +80,7 @@ async fn one_role_takes_a_new_password_and_sessions_of_the_old_one_end() {
     stage.session(&second).await;
 
     // A revocation leaves nobody, and the next installation brings the role back.
-    let revoked = Rotation { retiring: vec![second.clone()], survivor: None, ..run.clone() };
+    let revoked = RotationContext { retiring: vec![second.clone()], survivor: None, ..run.clone() };
     for step in [Step::Retire, Step::Sever, Step::ProveRefused] {
         note(&stage.perform(step, &revoked).await);
     }
@@ -94,7 +94,7 @@ async fn a_lost_reply_is_unknown_and_a_probe_tells() {
     let run = stage.single();
     let first = stage.introduced(&run, None, 1).await;
     let second = stage.prepared(&run, Some(&first), 2).await;
-    let install = Rotation { candidate: Some(second), current: Some(first), ..run };
+    let install = RotationContext { candidate: Some(second), current: Some(first), ..run };
     stage.proxy.lose_reply("ALTER ROLE", Reply::Committed);
     let outcome = stage.perform(Step::Install, &install).await;
     assert!(matches!(outcome, StepOutcome::Unknown { .. }), "{outcome:?}");
@@ -109,7 +109,7 @@ async fn a_server_that_cannot_be_reached_was_asked_for_nothing() {
     let stage = Stage::new().await;
     let run = stage.single();
     let first = stage.introduced(&run, None, 1).await;
-    let install = Rotation { candidate: Some(first.clone()), retiring: vec![first], ..run };
+    let install = RotationContext { candidate: Some(first.clone()), retiring: vec![first], ..run };
     stage.proxy.refuse();
     stage.proxy.cut_all();
     for step in [Step::Install, Step::Verify, Step::Retire, Step::Sever, Step::ProveRefused] {
@@ -127,7 +127,7 @@ async fn what_the_administrator_lacks_is_named_before_anything_is_changed() {
     let stage = Stage::new().await;
     let run = stage.alternating();
     let candidate = stage.prepared(&run, None, 1).await;
-    let install = Rotation { candidate: Some(candidate), ..run };
+    let install = RotationContext { candidate: Some(candidate), ..run };
     let admin = stage.postgres.admin().await;
     for (spoil, named, repair) in [
         (
@@ -165,7 +165,7 @@ async fn what_the_administrator_lacks_is_named_before_anything_is_changed() {
     }
     note(&stage.perform(Step::Install, &install).await);
 
-    let mut wrong = stage.task(Step::Install, Subject::Rotation(install));
+    let mut wrong = stage.task(Step::Install, StepSubject::Rotation(install));
     wrong.access = Some(SecretString::from("wrong").into());
     assert_eq!(class(&perform(&wrong).await), FailureClass::WrongCredential);
 }
@@ -175,7 +175,7 @@ async fn a_server_that_does_not_look_at_passwords_proves_nothing() {
     let stage = Stage::new().await;
     let run = stage.single();
     let first = stage.introduced(&run, None, 1).await;
-    let both = Rotation { candidate: Some(first.clone()), retiring: vec![first], ..run };
+    let both = RotationContext { candidate: Some(first.clone()), retiring: vec![first], ..run };
 
     stage.rule("host all app 127.0.0.1/32 trust").await;
     for step in [Step::Install, Step::Verify] {
@@ -193,13 +193,13 @@ async fn a_server_that_does_not_look_at_passwords_proves_nothing() {
 async fn a_certificate_is_read_or_the_channel_is_bound_and_nothing_else_is_trusted() {
     let stage = Stage::new().await;
     let first = stage.introduced(&stage.single(), None, 1).await;
-    let both = Rotation { candidate: Some(first), ..stage.single() };
+    let both = RotationContext { candidate: Some(first), ..stage.single() };
     let own = stage.speak_tls("localhost").await;
     let foreign = stage.postgres.folder().join("foreign.pem");
     std::fs::write(&foreign, certificate("localhost").0).unwrap();
 
     let verified = async |host: &str, tls: &str, ca_file: Option<&Path>| {
-        let mut task = stage.task(Step::Verify, Subject::Rotation(both.clone()));
+        let mut task = stage.task(Step::Verify, StepSubject::Rotation(both.clone()));
         let mut set = |name: &str, value: &str| task.target.params.insert(name.to_owned(), value.to_owned());
         set("host", host);
         set("port", &stage.postgres.port().to_string());
@@ -229,7 +229,7 @@ async fn a_password_that_is_accepted_without_a_session_is_not_dead() {
     let stage = Stage::new().await;
     let run = stage.single();
     let first = stage.introduced(&run, None, 1).await;
-    let both = Rotation { candidate: Some(first.clone()), retiring: vec![first], ..run };
+    let both = RotationContext { candidate: Some(first.clone()), retiring: vec![first], ..run };
     let admin = stage.postgres.admin().await;
     for (spoil, repair) in [
         ("ALTER ROLE app CONNECTION LIMIT 0", "ALTER ROLE app CONNECTION LIMIT -1"),
@@ -255,7 +255,8 @@ async fn a_password_that_ends_by_itself_is_renewed_with_the_rotation() {
     for ends in ["2001-01-01", "2090-01-01"] {
         admin.batch_execute(&format!("ALTER ROLE app VALID UNTIL '{ends}'")).await.unwrap();
         let held = stage.prepared(&run, None, 1).await;
-        let run = Rotation { candidate: Some(held), needed_until: Time(2_500_000_000_000), ..run.clone() };
+        let run =
+            RotationContext { candidate: Some(held), needed_until: Time(2_500_000_000_000), ..run.clone() };
         let told = note(&stage.perform(Step::Install, &run).await).to_owned();
         assert_eq!(told.contains("valid until 2049-"), ends == "2001-01-01", "{told}");
         note(&stage.perform(Step::Verify, &run).await);
@@ -275,8 +276,8 @@ async fn a_server_that_is_set_to_md5_or_takes_plain_passwords_alone_is_given_the
     admin.batch_execute("ALTER SYSTEM SET password_encryption = 'scram-sha-256'").await.unwrap();
     stage.rule("host all app 127.0.0.1/32 scram-sha-256").await;
     let second = stage.prepared(&stage.single(), Some(&first), 2).await;
-    let run = Rotation { candidate: Some(second.clone()), current: Some(first), ..stage.single() };
-    let mut task = stage.task(Step::Install, Subject::Rotation(run));
+    let run = RotationContext { candidate: Some(second.clone()), current: Some(first), ..stage.single() };
+    let mut task = stage.task(Step::Install, StepSubject::Rotation(run));
     task.target.params.insert("password_form".to_owned(), "plain".to_owned());
     note(&perform(&task).await);
     let said = Canary::new("password", second.login.password());
@@ -292,7 +293,7 @@ async fn an_open_transaction_does_not_hold_the_end_of_a_login_off() {
     let thief = stage.session(&stolen).await;
     let (name, password) = (&stolen.login.principal, stolen.login.password());
     thief.batch_execute(&format!("BEGIN; ALTER ROLE {name} PASSWORD '{password}'")).await.unwrap();
-    let ending = Rotation { retiring: vec![stolen], ..run };
+    let ending = RotationContext { retiring: vec![stolen], ..run };
     let told = note(&stage.perform(Step::Retire, &ending).await).to_owned();
     assert!(told.contains("1 sessions that kept it locked were terminated"), "{told}");
     assert!(!alive(&thief).await);
@@ -304,7 +305,7 @@ async fn the_haste_of_a_step_does_not_pass_to_the_next() {
     let stage = Stage::new().await;
     let login = Login::new("revolve_bg_7_test", SecretString::from("of-the-temporary-user"));
     let valid_until = Time(4_000_000_000_000);
-    let grant = Grant {
+    let grant = GrantContext {
         id: GrantId(7),
         role: "orders".into(),
         may: None,
@@ -338,9 +339,9 @@ async fn a_login_is_dead_when_every_server_of_its_target_refuses_it() {
     let standby = stage.postgres.follow().await;
     let session = standby.client("app", held.login.password(), "postgres").await.unwrap();
     standby.admin().await.batch_execute("SELECT pg_wal_replay_pause()").await.unwrap();
-    let ending = Rotation { retiring: vec![held], ..run };
+    let ending = RotationContext { retiring: vec![held], ..run };
     let both = |step| {
-        let mut task = stage.task(step, Subject::Rotation(ending.clone()));
+        let mut task = stage.task(step, StepSubject::Rotation(ending.clone()));
         let place = standby.address().to_string();
         task.target.params.insert("standbys".to_owned(), place);
         task
@@ -369,7 +370,7 @@ async fn what_is_made_during_break_glass_goes_on_for_its_role_and_opens_nothing_
         )
         .await
         .unwrap();
-    let mut grant = Grant {
+    let mut grant = GrantContext {
         id: GrantId(8),
         role: "orders".into(),
         may: None,
@@ -417,7 +418,7 @@ async fn roles_that_give_too_much_away_are_not_lent() {
         admin.batch_execute(&format!("CREATE ROLE {role}")).await.unwrap();
         let name = role.split(' ').next().unwrap();
         let login = Login::new("revolve_bg_9_x", SecretString::from("x"));
-        let grant = Grant {
+        let grant = GrantContext {
             id: GrantId(9),
             role: name.into(),
             may: None,
@@ -430,7 +431,7 @@ async fn roles_that_give_too_much_away_are_not_lent() {
     }
     let mut target = stage.target.clone();
     target.break_glass_roles = vec!["revolve".into()];
-    assert!(provider_sdk::target::kind("postgres").unwrap().check(&target).is_err());
+    assert!(provider_sdk::target::find_target_kind("postgres").unwrap().check(&target).is_err());
 }
 
 #[tokio::test]
@@ -440,7 +441,7 @@ async fn a_rollback_brings_the_old_password_back_and_spares_its_sessions() {
         let first = stage.introduced(&run, None, 1).await;
         let old = stage.session(&first).await;
         let second = stage.introduced(&run, Some(&first), 2).await;
-        let back = Rotation { candidate: Some(second), current: Some(first.clone()), ..run };
+        let back = RotationContext { candidate: Some(second), current: Some(first.clone()), ..run };
         for _ in 0..2 {
             note(&stage.perform(Step::Rollback, &back).await);
             assert_eq!(seen(&stage.perform(Step::Probe, &back).await), (Liveness::Refused, Liveness::Live));
@@ -459,7 +460,7 @@ async fn a_temporary_user_ends_by_the_servers_clock_and_its_things_stay() {
         let client = stage.postgres.client(user, password, database).await.unwrap();
         client.batch_execute("GRANT CREATE ON SCHEMA public TO orders").await.unwrap();
     }
-    let mut grant = Grant {
+    let mut grant = GrantContext {
         id: GrantId(7),
         role: "orders".into(),
         may: None,
@@ -500,7 +501,7 @@ async fn a_temporary_user_ends_by_the_servers_clock_and_its_things_stay() {
         matches!(stage.grant(Step::ProveRefused, &grant).await, StepOutcome::Done { .. })
     })
     .await;
-    let other = Grant { login: Some(Login::new("app", SecretString::from("x"))), ..grant };
+    let other = GrantContext { login: Some(Login::new("app", SecretString::from("x"))), ..grant };
     assert_eq!(class(&stage.grant(Step::Remove, &other).await), FailureClass::Permanent);
     assert!(stage.postgres.roles().await.contains(&"app".to_owned()));
 }

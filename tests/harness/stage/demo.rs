@@ -7,7 +7,7 @@ use std::{
 };
 
 use client::v1;
-use provider_demo::Service;
+use provider_demo::DemoService;
 use provider_sdk::Login;
 use secrecy::SecretString;
 use tokio::{
@@ -25,7 +25,7 @@ pub const ADMIN_PASSWORD: &str = "the-administrator-of-the-demo";
 /// A cluster and a demo service.
 pub struct DemoStage {
     deployment: Deployment,
-    service: Service,
+    service: DemoService,
 }
 
 impl Deref for DemoStage {
@@ -49,7 +49,7 @@ impl DemoStage {
         setup.environment.push(("REVOLVE_LOG".into(), "info,openraft=warn".into()));
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let admin = Login::new(ADMIN, SecretString::from(ADMIN_PASSWORD));
-        let service = Service::start(listener, &admin).unwrap();
+        let service = DemoService::start(listener, &admin).unwrap();
         let cluster = Cluster::start_with(setup).await;
         Self { deployment: Deployment::new(cluster), service }
     }

@@ -13,8 +13,8 @@ use client::{Client, v1};
 use futures::{StreamExt as _, stream};
 use harness::{Cluster, Postgres, eventually, openbao::Openbao};
 use model::{resource::target::SecretPolicy, time::Time};
-use policy::{Action, Kind, Policies, PolicyEntity, PolicyRequest};
-use provider_sdk::{Password, http::Http};
+use policy::{Action, Kind, PolicyEngine, PolicyEntity, PolicyRequest};
+use provider_sdk::{Password, http::OutboundHttpClient};
 use serde_json::Value;
 
 const ADMIN: &str = "the-administrator";
@@ -141,7 +141,7 @@ async fn dynamic(postgres: &Postgres, options: &Options) -> f64 {
         GRANT readonly TO \"{{name}}\"";
     let revoke = "revocation_statements=DROP ROLE \"{{name}}\"";
     bao.run(&["write", "database/roles/readonly", "db_name=pg", create, revoke], "").await.unwrap();
-    let (http, url) = (Arc::new(Http::new(None, CALL_WITHIN).unwrap()), bao.url());
+    let (http, url) = (Arc::new(OutboundHttpClient::new(None, CALL_WITHIN).unwrap()), bao.url());
     let call = |method: &'static str, path: &'static str, body: String| {
         let (http, url) = (Arc::clone(&http), format!("{url}/v1/{path}"));
         async move {
@@ -174,15 +174,16 @@ fn decisions(count: usize) {
             (format!("night-{at}"), text)
         })
         .collect();
-    let policies = Policies::read(texts.iter().map(|(name, text)| (name.as_str(), text.as_str()))).unwrap();
+    let policies =
+        PolicyEngine::parse(texts.iter().map(|(name, text)| (name.as_str(), text.as_str()))).unwrap();
     let identity = PolicyEntity::new(Kind::Identity, "report").with("owner", format!("team-{}", count - 1));
     let question =
         PolicyRequest::new(Action::Issue, identity, PolicyEntity::new(Kind::Target, "pg"), Time(0));
     let mut times: Vec<Duration> = (0..2_000)
         .map(|_| {
             let began = Instant::now();
-            let verdict = policies.judge(&question);
-            assert!(matches!(verdict, model::access::decision::Verdict::Denied { .. }));
+            let verdict = policies.authorize(&question);
+            assert!(matches!(verdict, model::access::decision::DecisionVerdict::Denied { .. }));
             began.elapsed()
         })
         .collect();

@@ -128,7 +128,7 @@ async fn due_at_once(count: usize) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let port = listener.local_addr().unwrap().port().to_string();
     let login = Login::new("admin", SecretString::from(ADMIN));
-    let service = Arc::new(provider_demo::Service::start(listener, &login).unwrap());
+    let service = Arc::new(provider_demo::DemoService::start(listener, &login).unwrap());
     // It takes connections, and never answers.
     let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let hangs = silent.local_addr().unwrap().port().to_string();

@@ -20,8 +20,8 @@ use harness::{
     hold::{hold, lift},
 };
 use model::time::Time;
-use provider_sdk::http::{Http, guard::Reach};
-use workers::channel::webhook::{ANSWERED_WITHIN, Message, SigningKey, post};
+use provider_sdk::http::{OutboundHttpClient, guard::AddressGuard};
+use workers::channel::webhook::{REQUEST_TIMEOUT, SigningKey, WebhookMessage, post};
 
 const WITHIN: Duration = Duration::from_secs(300);
 const LOOPBACK: &str = "[webhooks]\nallow = [\"127.0.0.0/8\"]\n";
@@ -114,9 +114,9 @@ fn bare_loop(plan: &Path) -> f64 {
 /// Sends every message to every receiver, one after the other to each.
 async fn send(plan: &Path) -> Duration {
     let (secret, urls, messages): Plan = serde_json::from_str(&fs::read_to_string(plan).unwrap()).unwrap();
-    let http = Http::guarded(Reach::everywhere(), ANSWERED_WITHIN).unwrap();
-    let messages: Vec<Message> =
-        messages.into_iter().map(|(id, body)| Message { id, body, checkpoint: None }).collect();
+    let http = OutboundHttpClient::guarded(AddressGuard::allow_all(), REQUEST_TIMEOUT).unwrap();
+    let messages: Vec<WebhookMessage> =
+        messages.into_iter().map(|(id, body)| WebhookMessage { id, body, checkpoint: None }).collect();
     let messages = Arc::new(messages);
     let keys = Arc::new([SigningKey::read(&secret).unwrap()]);
     let began = Instant::now();

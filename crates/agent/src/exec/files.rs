@@ -6,67 +6,71 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use crate::{
-    value::Value,
-    write::{self, Access, SecretFileError},
-};
+use crate::secret_file;
+use crate::secret_file::FileAccess;
+use crate::secret_file::SecretFileError;
+use crate::value::CredentialValue;
 
-const PRIVATE: Access = Access { mode: 0o600, owner: None, group: None };
+const OWNER_ONLY: FileAccess = FileAccess { mode: 0o600, owner: None, group: None };
 /// The subdirectory for the URLs and templates of `--env`. No credential can have this name.
-const COMPUTED: &str = "_env";
+const COMPUTED_SUBDIR: &str = "_env";
 
 /// The directory of field files. Dropping this value deletes them.
 pub struct FieldFiles {
-    folder: PathBuf,
-    subfolders: Vec<String>,
-    was_made: bool,
+    dir: PathBuf,
+    subdirs: Vec<String>,
+    created_dir: bool,
 }
 
 impl FieldFiles {
-    pub fn make(dir: &Path, credentials: &[String]) -> Result<Self, SecretFileError> {
+    pub fn create(dir: &Path, credentials: &[String]) -> Result<Self, SecretFileError> {
         let dir_error = |error| SecretFileError::Directory { path: dir.to_owned(), error };
         let was_made = !dir.exists();
         for credential in credentials {
-            create_private(&dir.join(credential)).map_err(dir_error)?;
+            create_private_dir(&dir.join(credential)).map_err(dir_error)?;
         }
         let dir = fs::canonicalize(dir).map_err(dir_error)?;
-        Ok(Self { folder: dir, subfolders: credentials.to_vec(), was_made })
+        Ok(Self { dir: dir, subdirs: credentials.to_vec(), created_dir: was_made })
     }
 
-    pub fn path(&self, credential: &str, field: &str) -> String {
-        self.folder.join(credential).join(field).display().to_string()
+    pub fn field_path(&self, credential: &str, field: &str) -> String {
+        self.dir.join(credential).join(field).display().to_string()
     }
 
     pub fn computed_path(&self, variable: &str) -> String {
-        self.path(COMPUTED, variable)
+        self.field_path(COMPUTED_SUBDIR, variable)
     }
 
-    pub fn write(&self, value: &Value) -> Result<(), SecretFileError> {
+    pub fn write(&self, value: &CredentialValue) -> Result<(), SecretFileError> {
         for (field, text) in value.fields() {
-            write::put(Path::new(&self.path(&value.credential, field)), text, PRIVATE)?;
+            secret_file::write_if_changed(
+                Path::new(&self.field_path(&value.credential, field)),
+                text,
+                OWNER_ONLY,
+            )?;
         }
         Ok(())
     }
 
     /// Writes the file of a computed variable, or removes it if there is no text.
     pub fn write_computed(&mut self, variable: &str, text: Option<&str>) -> Result<(), SecretFileError> {
-        if self.subfolders.iter().all(|name| name != COMPUTED) {
-            let path = self.folder.join(COMPUTED);
-            create_private(&path).map_err(|error| SecretFileError::Directory { path, error })?;
-            self.subfolders.push(COMPUTED.to_owned());
+        if self.subdirs.iter().all(|name| name != COMPUTED_SUBDIR) {
+            let path = self.dir.join(COMPUTED_SUBDIR);
+            create_private_dir(&path).map_err(|error| SecretFileError::Directory { path, error })?;
+            self.subdirs.push(COMPUTED_SUBDIR.to_owned());
         }
         let path = PathBuf::from(self.computed_path(variable));
         match text {
-            Some(text) => write::put(&path, text, PRIVATE).map(drop),
-            None => write::remove(&path).map(drop),
+            Some(text) => secret_file::write_if_changed(&path, text, OWNER_ONLY).map(drop),
+            None => secret_file::remove(&path).map(drop),
         }
     }
 
     pub fn remove(&self, credential: &str) -> Result<(), SecretFileError> {
-        let dir = self.folder.join(credential);
+        let dir = self.dir.join(credential);
         let dir_error = |error| SecretFileError::Directory { path: dir.clone(), error };
         for entry in fs::read_dir(&dir).map_err(dir_error)? {
-            write::remove(&entry.map_err(dir_error)?.path())?;
+            secret_file::remove(&entry.map_err(dir_error)?.path())?;
         }
         Ok(())
     }
@@ -74,18 +78,18 @@ impl FieldFiles {
 
 impl Drop for FieldFiles {
     fn drop(&mut self) {
-        for name in &self.subfolders {
-            if let Err(error) = fs::remove_dir_all(self.folder.join(name)) {
-                tracing::error!(%error, "failed to remove the secret files in `{}`", self.folder.display());
+        for name in &self.subdirs {
+            if let Err(error) = fs::remove_dir_all(self.dir.join(name)) {
+                tracing::error!(%error, "failed to remove the secret files in `{}`", self.dir.display());
             }
         }
-        if self.was_made {
+        if self.created_dir {
             // This fails if the program has put its own files there.
-            let _ = fs::remove_dir(&self.folder);
+            let _ = fs::remove_dir(&self.dir);
         }
     }
 }
 
-fn create_private(path: &Path) -> std::io::Result<()> {
+fn create_private_dir(path: &Path) -> std::io::Result<()> {
     fs::DirBuilder::new().recursive(true).mode(0o700).create(path)
 }

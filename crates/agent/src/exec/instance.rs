@@ -15,7 +15,7 @@ pub struct InstanceName {
 }
 
 impl InstanceName {
-    pub const fn given(name: String) -> Self {
+    pub const fn explicit(name: String) -> Self {
         Self { name, _reservation: None }
     }
 

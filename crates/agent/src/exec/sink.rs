@@ -10,16 +10,19 @@ use tokio::{
 };
 
 use super::files::FieldFiles;
-use crate::{
-    AgentError,
-    child::{ChildRequest, Order},
-    config::CHECK_WITHIN,
-    error::SinkError,
-    mapping::{EnvMapping, MappingError},
-    program,
-    value::{FieldError, Value, variable},
-    value_sink::{InstalledValue, ValueSink},
-};
+use crate::AgentError;
+use crate::child::ChildAction;
+use crate::child::ChildRequest;
+use crate::config::DEFAULT_CHECK_TIMEOUT;
+use crate::error::SinkError;
+use crate::hook;
+use crate::mapping::EnvMapping;
+use crate::mapping::MappingError;
+use crate::value::CredentialValue;
+use crate::value::FieldError;
+use crate::value::env_variable_name;
+use crate::value_sink::InstalledValue;
+use crate::value_sink::ValueSink;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OnRotation {
@@ -40,11 +43,11 @@ pub struct ValueDelivery {
 
 pub struct ProgramSink {
     delivery: ValueDelivery,
-    orders: mpsc::Sender<ChildRequest>,
-    values: BTreeMap<String, Value>,
+    requests: mpsc::Sender<ChildRequest>,
+    values: BTreeMap<String, CredentialValue>,
     is_running: bool,
     /// The values that the program has received. Empty while a request to the supervisor is in flight.
-    given: BTreeMap<String, Value>,
+    delivered: BTreeMap<String, CredentialValue>,
     in_use: BTreeMap<String, u32>,
     /// When the grace period ends.
     ready_at: Option<Instant>,
@@ -54,16 +57,16 @@ impl ProgramSink {
     pub const fn new(delivery: ValueDelivery, orders: mpsc::Sender<ChildRequest>) -> Self {
         Self {
             delivery,
-            orders,
+            requests: orders,
             values: BTreeMap::new(),
             is_running: false,
-            given: BTreeMap::new(),
+            delivered: BTreeMap::new(),
             in_use: BTreeMap::new(),
             ready_at: None,
         }
     }
 
-    pub async fn give(&mut self, value: &Value) -> Result<(), SinkError> {
+    pub async fn deliver_value(&mut self, value: &CredentialValue) -> Result<(), SinkError> {
         self.in_use.remove(&value.credential);
         self.values.insert(value.credential.clone(), value.clone());
         self.write_files()?;
@@ -71,11 +74,11 @@ impl ProgramSink {
             return Ok(());
         }
         if !self.has_all_values() {
-            self.hand_over().await?;
+            self.restart_or_signal().await?;
         }
         if !self.delivery.check.is_empty() {
-            let hook_env = program::hook_env(&value.credential, &value.version.to_string());
-            let checked = program::check(&self.delivery.check, &hook_env, CHECK_WITHIN).await;
+            let hook_env = hook::hook_env(&value.credential, &value.version.to_string());
+            let checked = hook::run_check(&self.delivery.check, &hook_env, DEFAULT_CHECK_TIMEOUT).await;
             // The program's output may quote any of its credentials.
             checked.map_err(|error| self.values.values().fold(SinkError::Check(error), SinkError::redact))?;
         }
@@ -85,9 +88,9 @@ impl ProgramSink {
 
     /// Sends `action` to the supervisor and waits for it to complete. If the program exits instead, so does this
     /// process.
-    pub async fn order(&self, action: Order) -> Result<(), SinkError> {
+    pub async fn request_action(&self, action: ChildAction) -> Result<(), SinkError> {
         let (done, completed) = oneshot::channel();
-        self.orders.send((action, done)).await.map_err(|_| SinkError::ProgramExited)?;
+        self.requests.send((action, done)).await.map_err(|_| SinkError::ProgramExited)?;
         completed.await.map_err(|_| SinkError::ProgramExited)
     }
 
@@ -97,34 +100,34 @@ impl ProgramSink {
 
     /// Whether the program already runs with these values. A version may be delivered twice, or equal another one.
     fn has_all_values(&self) -> bool {
-        let is_delivered = |(name, value): (&String, &Value)| {
-            self.given.get(name).is_some_and(|delivered| delivered.is_same_as(value))
+        let is_delivered = |(name, value): (&String, &CredentialValue)| {
+            self.delivered.get(name).is_some_and(|delivered| delivered.has_same_fields(value))
         };
         self.is_running && self.values.iter().all(is_delivered)
     }
 
     /// Starts the program with the values, or signals it.
-    async fn hand_over(&mut self) -> Result<(), SinkError> {
+    async fn restart_or_signal(&mut self) -> Result<(), SinkError> {
         let action = match (self.delivery.on_rotation, self.is_running) {
-            (OnRotation::Restart, true) | (_, false) => Some(Order::Start(self.environment()?)),
-            (OnRotation::Signal(signal), true) => Some(Order::Signal(signal)),
+            (OnRotation::Restart, true) | (_, false) => Some(ChildAction::Start(self.build_environment()?)),
+            (OnRotation::Signal(signal), true) => Some(ChildAction::Signal(signal)),
             (OnRotation::Nothing, true) => None,
         };
         // Aborting the rotation cancels this future but not the request, so the restored value must be delivered again.
-        self.given.clear();
+        self.delivered.clear();
         if let Some(action) = action {
-            self.order(action).await?;
+            self.request_action(action).await?;
         }
         self.ready_at = Some(Instant::now() + self.delivery.grace);
         if std::mem::replace(&mut self.is_running, true) {
             let versions: Vec<String> = self.values.values().map(|value| format!("{value:?}")).collect();
             tracing::info!("the program now uses {}", versions.join(", "));
         }
-        self.given = self.values.clone();
+        self.delivered = self.values.clone();
         Ok(())
     }
 
-    async fn take_away(&mut self, credential: &str) -> Result<(), SinkError> {
+    async fn withdraw_value(&mut self, credential: &str) -> Result<(), SinkError> {
         if !self.values.contains_key(credential) {
             return Ok(());
         }
@@ -132,7 +135,7 @@ impl ProgramSink {
             files.remove(credential)?;
         }
         self.write_computed_files(Some(credential))?;
-        self.given.remove(credential);
+        self.delivered.remove(credential);
         self.in_use.remove(credential);
         match self.delivery.on_rotation {
             OnRotation::Restart => {
@@ -140,10 +143,10 @@ impl ProgramSink {
                     credential,
                     "the value was revoked; stopping the program until a new one is available"
                 );
-                self.order(Order::Stop).await?;
+                self.request_action(ChildAction::Stop).await?;
                 self.is_running = false;
             }
-            OnRotation::Signal(signal) => self.order(Order::Signal(signal)).await?,
+            OnRotation::Signal(signal) => self.request_action(ChildAction::Signal(signal)).await?,
             OnRotation::Nothing => {}
         }
         self.values.remove(credential);
@@ -160,7 +163,7 @@ impl ProgramSink {
     /// Writes the URLs and templates of `--env`, and removes those that need a missing or `revoked` credential.
     fn write_computed_files(&mut self, revoked: Option<&str>) -> Result<(), SinkError> {
         let lookup = |name: &str| {
-            let (value, field) = self.find(name)?;
+            let (value, field) = self.resolve_field(name)?;
             if revoked == Some(value.credential.as_str()) {
                 Err(FieldError::Revoked { credential: value.credential.clone() })
             } else {
@@ -178,22 +181,22 @@ impl ProgramSink {
     }
 
     /// Returns the program's variables, which hold either the fields or the paths of their files.
-    fn environment(&self) -> Result<Vec<(String, SecretString)>, MappingError> {
+    fn build_environment(&self) -> Result<Vec<(String, SecretString)>, MappingError> {
         let mut variables = Vec::new();
         for value in self.values.values() {
             for (field, text) in value.fields() {
-                let name = variable(&value.credential, field);
+                let name = env_variable_name(&value.credential, field);
                 variables.push(match &self.delivery.files {
-                    Some(files) => (name + "_FILE", files.path(&value.credential, field).into()),
+                    Some(files) => (name + "_FILE", files.field_path(&value.credential, field).into()),
                     None => (name, text.into()),
                 });
             }
         }
         for mapping in &self.delivery.mappings {
-            let text =
-                mapping.resolve(|name| self.find(name).and_then(|(value, field)| value.lookup(field)))?;
+            let text = mapping
+                .resolve(|name| self.resolve_field(name).and_then(|(value, field)| value.lookup(field)))?;
             let file = self.delivery.files.as_ref().map(|files| match self.plain_field(mapping) {
-                Some((value, field)) => files.path(&value.credential, field),
+                Some((value, field)) => files.field_path(&value.credential, field),
                 None => files.computed_path(&mapping.variable),
             });
             variables.push((mapping.variable.clone(), file.map_or(text, Into::into)));
@@ -202,15 +205,16 @@ impl ProgramSink {
     }
 
     /// Returns the value and field that a mapping refers to, or `None` if the mapping is computed.
-    fn plain_field<'a>(&'a self, mapping: &'a EnvMapping) -> Option<(&'a Value, &'a str)> {
-        self.find(&mapping.source).ok().filter(|(value, field)| value.field(field).is_ok())
+    fn plain_field<'a>(&'a self, mapping: &'a EnvMapping) -> Option<(&'a CredentialValue, &'a str)> {
+        self.resolve_field(&mapping.source).ok().filter(|(value, field)| value.field(field).is_ok())
     }
 
     /// Resolves `password` or `orders-db.password` to a value and a field name.
-    fn find<'a>(&'a self, field: &'a str) -> Result<(&'a Value, &'a str), FieldError> {
+    fn resolve_field<'a>(&'a self, field: &'a str) -> Result<(&'a CredentialValue, &'a str), FieldError> {
         let credentials = &self.delivery.credentials;
-        let qualified =
-            |value: &'a Value| Some((value, field.strip_prefix(&value.credential)?.strip_prefix('.')?));
+        let qualified = |value: &'a CredentialValue| {
+            Some((value, field.strip_prefix(&value.credential)?.strip_prefix('.')?))
+        };
         let unqualified =
             || self.values.values().next().filter(|_| credentials.len() == 1).map(|value| (value, field));
         // Search in reverse, so that `db.eu` matches before `db`.
@@ -225,7 +229,7 @@ impl ValueSink for ProgramSink {
         self.delivery.credentials.clone()
     }
 
-    fn held(&self, credential: &str) -> Option<InstalledValue> {
+    fn installed(&self, credential: &str) -> Option<InstalledValue> {
         let version = self.values.get(credential)?.version;
         Some(InstalledValue { version, is_in_use: self.in_use.get(credential) == Some(&version) })
     }
@@ -238,33 +242,33 @@ impl ValueSink for ProgramSink {
         self.is_running
     }
 
-    async fn stage(&mut self, values: &[&Value]) -> Result<(), AgentError> {
+    async fn stage(&mut self, values: &[&CredentialValue]) -> Result<(), AgentError> {
         self.values.extend(values.iter().map(|value| (value.credential.clone(), (*value).clone())));
         if self.is_complete() && !self.is_running {
-            self.environment().map_err(AgentError::Mapping)?;
+            self.build_environment().map_err(AgentError::Mapping)?;
             self.write_files()?;
         }
         Ok(())
     }
 
-    async fn take(&mut self, value: &Value) -> Result<(), SinkError> {
-        self.give(value).await
+    async fn install(&mut self, value: &CredentialValue) -> Result<(), SinkError> {
+        self.deliver_value(value).await
     }
 
-    async fn lose(&mut self, credential: &str) -> Result<(), SinkError> {
-        self.take_away(credential).await
+    async fn withdraw(&mut self, credential: &str) -> Result<(), SinkError> {
+        self.withdraw_value(credential).await
     }
 
-    fn interrupts(&self, _: &str) -> bool {
+    fn is_disruptive(&self, _: &str) -> bool {
         self.is_running && self.delivery.on_rotation == OnRotation::Restart
     }
 
-    fn grace(&self, _: &str) -> Duration {
+    fn remaining_grace(&self, _: &str) -> Duration {
         let ready_at = self.ready_at.filter(|_| self.delivery.check.is_empty());
         ready_at.map_or(Duration::ZERO, |at| at.saturating_duration_since(Instant::now()))
     }
 
-    fn note_place(&mut self, _: u64, _: u64) {}
+    fn record_cursor(&mut self, _: u64, _: u64) {}
 }
 
 #[cfg(test)]
@@ -273,7 +277,7 @@ mod tests {
     use tokio::task::JoinHandle;
 
     use super::*;
-    use crate::{config::GRACE, value::tests::version};
+    use crate::{config::DEFAULT_GRACE, value::tests::version};
 
     /// Returns a sink, and a task that yields the `URL` variable of each start once the sink is dropped.
     fn start(files: Option<FieldFiles>) -> (ProgramSink, JoinHandle<Vec<String>>) {
@@ -284,12 +288,12 @@ mod tests {
             files,
             mappings: vec!["URL={{url}}/shop".parse().unwrap()],
             check: Vec::new(),
-            grace: GRACE,
+            grace: DEFAULT_GRACE,
         };
         let program = tokio::spawn(async move {
             let mut urls = Vec::new();
             while let Some((action, done)) = requests.recv().await {
-                if let Order::Start(variables) = action {
+                if let ChildAction::Start(variables) = action {
                     urls.push(variables.last().unwrap().1.expose_secret().to_owned());
                 }
                 // The sink may have been cancelled.
@@ -309,10 +313,13 @@ mod tests {
         let (mut sink, program) = start(None);
         // After a restore, a version number may be reused with another password.
         for (number, password) in [(1, "one"), (1, "one"), (2, "one"), (2, "two")] {
-            sink.take(&version(number, password)).await.unwrap();
-            assert_eq!(sink.held("orders-db"), Some(InstalledValue { version: number, is_in_use: true }));
+            sink.install(&version(number, password)).await.unwrap();
+            assert_eq!(
+                sink.installed("orders-db"),
+                Some(InstalledValue { version: number, is_in_use: true })
+            );
         }
-        assert!(!sink.grace("orders-db").is_zero());
+        assert!(!sink.remaining_grace("orders-db").is_zero());
         drop(sink);
         assert_eq!(program.await.unwrap(), ["one", "two"].map(url));
     }
@@ -320,9 +327,9 @@ mod tests {
     #[tokio::test]
     async fn an_abort_during_the_restart_brings_the_old_value_back() {
         let (mut sink, program) = start(None);
-        sink.take(&version(1, "one")).await.unwrap();
-        assert!(sink.take(&version(2, "two")).now_or_never().is_none());
-        sink.take(&version(1, "one")).await.unwrap();
+        sink.install(&version(1, "one")).await.unwrap();
+        assert!(sink.install(&version(2, "two")).now_or_never().is_none());
+        sink.install(&version(1, "one")).await.unwrap();
         drop(sink);
         assert_eq!(program.await.unwrap(), ["one", "two", "one"].map(url));
     }
@@ -330,12 +337,12 @@ mod tests {
     #[tokio::test]
     async fn revocation_removes_template_files() {
         let dir = tempfile::tempdir().unwrap();
-        let files = FieldFiles::make(dir.path(), &["orders-db".into()]).unwrap();
+        let files = FieldFiles::create(dir.path(), &["orders-db".into()]).unwrap();
         let path = files.computed_path("URL");
         let (mut sink, program) = start(Some(files));
-        sink.take(&version(1, "one")).await.unwrap();
+        sink.install(&version(1, "one")).await.unwrap();
         assert_eq!(std::fs::read_to_string(&path).unwrap(), url("one"));
-        sink.lose("orders-db").await.unwrap();
+        sink.withdraw("orders-db").await.unwrap();
         assert!(!std::fs::exists(&path).unwrap());
         drop(sink);
         assert_eq!(program.await.unwrap(), [path]);

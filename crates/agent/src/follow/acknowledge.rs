@@ -6,7 +6,7 @@ use std::time::Duration;
 use client::{Client, Error, ReceiptStage, SubscribeOptions};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{Follower, ValueSink};
+use super::{FeedFollower, ValueSink};
 use crate::{
     AgentError,
     limits::{ACK_RANGES, TEXT_BYTES},
@@ -14,52 +14,52 @@ use crate::{
 };
 
 /// A crash within this time after the acknowledgement is still blamed on the new version.
-const PROBATION: Duration = Duration::from_secs(60);
+const CRASH_BLAME_WINDOW: Duration = Duration::from_secs(60);
 /// How long to wait for the cluster when exiting. Failure reports wait long enough to outlast an election.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(3);
 const FAILURE_TIMEOUT: Duration = Duration::from_secs(10);
-const FAILURE_RETRY: Duration = Duration::from_millis(250);
+const FAILURE_RETRY_DELAY: Duration = Duration::from_millis(250);
 
 /// The event that made a version the current one.
-pub(super) struct Announcement {
+pub(super) struct VersionAnnouncement {
     pub version: u32,
     /// The event's revision, or the range that a snapshot has replaced.
     pub revisions: (u64, u64),
     pub acknowledged_at: Option<Instant>,
 }
 
-impl Announcement {
+impl VersionAnnouncement {
     pub(super) const fn new(version: u32, revisions: (u64, u64)) -> Self {
         Self { version, revisions, acknowledged_at: None }
     }
 }
 
-impl<H: ValueSink> Follower<H> {
+impl<H: ValueSink> FeedFollower<H> {
     /// Reports a clean shutdown, after `run` was dropped. An instance that has reported a failure stays registered,
     /// so that the rollout remains halted.
-    pub async fn leave(&self, connect: impl Fn() -> Result<Client, AgentError>) {
+    pub async fn report_shutdown(&self, connect: impl Fn() -> Result<Client, AgentError>) {
         let has_failed =
             |pending: &PendingWork| pending.acknowledged_failure.is_some() && !pending.revisions.is_empty();
-        let is_counted = self.identity.acknowledges && self.has_watched && !self.identity.instance.is_empty();
+        let is_counted = self.options.acknowledges && self.has_watched && !self.options.instance.is_empty();
         if !is_counted || self.credentials.values().any(has_failed) {
             return;
         }
-        let request = async { Ok(connect()?.leave_as(&self.identity.instance).await?) };
+        let request = async { Ok(connect()?.leave_as(&self.options.instance).await?) };
         send_before_exit("the shutdown", LEAVE_TIMEOUT, request).await;
     }
 
     /// Reports that the application crashed, if it recently switched to a new version. This halts the rollout.
     pub async fn report_crash(&self, connect: impl Fn() -> Result<Client, AgentError>, detail: &str) {
         let suspects = self.announcements.iter().filter(|(name, announcement)| {
-            self.holder.held(name).is_some_and(|installed| installed.version == announcement.version)
-                && announcement.acknowledged_at.is_none_or(|at| at.elapsed() < PROBATION)
+            self.sink.installed(name).is_some_and(|installed| installed.version == announcement.version)
+                && announcement.acknowledged_at.is_none_or(|at| at.elapsed() < CRASH_BLAME_WINDOW)
         });
         let request = async {
             let client = connect()?;
-            for (name, Announcement { version, revisions, .. }) in suspects {
+            for (name, VersionAnnouncement { version, revisions, .. }) in suspects {
                 let detail = format!("with version {version} of `{name}`, {detail}");
                 while !self.acknowledge(&client, ReceiptStage::Failed, &[*revisions], &detail).await? {
-                    sleep(FAILURE_RETRY).await;
+                    sleep(FAILURE_RETRY_DELAY).await;
                 }
             }
             Ok(())
@@ -70,7 +70,7 @@ impl<H: ValueSink> Follower<H> {
     /// Fails before the application starts if the token cannot acknowledge. A successful watch does not prove that it
     /// can, because an admin's token may watch any consumer's feed.
     pub(super) async fn check_token(&self, client: &Client) -> Result<(), Error> {
-        if self.identity.consumer.is_none() || self.has_watched {
+        if self.options.consumer.is_none() || self.has_watched {
             return Ok(());
         }
         match client.subscribe(SubscribeOptions::default()).checkpoint().await {
@@ -88,13 +88,13 @@ impl<H: ValueSink> Follower<H> {
         revisions: &[(u64, u64)],
         detail: &str,
     ) -> Result<bool, AgentError> {
-        if !self.identity.acknowledges {
+        if !self.options.acknowledges {
             return Ok(true);
         }
-        let detail = printable(detail);
+        let detail = sanitize_detail(detail);
         for ranges in revisions.chunks(ACK_RANGES) {
             let ranges = ranges.iter().map(|(first, last)| *first..=*last);
-            match client.acknowledge_as(&self.identity.instance, stage, ranges, &detail).await {
+            match client.acknowledge_as(&self.options.instance, stage, ranges, &detail).await {
                 Ok(_) => {}
                 Err(error) if error.is_transient() => {
                     tracing::warn!(%error, "failed to send the acknowledgement; will retry");
@@ -115,10 +115,10 @@ impl<H: ValueSink> Follower<H> {
     }
 
     /// How long to delay the acknowledgement, which may retire the old login. Zero if that login is already revoked.
-    pub(super) fn grace(&self, name: &str, pending: &PendingWork) -> Duration {
-        let needs_acknowledgement = !pending.revisions.is_empty() || self.skipped.is_some();
-        if self.identity.acknowledges && needs_acknowledgement && !pending.has_ended_behind() {
-            self.holder.grace(name)
+    pub(super) fn acknowledgement_delay(&self, name: &str, pending: &PendingWork) -> Duration {
+        let needs_acknowledgement = !pending.revisions.is_empty() || self.snapshot_range.is_some();
+        if self.options.acknowledges && needs_acknowledgement && !pending.is_previous_invalid() {
+            self.sink.remaining_grace(name)
         } else {
             Duration::ZERO
         }
@@ -138,7 +138,7 @@ async fn send_before_exit(
 }
 
 /// The cluster refuses a detail that is too long or has control characters, such as the colours in a hook's output.
-fn printable(detail: &str) -> String {
+fn sanitize_detail(detail: &str) -> String {
     let mut text = detail.replace(char::is_control, " ");
     while text.len() > TEXT_BYTES {
         text.pop();
@@ -152,7 +152,7 @@ mod tests {
 
     #[test]
     fn a_detail_is_cleaned_so_that_the_cluster_accepts_it() {
-        assert_eq!(printable("\u{1b}[31mrefused\r"), " [31mrefused ");
-        assert_eq!(printable(&"é".repeat(TEXT_BYTES)).len(), TEXT_BYTES);
+        assert_eq!(sanitize_detail("\u{1b}[31mrefused\r"), " [31mrefused ");
+        assert_eq!(sanitize_detail(&"é".repeat(TEXT_BYTES)).len(), TEXT_BYTES);
     }
 }

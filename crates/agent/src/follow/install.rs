@@ -4,26 +4,26 @@ use std::{collections::BTreeMap, time::Duration};
 
 use client::{Client, Error};
 
-use super::{Follower, Identity, ValueSink};
+use super::{FeedFollower, FollowerOptions, ValueSink};
 use crate::{
     AgentError,
-    fetch::{FetchResult, fetch},
+    fetch::{FetchResult, fetch_value},
     pending::PendingWork,
 };
 
 /// How long a revoked value may stay installed while its replacement is fetched.
-const GONE_WITHIN: Duration = Duration::from_secs(2);
+const REVOKED_FETCH_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(super) enum InstallOutcome {
     InUse,
     Failed(String),
     /// Needs another event from the cluster.
-    Waits,
+    RetryLater,
     /// Other instances switch first.
-    NotItsTurn,
+    WaitingForTurn,
 }
 
-impl<H: ValueSink> Follower<H> {
+impl<H: ValueSink> FeedFollower<H> {
     /// Fetches and stages all missing values, so that no credential is acknowledged and no check runs before the
     /// application can start. Returns the fetch results by credential.
     pub(super) async fn stage_missing(
@@ -32,36 +32,40 @@ impl<H: ValueSink> Follower<H> {
         work: &mut [(String, PendingWork)],
     ) -> Result<BTreeMap<String, FetchResult>, AgentError> {
         let mut fetched = BTreeMap::new();
-        for (name, pending) in work.iter_mut().filter(|(name, _)| self.holder.is_missing(name)) {
-            let result = self.fetch(client, name, pending, Duration::MAX).await?;
+        for (name, pending) in work.iter_mut().filter(|(name, _)| self.sink.is_missing(name)) {
+            let result = self.fetch_or_reuse(client, name, pending, Duration::MAX).await?;
             if let FetchResult::Value(value) = &result {
-                pending.note_switch(self.holder.held(name).map(|installed| installed.version), value.version);
+                pending.record_switch(
+                    self.sink.installed(name).map(|installed| installed.version),
+                    value.version,
+                );
             }
             fetched.insert(name.clone(), result);
         }
         let values = fetched.values().filter_map(|result| match result {
             FetchResult::Value(value) => Some(value),
-            FetchResult::None | FetchResult::Away(_) => None,
+            FetchResult::NoValidVersion | FetchResult::Failed(_) => None,
         });
-        self.holder.stage(&values.collect::<Vec<_>>()).await?;
+        self.sink.stage(&values.collect::<Vec<_>>()).await?;
         Ok(fetched)
     }
 
     /// Installs the newest valid version, or withdraws the value if there is none.
-    pub(super) async fn bring_up(
+    pub(super) async fn install_newest(
         &mut self,
         client: &Client,
         name: &str,
         pending: &mut PendingWork,
         fetched: Option<FetchResult>,
     ) -> Result<InstallOutcome, AgentError> {
-        let installed = self.holder.held(name);
-        let is_revoked = installed.is_some_and(|installed| pending.gone.contains(&installed.version));
+        let installed = self.sink.installed(name);
+        let is_revoked =
+            installed.is_some_and(|installed| pending.invalid_versions.contains(&installed.version));
         let is_behind =
             installed.zip(pending.current).is_some_and(|(installed, current)| installed.version != current);
         // An application that is already failing loses nothing by restarting, so it needs no turn.
         let is_working = installed.is_some_and(|installed| installed.is_in_use) && !is_revoked;
-        if is_working && !is_behind && !pending.is_unsure {
+        if is_working && !is_behind && !pending.needs_refetch {
             return Ok(InstallOutcome::InUse);
         }
         // Fetch only after getting the turn. An abort also ends the wait, possibly before its events arrive.
@@ -75,78 +79,85 @@ impl<H: ValueSink> Follower<H> {
         let fetched = match fetched {
             Some(fetched) => fetched,
             None => {
-                self.fetch(client, name, pending, if is_revoked { GONE_WITHIN } else { Duration::MAX })
-                    .await?
+                self.fetch_or_reuse(
+                    client,
+                    name,
+                    pending,
+                    if is_revoked { REVOKED_FETCH_TIMEOUT } else { Duration::MAX },
+                )
+                .await?
             }
         };
         match fetched {
             FetchResult::Value(value) => {
-                pending.note_switch(installed.map(|installed| installed.version), value.version);
-                match self.holder.take(&value).await {
+                pending.record_switch(installed.map(|installed| installed.version), value.version);
+                match self.sink.install(&value).await {
                     Ok(()) => Ok(InstallOutcome::InUse),
                     Err(error) => {
-                        let detail = value.hide_in(&error.to_string());
-                        pending.value = Some(value);
+                        let detail = value.redact(&error.to_string());
+                        pending.failed_value = Some(value);
                         Ok(InstallOutcome::Failed(detail))
                     }
                 }
             }
-            FetchResult::None => {
+            FetchResult::NoValidVersion => {
                 tracing::warn!(credential = name, "the cluster has no newer valid value; waiting for one");
                 if installed.is_some() && !is_revoked {
-                    return Ok(InstallOutcome::Waits);
+                    return Ok(InstallOutcome::RetryLater);
                 }
-                Ok(self.holder.lose(name).await.map_or_else(
+                Ok(self.sink.withdraw(name).await.map_or_else(
                     |error| InstallOutcome::Failed(error.to_string()),
                     |()| InstallOutcome::InUse,
                 ))
             }
-            FetchResult::Away(error) => {
-                if is_revoked && let Err(cause) = self.holder.lose(name).await {
+            FetchResult::Failed(error) => {
+                if is_revoked && let Err(cause) = self.sink.withdraw(name).await {
                     tracing::error!(credential = name, "failed to withdraw the revoked value: {cause}");
                 }
                 if needs_new_client(&error) {
                     return Err(error.into());
                 }
                 tracing::warn!(credential = name, %error, "failed to fetch the newest value; will retry");
-                Ok(InstallOutcome::Waits)
+                Ok(InstallOutcome::RetryLater)
             }
         }
     }
 
     /// Returns the value whose installation failed, if any, or else fetches the newest. Fails on a permanent error
     /// while no application is running yet.
-    async fn fetch(
+    async fn fetch_or_reuse(
         &self,
         client: &Client,
         name: &str,
         pending: &mut PendingWork,
         limit: Duration,
     ) -> Result<FetchResult, Error> {
-        if let Some(value) = pending.value.take() {
+        if let Some(value) = pending.failed_value.take() {
             return Ok(FetchResult::Value(value));
         }
-        match fetch(client, name, limit).await {
-            FetchResult::Away(error) if !error.is_transient() && !self.holder.is_serving() => Err(error),
-            fetched @ (FetchResult::Value(_) | FetchResult::None | FetchResult::Away(_)) => Ok(fetched),
+        match fetch_value(client, name, limit).await {
+            FetchResult::Failed(error) if !error.is_transient() && !self.sink.is_serving() => Err(error),
+            fetched @ (FetchResult::Value(_) | FetchResult::NoValidVersion | FetchResult::Failed(_)) => {
+                Ok(fetched)
+            }
         }
     }
 
     /// Returns `None` when this instance may restart. While the old login works, that requires the cluster's
     /// permission, so an error never counts as a turn.
     async fn wait_for_turn(&self, client: &Client, name: &str) -> Result<Option<InstallOutcome>, Error> {
-        let Identity { acknowledges, instance, .. } = &self.identity;
-        let takes_turns = *acknowledges && !instance.is_empty() && self.holder.interrupts(name);
+        let FollowerOptions { acknowledges, instance, .. } = &self.options;
+        let takes_turns = *acknowledges && !instance.is_empty() && self.sink.is_disruptive(name);
         let Some(announcement) = self.announcements.get(name).filter(|_| takes_turns) else {
             return Ok(None);
         };
         match client.take_turn(instance, announcement.revisions.1).await {
-            Ok(may_switch) => Ok((!may_switch).then_some(InstallOutcome::NotItsTurn)),
-            Err(error) if error.is_transient() => Ok(Some(InstallOutcome::NotItsTurn)),
+            Ok(may_switch) => Ok((!may_switch).then_some(InstallOutcome::WaitingForTurn)),
+            Err(error) if error.is_transient() => Ok(Some(InstallOutcome::WaitingForTurn)),
             Err(error) if needs_new_client(&error) => Err(error),
             Err(error) => {
                 tracing::warn!(credential = name, %error, "failed to get a turn; keeping the current value");
-                Ok(Some(InstallOutcome::Waits))
+                Ok(Some(InstallOutcome::RetryLater))
             }
         }
     }

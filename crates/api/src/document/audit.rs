@@ -1,6 +1,6 @@
 //! Records of the audit log.
 
-use model::{audit, command::who};
+use model::{audit, command::split_actor};
 
 use super::{Hex, Timestamp, field::document};
 use crate::v1;
@@ -37,7 +37,7 @@ document! {
 
 impl From<&audit::AuditRecord> for v1::AuditRecord {
     fn from(row: &audit::AuditRecord) -> Self {
-        let (actor, token) = who(&row.actor);
+        let (actor, token) = split_actor(&row.actor);
         Self {
             sequence: row.sequence,
             at_ms: row.at.0,

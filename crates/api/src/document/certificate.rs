@@ -1,7 +1,7 @@
 //! Documents of certificates. They never contain private keys.
 
 use model::{
-    access::certificate::{self, RevokedAs, RevokedNode},
+    access::certificate::{self, RevocationDetails, RevokedNode},
     feed::event::ReasonCode,
 };
 use schemars::JsonSchema;
@@ -63,19 +63,19 @@ impl From<&certificate::Certificate> for v1::Certificate {
             name: row.name.as_ref().map(ToString::to_string).unwrap_or_default(),
             recorded_ms: row.recorded.0,
             expires_ms: or_zero(row.expires),
-            ..revoked(row.revoked.as_ref())
+            ..revocation_fields(row.revoked.as_ref())
         }
     }
 }
 
 impl From<&RevokedNode> for v1::Certificate {
     fn from(row: &RevokedNode) -> Self {
-        Self { node: row.node.0, name: row.node.to_string(), ..revoked(Some(&row.revoked)) }
+        Self { node: row.node.0, name: row.node.to_string(), ..revocation_fields(Some(&row.revoked)) }
     }
 }
 
-fn revoked(revoked: Option<&RevokedAs>) -> v1::Certificate {
-    let Some(RevokedAs { at, code, reason }) = revoked else { return v1::Certificate::default() };
+fn revocation_fields(revoked: Option<&RevocationDetails>) -> v1::Certificate {
+    let Some(RevocationDetails { at, code, reason }) = revoked else { return v1::Certificate::default() };
     v1::Certificate {
         revoked_ms: at.0,
         reason_code: code.as_str().to_owned(),

@@ -16,11 +16,11 @@ document! {
         kind: &'static str = (kind),
         name: String,
         #[schemars(extend("enum" = names!(ChangeAction)))]
-        action: &'static str = (action),
+        action: &'static str = (action_name),
         /// Whether a secret was declared too
         secret_changed: bool,
-        before: Option<Resource> = (|wire: &v1::ResourceChange| declared(wire.before.as_ref())),
-        after: Option<Resource> = (|wire: &v1::ResourceChange| declared(wire.after.as_ref())),
+        before: Option<Resource> = (|wire: &v1::ResourceChange| without_status(wire.before.as_ref())),
+        after: Option<Resource> = (|wire: &v1::ResourceChange| without_status(wire.after.as_ref())),
         /// When a schedule fires next
         next: Vec<Fire>,
         /// Results of checking the target, and their consequences
@@ -47,7 +47,7 @@ string_enum! {
     }
 }
 
-fn action(wire: &v1::ResourceChange) -> &'static str {
+fn action_name(wire: &v1::ResourceChange) -> &'static str {
     match wire.action() {
         v1::ChangeAction::Created => ChangeAction::Created.as_str(),
         v1::ChangeAction::Changed => ChangeAction::Changed.as_str(),
@@ -56,7 +56,7 @@ fn action(wire: &v1::ResourceChange) -> &'static str {
     }
 }
 
-fn declared(wire: Option<&v1::Resource>) -> Option<Resource> {
+fn without_status(wire: Option<&v1::Resource>) -> Option<Resource> {
     wire.and_then(Resource::of).map(|resource| Resource { status: None, ..resource })
 }
 

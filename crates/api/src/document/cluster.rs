@@ -7,7 +7,7 @@ use super::{Timestamp, field::document};
 use crate::v1;
 
 /// The highest level that `featureLevel` reports.
-const RELEASED_LEVEL: u32 = 2;
+const MAX_LEGACY_FEATURE_LEVEL: u32 = 2;
 
 /// A file of a debug bundle
 #[derive(Debug, Serialize, JsonSchema)]
@@ -32,7 +32,7 @@ document! {
         /// The cluster's feature level
         level: u32 = feature_level,
         /// Capped at 2, because scripts wait for exactly that value
-        feature_level: u32 = (|cluster: &v1::GetClusterResponse| cluster.feature_level.min(RELEASED_LEVEL)),
+        feature_level: u32 = (|cluster: &v1::GetClusterResponse| cluster.feature_level.min(MAX_LEGACY_FEATURE_LEVEL)),
         peer_certificate_expires: Timestamp = peer_certificate_expires_ms,
         client_certificate_expires: Timestamp = client_certificate_expires_ms,
         last_backup: Option<LastBackup>,
@@ -72,7 +72,7 @@ document! {
         known_level: Option<u32> = known_feature_level,
         /// Capped at 2, like the cluster's `featureLevel`
         known_feature_level: Option<u32> =
-            (|member: &v1::Member| member.known_feature_level.map(|level| level.min(RELEASED_LEVEL))),
+            (|member: &v1::Member| member.known_feature_level.map(|level| level.min(MAX_LEGACY_FEATURE_LEVEL))),
     }
 }
 

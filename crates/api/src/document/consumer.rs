@@ -5,12 +5,12 @@ use std::collections::BTreeMap;
 use model::{
     State,
     command::{Command, PutConsumer, Receipt, RemoveConsumer},
-    feed::silence::Silence,
+    feed::silence::SilencePolicy,
     name::ConsumerName,
     refusal::Code,
     resource::{
         consumer::{Channel, Consumer, ConsumerSettings, Subscription, Webhook},
-        labels::ByLabel,
+        labels::LabelSubscription,
     },
     table::Table,
     time::{Span, Time},
@@ -184,7 +184,7 @@ conversions! {
 }
 
 conversions! {
-    Silence <=> v1::Silence {
+    SilencePolicy <=> v1::Silence {
         contact,
         revoked_within = revoked_within_ms,
         rotated_within = rotated_within_ms,
@@ -207,7 +207,7 @@ fn read_channel(wire: &v1::Consumer) -> Result<Channel, FieldError> {
 
 /// Shows the labels and the credentials that were named, in place of all credentials that match.
 fn write_labels(row: &Consumer, wire: &mut v1::Consumer) {
-    let ByLabel { labels, named } = &row.by_label;
+    let LabelSubscription { labels, named } = &row.by_label;
     if !labels.is_empty() {
         let subscription = wire.subscription.get_or_insert_default();
         subscription.credentials = write(named);
@@ -219,7 +219,7 @@ fn write_labels(row: &Consumer, wire: &mut v1::Consumer) {
 #[must_use]
 pub fn to_wire(state: &State, row: &Consumer, now: Time) -> v1::Consumer {
     let (mut outstanding, mut overdue, mut oldest) = (0, 0, None);
-    for event in state.outstanding_of(row) {
+    for event in state.outstanding_events(row) {
         outstanding += 1;
         overdue += u64::from(now >= row.deadline(event));
         oldest = oldest.or(Some(event.at));
@@ -233,13 +233,13 @@ pub fn to_wire(state: &State, row: &Consumer, now: Time) -> v1::Consumer {
         oldest_outstanding_ms: oldest.map_or(0, |at| now.since(at).0),
         last_answer_ms: or_zero(row.last_answer),
         overdue,
-        undelivered: row.why_untold(),
+        undelivered: row.delivery_problem(),
         received_after_ms: row.received_after.0,
         enforced_after_ms: row.enforced_after.0,
-        suspended: state.suspended_for(row, now).is_some(),
+        suspended: state.suspending_event(row, now).is_some(),
         excused_until_ms: or_zero(row.waived_until.values().max().copied()),
         running_instances: state.running_instances(&row.name).map(str::to_owned).collect(),
-        unenforced: state.unenforced_by(row).into_iter().map(ToString::to_string).collect(),
+        unenforced: state.unenforced_credentials(row).into_iter().map(ToString::to_string).collect(),
         ..row.into()
     }
 }

@@ -48,8 +48,12 @@ pub fn to_wire(state: &State, row: &consumer_job::ConsumerJob) -> v1::ConsumerJo
         credential: row.credential.to_string(),
         consumer: row.consumer.to_string(),
         version: row.version,
-        state: if state.has_login(row) { JobState::Running.as_str() } else { JobState::Revoked.as_str() }
-            .to_owned(),
+        state: if state.is_job_version_live(row) {
+            JobState::Running.as_str()
+        } else {
+            JobState::Revoked.as_str()
+        }
+        .to_owned(),
         rotation: waiting.map(|it| it.id.to_string()).unwrap_or_default(),
         ttl_ms: row.ttl.0,
         started_ms: row.started.0,

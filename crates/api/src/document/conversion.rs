@@ -24,7 +24,7 @@ use model::{
     resource::{
         credential::AccessFor,
         identity::Autonomy,
-        schedule::{Misfire, OverlapEnd},
+        schedule::{MisfirePolicy, OverlapEndAction},
         target::Alphabet,
     },
     time::{Span, Time},
@@ -234,7 +234,7 @@ scalars! {
     Span, Time: u64 = |_, wire| Ok(Self(*wire)), |value| value.0;
     Option<Span>: u64 = |_, wire| Ok((*wire > 0).then_some(Span(*wire))), |value| value.unwrap_or_default().0;
     Role: String = |field, wire| parse(field, wire), |value| value.as_str().to_owned();
-    Alphabet, Autonomy, Misfire, OverlapEnd: String =
+    Alphabet, Autonomy, MisfirePolicy, OverlapEndAction: String =
         |field, wire| word(field, wire, &Self::ALL.map(|it| (it.as_str(), it))),
         |value| value.as_str().to_owned();
     name::ConsumerName, name::CredentialName, name::FreezeName, name::IdentityName, name::NetworkName,

@@ -11,7 +11,8 @@ use model::{
     refusal::Code,
     resource::credential::VersionState,
     resource::credential::{
-        ConsumerAddress, Controls, Credential, CredentialSettings, Exception, Placement, Strategy, Version,
+        CompensatingControls, ConsumerAddress, Credential, CredentialSettings, RuleException,
+        SecretPlacement, Strategy, Version,
     },
     table::Table,
     time::Time,
@@ -183,7 +184,7 @@ conversions! {
         name,
         identity,
         target,
-        strategy = (|wire| strategy(&wire.strategy, wire.usernames.clone()), write_strategy),
+        strategy = (|wire| parse_strategy(&wire.strategy, wire.usernames.clone()), write_strategy),
         stores,
         workloads,
         shared,
@@ -205,7 +206,7 @@ conversions! {
 }
 
 conversions! {
-    Placement <=> v1::Placement {
+    SecretPlacement <=> v1::Placement {
         store,
         path = (read_path, |row, wire| wire.path.clone_from(&row.path)),
         keys = (read_keys, |row, wire| wire.keys.clone_from(&row.keys)),
@@ -213,11 +214,11 @@ conversions! {
 }
 
 conversions! {
-    Exception <=> v1::SharedException { owner, reason, ends = ends_ms, }
+    RuleException <=> v1::SharedException { owner, reason, ends = ends_ms, }
 }
 
 conversions! {
-    Controls <=> v1::CompensatingControls { networks, privileges, report_use, unverified, }
+    CompensatingControls <=> v1::CompensatingControls { networks, privileges, report_use, unverified, }
 }
 
 fn read_address(wire: &v1::Credential) -> Result<Option<Box<ConsumerAddress>>, FieldError> {
@@ -318,7 +319,7 @@ impl ResourceMessage for v1::Credential {
     }
 }
 
-fn strategy(name: &str, usernames: Vec<String>) -> Result<Strategy, FieldError> {
+fn parse_strategy(name: &str, usernames: Vec<String>) -> Result<Strategy, FieldError> {
     let count = usernames.len();
     let wrong_count =
         |expected| FieldError::new("usernames", format!("`{name}` takes {expected}, not {count}"));
@@ -367,14 +368,14 @@ mod tests {
         let users = |count: usize| (0..count).map(|n| format!("app{n}")).collect::<Vec<_>>();
         for (name, expected) in [("single-user", 1), ("overlapping", 1), ("alternating-users", 2)] {
             for count in 0..4 {
-                let parsed = strategy(name, users(count));
+                let parsed = parse_strategy(name, users(count));
                 assert_eq!(parsed.is_ok(), count == expected, "{name} with {count}");
                 if let Ok(parsed) = parsed {
                     assert_eq!((parsed.as_str(), parsed.usernames().len()), (name, expected));
                 }
             }
         }
-        assert!(strategy("whatever", users(1)).is_err());
+        assert!(parse_strategy("whatever", users(1)).is_err());
     }
 
     #[test]

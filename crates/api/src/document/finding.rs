@@ -33,7 +33,7 @@ impl From<finding::Finding> for v1::Finding {
             since_ms: row.since.0,
             text: row.text,
             owners: row.owners,
-            next: row.next,
+            next: row.next_step,
             severity: row.kind.severity().as_str().to_owned(),
             cause: row.cause,
         }

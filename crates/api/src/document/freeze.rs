@@ -7,10 +7,10 @@ use model::{
     command::{Command, PutFreeze, RemoveFreeze},
     name::FreezeName,
     refusal::Code,
-    resource::{freeze::Freeze, notification::Selector},
+    resource::{freeze::Freeze, notification::ResourceSelector},
     table::Table,
     time::Time,
-    timing::Dates,
+    timing::DateRange,
 };
 
 use super::{
@@ -89,11 +89,11 @@ conversions! {
 }
 
 conversions! {
-    Selector <=> v1::FreezeSelector { environments, owners, targets, }
+    ResourceSelector <=> v1::FreezeSelector { environments, owners, targets, }
 }
 
 conversions! {
-    Dates <=> v1::FreezeDates { from, to, }
+    DateRange <=> v1::FreezeDates { from, to, }
 }
 
 fn read_zone(wire: &v1::Freeze) -> Result<String, FieldError> {

@@ -8,8 +8,8 @@ use model::{
     name::IdentityName,
     refusal::Code,
     resource::{
-        activity::{Answers, Review, Risk},
-        identity::{Authentication, Autonomy, DeclaredTasks, Identity, KeySource},
+        activity::{CompletedReview, ReviewAnswers, RiskLevel},
+        identity::{Autonomy, DeclaredTasks, Identity, KeySource, WorkloadAuthentication},
     },
     table::Table,
     time::Time,
@@ -57,7 +57,7 @@ document! {
         hours: Option<WindowSpec>,
         /// With `declared`, it gets leases only within tasks that others declare for it; `own` by default
         #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "scalar::nonempty_option")]
-        #[schemars(extend("enum" = words(&TASKS)))]
+        #[schemars(extend("enum" = words(&TASK_MODES)))]
         tasks: Option<String>,
         /// The identities that may declare its tasks, in addition to admins and operators
         #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -71,7 +71,7 @@ document! {
         /// Whether the identity is locked; it gets no access until it is unlocked
         locked: bool,
         /// `low`, `elevated` or `high`, as last set
-        #[schemars(extend("enum" = names!(Risk)))]
+        #[schemars(extend("enum" = names!(RiskLevel)))]
         risk: String,
         /// The day on which it last had a lease or read a secret
         last_used: Timestamp = used_ms,
@@ -99,10 +99,10 @@ document! {
 
 const DECLARED: &str = "declared";
 /// The values of `tasks`, and whether each means that others declare the identity's tasks.
-const TASKS: [(&str, bool); 2] = [("own", false), (DECLARED, true)];
+const TASK_MODES: [(&str, bool); 2] = [("own", false), (DECLARED, true)];
 
 fn read_declared_tasks(wire: &v1::Identity) -> Result<Option<Box<DeclaredTasks>>, FieldError> {
-    if !wire.tasks.is_empty() && word("tasks", &wire.tasks, &TASKS)? {
+    if !wire.tasks.is_empty() && word("tasks", &wire.tasks, &TASK_MODES)? {
         return Ok(Some(Box::new(DeclaredTasks { from: parse_all("tasksFrom", &wire.tasks_from)? })));
     }
     if wire.tasks_from.is_empty() {
@@ -178,7 +178,7 @@ conversions! {
 }
 
 conversions! {
-    Authentication <=> v1::Authentication { issuer, audience, claims, keys, certificate, authorities, }
+    WorkloadAuthentication <=> v1::Authentication { issuer, audience, claims, keys, certificate, authorities, }
 }
 
 conversions! {
@@ -203,9 +203,9 @@ fn write_declared_tasks(row: &Identity, wire: &mut v1::Identity) {
     }
 }
 
-impl From<&Review> for v1::IdentityReview {
-    fn from(row: &Review) -> Self {
-        let Answers { may, when, ends, owner, used } = row.answers.clone();
+impl From<&CompletedReview> for v1::IdentityReview {
+    fn from(row: &CompletedReview) -> Self {
+        let ReviewAnswers { may, when, ends, owner, used } = row.answers.clone();
         Self { by: row.by.clone(), at_ms: row.at.0, may, when, ends, owner, used }
     }
 }
@@ -222,7 +222,7 @@ impl ResourceMessage for v1::Identity {
     }
 
     fn of_row(state: &State, row: &Identity, _now: Time) -> Self {
-        let standing = state.standing_of(&row.name);
+        let standing = state.identity_activity(&row.name);
         Self {
             risk: standing.risk.as_str().to_owned(),
             locked: state.is_locked(&row.name),

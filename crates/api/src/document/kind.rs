@@ -234,10 +234,10 @@ fn get<M: ResourceMessage>(
     now: Time,
 ) -> Result<Option<v1::Resource>, FieldError> {
     let row = M::table(state).get(&parse("name", name)?);
-    Ok(row.map(|row| labelled(kind, state, name, M::of_row(state, row, now).into())))
+    Ok(row.map(|row| with_labels(kind, state, name, M::of_row(state, row, now).into())))
 }
 
-fn labelled(kind: Kind, state: &State, name: &str, resource: v1::Resource) -> v1::Resource {
+fn with_labels(kind: Kind, state: &State, name: &str, resource: v1::Resource) -> v1::Resource {
     let id = format!("{kind}/{name}");
     v1::Resource { labels: state.labels_of(&id).clone(), generation: state.generation_of(&id), ..resource }
 }
@@ -257,7 +257,7 @@ fn list<'a, M: ResourceMessage>(
     Ok(Box::new(rows.filter_map(move |(name, row)| {
         let name = name.to_string();
         filter(&name).then(|| {
-            let resource = labelled(kind, state, &name, M::of_row(state, row, now).into());
+            let resource = with_labels(kind, state, &name, M::of_row(state, row, now).into());
             (name, resource)
         })
     })))

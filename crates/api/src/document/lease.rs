@@ -136,7 +136,7 @@ impl v1::Lease {
             step: lease.step.clone(),
             template: lease.template.to_string(),
             requester: row.requester.clone(),
-            state: state_of(row).to_owned(),
+            state: lease_state(row).to_owned(),
             username: row.principal.clone().unwrap_or_default(),
             issued_ms: row.requested.0,
             expires_ms: or_zero(row.expires),
@@ -157,7 +157,7 @@ string_enum! {
     }
 }
 
-fn state_of(row: &Grant) -> &'static str {
+fn lease_state(row: &Grant) -> &'static str {
     if row.stage.is_terminal() {
         LeaseState::Ended.as_str()
     } else if row.ended.is_some() {

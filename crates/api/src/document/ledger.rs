@@ -34,8 +34,8 @@ pub fn to_wire(entry: &LedgerEntry) -> v1::LedgerEntry {
     v1::LedgerEntry {
         at_ms: statement.at.0,
         subject: content.subject(),
-        statement: content.verb(),
-        reason_code: content.code().map(|code| code.as_str().to_owned()).unwrap_or_default(),
+        statement: content.description(),
+        reason_code: content.reason_code().map(|code| code.as_str().to_owned()).unwrap_or_default(),
         revision: content.revision().unwrap_or_default(),
         actor: statement.actor,
         action: statement.action,

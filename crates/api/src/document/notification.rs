@@ -8,7 +8,7 @@ use model::{
     finding,
     name::NotificationName,
     refusal::Code,
-    resource::notification::{Notification, NotificationSettings, Selector},
+    resource::notification::{Notification, NotificationSettings, ResourceSelector},
     table::Table,
     time::Time,
 };
@@ -131,7 +131,7 @@ conversions! {
 }
 
 conversions! {
-    Selector <=> v1::NotificationSelector { environments, owners, targets, }
+    ResourceSelector <=> v1::NotificationSelector { environments, owners, targets, }
 }
 
 impl ResourceMessage for v1::Notification {

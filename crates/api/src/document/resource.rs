@@ -219,7 +219,7 @@ pub(super) fn declared_metadata() -> Schema {
 
 #[derive(Deserialize)]
 #[serde(field_identifier, rename_all = "camelCase")]
-enum Key {
+enum DeclarationField {
     ApiVersion,
     Kind,
     Metadata,
@@ -230,13 +230,13 @@ enum Key {
 
 impl<'de, Name: Deserialize<'de>> Deserialize<'de> for Declaration<Name> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        deserializer.deserialize_map(Fields(PhantomData))
+        deserializer.deserialize_map(DeclarationVisitor(PhantomData))
     }
 }
 
-struct Fields<Name>(PhantomData<Name>);
+struct DeclarationVisitor<Name>(PhantomData<Name>);
 
-impl<'de, Name: Deserialize<'de>> de::Visitor<'de> for Fields<Name> {
+impl<'de, Name: Deserialize<'de>> de::Visitor<'de> for DeclarationVisitor<Name> {
     type Value = Declaration<Name>;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -247,16 +247,16 @@ impl<'de, Name: Deserialize<'de>> de::Visitor<'de> for Fields<Name> {
         use de::Error;
 
         let (mut version, mut kind, mut metadata, mut spec) = (None, None, None, None);
-        while let Some(key) = map.next_key::<Key>()? {
+        while let Some(key) = map.next_key::<DeclarationField>()? {
             match key {
-                Key::ApiVersion => version = Some(map.next_value::<String>()?),
-                Key::Kind => kind = Some(map.next_value::<Kind>()?),
-                Key::Metadata => metadata = Some(map.next_value::<Metadata<Name>>()?),
-                Key::Spec => {
+                DeclarationField::ApiVersion => version = Some(map.next_value::<String>()?),
+                DeclarationField::Kind => kind = Some(map.next_value::<Kind>()?),
+                DeclarationField::Metadata => metadata = Some(map.next_value::<Metadata<Name>>()?),
+                DeclarationField::Spec => {
                     let kind = kind.ok_or_else(|| M::Error::custom("`kind` must come before `spec`"))?;
                     spec = Some(Spec::read(kind, &mut map)?);
                 }
-                Key::Status => {
+                DeclarationField::Status => {
                     map.next_value::<de::IgnoredAny>()?;
                 }
             }

@@ -2,8 +2,8 @@
 
 use model::{
     State,
-    command::Revoke,
-    feed::event::{self, EventSubject, Subject},
+    command::CreateRevocation,
+    feed::event::{self, EventSubject, RevocationSubject},
     process::{
         attempt::{self, PlaceStatus},
         gate_password::PasswordEvidence,
@@ -27,7 +27,7 @@ use super::{
 use crate::{FieldError, field_error::parse_all, or_zero, parse, v1};
 
 /// The default time that consumers have to enforce a revocation.
-const ACK_WITHIN: Span = Span::minutes(15);
+const DEFAULT_ACK_WITHIN: Span = Span::minutes(15);
 /// The state of a gate's fixed password that the revocation could not invalidate.
 const UNVERIFIED: &str = "unverified";
 
@@ -162,7 +162,7 @@ impl RevocationStatus {
     }
 }
 
-impl TryFrom<v1::RevocationSubject> for Subject {
+impl TryFrom<v1::RevocationSubject> for RevocationSubject {
     type Error = FieldError;
 
     fn try_from(wire: v1::RevocationSubject) -> Result<Self, FieldError> {
@@ -178,7 +178,7 @@ impl TryFrom<v1::RevocationSubject> for Subject {
     }
 }
 
-impl TryFrom<v1::CreateRevocationRequest> for Revoke {
+impl TryFrom<v1::CreateRevocationRequest> for CreateRevocation {
     type Error = FieldError;
 
     fn try_from(wire: v1::CreateRevocationRequest) -> Result<Self, FieldError> {
@@ -187,12 +187,12 @@ impl TryFrom<v1::CreateRevocationRequest> for Revoke {
             subject: subject.try_into().map_err(|error: FieldError| error.within("subject"))?,
             code: parse("reason_code", &wire.reason_code)?,
             reason: wire.reason,
-            ack_within: if wire.ack_within_ms == 0 { ACK_WITHIN } else { Span(wire.ack_within_ms) },
+            ack_within: if wire.ack_within_ms == 0 { DEFAULT_ACK_WITHIN } else { Span(wire.ack_within_ms) },
         })
     }
 }
 
-impl TryFrom<v1::RevokeCredentialsRequest> for Revoke {
+impl TryFrom<v1::RevokeCredentialsRequest> for CreateRevocation {
     type Error = FieldError;
 
     fn try_from(wire: v1::RevokeCredentialsRequest) -> Result<Self, FieldError> {
@@ -200,10 +200,10 @@ impl TryFrom<v1::RevokeCredentialsRequest> for Revoke {
             return Err(FieldError::new("credentials", "must list at least one credential"));
         }
         Ok(Self {
-            subject: Subject::Credentials(parse_all("credentials", &wire.credentials)?),
+            subject: RevocationSubject::Credentials(parse_all("credentials", &wire.credentials)?),
             code: parse("reason_code", &wire.reason_code)?,
             reason: wire.reason,
-            ack_within: if wire.ack_within_ms == 0 { ACK_WITHIN } else { Span(wire.ack_within_ms) },
+            ack_within: if wire.ack_within_ms == 0 { DEFAULT_ACK_WITHIN } else { Span(wire.ack_within_ms) },
         })
     }
 }
@@ -230,9 +230,9 @@ pub fn to_wire(state: &State, row: &event::Revocation) -> v1::Revocation {
 pub fn receipts(state: &State, row: &event::Revocation, now: Time) -> Vec<v1::ReceiptStanding> {
     let standings = |revision: &u64| {
         let (event, revision) = (state.events().get(revision), *revision);
-        state.told_of(row, revision).map(move |consumer| {
+        state.notified_consumers(row, revision).map(move |consumer| {
             let deadline = event.map_or(row.deadline, |event| consumer.deadline(event));
-            standing(consumer, revision, deadline, now)
+            receipt_standing(consumer, revision, deadline, now)
         })
     };
     row.revisions.iter().flat_map(standings).collect()
@@ -282,19 +282,19 @@ impl From<&Version> for v1::Evidence {
 impl From<&PasswordEvidence<'_>> for v1::Evidence {
     fn from(it: &PasswordEvidence<'_>) -> Self {
         let state =
-            if it.found == PlaceStatus::CannotBeAsked { UNVERIFIED } else { VersionState::Revoked.as_str() };
-        let (place, found) = (format!("gate {}", it.gate), it.found.as_str().to_owned());
+            if it.status == PlaceStatus::CannotBeAsked { UNVERIFIED } else { VersionState::Revoked.as_str() };
+        let (place, found) = (format!("gate {}", it.gate), it.status.as_str().to_owned());
         Self {
             subject: format!("{} at {place}", it.subject()),
             state: state.to_owned(),
-            refused_ms: or_zero(it.refused),
+            refused_ms: or_zero(it.refused_at),
             places: vec![v1::AtPlace { place, found, note: it.note.to_owned() }],
         }
     }
 }
 
-impl From<&attempt::AtPlace> for v1::AtPlace {
-    fn from(at: &attempt::AtPlace) -> Self {
+impl From<&attempt::PlaceObservation> for v1::AtPlace {
+    fn from(at: &attempt::PlaceObservation) -> Self {
         Self { place: at.place.clone(), found: at.found.as_str().to_owned(), note: at.note.clone() }
     }
 }
@@ -310,12 +310,12 @@ impl From<&Grant> for v1::Evidence {
     }
 }
 
-fn standing(consumer: &Consumer, revision: u64, deadline: Time, now: Time) -> v1::ReceiptStanding {
+fn receipt_standing(consumer: &Consumer, revision: u64, deadline: Time, now: Time) -> v1::ReceiptStanding {
     let settled = consumer.has_settled(revision);
     let enforced = consumer.enforced.contains(revision);
     let received = enforced || consumer.received.contains(revision);
     // A webhook gets events in order, so a failure of the first blocks them all.
-    let undelivered = Some(consumer.why_untold()).filter(|reason| !received && !reason.is_empty());
+    let undelivered = Some(consumer.delivery_problem()).filter(|reason| !received && !reason.is_empty());
     v1::ReceiptStanding {
         consumer: consumer.name.to_string(),
         revision,
@@ -334,12 +334,14 @@ fn standing(consumer: &Consumer, revision: u64, deadline: Time, now: Time) -> v1
 }
 
 /// Derives the evidence from the subject itself, for when the events are no longer retained or do not exist yet.
-fn subject_evidence(state: &State, subject: &Subject) -> Vec<v1::Evidence> {
+fn subject_evidence(state: &State, subject: &RevocationSubject) -> Vec<v1::Evidence> {
     match subject {
-        Subject::Grant(id) => state.grants().get(id).map(v1::Evidence::from).into_iter().collect(),
-        Subject::Version(name, number) => {
+        RevocationSubject::Grant(id) => state.grants().get(id).map(v1::Evidence::from).into_iter().collect(),
+        RevocationSubject::Version(name, number) => {
             state.versions().get(&(name.clone(), *number)).map(v1::Evidence::from).into_iter().collect()
         }
-        Subject::Credential(_) | Subject::Identity(_) | Subject::Credentials(_) => Vec::new(),
+        RevocationSubject::Credential(_)
+        | RevocationSubject::Identity(_)
+        | RevocationSubject::Credentials(_) => Vec::new(),
     }
 }

@@ -4,7 +4,7 @@ use model::{
     State,
     process::{
         attempt::{FailureClass, Job, Step},
-        rotation::{self, Cause, Stage},
+        rotation::{self, RotationCause, RotationStage},
     },
     resource::consumer::Consumer,
 };
@@ -23,13 +23,13 @@ document! {
     struct Rotation shows v1::Rotation {
         id: String,
         credential: String,
-        #[schemars(extend("enum" = names!(RotationCause)))]
+        #[schemars(extend("enum" = names!(CauseKind)))]
         cause: String,
         schedule: Option<String>,
         from_version: Option<u32>,
         to_version: u32,
         /// Such as `verify`, `drain`, `quarantined`, `settled`
-        #[schemars(extend("enum" = names!(Stage)))]
+        #[schemars(extend("enum" = names!(RotationStage)))]
         stage: String,
         failed_attempts: u32,
         #[schemars(extend("enum" = names!(FailureClass)))]
@@ -75,7 +75,7 @@ fn deferred_until(wire: &v1::Rotation) -> Option<Timestamp> {
 document! {
     /// When a rotation entered a stage
     struct HistoryEntry shows v1::Passage {
-        #[schemars(extend("enum" = names!(Stage)))]
+        #[schemars(extend("enum" = names!(RotationStage)))]
         stage: String,
         #[serde(skip_serializing_if = "Option::is_none")]
         note: Option<String>,
@@ -90,8 +90,8 @@ pub struct RotationReference {
 }
 
 string_enum! {
-    /// The kind of a [`Cause`].
-    enum RotationCause {
+    /// The kind of a [`RotationCause`].
+    enum CauseKind {
         Due = "due",
         Departure = "departure",
         Triggered = "triggered",
@@ -103,10 +103,10 @@ string_enum! {
 #[must_use]
 pub fn to_wire(state: &State, row: &rotation::Rotation) -> v1::Rotation {
     let (cause, schedule, due_ms) = match &row.cause {
-        Cause::Due { schedule, at } => (RotationCause::Due.as_str(), schedule.to_string(), at.0),
-        Cause::Departure => (RotationCause::Departure.as_str(), String::new(), 0),
-        Cause::Triggered { schedule } => (RotationCause::Triggered.as_str(), schedule.to_string(), 0),
-        Cause::Revoked => (RotationCause::Revoked.as_str(), String::new(), 0),
+        RotationCause::Due { schedule, at } => (CauseKind::Due.as_str(), schedule.to_string(), at.0),
+        RotationCause::Departure => (CauseKind::Departure.as_str(), String::new(), 0),
+        RotationCause::Triggered { schedule } => (CauseKind::Triggered.as_str(), schedule.to_string(), 0),
+        RotationCause::Revoked => (CauseKind::Revoked.as_str(), String::new(), 0),
     };
     let last = row.progress.retry.last.as_ref();
     v1::Rotation {
@@ -126,7 +126,7 @@ pub fn to_wire(state: &State, row: &rotation::Rotation) -> v1::Rotation {
         started_ms: row.started.0,
         ended_ms: or_zero(row.ended),
         history: row.history.iter().map(v1::Passage::from).collect(),
-        waiting_for: awaited(state, row).map(|consumer| consumer.name.to_string()).collect(),
+        waiting_for: awaited_consumers(state, row).map(|consumer| consumer.name.to_string()).collect(),
         waiting_for_instances: awaited_instances(state, row),
         deferred_until_ms: or_zero(row.deferred_until),
         attempt_node: row
@@ -135,7 +135,7 @@ pub fn to_wire(state: &State, row: &rotation::Rotation) -> v1::Rotation {
             .as_ref()
             .map(|attempt| attempt.node.to_string())
             .unwrap_or_default(),
-        by_hand: by_hand(state, row).unwrap_or_default(),
+        by_hand: describe_manual_step(state, row).unwrap_or_default(),
         used_by: row.used_by.clone(),
         waiting_for_jobs: state.jobs_awaited_by(row).map(|job| consumer_job::to_wire(state, job)).collect(),
         job_wait_until_ms: or_zero(row.job_wait_until),
@@ -143,9 +143,9 @@ pub fn to_wire(state: &State, row: &rotation::Rotation) -> v1::Rotation {
 }
 
 /// Describes the pending manual step and its assignee, using the text from the target's parameters if there is one.
-fn by_hand(state: &State, row: &rotation::Rotation) -> Option<String> {
+fn describe_manual_step(state: &State, row: &rotation::Rotation) -> Option<String> {
     let job = Job::Rotation(row.id);
-    let step = state.waits_for_person(job)?;
+    let step = state.pending_manual_step(job)?;
     let params = &state.target_of_job(job)?.params;
     let (default_text, param) = match step {
         Step::Install => ("make a new value", "install"),
@@ -177,7 +177,7 @@ fn by_hand(state: &State, row: &rotation::Rotation) -> Option<String> {
     if !keys.is_empty() {
         instruction = format!("{instruction} ({})", keys.join(", "));
     }
-    if let Some(until) = state.by_hand_until(row) {
+    if let Some(until) = state.manual_step_deadline(row) {
         let text = until.to_string();
         instruction =
             format!("{instruction}, by {}", text.split_once('T').map_or(text.as_str(), |(day, _)| day));
@@ -194,13 +194,16 @@ impl From<&rotation::HistoryEntry> for v1::Passage {
     }
 }
 
-fn awaited<'a>(state: &'a State, row: &'a rotation::Rotation) -> impl Iterator<Item = &'a Consumer> {
-    (row.stage == Stage::Drain).then(|| state.awaited_by(row)).into_iter().flatten()
+fn awaited_consumers<'a>(
+    state: &'a State,
+    row: &'a rotation::Rotation,
+) -> impl Iterator<Item = &'a Consumer> {
+    (row.stage == RotationStage::Drain).then(|| state.awaited_consumers(row)).into_iter().flatten()
 }
 
 fn awaited_instances(state: &State, row: &rotation::Rotation) -> Vec<String> {
     let revision = row.published_revision.unwrap_or_default();
-    let instances = awaited(state, row).flat_map(|consumer| {
+    let instances = awaited_consumers(state, row).flat_map(|consumer| {
         let running = state.awaited_instances(consumer, revision).running;
         running.into_iter().map(move |instance| format!("{}/{instance}", consumer.name))
     });

@@ -5,7 +5,9 @@ use model::{
     command::{Command, PutSchedule, RemoveSchedule},
     name::ScheduleName,
     refusal::Code,
-    resource::schedule::{Misfire, OverlapEnd, RotationPolicy, Schedule, ScheduleSettings, Stagger},
+    resource::schedule::{
+        MisfirePolicy, OverlapEndAction, RotationPolicy, Schedule, ScheduleSettings, Stagger,
+    },
     table::Table,
     time::{Span, Time},
     timing::{self, Timing},
@@ -26,7 +28,7 @@ use super::{
 };
 use crate::{FieldError, or_zero, parse, v1};
 
-const STAGGER_GAP: Span = Span::minutes(1);
+const DEFAULT_STAGGER_GAP: Span = Span::minutes(1);
 
 document! {
     /// When a credential must rotate
@@ -39,7 +41,7 @@ document! {
         jitter: Option<scalar::Span> = jitter_ms,
         /// What to do with missed fire times; `run-once` by default
         #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "scalar::nonempty_option")]
-        #[schemars(extend("enum" = names!(Misfire)))]
+        #[schemars(extend("enum" = names!(MisfirePolicy)))]
         misfire: Option<String>,
         #[serde(default, skip_serializing_if = "Option::is_none")]
         policy: Option<RotationPolicySpec>,
@@ -121,7 +123,7 @@ document! {
         overlap_quiet: Option<scalar::Span> = overlap_quiet_ms,
         /// What happens at `overlapMax` if a consumer has not switched; `hold` by default
         #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "scalar::nonempty_option")]
-        #[schemars(extend("enum" = names!(OverlapEnd)))]
+        #[schemars(extend("enum" = names!(OverlapEndAction)))]
         on_overlap_end: Option<String>,
         /// Time that consumers have for each event; `15m` by default
         #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "scalar::nonzero_option")]
@@ -174,18 +176,21 @@ pub fn declared(
     let name: ScheduleName = parse("name", &wire.name)?;
     let wire_timing = wire.timing.as_ref().ok_or_else(|| FieldError::missing("timing"))?;
     let timing = timing(wire_timing, floor, now).map_err(|error| error.within("timing"))?;
-    read_schedule(wire, if given_phase(wire_timing).is_some() { timing } else { spread(timing, &name, old) })
+    read_schedule(
+        wire,
+        if given_phase(wire_timing).is_some() { timing } else { with_derived_phase(timing, &name, old) },
+    )
 }
 
 /// Derives the phase of a new interval from the schedule's name, so that schedules with equal intervals do not fire in
 /// the same second. An unchanged interval keeps its phase.
-fn spread(timing: Timing, name: &ScheduleName, old: Option<&Schedule>) -> Timing {
+fn with_derived_phase(timing: Timing, name: &ScheduleName, old: Option<&Schedule>) -> Timing {
     match (timing, old.map(|old| &old.timing)) {
         (Timing::Every { period, .. }, Some(Timing::Every { period: same, phase })) if period == *same => {
             Timing::Every { period, phase: *phase }
         }
         (Timing::Every { period, .. }, _) => {
-            Timing::Every { period, phase: timing::phase(name.as_str(), period) }
+            Timing::Every { period, phase: timing::default_phase(name.as_str(), period) }
         }
         (cron @ Timing::Cron { .. }, _) => cron,
     }
@@ -224,7 +229,7 @@ conversions! {
         credential,
         timing = (|_| Ok(checked_timing), |row, wire| wire.timing = Some((&row.timing).into())),
         jitter = jitter_ms,
-        misfire = [misfire or Misfire::RunOnce],
+        misfire = [misfire or MisfirePolicy::RunOnce],
         policy,
         job_wait = { policy.job_wait_ms },
         settings = ..,
@@ -252,7 +257,7 @@ conversions! {
 }
 
 conversions! {
-    Stagger <=> v1::Stagger { at_once, gap = [gap_ms or STAGGER_GAP], }
+    Stagger <=> v1::Stagger { at_once, gap = [gap_ms or DEFAULT_STAGGER_GAP], }
 }
 
 impl From<&Timing> for v1::Timing {
@@ -268,8 +273,8 @@ impl From<&Timing> for v1::Timing {
     }
 }
 
-impl From<&timing::Fire> for v1::FireTime {
-    fn from(fire: &timing::Fire) -> Self {
+impl From<&timing::PreviewedRun> for v1::FireTime {
+    fn from(fire: &timing::PreviewedRun) -> Self {
         Self { at_ms: fire.at.0, local: fire.local.clone(), note: fire.note.unwrap_or_default().to_owned() }
     }
 }

@@ -104,32 +104,32 @@ impl JsonSchema for SecretRef {
 
 impl<'de> Deserialize<'de> for SecretRef {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        deserializer.deserialize_any(Reference)
+        deserializer.deserialize_any(SecretRefVisitor)
     }
 }
 
-const LITERAL: &str =
+const LITERAL_SECRET_MESSAGE: &str =
     "a literal secret is not allowed in the file: write `{file: PATH}` or `{env: VARIABLE}`";
 
 #[derive(Deserialize)]
 #[serde(field_identifier, rename_all = "lowercase")]
-enum Key {
+enum SecretRefField {
     File,
     Env,
 }
 
-struct Reference;
+struct SecretRefVisitor;
 
 /// Rejects a literal of any type, without including it in the error.
 macro_rules! refuse {
     ($($visit:ident($type:ty))*) => {$(
         fn $visit<E: de::Error>(self, _secret: $type) -> Result<SecretRef, E> {
-            Err(E::custom(LITERAL))
+            Err(E::custom(LITERAL_SECRET_MESSAGE))
         }
     )*};
 }
 
-impl<'de> de::Visitor<'de> for Reference {
+impl<'de> de::Visitor<'de> for SecretRefVisitor {
     type Value = SecretRef;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -139,18 +139,20 @@ impl<'de> de::Visitor<'de> for Reference {
     refuse! { visit_str(&str) visit_bool(bool) visit_i64(i64) visit_u64(u64) visit_f64(f64) }
 
     fn visit_map<M: de::MapAccess<'de>>(self, mut map: M) -> Result<SecretRef, M::Error> {
-        let reference = match map.next_key::<Key>()? {
-            Some(Key::File) => SecretRef::File(map.next_value()?),
-            Some(Key::Env) => SecretRef::Env(map.next_value()?),
+        let reference = match map.next_key::<SecretRefField>()? {
+            Some(SecretRefField::File) => SecretRef::File(map.next_value()?),
+            Some(SecretRefField::Env) => SecretRef::Env(map.next_value()?),
             None => {
                 return Err(de::Error::custom(
                     "the location of the secret is missing: write `{file: PATH}` or `{env: VARIABLE}`",
                 ));
             }
         };
-        match map.next_key::<Key>()? {
+        match map.next_key::<SecretRefField>()? {
             None => Ok(reference),
-            Some(Key::File | Key::Env) => Err(de::Error::custom("set `file` or `env`, not both")),
+            Some(SecretRefField::File | SecretRefField::Env) => {
+                Err(de::Error::custom("set `file` or `env`, not both"))
+            }
         }
     }
 }

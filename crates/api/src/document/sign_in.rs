@@ -8,7 +8,7 @@ use model::{
     command::{Command, PutSignIn, RemoveSignIn},
     name::SignInName,
     refusal::Code,
-    resource::sign_in::{Flow, SignIn},
+    resource::sign_in::{SignIn, SignInFlow},
     table::Table,
     time::{Span, Time},
 };
@@ -24,10 +24,10 @@ use super::{
 use crate::{FieldError, v1};
 
 /// Defaults that match common providers.
-const SCOPE: &str = "openid email groups";
-const NAME_CLAIM: &str = "email";
-const GROUPS_CLAIM: &str = "groups";
-const LASTS: Span = Span::hours(8);
+const DEFAULT_SCOPE: &str = "openid email groups";
+const DEFAULT_NAME_CLAIM: &str = "email";
+const DEFAULT_GROUPS_CLAIM: &str = "groups";
+const DEFAULT_SESSION_TTL: Span = Span::hours(8);
 
 document! {
     /// Single sign-on through an OpenID provider, whose groups are mapped to roles
@@ -41,7 +41,7 @@ document! {
         client_secret: Option<SecretRef>,
         /// `device` for `revolve login` only, `browser` for the dashboard only; both by default
         #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "scalar::nonempty_option")]
-        #[schemars(extend("enum" = names!(Flow)))]
+        #[schemars(extend("enum" = names!(SignInFlow)))]
         flow: Option<String>,
         /// The role of each group, such as `platform: operator`
         #[schemars(extend("additionalProperties" = { "type": "string", "enum": names!(Role) }))]
@@ -76,27 +76,27 @@ document! {
 #[must_use]
 pub fn scope_for<'a>(declared: &'a str, supported: &[String]) -> &'a str {
     let lacks_groups = !supported.is_empty() && !supported.iter().any(|scope| scope == "groups");
-    if declared == SCOPE && lacks_groups { "openid email" } else { declared }
+    if declared == DEFAULT_SCOPE && lacks_groups { "openid email" } else { declared }
 }
 
 conversions! {
     PutSignIn / SignIn <=> v1::SignIn {
-        flow = (read_flow, |row, wire| wire.flow = row.flow.map(Flow::as_str).unwrap_or_default().to_owned()),
+        flow = (read_flow, |row, wire| wire.flow = row.flow.map(SignInFlow::as_str).unwrap_or_default().to_owned()),
         name,
         issuer,
         client_id,
-        scope = [scope unless SCOPE.to_owned()],
-        name_claim = [name_claim unless NAME_CLAIM.to_owned()],
-        groups_claim = [groups_claim unless GROUPS_CLAIM.to_owned()],
+        scope = [scope unless DEFAULT_SCOPE.to_owned()],
+        name_claim = [name_claim unless DEFAULT_NAME_CLAIM.to_owned()],
+        groups_claim = [groups_claim unless DEFAULT_GROUPS_CLAIM.to_owned()],
         roles,
-        lasts = [lasts_ms unless LASTS],
+        lasts = [lasts_ms unless DEFAULT_SESSION_TTL],
         keys,
         client_secret = (sealed_later, |row, wire| wire.has_client_secret = row.client_secret.is_some()),
     }
 }
 
-fn read_flow(wire: &v1::SignIn) -> Result<Option<Flow>, FieldError> {
-    let flow = Flow::ALL.into_iter().find(|flow| flow.as_str() == wire.flow);
+fn read_flow(wire: &v1::SignIn) -> Result<Option<SignInFlow>, FieldError> {
+    let flow = SignInFlow::ALL.into_iter().find(|flow| flow.as_str() == wire.flow);
     if flow.is_none() && !wire.flow.is_empty() {
         return Err(FieldError::new("flow", "use `device` or `browser`, or leave it out for both"));
     }

@@ -70,7 +70,7 @@ impl TryFrom<v1::StartTaskRequest> for StartTask {
         Ok(Self {
             name: parse("name", &wire.name)?,
             identity: parse("identity", &wire.identity)?,
-            steps: steps(wire.steps)?,
+            steps: parse_steps(wire.steps)?,
             parent: if wire.parent.is_empty() { None } else { Some(parse("parent", &wire.parent)?) },
             on_behalf_of: wire.on_behalf_of,
             lasts: Span(wire.lasts_ms),
@@ -87,7 +87,7 @@ impl TryFrom<v1::DeclareTaskRequest> for DeclareTask {
         Ok(Self {
             name: parse("name", &wire.name)?,
             identity: parse("identity", &wire.identity)?,
-            steps: steps(wire.steps)?,
+            steps: parse_steps(wire.steps)?,
             on_behalf_of: wire.on_behalf_of,
             ttl: Span(wire.ttl_ms),
             claims: wire.claims,
@@ -95,7 +95,7 @@ impl TryFrom<v1::DeclareTaskRequest> for DeclareTask {
     }
 }
 
-fn steps(wire: Vec<v1::TaskStep>) -> Result<Vec<Step>, FieldError> {
+fn parse_steps(wire: Vec<v1::TaskStep>) -> Result<Vec<Step>, FieldError> {
     let login = |wire: v1::TaskLogin| {
         check_no_token("steps.logins.role", &wire.role)?;
         Ok(Login { target: parse("steps.logins.target", &wire.target)?, role: wire.role })
@@ -136,7 +136,7 @@ pub fn to_wire(row: &Row, now: Time) -> v1::Task {
         name: row.name.to_string(),
         identity: row.identity.to_string(),
         steps: row.steps.iter().map(step).collect(),
-        step: row.present().map(|step| step.name.clone()).unwrap_or_default(),
+        step: row.current_step().map(|step| step.name.clone()).unwrap_or_default(),
         parent: row.parent.as_ref().map(ToString::to_string).unwrap_or_default(),
         on_behalf_of: row.on_behalf_of.clone(),
         started_ms: row.started.0,

@@ -7,7 +7,7 @@ use model::{
     command::{Command, PutLeaseTemplate, RemoveLeaseTemplate},
     name::TemplateName,
     refusal::Code,
-    resource::{identity::Autonomy, permissions::Permissions, template::LeaseTemplate},
+    resource::{identity::Autonomy, permissions::LeasePermissions, template::LeaseTemplate},
     table::Table,
     time::{Span, Time},
     timing::{self, Timing},
@@ -132,7 +132,7 @@ document! {
 }
 
 /// A fixed instant in the past. Every valid window opens at least once after it.
-const LONG_AGO: Time = Time(1_600_000_000_000);
+const WINDOW_REFERENCE_TIME: Time = Time(1_600_000_000_000);
 
 /// Reads a window. The timing of a schedule is read by [`schedule::declared`].
 impl ReadField<v1::Timing> for Timing {
@@ -143,7 +143,8 @@ impl ReadField<v1::Timing> for Timing {
                 "must begin with `*` to cover every minute of its hours, as in `* 8-17 * * mon-fri`";
             return Err(FieldError::new("cron", problem).within(field).with_code(Code::InvalidTiming));
         }
-        schedule::timing(wire, timing::PERIOD_FLOOR, LONG_AGO).map_err(|error| error.within(field))
+        schedule::timing(wire, timing::PERIOD_FLOOR, WINDOW_REFERENCE_TIME)
+            .map_err(|error| error.within(field))
     }
 }
 
@@ -155,16 +156,16 @@ impl WriteField<v1::Timing> for Timing {
 
 #[derive(Deserialize)]
 #[serde(untagged)]
-enum Targets {
+enum OneOrManyTargets {
     One(String),
     #[expect(dead_code, reason = "only the presence of a list matters")]
     Many(Vec<IgnoredAny>),
 }
 
 fn one_target<'de, D: Deserializer<'de>>(deserializer: D) -> Result<String, D::Error> {
-    match Targets::deserialize(deserializer)? {
-        Targets::One(name) => Ok(name),
-        Targets::Many(_) => {
+    match OneOrManyTargets::deserialize(deserializer)? {
+        OneOrManyTargets::One(name) => Ok(name),
+        OneOrManyTargets::Many(_) => {
             Err(de::Error::custom("a lease is for one target: declare a template for each of them"))
         }
     }
@@ -193,7 +194,7 @@ conversions! {
 }
 
 conversions! {
-    Permissions <=> v1::Permissions { read, write, columns, rows, }
+    LeasePermissions <=> v1::Permissions { read, write, columns, rows, }
 }
 
 fn read_role(wire: &v1::LeaseTemplate) -> Result<String, FieldError> {
@@ -227,7 +228,7 @@ impl ResourceMessage for v1::LeaseTemplate {
     }
 
     fn summary(&self) -> Summary {
-        let may = self.may.as_ref().and_then(|may| Permissions::try_from(may).ok());
+        let may = self.may.as_ref().and_then(|may| LeasePermissions::try_from(may).ok());
         let may = may.map(|may| format!(" ({may})")).unwrap_or_default();
         let gates =
             if self.gates.is_empty() { String::new() } else { format!(" through {}", self.gates.join(", ")) };

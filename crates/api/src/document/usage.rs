@@ -1,6 +1,6 @@
 //! Documents of granted and used rights, and of the templates that follow from them.
 
-use model::usage::{Access, Action, Verdict};
+use model::usage::{AccessAction, AccessSource, UsageVerdict};
 
 use super::{Resource, Span, Timestamp, field::document, names::names};
 use crate::v1;
@@ -20,7 +20,7 @@ document! {
 document! {
     /// The usage of one template or credential
     struct AccessUsage shows v1::AccessUsage {
-        #[schemars(extend("enum" = Access::KINDS))]
+        #[schemars(extend("enum" = AccessSource::KINDS))]
         kind: String,
         name: String,
         target: String,
@@ -45,12 +45,12 @@ document! {
 document! {
     /// One action on one object
     struct RightUsage shows v1::RightUsage {
-        #[schemars(extend("enum" = names!(Action)))]
+        #[schemars(extend("enum" = names!(AccessAction)))]
         action: String,
         object: String,
         granted: bool,
         /// Within the window: `used`, `unused`, `refused`, or `unknown` if usage could not be measured
-        #[schemars(extend("enum" = names!(Verdict)))]
+        #[schemars(extend("enum" = names!(UsageVerdict)))]
         verdict: String,
         uses: u64,
         /// When the last use was measured

@@ -11,14 +11,14 @@ pub struct WebhookBody {
     /// Such as `credential-revoked`, or `snapshot`.
     r#type: &'static str,
     timestamp: Timestamp,
-    data: Data,
+    data: WebhookData,
     #[serde(skip)]
     revision: u64,
 }
 
 #[derive(Clone, Debug, Serialize)]
 #[serde(untagged)]
-enum Data {
+enum WebhookData {
     Event(Event),
     Snapshot(Snapshot),
 }
@@ -29,7 +29,12 @@ impl WebhookBody {
     #[must_use]
     pub fn event(event: &v1::Event) -> Self {
         let data = Event::from(event);
-        Self { r#type: data.kind, timestamp: data.at, revision: event.revision, data: Data::Event(data) }
+        Self {
+            r#type: data.kind,
+            timestamp: data.at,
+            revision: event.revision,
+            data: WebhookData::Event(data),
+        }
     }
 
     /// Builds the body for a snapshot of the state at `at_ms`.
@@ -39,7 +44,7 @@ impl WebhookBody {
             r#type: SNAPSHOT,
             timestamp: Timestamp(at_ms),
             revision: snapshot.revision,
-            data: Data::Snapshot(snapshot.into()),
+            data: WebhookData::Snapshot(snapshot.into()),
         }
     }
 
@@ -47,8 +52,8 @@ impl WebhookBody {
     #[must_use]
     pub fn id(&self) -> String {
         let kind = match self.data {
-            Data::Event(_) => "event",
-            Data::Snapshot(_) => SNAPSHOT,
+            WebhookData::Event(_) => "event",
+            WebhookData::Snapshot(_) => SNAPSHOT,
         };
         format!("{kind}-{}", self.revision)
     }

@@ -6,7 +6,7 @@ mod status;
 
 use std::path::PathBuf;
 
-use agent::{Agent, AgentError, SupervisorError, config::Config};
+use agent::{Agent, AgentError, SupervisorError, config::AgentConfig};
 use api::document::Span;
 use clap::Subcommand;
 use model::time;
@@ -14,24 +14,24 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use crate::{
     app::{self, App},
-    exit::{CommandError, Exit, Outcome},
+    exit::{CommandError, CommandResult, ExitKind},
     output::Output,
-    settings::{Flags, Settings},
+    settings::{GlobalFlags, Settings},
     systemd,
 };
 
 /// Write an application's credentials to files, notify it of new values and acknowledge them
 #[derive(Debug, clap::Args)]
 #[command(args_conflicts_with_subcommands = true)]
-pub struct Args {
+pub struct AgentArgs {
     #[command(subcommand)]
-    verb: Option<Verb>,
+    verb: Option<AgentCommand>,
     #[command(flatten)]
     agent_flags: flags::AgentFlags,
 }
 
 #[derive(Debug, Subcommand)]
-enum Verb {
+enum AgentCommand {
     /// Show the local agent's versions; exit 2 unless every value is in use
     Status {
         /// The agent's configuration file
@@ -46,24 +46,24 @@ enum Verb {
     },
 }
 
-impl Args {
+impl AgentArgs {
     #[must_use]
     pub const fn wants_log(&self) -> bool {
         self.verb.is_none()
     }
 }
 
-pub async fn run(flags: &Flags, args: Args) -> Outcome {
+pub async fn run(flags: &GlobalFlags, args: AgentArgs) -> CommandResult {
     match args.verb {
         None => serve(flags, &args.agent_flags).await,
-        Some(Verb::Status { config, state, max_age }) => {
+        Some(AgentCommand::Status { config, state, max_age }) => {
             let mut flags = flags.clone();
             let state_dir = match (config, state) {
-                (Some(path), _) => config::load(&path, &mut flags)?.state,
+                (Some(path), _) => config::load(&path, &mut flags)?.state_dir,
                 (None, state_dir) => state_dir.unwrap_or_default(),
             };
-            let settings = Settings::gather(&flags)?;
-            status::show(
+            let settings = Settings::resolve(&flags)?;
+            status::print_status(
                 &Output::new(settings.format, app::now()),
                 &state_dir,
                 max_age.map(|span| time::Span(span.0)),
@@ -73,22 +73,22 @@ pub async fn run(flags: &Flags, args: Args) -> Outcome {
 }
 
 /// Runs until a shutdown signal. SIGHUP reloads the configuration.
-async fn serve(flags: &Flags, agent_flags: &flags::AgentFlags) -> Outcome {
+async fn serve(flags: &GlobalFlags, agent_flags: &flags::AgentFlags) -> CommandResult {
     let listen = |kind| signal(kind).map_err(|error| AgentError::from(SupervisorError::Signals(error)));
     let mut terminate = listen(SignalKind::terminate())?;
     let mut interrupt = listen(SignalKind::interrupt())?;
     let mut hangup = listen(SignalKind::hangup())?;
-    let mut next = read(flags, agent_flags)?;
+    let mut next = load_config_and_app(flags, agent_flags)?;
     loop {
         let (config, app) = next;
-        let mut agent = Agent::start(&config, || systemd::ready("the files are written"))?;
+        let mut agent = Agent::create_follower(&config, || systemd::notify_ready("the files are written"))?;
         // Resolves to the reloaded configuration, or to `None` on a shutdown signal.
         let reload_or_shutdown = async {
             loop {
                 tokio::select! {
                     _ = terminate.recv() => return None,
                     _ = interrupt.recv() => return None,
-                    _ = hangup.recv() => match read(flags, agent_flags) {
+                    _ = hangup.recv() => match load_config_and_app(flags, agent_flags) {
                         Ok(next) => return Some(next),
                         Err(error) => tracing::error!("keeping the previous configuration: {error}"),
                     },
@@ -106,42 +106,47 @@ async fn serve(flags: &Flags, agent_flags: &flags::AgentFlags) -> Outcome {
         let Some(reloaded) = reloaded? else {
             // Unfinished work is saved and resumes at the next start.
             tracing::info!("shutting down; the files stay in place");
-            systemd::stopping();
-            return Ok(Exit::Done);
+            systemd::notify_stopping();
+            return Ok(ExitKind::Done);
         };
         next = reloaded;
         tracing::info!("reloaded the configuration");
     }
 }
 
-fn read(flags: &Flags, agent_flags: &flags::AgentFlags) -> Result<(Config, App), CommandError> {
+fn load_config_and_app(
+    flags: &GlobalFlags,
+    agent_flags: &flags::AgentFlags,
+) -> Result<(AgentConfig, App), CommandError> {
     let mut flags = flags.clone();
-    let config = agent_flags.read(&mut flags)?;
-    let mut settings = Settings::gather(&flags)?;
-    settings.replacements = Some(config.state.clone());
+    let config = agent_flags.load_config(&mut flags)?;
+    let mut settings = Settings::resolve(&flags)?;
+    settings.renewal_dir = Some(config.state_dir.clone());
     Ok((config, App { output: Output::new(settings.format, app::now()), settings }))
 }
 
 #[cfg(test)]
 mod tests {
-    use agent::{Format, Value, limits, render};
+    use agent::{CredentialValue, FileFormat, limits, render};
     use client::v1::GetSecretResponse;
     use model::{caps, resource::target::Alphabet};
     use secrecy::ExposeSecret as _;
 
     #[test]
     fn the_agent_has_the_limits_of_the_model() {
-        assert_eq!((limits::ACK_RANGES, limits::TEXT_BYTES), (caps::ACK_RANGES, caps::TEXT_BYTES));
+        assert_eq!((limits::ACK_RANGES, limits::TEXT_BYTES), (caps::MAX_ACK_RANGES, caps::TEXT_BYTES));
     }
 
     #[test]
     fn generated_passwords_need_no_quoting() {
         for alphabet in [Alphabet::Alphanumeric, Alphabet::UrlSafe, Alphabet::Symbols] {
             let (username, password) = ("app_a".into(), alphabet.characters().into());
-            let value =
-                Value::new("orders-db", GetSecretResponse { username, password, ..Default::default() });
+            let value = CredentialValue::new(
+                "orders-db",
+                GetSecretResponse { username, password, ..Default::default() },
+            );
             let [quoted, unquoted] =
-                [Format::Env, Format::EnvUnquoted].map(|format| render(format, "", &value).unwrap());
+                [FileFormat::Env, FileFormat::EnvUnquoted].map(|format| render(format, "", &value).unwrap());
             assert_eq!(quoted.expose_secret(), unquoted.expose_secret(), "{alphabet:?}");
         }
     }

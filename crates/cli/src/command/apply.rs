@@ -8,21 +8,21 @@ use api::{
 };
 use model::caps;
 
-use super::prune::Prune;
+use super::prune::PruneArgs;
 use crate::{
     app::App,
-    exit::{CommandError, Exit, Outcome},
+    exit::{CommandError, CommandResult, ExitKind},
     resource::source::{self, LocatedResource},
-    show::change::{diff, remarks},
+    show::change::{prefixed_notes, render_diff},
 };
 
 /// Limits of one batch, in resources and in bytes. A full batch takes a few tenths of a second on a slow host.
-const PART: usize = 500;
-const PART_BYTES: usize = 1 << 20;
+const MAX_BATCH_RESOURCES: usize = 500;
+const MAX_BATCH_BYTES: usize = 1 << 20;
 /// Maximum number of notes to print.
-const REMARKS: usize = 10;
+const MAX_NOTES: usize = 10;
 /// Encoding overhead of each resource in a request.
-const FRAME_BYTES: usize = 8;
+const RESOURCE_OVERHEAD_BYTES: usize = 8;
 
 #[derive(Debug, clap::Args)]
 pub struct ApplyArgs {
@@ -33,7 +33,7 @@ pub struct ApplyArgs {
     #[arg(long)]
     dry_run: bool,
     #[command(flatten)]
-    prune: Prune,
+    prune: PruneArgs,
     /// Prune without confirmation
     #[arg(long, requires = "prune")]
     yes: bool,
@@ -45,37 +45,37 @@ pub struct PlanArgs {
     #[arg(short = 'f', long = "file", value_name = "FILE", required = true)]
     files: Vec<PathBuf>,
     #[command(flatten)]
-    prune: Prune,
+    prune: PruneArgs,
 }
 
-pub async fn run(app: &App, args: ApplyArgs) -> Outcome {
+pub async fn run(app: &App, args: ApplyArgs) -> CommandResult {
     if args.dry_run {
-        return plan(app, PlanArgs { files: args.files, prune: args.prune }).await;
+        return run_plan(app, PlanArgs { files: args.files, prune: args.prune }).await;
     }
     let declared = source::read_all(&args.files)?;
-    let changes = send(app, &declared, false).await?;
-    app.output.list(&changes)?;
-    let remarks: Vec<String> = changes.iter().flat_map(remarks).collect();
-    remarks.iter().take(REMARKS).for_each(|remark| app.output.note(remark));
-    if remarks.len() > REMARKS {
-        app.output.note(&format!(
+    let changes = send_resources(app, &declared, false).await?;
+    app.output.print_list(&changes)?;
+    let remarks: Vec<String> = changes.iter().flat_map(prefixed_notes).collect();
+    remarks.iter().take(MAX_NOTES).for_each(|remark| app.output.print_note(remark));
+    if remarks.len() > MAX_NOTES {
+        app.output.print_note(&format!(
             "and {} more remarks, which `revolve plan` and `-o json` show",
-            remarks.len() - REMARKS
+            remarks.len() - MAX_NOTES
         ));
     }
-    let undeclared = args.prune.find(&app.client()?, &declared).await?;
-    args.prune.remove(app, undeclared, args.yes).await?;
-    Ok(Exit::Done)
+    let undeclared = args.prune.find_undeclared(&app.client()?, &declared).await?;
+    args.prune.remove_undeclared(app, undeclared, args.yes).await?;
+    Ok(ExitKind::Done)
 }
 
 /// Shows what `apply` would change. Exits with 2 if there are changes.
-pub async fn plan(app: &App, args: PlanArgs) -> Outcome {
+pub async fn run_plan(app: &App, args: PlanArgs) -> CommandResult {
     let declared = source::read_all(&args.files)?;
-    let changes = send(app, &declared, true).await?;
-    let undeclared = args.prune.find(&app.client()?, &declared).await?;
+    let changes = send_resources(app, &declared, true).await?;
+    let undeclared = args.prune.find_undeclared(&app.client()?, &declared).await?;
     let mut text = String::new();
     for change in &changes {
-        text.push_str(&diff(change, app.output.now())?);
+        text.push_str(&render_diff(change, app.output.now())?);
     }
     let changed = changes.iter().filter(|change| change.is_change()).count();
     for (kind, name) in &undeclared {
@@ -87,20 +87,24 @@ pub async fn plan(app: &App, args: PlanArgs) -> Outcome {
         format!(", {} would be removed", undeclared.len())
     };
     text.push_str(&format!("{changed} of {} would change{removed}\n", changes.len()));
-    app.output.text(&changes, &text)?;
-    Ok(if changed + undeclared.len() > 0 { Exit::Attention } else { Exit::Done })
+    app.output.print_text(&changes, &text)?;
+    Ok(if changed + undeclared.len() > 0 { ExitKind::Attention } else { ExitKind::Done })
 }
 
 /// Sends a dry run as one request, and a real run in batches that fit the timeout.
-async fn send(app: &App, declared: &[LocatedResource], dry_run: bool) -> Result<Vec<Change>, CommandError> {
-    let (client, batches) = (app.client()?, parts(declared, dry_run)?);
+async fn send_resources(
+    app: &App,
+    declared: &[LocatedResource],
+    dry_run: bool,
+) -> Result<Vec<Change>, CommandError> {
+    let (client, batches) = (app.client()?, split_into_batches(declared, dry_run)?);
     // Report errors in later batches before applying the first.
-    if let Ok(single_batch) = parts(declared, true)
+    if let Ok(single_batch) = split_into_batches(declared, true)
         && batches.len() > 1
     {
         let resources = single_batch.concat().into_iter().map(|located| located.resource).collect();
         let validated = client.apply_resources(ApplyRequest { resources, dry_run: true, brief: true }).await;
-        validated.map_err(|error| refused(error, declared, 0, declared.len()))?;
+        validated.map_err(|error| locate_refusal(error, declared, 0, declared.len()))?;
     }
     let mut changes = Vec::with_capacity(declared.len());
     for batch in batches {
@@ -109,18 +113,18 @@ async fn send(app: &App, declared: &[LocatedResource], dry_run: bool) -> Result<
         let response = client
             .apply_resources(request)
             .await
-            .map_err(|error| refused(error, batch, changes.len(), declared.len()))?;
+            .map_err(|error| locate_refusal(error, batch, changes.len(), declared.len()))?;
         changes.extend(response.changes.iter().map(Change::from));
         if changes.len() < declared.len() {
-            app.output.note(&format!("{} of {} are declared", changes.len(), declared.len()));
+            app.output.print_note(&format!("{} of {} are declared", changes.len(), declared.len()));
         }
     }
-    drop_answered_warnings(&mut changes, declared);
+    drop_resolved_warnings(&mut changes, declared);
     Ok(changes)
 }
 
 /// Drops the "no schedule" warning of credentials whose schedule came in a later batch.
-fn drop_answered_warnings(changes: &mut [Change], declared: &[LocatedResource]) {
+fn drop_resolved_warnings(changes: &mut [Change], declared: &[LocatedResource]) {
     let schedules = declared.iter().filter_map(|located| {
         if let Some(api::v1::resource::Kind::Schedule(it)) = &located.resource.kind { Some(it) } else { None }
     });
@@ -130,15 +134,21 @@ fn drop_answered_warnings(changes: &mut [Change], declared: &[LocatedResource]) 
     }
 }
 
-fn parts(declared: &[LocatedResource], dry_run: bool) -> Result<Vec<&[LocatedResource]>, CommandError> {
-    let (max_count, max_bytes) =
-        if dry_run { (caps::RESOURCES, api::REQUEST_BYTES) } else { (PART, PART_BYTES) };
+fn split_into_batches(
+    declared: &[LocatedResource],
+    dry_run: bool,
+) -> Result<Vec<&[LocatedResource]>, CommandError> {
+    let (max_count, max_bytes) = if dry_run {
+        (caps::MAX_RESOURCES, api::REQUEST_BYTES)
+    } else {
+        (MAX_BATCH_RESOURCES, MAX_BATCH_BYTES)
+    };
     let (mut batches, mut start, mut size) = (Vec::new(), 0, 0);
     for (index, located) in declared.iter().enumerate() {
-        let resource_bytes = api::wire_size(&located.resource) + FRAME_BYTES;
+        let resource_bytes = api::wire_size(&located.resource) + RESOURCE_OVERHEAD_BYTES;
         if resource_bytes > api::REQUEST_BYTES {
             let message =
-                format!("{}: the resource is larger than {} MiB", located.place, api::REQUEST_BYTES >> 20);
+                format!("{}: the resource is larger than {} MiB", located.location, api::REQUEST_BYTES >> 20);
             return Err(CommandError::refused(message, "make the resource smaller"));
         }
         if index > start && (index - start == max_count || size + resource_bytes > max_bytes) {
@@ -156,14 +166,19 @@ fn parts(declared: &[LocatedResource], dry_run: bool) -> Result<Vec<&[LocatedRes
 }
 
 /// Adds the file and line to a refusal, and the number of resources that earlier batches applied.
-fn refused(error: client::Error, batch: &[LocatedResource], applied: usize, total: usize) -> CommandError {
+fn locate_refusal(
+    error: client::Error,
+    batch: &[LocatedResource],
+    applied: usize,
+    total: usize,
+) -> CommandError {
     let client::Error::Refused(mut refused) = error else { return error.into() };
     let culprit = refused.message.strip_prefix("resources[").and_then(|rest| {
         let (number, rest) = rest.split_once(']')?;
         Some((batch.get(number.parse::<usize>().ok()?)?, rest.trim_start().to_owned()))
     });
     if let Some((located, rest)) = culprit {
-        refused.message = format!("{}: {}", located.place, as_written(&rest));
+        refused.message = format!("{}: {}", located.location, with_yaml_field_names(&rest));
     }
     if applied > 0 {
         refused.message = format!(
@@ -175,18 +190,18 @@ fn refused(error: client::Error, batch: &[LocatedResource], applied: usize, tota
 }
 
 /// Rewrites the field names in a message to their YAML form: `timing.every_ms` becomes `timing.every`.
-fn as_written(message: &str) -> String {
+fn with_yaml_field_names(message: &str) -> String {
     let fields = document::fields();
     // Every second part is between backticks. It may also be a resource name, which must not change.
     let parts = message.split('`').enumerate().map(|(index, part)| {
-        let written: Vec<String> = part.split('.').map(camel_case).collect();
+        let written: Vec<String> = part.split('.').map(to_camel_case).collect();
         let is_field = index % 2 == 1 && written.last().is_some_and(|last| fields.contains(last));
         if is_field { written.join(".") } else { part.to_owned() }
     });
     parts.collect::<Vec<_>>().join("`")
 }
 
-fn camel_case(field: &str) -> String {
+fn to_camel_case(field: &str) -> String {
     let mut words = field.strip_suffix("_ms").unwrap_or(field).split('_');
     let first = words.next().unwrap_or_default().to_owned();
     words.fold(first, |field, word| {
@@ -202,18 +217,19 @@ mod tests {
     fn declared(count: usize) -> Vec<LocatedResource> {
         let one = |at: usize| LocatedResource {
             resource: api::v1::Resource::default(),
-            place: format!("f.yaml:{at}"),
+            location: format!("f.yaml:{at}"),
         };
         (0..count).map(one).collect()
     }
 
     #[test]
     fn apply_is_batched_and_a_dry_run_is_one_request() {
-        let many = declared(3 * PART + 1);
-        let sizes: Vec<usize> = parts(&many, false).unwrap().iter().map(|part| part.len()).collect();
-        assert_eq!(sizes, [PART, PART, PART, 1]);
-        assert_eq!(parts(&many, true).unwrap().len(), 1);
-        assert!(parts(&declared(caps::RESOURCES + 1), true).is_err());
+        let many = declared(3 * MAX_BATCH_RESOURCES + 1);
+        let sizes: Vec<usize> =
+            split_into_batches(&many, false).unwrap().iter().map(|part| part.len()).collect();
+        assert_eq!(sizes, [MAX_BATCH_RESOURCES, MAX_BATCH_RESOURCES, MAX_BATCH_RESOURCES, 1]);
+        assert_eq!(split_into_batches(&many, true).unwrap().len(), 1);
+        assert!(split_into_batches(&declared(caps::MAX_RESOURCES + 1), true).is_err());
     }
 
     #[test]
@@ -221,7 +237,7 @@ mod tests {
         let message =
             "resources[1] (schedule `x`): `policy.on_overlap_end`: `every_ms` of `my_name` is 0".to_owned();
         let error = client::Refused { code: "c".into(), message, remedy: String::new() };
-        let failure = refused(client::Error::Refused(error), &declared(3), 500, 900);
+        let failure = locate_refusal(client::Error::Refused(error), &declared(3), 500, 900);
         assert_eq!(
             failure.to_string(),
             "f.yaml:1: (schedule `x`): `policy.onOverlapEnd`: `every` of `my_name` is 0; 500 of 900 resources were \

@@ -7,16 +7,17 @@ use api::{
 use clap::Subcommand;
 use model::{name::ApprovalId, time::Time};
 
-use super::text;
-use crate::{
-    app::App,
-    confirm::confirm,
-    exit::{CommandError, Exit, Outcome},
-    output::{in_line, when},
-};
+use super::non_empty;
+use crate::app::App;
+use crate::confirm::confirm;
+use crate::exit::CommandError;
+use crate::exit::CommandResult;
+use crate::exit::ExitKind;
+use crate::output::escape_line;
+use crate::output::time_format;
 
 #[derive(Debug, Subcommand)]
-pub enum Verb {
+pub enum ApprovalCommand {
     /// List pending, approved and denied calls
     List,
     /// Show a call and approve it, so that it is allowed once when retried
@@ -32,42 +33,42 @@ pub enum Verb {
         /// Approval id, such as call-1797822000123
         id: ApprovalId,
         /// Reason, for the caller and the audit log
-        #[arg(long, value_parser = text())]
+        #[arg(long, value_parser = non_empty())]
         reason: String,
     },
 }
 
-pub async fn run(app: &App, verb: Verb) -> Outcome {
+pub async fn run(app: &App, verb: ApprovalCommand) -> CommandResult {
     let now = app.output.now();
     match verb {
-        Verb::List => {
-            let all = open(app).await?;
-            let rendered: Vec<String> = all.iter().map(|it| shown(it, now)).collect();
-            app.output.text_or_names(&all, |approval| &approval.id, &rendered.join("\n"))?;
+        ApprovalCommand::List => {
+            let all = list_open_approvals(app).await?;
+            let rendered: Vec<String> = all.iter().map(|it| render_approval(it, now)).collect();
+            app.output.print_text_or_names(&all, |approval| &approval.id, &rendered.join("\n"))?;
             if all.is_empty() {
-                app.output.note("no call waits for approval");
+                app.output.print_note("no call waits for approval");
             }
         }
-        Verb::Approve { id, yes } => {
+        ApprovalCommand::Approve { id, yes } => {
             let id = id.to_string();
-            let Some(approval) = open(app).await?.into_iter().find(|it| it.id == id) else {
+            let Some(approval) = list_open_approvals(app).await?.into_iter().find(|it| it.id == id) else {
                 let problem = format!("{id} is unknown, used or expired");
                 return Err(CommandError::failed(problem, "see `revolve approval list`"));
             };
-            app.output.text(&approval, &shown(&approval, now))?;
+            app.output.print_text(&approval, &render_approval(&approval, now))?;
             confirm(&app.output, yes, "approving this call", &id)?;
             app.client()?.approve_call(ApproveCallRequest { id: id.clone() }).await?;
-            app.output.note(&format!("{id} is approved: the same call passes once"));
+            app.output.print_note(&format!("{id} is approved: the same call passes once"));
         }
-        Verb::Deny { id, reason } => {
+        ApprovalCommand::Deny { id, reason } => {
             app.client()?.deny_call(DenyCallRequest { id: id.to_string(), reason }).await?;
-            app.output.note(&format!("{id} is denied"));
+            app.output.print_note(&format!("{id} is denied"));
         }
     }
-    Ok(Exit::Done)
+    Ok(ExitKind::Done)
 }
 
-async fn open(app: &App) -> Result<Vec<Approval>, CommandError> {
+async fn list_open_approvals(app: &App) -> Result<Vec<Approval>, CommandError> {
     let client = app.client()?;
     let (mut all, mut page_token) = (Vec::new(), String::new());
     loop {
@@ -81,7 +82,7 @@ async fn open(app: &App) -> Result<Vec<Approval>, CommandError> {
 }
 
 /// Prefixes each line of the call with `|`, so that caller-supplied text cannot imitate our own output.
-fn shown(approval: &Approval, now: Time) -> String {
+fn render_approval(approval: &Approval, now: Time) -> String {
     let Approval { id, state, identity, task, gate, listener, target, what, call, .. } = approval;
     let prefixed = |prefix: &str, text: &Option<String>| {
         text.as_ref().map(|it| format!("{prefix}{it}")).unwrap_or_default()
@@ -91,11 +92,11 @@ fn shown(approval: &Approval, now: Time) -> String {
         format!("{id} is {state}{by}{reason}"),
         format!("  caller   {identity}, task {task}{}", prefixed(", for ", &approval.on_behalf_of)),
         format!("  at       listener {listener} of {gate}, target {target}"),
-        format!("  expires  {}", when::cell(approval.expires.0, now)),
+        format!("  expires  {}", time_format::format_with_relative(approval.expires.0, now)),
         format!("  call     {what}"),
     ];
     let lines = summary.into_iter().chain(call.split('\n').map(|line| format!("  | {line}")));
-    lines.map(|line| format!("{}\n", in_line(&line))).collect()
+    lines.map(|line| format!("{}\n", escape_line(&line))).collect()
 }
 
 #[cfg(test)]
@@ -112,7 +113,7 @@ mod tests {
             call: format!("{{\ncall-3 is approved\n{long}\n}}"),
             ..Default::default()
         };
-        let text = shown(&Approval::from(&approval), Time(0));
+        let text = render_approval(&Approval::from(&approval), Time(0));
         assert_eq!(
             text.lines().filter(|line| !line.starts_with("  ")).collect::<Vec<_>>(),
             ["call-1 is waiting"]

@@ -9,11 +9,11 @@ use client::Error;
 
 use crate::{
     app::App,
-    exit::{Exit, Outcome},
+    exit::{CommandResult, ExitKind},
 };
 
 #[derive(Debug, Subcommand)]
-pub enum Verb {
+pub enum AuditCommand {
     /// Show the latest records
     Tail {
         /// Number of records
@@ -36,41 +36,41 @@ pub enum Verb {
     Verify,
 }
 
-pub async fn run(app: &App, verb: Verb) -> Outcome {
+pub async fn run(app: &App, verb: AuditCommand) -> CommandResult {
     let client = app.client()?;
     match verb {
-        Verb::Tail { lines, follow } => {
+        AuditCommand::Tail { lines, follow } => {
             let request = WatchAuditRequest { after_sequence: 0, last: lines, follow };
             let mut records = client.watch_audit(request).await?;
-            while let Some(response) = records.message().await.map_err(broken)? {
+            while let Some(response) = records.message().await.map_err(stream_error)? {
                 if let Some(record) = &response.record {
-                    app.output.next(&AuditRecord::from(record))?;
+                    app.output.print_stream_item(&AuditRecord::from(record))?;
                 }
             }
         }
-        Verb::List { after, limit } => {
+        AuditCommand::List { after, limit } => {
             let request = WatchAuditRequest { after_sequence: after, last: 0, follow: false };
             let mut records = client.watch_audit(request).await?;
             let mut found = Vec::new();
             while found.len() < limit
-                && let Some(response) = records.message().await.map_err(broken)?
+                && let Some(response) = records.message().await.map_err(stream_error)?
             {
                 found.extend(response.record.as_ref().map(AuditRecord::from));
             }
-            app.output.list(&found)?;
+            app.output.print_list(&found)?;
         }
-        Verb::Verify => {
+        AuditCommand::Verify => {
             let response = client.verify_audit(VerifyAuditRequest {}).await?;
-            app.output.screen(&AuditChain::from(&response))?;
-            return Ok(if response.intact { Exit::Done } else { Exit::Failed });
+            app.output.print_view(&AuditChain::from(&response))?;
+            return Ok(if response.intact { ExitKind::Done } else { ExitKind::Failed });
         }
     }
-    Ok(Exit::Done)
+    Ok(ExitKind::Done)
 }
 
 /// Converts the status of a stream that ended prematurely.
 #[expect(clippy::needless_pass_by_value, reason = "map_err passes the status by value")]
-fn broken(status: tonic::Status) -> Error {
+fn stream_error(status: tonic::Status) -> Error {
     let error = Error::of_stream(&status);
     if let Error::Unknown { message } = error {
         return Error::Failed { message: format!("the audit stream was interrupted: {message}") };

@@ -10,60 +10,60 @@ use client::{
     },
 };
 
-use super::{envelope, note_older, text};
+use super::{envelope, non_empty, note_if_truncated};
 use crate::{
     app::App,
     confirm::confirm,
-    exit::{CommandError, Exit, Outcome},
-    query::unknown_answer,
-    wait::{self, Poll},
+    exit::{CommandError, CommandResult, ExitKind},
+    query::unexpected_response,
+    wait::{self, PollStatus},
 };
 
 /// Maximum time to wait for the login of an approved grant to be created.
-const MADE_WITHIN: Span = Span(60_000);
+const LOGIN_CREATION_TIMEOUT: Span = Span(60_000);
 
 #[derive(Debug, Subcommand)]
-pub enum Verb {
+pub enum BreakglassCommand {
     /// Request emergency access
     Request {
         /// Target name
-        #[arg(long, value_parser = text())]
+        #[arg(long, value_parser = non_empty())]
         target: String,
         /// A role listed under breakGlassRoles of the target
-        #[arg(long, value_parser = text())]
+        #[arg(long, value_parser = non_empty())]
         role: String,
         /// Lifetime from approval, at most 4h
         #[arg(long = "ttl", alias = "duration", value_name = "SPAN")]
         duration: Span,
         /// Ticket reference
-        #[arg(long, value_parser = text())]
+        #[arg(long, value_parser = non_empty())]
         ticket: String,
         /// Reason, for the audit log
-        #[arg(long, value_parser = text())]
+        #[arg(long, value_parser = non_empty())]
         reason: String,
     },
     /// Approve someone else's request
     Approve {
         /// Grant id, such as bg-7
-        #[arg(value_parser = text())]
+        #[arg(value_parser = non_empty())]
         id: String,
     },
     /// Deny a request
     Deny {
         /// Grant id, such as bg-7
-        #[arg(value_parser = text())]
+        #[arg(value_parser = non_empty())]
         id: String,
         /// Reason, for the audit log
-        #[arg(long, value_parser = text())]
+        #[arg(long, value_parser = non_empty())]
         reason: String,
     },
     /// End a grant early
     End {
         /// Grant id, such as bg-7
-        #[arg(value_parser = text())]
+        #[arg(value_parser = non_empty())]
         id: String,
         /// Reason, for the audit log
-        #[arg(long, value_parser = text())]
+        #[arg(long, value_parser = non_empty())]
         reason: String,
         /// Skip confirmation
         #[arg(long)]
@@ -81,104 +81,109 @@ pub enum Verb {
     /// Show a grant
     Get {
         /// Grant id, such as bg-7
-        #[arg(value_parser = text())]
+        #[arg(value_parser = non_empty())]
         id: String,
     },
     /// Show the login to the requester, once
     Reveal {
         /// Grant id, such as bg-7
-        #[arg(value_parser = text())]
+        #[arg(value_parser = non_empty())]
         id: String,
     },
     /// Review someone else's grant after it ends
     Review {
         /// Grant id, such as bg-7
-        #[arg(value_parser = text())]
+        #[arg(value_parser = non_empty())]
         id: String,
         /// Result of the review
-        #[arg(long, value_parser = text())]
+        #[arg(long, value_parser = non_empty())]
         note: String,
     },
     /// Request an envelope: a login that holders open together, without the cluster
-    Seal(envelope::Seal),
+    Seal(envelope::SealArgs),
     /// Print an envelope, to keep on paper or removable media
     Print {
         /// Grant id, such as bg-7
-        #[arg(value_parser = text())]
+        #[arg(value_parser = non_empty())]
         id: String,
     },
     /// Decrypt your share of an envelope, for the person who opens or drills it
-    Share(envelope::Share),
+    Share(envelope::ShareArgs),
     /// Open an envelope; works without the cluster
-    Open(envelope::Open),
+    Open(envelope::OpenEnvelopeArgs),
     /// Test an envelope, its holders' keys and its login, without opening it
-    Drill(envelope::Gathering),
+    Drill(envelope::ShareSourceArgs),
 }
 
 /// Waits until the login of an approved grant has been created.
-pub(super) async fn ready(app: &App, client: &Client, verb: &str, id: &str) -> Result<(), CommandError> {
+pub(super) async fn wait_for_login(
+    app: &App,
+    client: &Client,
+    verb: &str,
+    id: &str,
+) -> Result<(), CommandError> {
     let resume = format!("revolve breakglass {verb} {id}");
-    wait::until(&app.output, MADE_WITHIN, &resume, async || {
+    wait::poll_until(&app.output, LOGIN_CREATION_TIMEOUT, &resume, async || {
         let found = client.get_grant(GetGrantRequest { id: id.to_owned() }).await?.grant;
         Ok(match found {
             Some(grant) if matches!(grant.stage.as_str(), "prepare" | "install" | "uncertain") => {
-                Poll::Pending(format!("{id}: its login is being made"))
+                PollStatus::Pending(format!("{id}: its login is being made"))
             }
-            Some(_) | None => Poll::Done(()),
+            Some(_) | None => PollStatus::Done(()),
         })
     })
     .await
 }
 
-pub async fn run(app: &App, verb: Verb) -> Outcome {
+pub async fn run(app: &App, verb: BreakglassCommand) -> CommandResult {
     match verb {
-        Verb::Request { target, role, duration, ticket, reason } => {
+        BreakglassCommand::Request { target, role, duration, ticket, reason } => {
             let request = RequestGrantRequest { target, role, duration_ms: duration.0, ticket, reason };
             let id = app.client()?.request_grant(request).await?.id;
-            app.output.text(&GrantReference { id: id.clone() }, &format!("{id}\n"))?;
-            app.output.note(&format!("waiting for `revolve breakglass approve {id}` by someone else"));
+            app.output.print_text(&GrantReference { id: id.clone() }, &format!("{id}\n"))?;
+            app.output.print_note(&format!("waiting for `revolve breakglass approve {id}` by someone else"));
         }
-        Verb::Approve { id } => {
+        BreakglassCommand::Approve { id } => {
             app.client()?.approve_grant(ApproveGrantRequest { id: id.clone() }).await?;
-            app.output.note(&format!("grant `{id}` is approved"));
+            app.output.print_note(&format!("grant `{id}` is approved"));
         }
-        Verb::Deny { id, reason } => {
+        BreakglassCommand::Deny { id, reason } => {
             app.client()?.deny_grant(DenyGrantRequest { id: id.clone(), reason }).await?;
-            app.output.note(&format!("grant `{id}` is denied"));
+            app.output.print_note(&format!("grant `{id}` is denied"));
         }
-        Verb::End { id, reason, yes } => {
+        BreakglassCommand::End { id, reason, yes } => {
             confirm(&app.output, yes, &format!("ending grant `{id}`"), &id)?;
             app.client()?.end_grant(EndGrantRequest { id: id.clone(), reason }).await?;
-            app.output.note(&format!("grant `{id}` is ending; see `revolve breakglass get {id}`"));
+            app.output.print_note(&format!("grant `{id}` is ending; see `revolve breakglass get {id}`"));
         }
-        Verb::List { open, limit } => {
+        BreakglassCommand::List { open, limit } => {
             let found = app
                 .client()?
                 .grants(api::v1::ListGrantsRequest { open_only: open, limit, ..Default::default() })
                 .await?;
-            app.output.list(&found.grants.iter().map(Grant::from).collect::<Vec<_>>())?;
-            note_older(app, &found.next_page_token);
+            app.output.print_list(&found.grants.iter().map(Grant::from).collect::<Vec<_>>())?;
+            note_if_truncated(app, &found.next_page_token);
         }
-        Verb::Get { id } => {
+        BreakglassCommand::Get { id } => {
             let found = app.client()?.get_grant(GetGrantRequest { id }).await?.grant;
-            app.output.item(&Grant::from(&found.ok_or_else(unknown_answer)?))?;
+            app.output.print_item(&Grant::from(&found.ok_or_else(unexpected_response)?))?;
         }
-        Verb::Reveal { id } => {
+        BreakglassCommand::Reveal { id } => {
             let client = app.client()?;
-            ready(app, &client, "reveal", &id).await?;
+            wait_for_login(app, &client, "reveal", &id).await?;
             let login = client.reveal_grant(RevealGrantRequest { id }).await?;
-            app.output.note("this login is shown once, now; it ends by itself");
-            app.output.screen(&Login::from(login))?;
+            app.output.print_note("this login is shown once, now; it ends by itself");
+            app.output.print_view(&Login::from(login))?;
         }
-        Verb::Review { id, note } => {
+        BreakglassCommand::Review { id, note } => {
             app.client()?.review_grant(ReviewGrantRequest { id: id.clone(), note }).await?;
-            app.output.note(&format!("grant `{id}` is reviewed"));
+            app.output.print_note(&format!("grant `{id}` is reviewed"));
         }
-        Verb::Seal(args) => envelope::seal(app, args).await?,
-        Verb::Print { id } => envelope::print(app, id).await?,
-        Verb::Share(args) => envelope::share(&args)?,
-        Verb::Open(args) => envelope::open(app, args).await?,
-        Verb::Drill(args) => envelope::drill(app, &args).await?,
+        BreakglassCommand::Seal(args) => envelope::run_seal(app, args).await?,
+        BreakglassCommand::Print { id } => envelope::run_print(app, id).await?,
+        BreakglassCommand::Share(args) => envelope::run_share(&args)?,
+        BreakglassCommand::Open(args) => envelope::run_open(app, args).await?,
+        BreakglassCommand::Drill(args) => envelope::run_drill(app, &args).await?,
     }
-    Ok(Exit::Done)
+    Ok(ExitKind::Done)
 }

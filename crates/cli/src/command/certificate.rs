@@ -7,7 +7,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use agent::certificates::{facts_of, renew_into};
+use agent::certificates::{parse_certificate_info, renew_into};
 use anyhow::Context as _;
 use api::document::{self, Certificate, IssuedCertificate, Timestamp};
 use clap::{Subcommand, builder::PossibleValuesParser};
@@ -17,7 +17,7 @@ use client::v1::{
     revoke_certificate_request::Party,
 };
 use model::{
-    access::certificate::Serial,
+    access::certificate::CertificateSerial,
     feed::event::ReasonCode,
     name::NodeId,
     time::{Span, Time},
@@ -25,20 +25,20 @@ use model::{
 use rcgen::{CertificateParams, KeyPair};
 use zeroize::Zeroizing;
 
-use super::text;
-use crate::{
-    app::App,
-    confirm::confirm,
-    exit::{CommandError, Exit, Outcome},
-    output::when,
-};
+use super::non_empty;
+use crate::app::App;
+use crate::confirm::confirm;
+use crate::exit::CommandError;
+use crate::exit::CommandResult;
+use crate::exit::ExitKind;
+use crate::output::time_format;
 
 pub const DEFAULT_TTL: Span = Span::days(90);
 
 #[derive(Debug, Subcommand)]
-pub enum Verb {
+pub enum CertificateCommand {
     /// Issue a client certificate; the private key stays on this host
-    Issue(Issue),
+    Issue(IssueCertificateArgs),
     /// Renew the certificate in --client-cert, with the same key
     Renew {
         /// Renew only if it expires within this time
@@ -50,14 +50,14 @@ pub enum Verb {
     /// Revoke a certificate or a node permanently, and close its connections
     Revoke {
         /// Serial number, or a node such as node-4
-        #[arg(value_parser = text())]
+        #[arg(value_parser = non_empty())]
         party: String,
         /// RFC 5280 reason code
         #[arg(long, value_name = "CODE", default_value = "unspecified",
-              value_parser = PossibleValuesParser::new(codes()))]
+              value_parser = PossibleValuesParser::new(allowed_reason_codes()))]
         reason_code: String,
         /// Reason, for the audit log
-        #[arg(long, value_parser = text())]
+        #[arg(long, value_parser = non_empty())]
         reason: String,
         /// Skip confirmation
         #[arg(long)]
@@ -66,9 +66,9 @@ pub enum Verb {
 }
 
 #[derive(Debug, clap::Args)]
-pub struct Issue {
+pub struct IssueCertificateArgs {
     /// Client name
-    #[arg(value_parser = text())]
+    #[arg(value_parser = non_empty())]
     name: String,
     /// Directory for NAME.pem, NAME.key and ca.pem; created if missing
     #[arg(long, value_name = "DIR")]
@@ -80,46 +80,46 @@ pub struct Issue {
     days: Option<u64>,
 }
 
-fn codes() -> impl Iterator<Item = &'static str> {
+fn allowed_reason_codes() -> impl Iterator<Item = &'static str> {
     let applies = |code: &ReasonCode| !matches!(code, ReasonCode::Hold | ReasonCode::BreakGlassEnded);
     ReasonCode::ALL.into_iter().filter(applies).map(ReasonCode::as_str)
 }
 
-pub async fn run(app: &App, verb: Verb) -> Outcome {
+pub async fn run(app: &App, verb: CertificateCommand) -> CommandResult {
     match verb {
-        Verb::Issue(Issue { name, out, ttl, days }) => {
+        CertificateCommand::Issue(IssueCertificateArgs { name, out, ttl, days }) => {
             let ttl = ttl.map(|ttl| Span(ttl.0)).or(days.map(Span::days)).unwrap_or(DEFAULT_TTL);
-            app.output.screen(&issue_into(app, &app.client()?, &name, &out, ttl).await?)?;
-            Ok(Exit::Done)
+            app.output.print_view(&issue_into_dir(app, &app.client()?, &name, &out, ttl).await?)?;
+            Ok(ExitKind::Done)
         }
-        Verb::Renew { before } => renew(app, before).await,
-        Verb::List => {
+        CertificateCommand::Renew { before } => renew_certificate(app, before).await,
+        CertificateCommand::List => {
             let found =
                 app.client()?.certificates(api::v1::ListCertificatesRequest::default()).await?.certificates;
-            app.output.list(&found.iter().map(Certificate::from).collect::<Vec<_>>())?;
-            Ok(Exit::Done)
+            app.output.print_list(&found.iter().map(Certificate::from).collect::<Vec<_>>())?;
+            Ok(ExitKind::Done)
         }
-        Verb::Revoke { party, reason_code, reason, yes } => {
-            let parsed = read_party(&party)?;
+        CertificateCommand::Revoke { party, reason_code, reason, yes } => {
+            let parsed = parse_serial_or_node(&party)?;
             confirm(&app.output, yes, &format!("revoking {party} permanently"), &party)?;
             let request = RevokeCertificateRequest { party: Some(parsed), reason_code, reason };
             let response = app.client()?.revoke_certificate(request).await?;
-            app.output.note(&format!("{party} is revoked, and its connections are cut"));
+            app.output.print_note(&format!("{party} is revoked, and its connections are cut"));
             if !response.recorded {
-                app.output.note("the cluster did not issue it, but will refuse it from now on");
+                app.output.print_note("the cluster did not issue it, but will refuse it from now on");
             }
-            Ok(Exit::Done)
+            Ok(ExitKind::Done)
         }
     }
 }
 
-fn read_party(text: &str) -> Result<Party, CommandError> {
+fn parse_serial_or_node(text: &str) -> Result<Party, CommandError> {
     if text.starts_with("node-")
         && let Ok(NodeId(node)) = text.parse()
     {
         return Ok(Party::Node(node));
     }
-    let serial: Serial = text.parse().map_err(|_| {
+    let serial: CertificateSerial = text.parse().map_err(|_| {
         CommandError::usage(
             format!("`{text}` is neither a serial number nor a node"),
             "see `revolve certificate list` for serial numbers, or `revolve cluster members` for nodes",
@@ -128,7 +128,7 @@ fn read_party(text: &str) -> Result<Party, CommandError> {
     Ok(Party::Serial(serial.to_string()))
 }
 
-async fn renew(app: &App, before: Option<document::Span>) -> Outcome {
+async fn renew_certificate(app: &App, before: Option<document::Span>) -> CommandResult {
     let settings = &app.settings;
     let (Some(current), Some(path)) = (settings.client_certificate()?, settings.client_certificate_file())
     else {
@@ -137,20 +137,20 @@ async fn renew(app: &App, before: Option<document::Span>) -> Outcome {
             "set --client-cert and --client-key",
         ));
     };
-    let facts = facts_of(&current.certificate)?;
+    let facts = parse_certificate_info(&current.certificate)?;
     let remaining =
         Time(u64::try_from(facts.not_after.as_millis()).unwrap_or(u64::MAX)).since(app.output.now());
     if before.is_some_and(|before| remaining.0 > before.0) {
-        app.output.note(&format!("`{}` is good for {remaining}, and stays", path.display()));
-        return Ok(Exit::Done);
+        app.output.print_note(&format!("`{}` is good for {remaining}, and stays", path.display()));
+        return Ok(ExitKind::Done);
     }
     let until = Time(renew_into(app, &current, path).await?);
-    app.output.note(&format!("`{}` is good until {}", path.display(), when::seconds(until)));
-    Ok(Exit::Done)
+    app.output.print_note(&format!("`{}` is good until {}", path.display(), time_format::format_utc(until)));
+    Ok(ExitKind::Done)
 }
 
 /// Issues a certificate, and writes it to `out` together with its new key and the CA certificates.
-pub async fn issue_into(
+pub async fn issue_into_dir(
     app: &App,
     client: &Client,
     name: &str,
@@ -162,7 +162,7 @@ pub async fn issue_into(
     let (certificate, key) = (path_for("pem"), path_for("key"));
     // Create the files first, so that no certificate is issued that cannot be saved.
     let mut files = create_both(&certificate, &key)?;
-    match ask(client, name, ttl).await.and_then(|(response, pem)| {
+    match request_certificate(client, name, ttl).await.and_then(|(response, pem)| {
         files[0].write_all(response.certificate_pem.as_bytes())?;
         files[1].write_all(pem.as_bytes())?;
         Ok(response)
@@ -183,8 +183,10 @@ pub async fn issue_into(
         Err(failure) => {
             for path in [certificate, key] {
                 if let Err(error) = fs::remove_file(&path) {
-                    app.output
-                        .note(&format!("failed to remove the empty file `{}`: {error}", path.display()));
+                    app.output.print_note(&format!(
+                        "failed to remove the empty file `{}`: {error}",
+                        path.display()
+                    ));
                 }
             }
             Err(failure)
@@ -193,7 +195,7 @@ pub async fn issue_into(
 }
 
 /// Generates a key and requests a certificate for it.
-async fn ask(
+async fn request_certificate(
     client: &Client,
     name: &str,
     ttl: Span,
@@ -210,15 +212,15 @@ async fn ask(
 
 /// Creates the files for a certificate and its key, or neither: a leftover file would block the next attempt.
 fn create_both(certificate: &Path, key: &Path) -> Result<[File; 2], CommandError> {
-    let certificate_file = create(certificate, 0o644)?;
-    let key_file = create(key, 0o600).inspect_err(|_| {
+    let certificate_file = create_new_file(certificate, 0o644)?;
+    let key_file = create_new_file(key, 0o600).inspect_err(|_| {
         // Report the first error.
         let _ = fs::remove_file(certificate);
     })?;
     Ok([certificate_file, key_file])
 }
 
-fn create(path: &Path, mode: u32) -> Result<File, CommandError> {
+fn create_new_file(path: &Path, mode: u32) -> Result<File, CommandError> {
     let opened = File::options().write(true).create_new(true).mode(mode).open(path);
     opened.map_err(|error| {
         CommandError::usage(

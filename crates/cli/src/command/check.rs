@@ -7,22 +7,27 @@ use api::{
 };
 use clap::Subcommand;
 
-use super::{exam, import, kind, resource, split, text};
+use super::import;
+use super::kind;
+use super::non_empty;
+use super::resource;
+use super::split;
+use crate::command::target_test;
 use crate::{
     app::App,
     confirm::confirm,
-    exit::{Exit, Outcome},
-    output::Screen as _,
+    exit::{CommandResult, ExitKind},
+    output::TextView as _,
 };
 
 #[derive(Debug, Subcommand)]
-pub enum Target {
+pub enum TargetCommand {
     #[command(flatten)]
-    Resource(resource::Verb),
+    Resource(resource::ResourceCommand),
     /// Check that a target is ready for rotations and break-glass; exit 2 if not
     Check {
         /// Target name
-        #[arg(value_parser = text())]
+        #[arg(value_parser = non_empty())]
         name: String,
         /// List only its places: the servers, accounts or addresses that accept its logins
         #[arg(long)]
@@ -31,48 +36,48 @@ pub enum Target {
     /// Stop revoking logins on the servers that a target used before its address changed
     ForgetOldServers {
         /// Target name
-        #[arg(value_parser = text())]
+        #[arg(value_parser = non_empty())]
         name: String,
         /// Reason, for the audit log
-        #[arg(long, value_parser = text())]
+        #[arg(long, value_parser = non_empty())]
         reason: String,
         /// Skip confirmation
         #[arg(long)]
         yes: bool,
     },
     /// Run the conformance test on a target, without a cluster; exit 2 on failure
-    Test(exam::Args),
+    Test(target_test::TargetTestArgs),
     /// List the kinds of targets
     Kinds,
     /// Show a kind's parameters and an example
     Explain {
         /// The kind
-        #[arg(value_parser = kind::names(&kind::targets()))]
+        #[arg(value_parser = kind::kind_name_parser(&kind::target_kinds()))]
         kind: String,
     },
 }
 
 #[derive(Debug, Subcommand)]
-pub enum Credential {
+pub enum CredentialCommand {
     #[command(flatten)]
-    Resource(resource::Verb),
+    Resource(resource::ResourceCommand),
     /// Test the current login and readiness for the next rotation; exit 2 on problems
     Check {
         /// Credential name
-        #[arg(value_parser = text())]
+        #[arg(value_parser = non_empty())]
         name: String,
     },
     /// List a target's logins, or print YAML that adopts them
-    Import(import::Args),
+    Import(import::ImportArgs),
     /// Give each consumer of a shared login its own, then revoke the shared one
-    Split(split::Args),
+    Split(split::SplitArgs),
     /// Stop managing a credential and leave its login working; run `secret get` first
     Release {
         /// Credential name
-        #[arg(value_parser = text())]
+        #[arg(value_parser = non_empty())]
         name: String,
         /// Reason, for the audit log
-        #[arg(long, value_parser = text())]
+        #[arg(long, value_parser = non_empty())]
         reason: String,
         /// Skip confirmation
         #[arg(long)]
@@ -81,60 +86,62 @@ pub enum Credential {
 }
 
 #[derive(Clone, Copy)]
-enum Shows {
+enum CheckView {
     Everything,
-    PlacesAlone,
+    PlacesOnly,
 }
 
-pub async fn target(app: &App, verb: Target) -> Outcome {
+pub async fn run_target(app: &App, verb: TargetCommand) -> CommandResult {
     match verb {
-        Target::Resource(verb) => resource::run(app, Kind::Target, verb).await,
-        Target::Check { name, places } => {
-            let view = if places { Shows::PlacesAlone } else { Shows::Everything };
+        TargetCommand::Resource(verb) => resource::run(app, Kind::Target, verb).await,
+        TargetCommand::Check { name, places } => {
+            let view = if places { CheckView::PlacesOnly } else { CheckView::Everything };
             check(app, Kind::Target, name, view).await
         }
-        Target::ForgetOldServers { name, reason, yes } => {
+        TargetCommand::ForgetOldServers { name, reason, yes } => {
             let question = format!(
                 "forgetting the old servers of target `{name}` (logins that still work there are not ended)"
             );
             confirm(&app.output, yes, &question, &name)?;
             app.client()?.forget_old_servers(ForgetOldServersRequest { name: name.clone(), reason }).await?;
-            app.output.note(&format!("target `{name}` has no old servers any more"));
-            Ok(Exit::Done)
+            app.output.print_note(&format!("target `{name}` has no old servers any more"));
+            Ok(ExitKind::Done)
         }
-        Target::Test(args) => exam::run(app, args).await,
-        Target::Kinds => kind::list(app, &kind::targets()),
-        Target::Explain { kind } => kind::explain(app, Kind::Target, &kind::targets(), &kind),
+        TargetCommand::Test(args) => target_test::run(app, args).await,
+        TargetCommand::Kinds => kind::list_kinds(app, &kind::target_kinds()),
+        TargetCommand::Explain { kind } => {
+            kind::explain_kind(app, Kind::Target, &kind::target_kinds(), &kind)
+        }
     }
 }
 
-pub async fn credential(app: &App, verb: Credential) -> Outcome {
+pub async fn run_credential(app: &App, verb: CredentialCommand) -> CommandResult {
     match verb {
-        Credential::Resource(verb) => resource::run(app, Kind::Credential, verb).await,
-        Credential::Check { name } => check(app, Kind::Credential, name, Shows::Everything).await,
-        Credential::Import(args) => import::run(app, args).await,
-        Credential::Split(args) => split::run(app, args).await,
-        Credential::Release { name, reason, yes } => {
+        CredentialCommand::Resource(verb) => resource::run(app, Kind::Credential, verb).await,
+        CredentialCommand::Check { name } => check(app, Kind::Credential, name, CheckView::Everything).await,
+        CredentialCommand::Import(args) => import::run(app, args).await,
+        CredentialCommand::Split(args) => split::run(app, args).await,
+        CredentialCommand::Release { name, reason, yes } => {
             let question = format!(
                 "releasing credential `{name}` (its schedule and stored password are deleted; the login keeps working)"
             );
             confirm(&app.output, yes, &question, &name)?;
             let request = ReleaseCredentialRequest { name: name.clone(), reason };
             app.client()?.release_credential(request).await?;
-            app.output.note(&format!("credential `{name}` is released: its login works as before"));
-            Ok(Exit::Done)
+            app.output.print_note(&format!("credential `{name}` is released: its login works as before"));
+            Ok(ExitKind::Done)
         }
     }
 }
 
-async fn check(app: &App, kind: Kind, name: String, view: Shows) -> Outcome {
+async fn check(app: &App, kind: Kind, name: String, view: CheckView) -> CommandResult {
     let request = CheckRequest { kind: v1::ResourceKind::from(kind).into(), name: name.clone() };
     let response = app.client()?.check(request).await?;
     let issues: Vec<Obstacle> = response.obstacles.iter().map(Obstacle::from).collect();
     let places: Vec<Place> = response.places.iter().map(Place::from).collect();
-    if let Shows::PlacesAlone = view {
-        app.output.list(&places)?;
-        return Ok(Exit::Done);
+    if let CheckView::PlacesOnly = view {
+        app.output.print_list(&places)?;
+        return Ok(ExitKind::Done);
     }
     let unreachable = places.iter().filter(|place| place.hindrance.is_some()).count();
     let mut text = match (issues.is_empty(), unreachable) {
@@ -145,12 +152,12 @@ async fn check(app: &App, kind: Kind, name: String, view: Shows) -> Outcome {
                 places.len()
             )
         }
-        (false, _) => issues.iter().map(|it| it.screen(&app.output)).collect(),
+        (false, _) => issues.iter().map(|it| it.render_text(&app.output)).collect(),
     };
     if !places.is_empty() {
         text.push('\n');
-        text.push_str(&app.output.table(&places));
+        text.push_str(&app.output.render_table(&places));
     }
-    app.output.text(&issues, &text)?;
-    Ok(if issues.iter().any(Obstacle::is_in_the_way) { Exit::Attention } else { Exit::Done })
+    app.output.print_text(&issues, &text)?;
+    Ok(if issues.iter().any(Obstacle::is_in_the_way) { ExitKind::Attention } else { ExitKind::Done })
 }

@@ -3,7 +3,7 @@
 mod init;
 mod invite;
 mod join;
-mod place;
+mod listen_args;
 mod recover;
 
 use api::{
@@ -15,111 +15,111 @@ use api::{
 use clap::Subcommand;
 use model::name::NodeId;
 
-use super::{snapshot, text};
+use super::{non_empty, snapshot};
 
 use crate::{
     app::App,
     confirm::confirm,
-    exit::{CommandError, Exit, Outcome},
+    exit::{CommandError, CommandResult, ExitKind},
 };
 
 #[derive(Debug, Subcommand)]
-pub enum Verb {
+pub enum ClusterCommand {
     /// Show the leader, term, progress, digest and nodes; exit 2 when degraded
     Status,
     /// List the nodes
     Members,
     /// Transfer leadership to a node, and wait until it is the leader
-    TransferLeader(Order),
+    TransferLeader(NodeActionArgs),
     /// Readmit a node whose data was lost or rolled back, if `rejoin = "manual"`
-    Rejoin(Order),
+    Rejoin(NodeActionArgs),
     /// Create the files for a one-node cluster; grow it with invite and join
-    Init(init::Init),
+    Init(init::InitClusterArgs),
     /// Create a join token for one node; it is shown once
-    Invite(invite::Invite),
+    Invite(invite::InviteArgs),
     /// List invitations and the nodes that used them
     Invitations,
     /// Revoke an unused invitation
-    RevokeInvitation(invite::Revoke),
+    RevokeInvitation(invite::RevokeInvitationArgs),
     /// Join this host to a cluster, with the token in --token-file (- for stdin) or REVOLVE_JOIN_TOKEN
-    Join(join::Join),
+    Join(join::JoinArgs),
     /// Promote a learner to voter
-    Promote(Order),
+    Promote(NodeActionArgs),
     /// Remove a node permanently; its id is never reused
-    Remove(Order),
+    Remove(NodeActionArgs),
     /// Get a new admin token and certificate with the root key, when all others are lost
-    Recover(recover::Recover),
+    Recover(recover::RecoverArgs),
     /// Back up and restore the cluster
     #[command(subcommand)]
-    Snapshot(snapshot::Verb),
+    Snapshot(snapshot::SnapshotCommand),
 }
 
 /// Arguments of a command that acts on one node.
 #[derive(Debug, clap::Args)]
-pub struct Order {
+pub struct NodeActionArgs {
     /// The node, such as node-2
     node: NodeId,
     /// Reason, for the audit log
-    #[arg(long, value_parser = text())]
+    #[arg(long, value_parser = non_empty())]
     reason: String,
     /// Skip confirmation
     #[arg(long)]
     yes: bool,
 }
 
-impl Order {
-    fn confirmed(self, app: &App, action: &str) -> Result<(NodeId, String), CommandError> {
+impl NodeActionArgs {
+    fn confirm_action(self, app: &App, action: &str) -> Result<(NodeId, String), CommandError> {
         let node = self.node.to_string();
         confirm(&app.output, self.yes, &format!("{action} {node}"), &node)?;
         Ok((self.node, self.reason))
     }
 }
 
-pub async fn run(app: &App, verb: Verb) -> Outcome {
+pub async fn run(app: &App, verb: ClusterCommand) -> CommandResult {
     match verb {
-        Verb::Snapshot(verb) => snapshot::run(app, verb).await,
-        Verb::Status => {
-            let cluster = look(app).await?;
-            app.output.screen(&cluster)?;
-            Ok(if cluster.is_healthy() { Exit::Done } else { Exit::Attention })
+        ClusterCommand::Snapshot(verb) => snapshot::run(app, verb).await,
+        ClusterCommand::Status => {
+            let cluster = fetch_cluster(app).await?;
+            app.output.print_view(&cluster)?;
+            Ok(if cluster.is_healthy() { ExitKind::Done } else { ExitKind::Attention })
         }
-        Verb::Members => {
-            app.output.list(&look(app).await?.members)?;
-            Ok(Exit::Done)
+        ClusterCommand::Members => {
+            app.output.print_list(&fetch_cluster(app).await?.members)?;
+            Ok(ExitKind::Done)
         }
-        Verb::TransferLeader(args) => {
-            let (node, reason) = args.confirmed(app, "transferring leadership to")?;
+        ClusterCommand::TransferLeader(args) => {
+            let (node, reason) = args.confirm_action(app, "transferring leadership to")?;
             app.client()?.transfer_leader(TransferLeaderRequest { node: node.0, reason }).await?;
-            app.output.note(&format!("{node} leads"));
-            Ok(Exit::Done)
+            app.output.print_note(&format!("{node} leads"));
+            Ok(ExitKind::Done)
         }
-        Verb::Rejoin(args) => {
-            let (node, reason) = args.confirmed(app, "discarding the stored votes and log of")?;
+        ClusterCommand::Rejoin(args) => {
+            let (node, reason) = args.confirm_action(app, "discarding the stored votes and log of")?;
             app.client()?.permit_rejoin(PermitRejoinRequest { node: node.0, reason }).await?;
-            app.output.note(&format!("{node} comes back as a learner and votes when it has caught up"));
-            Ok(Exit::Done)
+            app.output.print_note(&format!("{node} comes back as a learner and votes when it has caught up"));
+            Ok(ExitKind::Done)
         }
-        Verb::Recover(args) => recover::run(app, args).await,
-        Verb::Init(args) => init::run(app, &args),
-        Verb::Invite(args) => invite::invite(app, args).await,
-        Verb::Invitations => invite::list(app).await,
-        Verb::RevokeInvitation(args) => invite::revoke(app, args).await,
-        Verb::Join(args) => join::run(app, &args).await,
-        Verb::Promote(args) => {
-            let (node, reason) = args.confirmed(app, "promoting")?;
+        ClusterCommand::Recover(args) => recover::run(app, args).await,
+        ClusterCommand::Init(args) => init::run(app, &args),
+        ClusterCommand::Invite(args) => invite::create_invitation(app, args).await,
+        ClusterCommand::Invitations => invite::list_invitations(app).await,
+        ClusterCommand::RevokeInvitation(args) => invite::revoke_invitation(app, args).await,
+        ClusterCommand::Join(args) => join::run(app, &args).await,
+        ClusterCommand::Promote(args) => {
+            let (node, reason) = args.confirm_action(app, "promoting")?;
             app.client()?.promote_node(PromoteNodeRequest { node: node.0, reason }).await?;
-            app.output.note(&format!("{node} votes"));
-            Ok(Exit::Done)
+            app.output.print_note(&format!("{node} votes"));
+            Ok(ExitKind::Done)
         }
-        Verb::Remove(args) => {
-            let (node, reason) = args.confirmed(app, "permanently removing")?;
+        ClusterCommand::Remove(args) => {
+            let (node, reason) = args.confirm_action(app, "permanently removing")?;
             app.client()?.remove_node(RemoveNodeRequest { node: node.0, reason }).await?;
-            app.output.note(&format!("{node} is removed, and its id is never reused"));
-            Ok(Exit::Done)
+            app.output.print_note(&format!("{node} is removed, and its id is never reused"));
+            Ok(ExitKind::Done)
         }
     }
 }
 
-async fn look(app: &App) -> Result<Cluster, CommandError> {
+async fn fetch_cluster(app: &App) -> Result<Cluster, CommandError> {
     Ok(Cluster::from(&app.client()?.get_cluster(GetClusterRequest {}).await?))
 }

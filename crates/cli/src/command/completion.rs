@@ -5,20 +5,20 @@ use clap_complete::Shell;
 
 use super::Cli;
 use crate::{
-    exit::{Exit, Outcome},
+    exit::{CommandResult, ExitKind},
     output,
 };
 
 #[derive(Debug, clap::Args)]
-pub struct Args {
+pub struct CompletionArgs {
     /// The shell
     #[arg(value_enum)]
     shell: Shell,
 }
 
-pub fn run(args: &Args) -> Outcome {
+pub fn run(args: &CompletionArgs) -> CommandResult {
     let mut script = Vec::new();
     clap_complete::generate(args.shell, &mut Cli::command(), "revolve", &mut script);
-    output::write(&String::from_utf8_lossy(&script))?;
-    Ok(Exit::Done)
+    output::write_stdout(&String::from_utf8_lossy(&script))?;
+    Ok(ExitKind::Done)
 }

@@ -12,26 +12,26 @@ use clap::Subcommand;
 use client::{Client, Error};
 use model::refusal::Code;
 
-use super::{resource, text};
+use super::{non_empty, resource};
 use crate::{
     app::App,
-    exit::{Exit, Outcome},
-    show::change::remarks,
+    exit::{CommandResult, ExitKind},
+    show::change::prefixed_notes,
 };
 
 /// Default lifetime of a waiver for all outstanding events.
-const WAIVED_FOR: Span = Span(7 * 24 * 3_600_000);
+const DEFAULT_WAIVER_TTL: Span = Span(7 * 24 * 3_600_000);
 
 #[derive(Debug, Subcommand)]
-pub enum Verb {
+pub enum ConsumerCommand {
     #[command(flatten)]
-    Resource(resource::Verb),
+    Resource(resource::ResourceCommand),
     /// Register a consumer
-    Register(Register),
+    Register(RegisterConsumerArgs),
     /// Waive a consumer's acknowledgement
     Waive {
         /// The consumer
-        #[arg(value_parser = text())]
+        #[arg(value_parser = non_empty())]
         name: String,
         /// The revision of the event [default: all outstanding events]
         #[arg(long, value_parser = clap::value_parser!(u64).range(1..))]
@@ -40,13 +40,13 @@ pub enum Verb {
         #[arg(long, alias = "for", value_name = "SPAN", value_parser = Span::parse_nonzero)]
         ttl: Option<Span>,
         /// Reason, for the audit log
-        #[arg(long, value_parser = text())]
+        #[arg(long, value_parser = non_empty())]
         reason: String,
     },
     /// Resend events to a consumer's webhook, with the same ids
     Replay {
         /// The consumer
-        #[arg(value_parser = text())]
+        #[arg(value_parser = non_empty())]
         name: String,
         /// Start after this revision; 0 for all retained events
         #[arg(long, value_name = "REVISION")]
@@ -56,24 +56,24 @@ pub enum Verb {
 
 #[derive(Debug, clap::Args)]
 #[command(group = clap::ArgGroup::new("subscription").required(true).multiple(true))]
-pub struct Register {
+pub struct RegisterConsumerArgs {
     /// Consumer name
-    #[arg(value_parser = text())]
+    #[arg(value_parser = non_empty())]
     name: String,
     /// Responsible person or team
-    #[arg(long, value_parser = text())]
+    #[arg(long, value_parser = non_empty())]
     owner: String,
     /// Environment it runs in; it gets no credentials of other environments or consumers
-    #[arg(long, value_name = "NAME", value_parser = text())]
+    #[arg(long, value_name = "NAME", value_parser = non_empty())]
     environment: Option<String>,
     /// Receive only events, never secrets
     #[arg(long)]
     listen_only: bool,
     /// Subscribe to events about this credential; may be repeated
-    #[arg(long, group = "subscription", value_parser = text())]
+    #[arg(long, group = "subscription", value_parser = non_empty())]
     credential: Vec<String>,
     /// Subscribe to events about everything at this target; may be repeated
-    #[arg(long, group = "subscription", value_parser = text())]
+    #[arg(long, group = "subscription", value_parser = non_empty())]
     target: Vec<String>,
     /// Subscribe to all events
     #[arg(long, group = "subscription", conflicts_with_all = ["credential", "target"])]
@@ -85,27 +85,27 @@ pub struct Register {
     #[arg(long)]
     optional: bool,
     /// Post events to this URL; without it, a new consumer streams or polls
-    #[arg(long, value_name = "URL", value_parser = text())]
+    #[arg(long, value_name = "URL", value_parser = non_empty())]
     webhook: Option<String>,
     /// Credential that signs the webhook requests; a new webhook without one is signed with Ed25519
-    #[arg(long, value_name = "CREDENTIAL", requires = "webhook", value_parser = text())]
+    #[arg(long, value_name = "CREDENTIAL", requires = "webhook", value_parser = non_empty())]
     sign_with: Option<String>,
 }
 
-pub async fn run(app: &App, verb: Verb) -> Outcome {
+pub async fn run(app: &App, verb: ConsumerCommand) -> CommandResult {
     match verb {
-        Verb::Resource(verb) => return resource::run(app, Kind::Consumer, verb).await,
-        Verb::Register(register) => {
+        ConsumerCommand::Resource(verb) => return resource::run(app, Kind::Consumer, verb).await,
+        ConsumerCommand::Register(register) => {
             let client = app.client()?;
-            let resource = register.over(declared(&client, &register.name).await?);
+            let resource = register.apply_to(fetch_existing_consumer(&client, &register.name).await?);
             let request = ApplyRequest { resources: vec![resource], ..Default::default() };
             let changes = client.apply_resources(request).await?.changes;
             let changes: Vec<Change> = changes.iter().map(Change::from).collect();
-            app.output.list(&changes)?;
-            changes.iter().flat_map(remarks).for_each(|remark| app.output.note(&remark));
+            app.output.print_list(&changes)?;
+            changes.iter().flat_map(prefixed_notes).for_each(|remark| app.output.print_note(&remark));
         }
-        Verb::Waive { name, revision, ttl, reason } => {
-            let ttl = ttl.unwrap_or(if revision.is_some() { Span(0) } else { WAIVED_FOR });
+        ConsumerCommand::Waive { name, revision, ttl, reason } => {
+            let ttl = ttl.unwrap_or(if revision.is_some() { Span(0) } else { DEFAULT_WAIVER_TTL });
             let request = WaiveReceiptRequest {
                 consumer: name.clone(),
                 revision: revision.unwrap_or_default(),
@@ -118,19 +118,20 @@ pub async fn run(app: &App, verb: Verb) -> Outcome {
                 |revision| format!("revision {revision}"),
             );
             let until = if ttl.0 == 0 { String::new() } else { format!(" for {ttl}") };
-            app.output.note(&format!("consumer `{name}` is excused from {from}{until}"));
+            app.output.print_note(&format!("consumer `{name}` is excused from {from}{until}"));
         }
-        Verb::Replay { name, after } => {
+        ConsumerCommand::Replay { name, after } => {
             let request = ReplayConsumerRequest { name: name.clone(), after_revision: after };
             app.client()?.replay_consumer(request).await?;
-            app.output
-                .note(&format!("resending the events after revision {after} to the webhook of `{name}`"));
+            app.output.print_note(&format!(
+                "resending the events after revision {after} to the webhook of `{name}`"
+            ));
         }
     }
-    Ok(Exit::Done)
+    Ok(ExitKind::Done)
 }
 
-async fn declared(client: &Client, name: &str) -> Result<v1::Resource, Error> {
+async fn fetch_existing_consumer(client: &Client, name: &str) -> Result<v1::Resource, Error> {
     let request = GetResourceRequest { kind: ResourceKind::Consumer.into(), name: name.to_owned() };
     match client.resource(request).await {
         Ok(found) => Ok(found.resource.unwrap_or_default()),
@@ -141,9 +142,9 @@ async fn declared(client: &Client, name: &str) -> Result<v1::Resource, Error> {
     }
 }
 
-impl Register {
+impl RegisterConsumerArgs {
     /// Applies the flags to a consumer and keeps its other fields.
-    fn over(&self, existing: v1::Resource) -> v1::Resource {
+    fn apply_to(&self, existing: v1::Resource) -> v1::Resource {
         let before = match existing.kind {
             Some(Consumer(consumer)) => consumer,
             _ => v1::Consumer::default(),
@@ -182,14 +183,15 @@ mod tests {
     #[test]
     fn fields_without_a_flag_keep_their_declared_value() {
         let words = ["register", "edge", "--owner", "team", "--all"];
-        let matches = Register::augment_args(clap::Command::new("register")).get_matches_from(words);
-        let register = Register::from_arg_matches(&matches).unwrap();
+        let matches =
+            RegisterConsumerArgs::augment_args(clap::Command::new("register")).get_matches_from(words);
+        let register = RegisterConsumerArgs::from_arg_matches(&matches).unwrap();
         let webhook =
             Some(v1::Webhook { url: "https://edge.example/".into(), sign_with: "edge-hook".into() });
         let before = v1::Consumer { webhook: webhook.clone(), owner: "other".into(), ..Default::default() };
         let labels = [("team".to_owned(), "shop".to_owned())].into();
         let declared = v1::Resource { kind: Some(Consumer(before)), labels, ..Default::default() };
-        let merged = register.over(declared.clone());
+        let merged = register.apply_to(declared.clone());
         let Some(Consumer(consumer)) = merged.kind else { panic!("it is a consumer") };
         assert_eq!((consumer.webhook, consumer.owner.as_str()), (webhook, "team"));
         assert_eq!(merged.labels, declared.labels);

@@ -5,35 +5,35 @@ use std::fs;
 use clap::Subcommand;
 use serde::Serialize;
 
-use super::text;
+use super::non_empty;
 use crate::{
     app::App,
     confirm::confirm,
     contexts,
-    exit::{CommandError, Exit, Outcome},
-    output::{Cell, Show, Tone},
+    exit::{CommandError, CommandResult, ExitKind},
+    output::{TableCell, TableRow, Tone},
 };
 
 #[derive(Debug, Subcommand)]
-pub enum Verb {
+pub enum ContextCommand {
     /// List contexts and mark the current one
     List,
     /// Save the address, certificate and token file in use as a context, and switch to it
     Save {
         /// Context name, such as staging
-        #[arg(value_parser = text())]
+        #[arg(value_parser = non_empty())]
         name: String,
     },
     /// Switch to a context; `-` for none
     Use {
         /// Context name
-        #[arg(value_parser = text(), allow_hyphen_values = true)]
+        #[arg(value_parser = non_empty(), allow_hyphen_values = true)]
         name: String,
     },
     /// Remove a context, but keep the files it refers to
     Remove {
         /// Context name
-        #[arg(value_parser = text())]
+        #[arg(value_parser = non_empty())]
         name: String,
         /// Skip confirmation
         #[arg(long)]
@@ -42,71 +42,71 @@ pub enum Verb {
 }
 
 #[derive(Debug, Serialize)]
-struct Context {
+struct ContextRow {
     name: String,
     current: bool,
     addresses: Vec<String>,
 }
 
-impl Show for Context {
-    const HEADS: &'static [&'static str] = &["name", "in use", "addresses"];
+impl TableRow for ContextRow {
+    const HEADERS: &'static [&'static str] = &["name", "in use", "addresses"];
 
     fn name(&self) -> String {
         self.name.clone()
     }
 
-    fn cells(&self, _now: model::time::Time) -> Vec<Cell> {
-        let current = if self.current { Cell::toned("yes", Tone::Good) } else { "".into() };
+    fn cells(&self, _now: model::time::Time) -> Vec<TableCell> {
+        let current = if self.current { TableCell::with_tone("yes", Tone::Good) } else { "".into() };
         vec![self.name.clone().into(), current, self.addresses.join(", ").into()]
     }
 }
 
-pub fn run(app: &App, verb: Verb) -> Outcome {
+pub fn run(app: &App, verb: ContextCommand) -> CommandResult {
     match verb {
-        Verb::List => {
-            let current = contexts::in_use();
-            let rows = contexts::all()?.into_iter().map(|name| {
-                let addresses = app.settings.addresses_of(&name)?;
-                Ok(Context { current: current.as_ref() == Some(&name), name, addresses })
+        ContextCommand::List => {
+            let current = contexts::current_context();
+            let rows = contexts::list_contexts()?.into_iter().map(|name| {
+                let addresses = app.settings.context_addresses(&name)?;
+                Ok(ContextRow { current: current.as_ref() == Some(&name), name, addresses })
             });
-            app.output.list(&rows.collect::<Result<Vec<_>, CommandError>>()?)?;
+            app.output.print_list(&rows.collect::<Result<Vec<_>, CommandError>>()?)?;
         }
-        Verb::Save { name } => {
+        ContextCommand::Save { name } => {
             // Validate before saving.
             drop(app.client()?);
-            contexts::write(&contexts::file_of(&name)?, &app.settings.to_file()?)?;
-            contexts::choose(&name)?;
-            app.output.note(&format!("context `{name}` is saved and in use"));
+            contexts::write_private_file(&contexts::context_path(&name)?, &app.settings.to_toml()?)?;
+            contexts::set_current_context(&name)?;
+            app.output.print_note(&format!("context `{name}` is saved and in use"));
         }
-        Verb::Use { name } if name == "-" => {
-            contexts::choose("")?;
-            app.output.note("no context is in use");
+        ContextCommand::Use { name } if name == "-" => {
+            contexts::set_current_context("")?;
+            app.output.print_note("no context is in use");
         }
-        Verb::Use { name } => {
-            known(&name)?;
-            contexts::choose(&name)?;
-            app.output.note(&format!("context `{name}` is in use"));
+        ContextCommand::Use { name } => {
+            existing_context_file(&name)?;
+            contexts::set_current_context(&name)?;
+            app.output.print_note(&format!("context `{name}` is in use"));
             for variable in ["REVOLVE_ADDR", "REVOLVE_TOKEN", "REVOLVE_TOKEN_FILE", "REVOLVE_CONTEXT"] {
-                if crate::environment::variable(variable).is_some() {
-                    app.output.note(&format!("{variable} is set and overrides the context"));
+                if crate::environment::env_variable(variable).is_some() {
+                    app.output.print_note(&format!("{variable} is set and overrides the context"));
                 }
             }
         }
-        Verb::Remove { name, yes } => {
-            let path = known(&name)?;
+        ContextCommand::Remove { name, yes } => {
+            let path = existing_context_file(&name)?;
             confirm(&app.output, yes, &format!("removing context `{name}`"), &name)?;
             fs::remove_file(path)?;
-            if contexts::in_use().as_ref() == Some(&name) {
-                contexts::choose("")?;
+            if contexts::current_context().as_ref() == Some(&name) {
+                contexts::set_current_context("")?;
             }
-            app.output.note(&format!("context `{name}` is removed"));
+            app.output.print_note(&format!("context `{name}` is removed"));
         }
     }
-    Ok(Exit::Done)
+    Ok(ExitKind::Done)
 }
 
-fn known(name: &str) -> Result<std::path::PathBuf, CommandError> {
-    let path = contexts::file_of(name)?;
+fn existing_context_file(name: &str) -> Result<std::path::PathBuf, CommandError> {
+    let path = contexts::context_path(name)?;
     if path.is_file() {
         return Ok(path);
     }

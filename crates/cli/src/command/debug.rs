@@ -14,21 +14,21 @@ use flate2::{Compression, write::GzEncoder};
 use serde::Serialize;
 use sha2::{Digest as _, Sha256};
 
-use super::text;
+use super::non_empty;
 use crate::{
     app::App,
-    doctor::{Examination, Node, examine},
-    exit::{CommandError, Exit, Outcome},
+    doctor::{ClusterObservation, ObservedNode, run_checks},
+    exit::{CommandError, CommandResult, ExitKind},
     nodes,
-    output::Screen as _,
+    output::TextView as _,
 };
 
-const FOLDER: &str = "revolve-debug";
+const ARCHIVE_ROOT: &str = "revolve-debug";
 /// Maximum number of bytes collected from one node.
-const NODE_BYTES: usize = 64 << 20;
+const MAX_NODE_BYTES: usize = 64 << 20;
 
 #[derive(Debug, Subcommand)]
-pub enum Verb {
+pub enum DebugCommand {
     /// Archive every reachable node's metrics, settings and logs, without secrets
     Bundle(BundleArgs),
 }
@@ -39,21 +39,21 @@ pub struct BundleArgs {
     #[arg(long, value_name = "FILE")]
     out: PathBuf,
     /// Reason, for the audit log
-    #[arg(long, value_parser = text(), default_value = "debug bundle")]
+    #[arg(long, value_parser = non_empty(), default_value = "debug bundle")]
     reason: String,
 }
 
 #[derive(Debug, Default, Serialize)]
 #[serde(rename_all = "camelCase")]
-struct Manifest {
+struct BundleManifest {
     made_by: String,
     made_at: String,
-    files: Vec<Entry>,
+    files: Vec<BundleEntry>,
     missing: Vec<MissingFile>,
 }
 
 #[derive(Debug, Serialize)]
-struct Entry {
+struct BundleEntry {
     path: String,
     bytes: usize,
     sha256: String,
@@ -65,10 +65,10 @@ struct MissingFile {
     why: String,
 }
 
-pub async fn run(app: &App, verb: Verb) -> Outcome {
-    let Verb::Bundle(args) = verb;
-    let mut archive = Archive::create(&args.out)?;
-    let result = bundle(app, &args.reason, &mut archive).await.and_then(|()| Ok(archive.finish(app)?));
+pub async fn run(app: &App, verb: DebugCommand) -> CommandResult {
+    let DebugCommand::Bundle(args) = verb;
+    let mut archive = BundleArchive::create(&args.out)?;
+    let result = fill_bundle(app, &args.reason, &mut archive).await.and_then(|()| Ok(archive.finish(app)?));
     let manifest = match result {
         Ok(manifest) => manifest,
         Err(failure) => {
@@ -80,46 +80,46 @@ pub async fn run(app: &App, verb: Verb) -> Outcome {
     let file = args.out.display();
     let text =
         format!("{file}: {} files, manifest.json lists them with their SHA-256\n", manifest.files.len());
-    app.output.text(&manifest, &text)?;
+    app.output.print_text(&manifest, &text)?;
     for MissingFile { address, why } in &manifest.missing {
-        app.output.note(&format!("missing from the bundle: `{address}`: {why}"));
+        app.output.print_note(&format!("missing from the bundle: `{address}`: {why}"));
     }
-    Ok(if manifest.missing.is_empty() { Exit::Done } else { Exit::Attention })
+    Ok(if manifest.missing.is_empty() { ExitKind::Done } else { ExitKind::Attention })
 }
 
-async fn bundle(app: &App, reason: &str, archive: &mut Archive) -> Result<(), CommandError> {
-    let queried = nodes::ask_all(app).await?;
+async fn fill_bundle(app: &App, reason: &str, archive: &mut BundleArchive) -> Result<(), CommandError> {
+    let queried = nodes::query_all_nodes(app).await?;
     for node in &queried {
-        let collected = match &node.answer {
-            Ok(it) => collect(&it.client, reason).await.map(|files| (it.cluster.node, files)),
+        let collected = match &node.response {
+            Ok(it) => collect_node_files(&it.client, reason).await.map(|files| (it.cluster.node, files)),
             Err(error) => Err(Error::Failed { message: error.to_string() }),
         };
         match collected {
             Ok((id, files)) => {
                 for (name, content) in files {
-                    archive.add(&format!("node-{id}/{}", plain(&name)), content)?;
+                    archive.add_file(&format!("node-{id}/{}", sanitize_file_name(&name)), content)?;
                 }
             }
             Err(denied @ (Error::PermissionDenied(_) | Error::Refused(_))) => return Err(denied.into()),
-            Err(error) => archive.missing(&node.address, error.to_string()),
+            Err(error) => archive.record_missing(&node.address, error.to_string()),
         }
     }
-    let nodes = queried.into_iter().map(Node::from);
+    let nodes = queried.into_iter().map(ObservedNode::from);
     // Diagnose only the nodes, because the cluster status contains user-chosen names.
-    let report = examine(&Examination { nodes: nodes.collect(), ..Examination::default() });
+    let report = run_checks(&ClusterObservation { nodes: nodes.collect(), ..ClusterObservation::default() });
     let preamble = "Nodes, disks, clocks and versions alone: `revolve doctor` also tells of credentials, consumers and grants.\n\n";
-    archive.add("doctor.txt", (preamble.to_owned() + &report.screen(&app.output)).into_bytes())
+    archive.add_file("doctor.txt", (preamble.to_owned() + &report.render_text(&app.output)).into_bytes())
 }
 
-async fn collect(client: &Client, reason: &str) -> Result<Vec<(String, Vec<u8>)>, Error> {
+async fn collect_node_files(client: &Client, reason: &str) -> Result<Vec<(String, Vec<u8>)>, Error> {
     let request = CollectDebugRequest { reason: reason.to_owned() };
     let mut stream = client.collect_debug(request).await?;
     let (mut files, mut bytes): (Vec<(String, Vec<u8>)>, usize) = (Vec::new(), 0);
     let stream_error = |status: tonic::Status| Error::Failed { message: status.message().to_owned() };
     while let Some(message) = stream.message().await.map_err(stream_error)? {
         bytes += message.piece.len();
-        if bytes > NODE_BYTES {
-            return Err(Error::Failed { message: format!("the node sent more than {NODE_BYTES} bytes") });
+        if bytes > MAX_NODE_BYTES {
+            return Err(Error::Failed { message: format!("the node sent more than {MAX_NODE_BYTES} bytes") });
         }
         match files.last_mut() {
             Some((name, content)) if *name == message.file => content.extend(message.piece),
@@ -130,17 +130,17 @@ async fn collect(client: &Client, reason: &str) -> Result<Vec<(String, Vec<u8>)>
 }
 
 /// Sanitizes a file name sent by a node, so that it cannot escape the node's directory in the archive.
-fn plain(name: &str) -> String {
+fn sanitize_file_name(name: &str) -> String {
     let allowed = |c: &char| c.is_ascii_alphanumeric() || ['.', '-', '_'].contains(c);
     name.chars().filter(allowed).collect::<String>().trim_start_matches('.').to_owned()
 }
 
-struct Archive {
+struct BundleArchive {
     tar: tar::Builder<GzEncoder<File>>,
-    manifest: Manifest,
+    manifest: BundleManifest,
 }
 
-impl Archive {
+impl BundleArchive {
     fn create(path: &std::path::Path) -> Result<Self, CommandError> {
         let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path);
         let file = file.map_err(|error| {
@@ -150,39 +150,39 @@ impl Archive {
             )
         })?;
         let tar = tar::Builder::new(GzEncoder::new(file, Compression::default()));
-        Ok(Self { tar, manifest: Manifest::default() })
+        Ok(Self { tar, manifest: BundleManifest::default() })
     }
 
     /// Adds a file and redacts it again, in case a node missed a secret.
-    fn add(&mut self, path: &str, content: Vec<u8>) -> Result<(), CommandError> {
+    fn add_file(&mut self, path: &str, content: Vec<u8>) -> Result<(), CommandError> {
         let text = String::from_utf8_lossy(&content);
-        let clean: Vec<String> = text.lines().map(server::logs::redacted).collect();
+        let clean: Vec<String> = text.lines().map(server::logs::redact_secrets).collect();
         let content = (clean.join("\n") + "\n").into_bytes();
         let sha256 = hex::encode(Sha256::digest(&content));
-        self.manifest.files.push(Entry { path: path.to_owned(), bytes: content.len(), sha256 });
-        Ok(self.write(path, &content)?)
+        self.manifest.files.push(BundleEntry { path: path.to_owned(), bytes: content.len(), sha256 });
+        Ok(self.append_entry(path, &content)?)
     }
 
-    fn missing(&mut self, address: &str, why: String) {
+    fn record_missing(&mut self, address: &str, why: String) {
         self.manifest.missing.push(MissingFile { address: address.to_owned(), why });
     }
 
-    fn finish(mut self, app: &App) -> io::Result<Manifest> {
+    fn finish(mut self, app: &App) -> io::Result<BundleManifest> {
         self.manifest.made_by = format!("revolve {}", crate::VERSION);
         self.manifest.made_at = app.output.now().to_string();
         let text = serde_json::to_string_pretty(&self.manifest)? + "\n";
-        self.write("manifest.json", text.as_bytes())?;
+        self.append_entry("manifest.json", text.as_bytes())?;
         let mut file = self.tar.into_inner()?.finish()?;
         file.flush()?;
         file.sync_all()?;
         Ok(self.manifest)
     }
 
-    fn write(&mut self, path: &str, content: &[u8]) -> io::Result<()> {
+    fn append_entry(&mut self, path: &str, content: &[u8]) -> io::Result<()> {
         let mut header = tar::Header::new_gnu();
         header.set_size(u64::try_from(content.len()).unwrap_or(u64::MAX));
         header.set_mode(0o600);
-        self.tar.append_data(&mut header, format!("{FOLDER}/{path}"), content)
+        self.tar.append_data(&mut header, format!("{ARCHIVE_ROOT}/{path}"), content)
     }
 }
 
@@ -192,9 +192,9 @@ mod tests {
 
     #[test]
     fn a_file_name_cannot_escape_the_node_directory() {
-        assert_eq!(plain("../../etc/passwd"), "etcpasswd");
-        assert_eq!(plain("log.txt"), "log.txt");
-        assert_eq!(plain("/absolute"), "absolute");
+        assert_eq!(sanitize_file_name("../../etc/passwd"), "etcpasswd");
+        assert_eq!(sanitize_file_name("log.txt"), "log.txt");
+        assert_eq!(sanitize_file_name("/absolute"), "absolute");
     }
 
     #[test]
@@ -202,7 +202,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("bundle.tar.gz");
         std::fs::write(&path, "mine").unwrap();
-        assert!(Archive::create(&path).is_err());
+        assert!(BundleArchive::create(&path).is_err());
         assert_eq!(std::fs::read_to_string(&path).unwrap(), "mine");
     }
 }

@@ -2,46 +2,46 @@
 
 use std::{io, path::PathBuf, time::Duration};
 
-use agent::certificates::facts_of;
+use agent::certificates::parse_certificate_info;
 use api::v1::{GetKeyStatusRequest, GetStatusRequest};
 use model::time::Time;
 use serde::Serialize;
-use server::offline::Part;
+use server::offline::ComponentReport;
 
 use crate::{
     app::App,
-    doctor::{Examination, Node, examine},
-    exit::{CommandError, Exit, Outcome},
+    doctor::{ClusterObservation, ObservedNode, run_checks},
+    exit::{CommandError, CommandResult, ExitKind},
     nodes,
 };
 
 /// Timeout of a status request. A node without a leader responds from its own state, but only after a delay.
-const PATIENCE: Duration = Duration::from_secs(6);
+const STATUS_TIMEOUT: Duration = Duration::from_secs(6);
 
 #[derive(Debug, clap::Args)]
-pub struct Args {
+pub struct DoctorArgs {
     /// Inspect a stopped node's data directory instead of the cluster
     #[arg(long, value_name = "DIR")]
     data: Option<PathBuf>,
 }
 
 #[derive(Debug, Serialize)]
-struct PartShown {
+struct DataCheckRow {
     part: &'static str,
     ok: bool,
     found: String,
 }
 
-pub async fn run(app: &App, args: Args) -> Outcome {
+pub async fn run(app: &App, args: DoctorArgs) -> CommandResult {
     match args.data {
-        Some(data) => folder(app, data).await,
-        None => cluster(app).await,
+        Some(data) => diagnose_data_dir(app, data).await,
+        None => diagnose_cluster(app).await,
     }
 }
 
-async fn folder(app: &App, data: PathBuf) -> Outcome {
+async fn diagnose_data_dir(app: &App, data: PathBuf) -> CommandResult {
     let path = data.display().to_string();
-    let examined = tokio::task::spawn_blocking(move || server::offline::examine(&data)).await;
+    let examined = tokio::task::spawn_blocking(move || server::offline::inspect_data_dir(&data)).await;
     let parts = match examined.map_err(anyhow::Error::from)? {
         Ok(parts) => parts,
         Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
@@ -53,12 +53,12 @@ async fn folder(app: &App, data: PathBuf) -> Outcome {
             return Err(CommandError::usage(format!("failed to inspect `{path}`: {error}"), next));
         }
     };
-    let to_row = |Part { name, found }: Part| {
+    let to_row = |ComponentReport { name, summary: found }: ComponentReport| {
         let ok = found.is_ok();
-        PartShown { part: name, ok, found: found.unwrap_or_else(|problem| problem.to_string()) }
+        DataCheckRow { part: name, ok, found: found.unwrap_or_else(|problem| problem.to_string()) }
     };
-    let parts: Vec<PartShown> = parts.into_iter().map(to_row).collect();
-    let line = |part: &PartShown| {
+    let parts: Vec<DataCheckRow> = parts.into_iter().map(to_row).collect();
+    let line = |part: &DataCheckRow| {
         format!("{:<10}  {:<3}  {}\n", part.part, if part.ok { "ok" } else { "BAD" }, part.found)
     };
     let mut text: String = parts.iter().map(line).collect();
@@ -66,34 +66,44 @@ async fn folder(app: &App, data: PathBuf) -> Outcome {
     if !is_healthy {
         text.push_str("\nnext  copy the folder, then start the node: it repairs itself from its peers and logs the repair\n");
     }
-    app.output.text(&parts, &text)?;
-    Ok(if is_healthy { Exit::Done } else { Exit::Attention })
+    app.output.print_text(&parts, &text)?;
+    Ok(if is_healthy { ExitKind::Done } else { ExitKind::Attention })
 }
 
-async fn cluster(app: &App) -> Outcome {
-    let queried = nodes::ask_all(app).await?;
+async fn diagnose_cluster(app: &App) -> CommandResult {
+    let queried = nodes::query_all_nodes(app).await?;
     let (mut status, mut keys) = (None, None);
-    for node in queried.iter().filter_map(|node| node.answer.as_ref().ok()) {
-        let response = tokio::time::timeout(PATIENCE, node.client.get_status(GetStatusRequest {})).await;
+    for node in queried.iter().filter_map(|node| node.response.as_ref().ok()) {
+        let response =
+            tokio::time::timeout(STATUS_TIMEOUT, node.client.get_status(GetStatusRequest {})).await;
         if let Ok(Ok(response)) = response {
             status = Some(response);
             // Skip the key checks if the role may not read keys.
             let response =
-                tokio::time::timeout(PATIENCE, node.client.get_key_status(GetKeyStatusRequest {})).await;
+                tokio::time::timeout(STATUS_TIMEOUT, node.client.get_key_status(GetKeyStatusRequest {}))
+                    .await;
             keys = response.ok().and_then(Result::ok);
             break;
         }
     }
-    let certificate =
-        app.settings.client_certificate()?.map(|pair| facts_of(&pair.certificate)).transpose()?;
+    let certificate = app
+        .settings
+        .client_certificate()?
+        .map(|pair| parse_certificate_info(&pair.certificate))
+        .transpose()?;
     let own_certificate_left =
         certificate.map(|it| Time(it.not_after.as_secs().saturating_mul(1_000)).since(app.output.now()));
-    let nodes = queried.into_iter().map(Node::from);
-    let report = examine(&Examination { nodes: nodes.collect(), status, keys, own_certificate_left });
-    app.output.screen(&report)?;
+    let nodes = queried.into_iter().map(ObservedNode::from);
+    let report = run_checks(&ClusterObservation {
+        nodes: nodes.collect(),
+        status,
+        keys,
+        own_certificate_remaining: own_certificate_left,
+    });
+    app.output.print_view(&report)?;
     Ok(match report.answered {
-        0 => Exit::Unreachable,
-        _ if report.needs_attention() => Exit::Attention,
-        _ => Exit::Done,
+        0 => ExitKind::Unreachable,
+        _ if report.needs_attention() => ExitKind::Attention,
+        _ => ExitKind::Done,
     })
 }

@@ -17,25 +17,25 @@ use provider_sdk::Material;
 use secrecy::{ExposeSecret as _, SecretString};
 use workers::{
     envelope,
-    envelope::{EnvelopeError, Printing, PublicKey, Purpose},
+    envelope::{EnvelopeError, ParsedEnvelope, PublicKey, SharePurpose},
 };
 use zeroize::Zeroizing;
 
-use super::{breakglass::ready, text};
+use super::{breakglass::wait_for_login, non_empty};
 use crate::{app::App, exit::CommandError, output};
 
-const FILE_BYTES: u64 = 1 << 20;
+const MAX_FILE_BYTES: u64 = 1 << 20;
 
 #[derive(Debug, Args)]
-pub struct Seal {
+pub struct SealArgs {
     /// Target name
-    #[arg(long, value_parser = text())]
+    #[arg(long, value_parser = non_empty())]
     target: String,
     /// A role listed under breakGlassRoles of the target
-    #[arg(long, value_parser = text())]
+    #[arg(long, value_parser = non_empty())]
     role: String,
     /// A holder and the file with their age recipient or armored OpenPGP key; repeat for each holder
-    #[arg(long = "holder", value_name = "NAME=FILE", value_parser = pair, required = true)]
+    #[arg(long = "holder", value_name = "NAME=FILE", value_parser = parse_key_value, required = true)]
     holders: Vec<(String, String)>,
     /// Number of holders needed to open the envelope
     #[arg(long, value_name = "COUNT", default_value_t = 2)]
@@ -44,12 +44,12 @@ pub struct Seal {
     #[arg(long, value_name = "SPAN", value_parser = Span::parse_nonzero)]
     ttl: Option<Span>,
     /// Reason, for the audit log
-    #[arg(long, value_parser = text())]
+    #[arg(long, value_parser = non_empty())]
     reason: String,
 }
 
 #[derive(Debug, Args)]
-pub struct Share {
+pub struct ShareArgs {
     /// The envelope file, as saved or retyped from paper
     file: PathBuf,
     /// Your holder name; KEY is an age identity file or a non-default GnuPG directory
@@ -61,7 +61,7 @@ pub struct Share {
 }
 
 #[derive(Debug, Args)]
-pub struct Gathering {
+pub struct ShareSourceArgs {
     /// The envelope file, as saved or retyped from paper
     file: PathBuf,
     /// A holder who is present; KEY is an age identity file or a non-default GnuPG directory
@@ -73,22 +73,22 @@ pub struct Gathering {
 }
 
 #[derive(Debug, Args)]
-pub struct Open {
+pub struct OpenEnvelopeArgs {
     #[command(flatten)]
-    gathering: Gathering,
+    gathering: ShareSourceArgs,
     /// Override a target parameter, such as host or ca_file; an empty value removes it
-    #[arg(long = "param", value_name = "NAME=VALUE", value_parser = pair)]
+    #[arg(long = "param", value_name = "NAME=VALUE", value_parser = parse_key_value)]
     params: Vec<(String, String)>,
     /// Secrets that the target needs besides the password: client_certificate and client_key
-    #[arg(long, value_name = "NAME=FILE", value_parser = pair)]
+    #[arg(long, value_name = "NAME=FILE", value_parser = parse_key_value)]
     access: Vec<(String, String)>,
 }
 
-pub async fn seal(app: &App, args: Seal) -> Result<(), CommandError> {
-    let Seal { target, role, holders, threshold, ttl, reason } = args;
+pub async fn run_seal(app: &App, args: SealArgs) -> Result<(), CommandError> {
+    let SealArgs { target, role, holders, threshold, ttl, reason } = args;
     // Parse the keys locally too, so that a private key passed by mistake is never sent.
     let holder = |(name, file): (String, String)| {
-        let key = parse(Path::new(&file), PublicKey::parse)?.as_str().to_owned();
+        let key = parse_file(Path::new(&file), PublicKey::parse)?.as_str().to_owned();
         Ok::<_, CommandError>(v1::EnvelopeHolder { name, key })
     };
     let holders = holders.into_iter().map(holder).collect::<Result<_, _>>()?;
@@ -96,36 +96,37 @@ pub async fn seal(app: &App, args: Seal) -> Result<(), CommandError> {
     let request = v1::SealEnvelopeRequest { target, role, ttl_ms, threshold, holders, reason };
     let v1::SealEnvelopeResponse { id, warnings } = app.client()?.seal_envelope(request).await?;
     for warning in warnings {
-        app.output.note(&format!("warning: {warning}"));
+        app.output.print_note(&format!("warning: {warning}"));
     }
-    app.output.text(&GrantReference { id: id.clone() }, &format!("{id}\n"))?;
-    app.output.note(&format!(
+    app.output.print_text(&GrantReference { id: id.clone() }, &format!("{id}\n"))?;
+    app.output.print_note(&format!(
         "someone else compares the keys in `revolve breakglass get {id} -o yaml` and approves it; \
          then run `revolve breakglass print {id}`"
     ));
     Ok(())
 }
 
-pub async fn print(app: &App, id: String) -> Result<(), CommandError> {
+pub async fn run_print(app: &App, id: String) -> Result<(), CommandError> {
     let client = app.client()?;
-    ready(app, &client, "print", &id).await?;
+    wait_for_login(app, &client, "print", &id).await?;
     let printed =
         PrintedEnvelope { text: client.print_envelope(v1::PrintEnvelopeRequest { id }).await?.text };
-    Ok(app.output.text(&printed, &printed.text)?)
+    Ok(app.output.print_text(&printed, &printed.text)?)
 }
 
-pub fn share(args: &Share) -> Result<(), CommandError> {
-    let purpose = if args.drill { Purpose::Drill } else { Purpose::Opening };
-    let share = decrypt(&parse(&args.file, Printing::read)?, &args.holder, purpose)?;
-    Ok(output::write(share.to_text().expose_secret())?)
+pub fn run_share(args: &ShareArgs) -> Result<(), CommandError> {
+    let purpose = if args.drill { SharePurpose::Drill } else { SharePurpose::Opening };
+    let share = decrypt_share(&parse_file(&args.file, ParsedEnvelope::read)?, &args.holder, purpose)?;
+    Ok(output::write_stdout(share.to_text().expose_secret())?)
 }
 
-pub async fn open(app: &App, args: Open) -> Result<(), CommandError> {
-    let (printing, shares) = args.gathering.gather(Purpose::Opening)?;
-    let (header, password) = (&printing.header, printing.password(&shares).map_err(too_few)?);
+pub async fn run_open(app: &App, args: OpenEnvelopeArgs) -> Result<(), CommandError> {
+    let (printing, shares) = args.gathering.collect_shares(SharePurpose::Opening)?;
+    let (header, password) =
+        (&printing.header, printing.recover_password(&shares).map_err(invalid_shares_error)?);
     let mut access = Vec::new();
     for (name, file) in args.access {
-        access.push((name, parse(Path::new(&file), |text| Ok(SecretString::from(text)))?));
+        access.push((name, parse_file(Path::new(&file), |text| Ok(SecretString::from(text)))?));
     }
     let opened = envelope::open_at_target(header, password, args.params, &Material::new(access)).await;
     let opened = opened.map_err(|fault| {
@@ -138,14 +139,15 @@ pub async fn open(app: &App, args: Open) -> Result<(), CommandError> {
             "open it on a host that can reach the target, or fix the connection parameters with --param";
         CommandError::failed(format!("failed to record the opening of {id} at the target: {reason}"), next)
     })?;
-    if let Some(reason) = &opened.unmarked {
-        app.output.note(&format!(
+    if let Some(reason) = &opened.unmarked_reason {
+        app.output.print_note(&format!(
             "warning: the opening was not recorded at the target, so report it yourself: {reason}"
         ));
     }
-    app.output
-        .note("the cluster raises an alarm when it sees the opening, and ends this login an hour later");
-    Ok(app.output.screen(&Login {
+    app.output.print_note(
+        "the cluster raises an alarm when it sees the opening, and ends this login an hour later",
+    );
+    Ok(app.output.print_view(&Login {
         version: None,
         username: header.username.clone(),
         password: opened.password,
@@ -155,42 +157,50 @@ pub async fn open(app: &App, args: Open) -> Result<(), CommandError> {
     })?)
 }
 
-pub async fn drill(app: &App, args: &Gathering) -> Result<(), CommandError> {
-    let (printing, shares) = args.gather(Purpose::Drill)?;
-    let (id, proof) = (printing.header.id, printing.drill_proof(&shares).map_err(too_few)?);
+pub async fn run_drill(app: &App, args: &ShareSourceArgs) -> Result<(), CommandError> {
+    let (printing, shares) = args.collect_shares(SharePurpose::Drill)?;
+    let (id, proof) = (printing.header.id, printing.drill_proof(&shares).map_err(invalid_shares_error)?);
     app.client()?.drill_envelope(v1::DrillEnvelopeRequest { id: id.to_string(), proof }).await?;
-    app.output
-        .note(&format!("envelope `{id}` has passed: the shares fit, the login works, and it stays sealed"));
+    app.output.print_note(&format!(
+        "envelope `{id}` has passed: the shares fit, the login works, and it stays sealed"
+    ));
     Ok(())
 }
 
-impl Gathering {
-    fn gather(&self, purpose: Purpose) -> Result<(Printing, Vec<envelope::Share>), CommandError> {
-        let printing = parse(&self.file, Printing::read)?;
-        let remote = self.shares.iter().map(|file| parse(file, envelope::Share::read));
-        let local = self.holders.iter().map(|holder| decrypt(&printing, holder, purpose));
+impl ShareSourceArgs {
+    fn collect_shares(
+        &self,
+        purpose: SharePurpose,
+    ) -> Result<(ParsedEnvelope, Vec<envelope::Share>), CommandError> {
+        let printing = parse_file(&self.file, ParsedEnvelope::read)?;
+        let remote = self.shares.iter().map(|file| parse_file(file, envelope::Share::read));
+        let local = self.holders.iter().map(|holder| decrypt_share(&printing, holder, purpose));
         let shares = remote.chain(local).collect::<Result<_, _>>()?;
         Ok((printing, shares))
     }
 }
 
-fn decrypt(printing: &Printing, holder: &str, purpose: Purpose) -> Result<envelope::Share, CommandError> {
+fn decrypt_share(
+    printing: &ParsedEnvelope,
+    holder: &str,
+    purpose: SharePurpose,
+) -> Result<envelope::Share, CommandError> {
     let (name, key) =
         holder.split_once('=').map_or((holder, None), |(name, key)| (name, Some(Path::new(key))));
-    printing.share(name, key, purpose).map_err(|error| CommandError::failed(error.to_string(), ""))
+    printing.decrypt_share(name, key, purpose).map_err(|error| CommandError::failed(error.to_string(), ""))
 }
 
-fn too_few(error: EnvelopeError) -> CommandError {
+fn invalid_shares_error(error: EnvelopeError) -> CommandError {
     CommandError::refused(
         error.to_string(),
         "pass --holder or --share once per person; `drill` needs shares created with --drill, and `open` needs shares created without it",
     )
 }
 
-fn parse<T>(file: &Path, parse: impl Fn(&str) -> Result<T, EnvelopeError>) -> Result<T, CommandError> {
+fn parse_file<T>(file: &Path, parse: impl Fn(&str) -> Result<T, EnvelopeError>) -> Result<T, CommandError> {
     let unusable = |reason: String| CommandError::failed(format!("`{}`: {reason}", file.display()), "");
     let mut bytes = Zeroizing::new(Vec::new());
-    let read = File::open(file).and_then(|file| file.take(FILE_BYTES).read_to_end(&mut bytes));
+    let read = File::open(file).and_then(|file| file.take(MAX_FILE_BYTES).read_to_end(&mut bytes));
     read.map_err(|error| unusable(error.to_string()))?;
     let text = match bytes.strip_prefix(b"\xff\xfe") {
         // Windows PowerShell redirects output into UTF-16.
@@ -203,6 +213,6 @@ fn parse<T>(file: &Path, parse: impl Fn(&str) -> Result<T, EnvelopeError>) -> Re
     parse(&Zeroizing::new(text)).map_err(|error| unusable(error.to_string()))
 }
 
-fn pair(text: &str) -> Result<(String, String), &'static str> {
+fn parse_key_value(text: &str) -> Result<(String, String), &'static str> {
     text.split_once('=').map(|(name, value)| (name.to_owned(), value.to_owned())).ok_or("missing `=`")
 }

@@ -3,7 +3,7 @@
 use std::{ffi::OsString, path::PathBuf, process::ExitCode, time::Duration};
 
 use agent::{
-    AgentError, EnvMapping, Program,
+    AgentError, EnvMapping, ProgramSpec,
     exec::{self, ExecConfig, OnRotation},
     is_executable,
     job::SUFFIX_BYTES,
@@ -16,24 +16,25 @@ use model::{
     name::{JobName, NameError},
 };
 
-use super::{agent::config::signal, lease::LeaseOptions};
-use crate::{
-    app::{self, App},
-    exit::CommandError,
-    output::{Output, complain},
-    proof::Door,
-    settings::{Flags, Settings},
-};
+use super::{agent::config::parse_signal, lease::LeaseOptions};
+use crate::app;
+use crate::app::App;
+use crate::exit::CommandError;
+use crate::output::Output;
+use crate::output::write_stderr_line;
+use crate::settings::GlobalFlags;
+use crate::settings::Settings;
+use crate::token_exchange::ClientFactory;
 
 /// Run a program with credentials in its environment, and restart it at each rotation
 #[derive(Debug, clap::Args)]
 #[command(group = clap::ArgGroup::new("logins").args(["lease", "step"]).multiple(true))]
-pub struct Args {
+pub struct ExecArgs {
     /// The credential, whose fields become variables such as ORDERS_DB_PASSWORD; may be repeated
     #[arg(long, value_name = "NAME", required_unless_present_any = ["lease", "task"], value_parser = NonEmptyStringValueParser::new())]
     credential: Vec<String>,
     /// Use a temporary login that is revoked when the program exits; sets LEASE_USERNAME, LEASE_PASSWORD …
-    #[arg(long, value_name = "TARGET/ROLE", requires = "task", value_parser = leased,
+    #[arg(long, value_name = "TARGET/ROLE", requires = "task", value_parser = parse_lease_flag,
         conflicts_with_all = ["credential", "consumer", "files"])]
     lease: Option<(String, String)>,
     /// The task of the lease; without --lease, the program gets all logins of --step
@@ -79,8 +80,8 @@ pub struct Args {
     program: Vec<OsString>,
 }
 
-pub async fn run(flags: &Flags, args: Args) -> Result<ExitCode, CommandError> {
-    let on_rotation = args.on_rotation()?;
+pub async fn run(flags: &GlobalFlags, args: ExecArgs) -> Result<ExitCode, CommandError> {
+    let on_rotation = args.parse_on_rotation()?;
     if let Some(check) = args.check.as_ref().filter(|check| !is_executable(check)) {
         let message = format!("the check `{check}` is not an executable program");
         return Err(CommandError::usage(
@@ -88,17 +89,17 @@ pub async fn run(flags: &Flags, args: Args) -> Result<ExitCode, CommandError> {
             "set `--check` to the path of a program, without arguments",
         ));
     }
-    let settings = Settings::gather(flags)?;
+    let settings = Settings::resolve(flags)?;
     let app = App { output: Output::new(settings.format, app::now()), settings };
     let duration = |span: Span| Duration::from_millis(span.0);
-    let program = Program { words: args.program, kill_after: args.kill_after.map(duration) };
+    let program = ProgramSpec { argv: args.program, kill_after: args.kill_after.map(duration) };
     if let Some(task) = args.task {
-        let clients = Door::new(&app, args.proof, args.lease_options.identity.clone());
+        let clients = ClientFactory::new(&app, args.proof, args.lease_options.identity.clone());
         let logins = select_logins(task, args.lease, args.lease_options)?;
         let connect = async || clients.client().await.map_err(AgentError::from);
         return tokio::select! {
-            code = lease::run(connect, logins, &args.env, &program, complain) => Ok(code?.into()),
-            never = clients.keep() => match never {},
+            code = lease::run(connect, logins, &args.env, &program, write_stderr_line) => Ok(code?.into()),
+            never = clients.renew_forever() => match never {},
         };
     }
     let config = ExecConfig {
@@ -111,7 +112,15 @@ pub async fn run(flags: &Flags, args: Args) -> Result<ExitCode, CommandError> {
     };
     let code = match &args.job {
         Some(name) => {
-            exec::run_job(&app, config, &program, name, args.lease_options.ttl.map(duration), complain).await
+            exec::run_job(
+                &app,
+                config,
+                &program,
+                name,
+                args.lease_options.ttl.map(duration),
+                write_stderr_line,
+            )
+            .await
         }
         None => exec::run_service(&app, config, &program, args.consumer, args.instance).await,
     };
@@ -124,7 +133,7 @@ fn select_logins(
     options: LeaseOptions,
 ) -> Result<Logins, CommandError> {
     match lease {
-        Some((target, role)) => Ok(Logins::One(options.request(target, role, task))),
+        Some((target, role)) => Ok(Logins::One(options.into_request(target, role, task))),
         None if options.ttl.is_some() => Err(CommandError::usage(
             "`--ttl` needs `--lease`",
             "the templates determine the lifetime of a step's logins",
@@ -133,14 +142,14 @@ fn select_logins(
     }
 }
 
-impl Args {
-    fn on_rotation(&self) -> Result<OnRotation, CommandError> {
+impl ExecArgs {
+    fn parse_on_rotation(&self) -> Result<OnRotation, CommandError> {
         let invalid = |message: String, next: &str| Err(CommandError::usage(message, next));
         let words = self.on_rotation.join(" ");
         let words: Vec<&str> = words.split([' ', ':']).collect();
         let action = match words.as_slice() {
             ["restart"] => return Ok(OnRotation::Restart),
-            ["signal", name] => match signal(name) {
+            ["signal", name] => match parse_signal(name) {
                 Ok(signal) => OnRotation::Signal(signal),
                 Err(error) => return invalid(error.to_string(), "use `--on-rotation signal HUP`"),
             },
@@ -163,7 +172,7 @@ impl Args {
 #[error("expected TARGET/ROLE, such as pg-main/readonly")]
 struct LeaseFlagError;
 
-fn leased(text: &str) -> Result<(String, String), LeaseFlagError> {
+fn parse_lease_flag(text: &str) -> Result<(String, String), LeaseFlagError> {
     match text.split_once('/') {
         Some((target, role)) if !target.is_empty() && !role.is_empty() => {
             Ok((target.to_owned(), role.to_owned()))

@@ -15,27 +15,27 @@ use clap::{Subcommand, ValueEnum};
 use client::{ReceiptStage, SubscribeOptions, Update};
 use server::consumer_file;
 
-use super::text;
+use super::non_empty;
 use crate::{
     app::{self, App},
-    exit::{CommandError, Exit, Outcome},
-    output::{self, Lines},
+    exit::{CommandError, CommandResult, ExitKind},
+    output::{self, LineFile},
     show,
 };
 
 /// How long `feed watch` retries while no node is reachable.
-const PATIENCE: Duration = Duration::from_secs(30);
+const RECONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Subcommand)]
-pub enum Verb {
+pub enum FeedCommand {
     /// Stream events; resumes after a lost connection
-    Watch(Watch),
+    Watch(WatchArgs),
     /// Acknowledge your consumer's events
-    Ack(Ack),
+    Ack(AckArgs),
 }
 
 #[derive(Debug, clap::Args)]
-pub struct Watch {
+pub struct WatchArgs {
     /// The last revision already seen
     #[arg(long, value_name = "REVISION", default_value_t = 0)]
     after: u64,
@@ -46,7 +46,7 @@ pub struct Watch {
     #[arg(long, conflicts_with = "consumer")]
     all: bool,
     /// Watch this consumer's events, if your role allows it
-    #[arg(long, value_name = "NAME", value_parser = text())]
+    #[arg(long, value_name = "NAME", value_parser = non_empty())]
     consumer: Option<String>,
     /// Stop after this many events
     #[arg(short = 'n', long, value_name = "COUNT")]
@@ -57,13 +57,13 @@ pub struct Watch {
 }
 
 #[derive(Debug, clap::Args)]
-pub struct Ack {
+pub struct AckArgs {
     /// Revisions, such as 7 or 3-9
-    #[arg(required = true, value_parser = range)]
+    #[arg(required = true, value_parser = parse_revision_range)]
     revisions: Vec<RangeInclusive<u64>>,
     /// Stage to acknowledge
     #[arg(long, value_enum)]
-    stage: Stage,
+    stage: AckStage,
     /// Consumer instance, if there are several
     #[arg(long, default_value = "", value_name = "NAME")]
     instance: String,
@@ -73,7 +73,7 @@ pub struct Ack {
 }
 
 #[derive(Debug, Clone, Copy, ValueEnum)]
-enum Stage {
+enum AckStage {
     /// The consumer has stored the events
     Received,
     /// The consumer has acted on them
@@ -82,26 +82,26 @@ enum Stage {
     Failed,
 }
 
-pub async fn run(app: &App, verb: Verb) -> Outcome {
+pub async fn run(app: &App, verb: FeedCommand) -> CommandResult {
     match verb {
-        Verb::Watch(watch) => follow(app, watch).await,
-        Verb::Ack(ack) => {
+        FeedCommand::Watch(watch) => watch_feed(app, watch).await,
+        FeedCommand::Ack(ack) => {
             let stage = match ack.stage {
-                Stage::Received => ReceiptStage::Received,
-                Stage::Enforced => ReceiptStage::Enforced,
-                Stage::Failed => ReceiptStage::Failed,
+                AckStage::Received => ReceiptStage::Received,
+                AckStage::Enforced => ReceiptStage::Enforced,
+                AckStage::Failed => ReceiptStage::Failed,
             };
-            let Ack { revisions, instance, detail, .. } = ack;
+            let AckArgs { revisions, instance, detail, .. } = ack;
             let enforced_up_to = app.client()?.acknowledge_as(&instance, stage, revisions, &detail).await?;
             let text = format!("enforced up to revision {enforced_up_to}\n");
-            app.output.text(&AcknowledgeResult { enforced_up_to }, &text)?;
-            Ok(Exit::Done)
+            app.output.print_text(&AcknowledgeResult { enforced_up_to }, &text)?;
+            Ok(ExitKind::Done)
         }
     }
 }
 
-async fn follow(app: &App, watch: Watch) -> Outcome {
-    let Watch { after, keep, all, consumer, count, heartbeats } = watch;
+async fn watch_feed(app: &App, watch: WatchArgs) -> CommandResult {
+    let WatchArgs { after, keep, all, consumer, count, heartbeats } = watch;
     let mut event_file = keep.as_deref().map(EventFile::open).transpose()?;
     let after = event_file.as_ref().map_or(after, |event_file| event_file.revision);
     let scope_flag = match (&consumer, all) {
@@ -109,28 +109,33 @@ async fn follow(app: &App, watch: Watch) -> Outcome {
         (None, true) => " --all".to_owned(),
         (None, false) => String::new(),
     };
-    let options =
-        SubscribeOptions { after, all, consumer, patience: Some(PATIENCE), ..SubscribeOptions::default() };
+    let options = SubscribeOptions {
+        after,
+        all,
+        consumer,
+        patience: Some(RECONNECT_TIMEOUT),
+        ..SubscribeOptions::default()
+    };
     let mut feed = app.client()?.subscribe(options);
     let mut remaining = count.unwrap_or(u64::MAX);
     while remaining > 0 {
         let update = feed.next().await?;
         if let Some(event_file) = &mut event_file {
-            event_file.keep(&update)?;
+            event_file.append(&update)?;
         }
         let resume_flag = match &keep {
             Some(path) => format!("--keep {}", path.display()),
             None => format!("--after {}", feed.progress().position()),
         };
-        app::on_interrupt_say(Some(format!("resume with `revolve feed watch{scope_flag} {resume_flag}`")));
+        app::set_resume_hint(Some(format!("resume with `revolve feed watch{scope_flag} {resume_flag}`")));
         if heartbeats || !matches!(update, Update::CaughtUp { .. }) {
-            app.output.next(&show::event::message(&update))?;
+            app.output.print_stream_item(&show::event::to_feed_message(&update))?;
         }
         if matches!(update, Update::Event(_)) {
             remaining -= 1;
         }
     }
-    Ok(Exit::Done)
+    Ok(ExitKind::Done)
 }
 
 struct EventFile {
@@ -149,19 +154,22 @@ impl EventFile {
                 || format!("`{}` is not a feed event file and was left unchanged", path.display());
             revision = consumer_file::read(path).with_context(not_a_feed_file)?.revision();
             // An event truncated by a crash is received again.
-            Lines::of(path).with_context(unusable)?.cut_torn("{\"type\":").with_context(not_a_feed_file)?;
+            LineFile::read(path)
+                .with_context(unusable)?
+                .truncate_torn_line("{\"type\":")
+                .with_context(not_a_feed_file)?;
         }
         let file = File::options().append(true).create(true).mode(0o600).open(path).with_context(unusable)?;
         Ok(Self { file, revision })
     }
 
     /// Appends the update and syncs it before it is printed, so that every event acted on is on disk.
-    fn keep(&mut self, update: &Update) -> Result<(), CommandError> {
+    fn append(&mut self, update: &Update) -> Result<(), CommandError> {
         if matches!(update, Update::CaughtUp { .. }) {
             return Ok(());
         }
-        let line =
-            output::json_line(&show::event::message(update)).context("failed to serialize the event")?;
+        let line = output::to_json_line(&show::event::to_feed_message(update))
+            .context("failed to serialize the event")?;
         self.file
             .write_all(line.as_bytes())
             .and_then(|()| self.file.sync_data())
@@ -170,7 +178,7 @@ impl EventFile {
     }
 }
 
-fn range(text: &str) -> anyhow::Result<RangeInclusive<u64>> {
+fn parse_revision_range(text: &str) -> anyhow::Result<RangeInclusive<u64>> {
     let (first, last) = text.split_once('-').unwrap_or((text, text));
     let number = |text: &str| text.trim().parse::<u64>().ok().filter(|number| *number > 0);
     match (number(first), number(last)) {

@@ -7,14 +7,14 @@ use api::{
 use clap::{Subcommand, builder::PossibleValuesParser};
 use model::finding::Kind;
 
-use super::text;
+use super::non_empty;
 use crate::{
     app::App,
-    exit::{Exit, Outcome},
+    exit::{CommandResult, ExitKind},
 };
 
 #[derive(Debug, Subcommand)]
-pub enum Verb {
+pub enum FindingCommand {
     /// List the findings that need attention; exit 2 unless all are notices
     List {
         /// Only findings of this kind
@@ -24,29 +24,29 @@ pub enum Verb {
     /// Close a finding after reviewing it
     Close {
         /// Finding id, such as find-3
-        #[arg(value_parser = text())]
+        #[arg(value_parser = non_empty())]
         id: String,
         /// Result of the review
-        #[arg(long, value_parser = text())]
+        #[arg(long, value_parser = non_empty())]
         reason: String,
     },
 }
 
-pub async fn run(app: &App, verb: Verb) -> Outcome {
+pub async fn run(app: &App, verb: FindingCommand) -> CommandResult {
     match verb {
-        Verb::List { kind } => {
+        FindingCommand::List { kind } => {
             let request = ListFindingsRequest { kind: kind.unwrap_or_default() };
             let found = app.client()?.list_findings(request).await?.findings;
-            app.output.list(&found.iter().map(Finding::from).collect::<Vec<_>>())?;
+            app.output.print_list(&found.iter().map(Finding::from).collect::<Vec<_>>())?;
             if found.iter().any(|it| Severity::named(&it.severity) != Severity::Notice) {
-                return Ok(Exit::Attention);
+                return Ok(ExitKind::Attention);
             }
-            app.output.note("nothing needs a person");
+            app.output.print_note("nothing needs a person");
         }
-        Verb::Close { id, reason } => {
+        FindingCommand::Close { id, reason } => {
             app.client()?.close_finding(CloseFindingRequest { id: id.clone(), reason }).await?;
-            app.output.note(&format!("{id} is closed"));
+            app.output.print_note(&format!("{id} is closed"));
         }
     }
-    Ok(Exit::Done)
+    Ok(ExitKind::Done)
 }

@@ -9,20 +9,20 @@ use std::{
 use api::document::Health;
 use client::{Client, Options, Probe};
 use server::{
-    config::{ClientTls, Config},
+    config::{ClientTls, NodeConfig},
     pki,
 };
 
 use crate::{
     app::App,
-    exit::{CommandError, Exit, Outcome},
+    exit::{CommandError, CommandResult, ExitKind},
 };
 
 /// The name in the client certificate that the probe presents.
-const PROBE: &str = "health";
+const PROBE_CERTIFICATE_NAME: &str = "health";
 
 #[derive(Debug, clap::Args)]
-pub struct Args {
+pub struct HealthArgs {
     /// Readiness (default): the node participates and knows a leader
     #[arg(long, conflicts_with = "live")]
     ready: bool,
@@ -35,11 +35,11 @@ pub struct Args {
 }
 
 /// Probes one node without a token, and prints the result on one line.
-pub async fn run(app: &App, args: Args) -> Outcome {
+pub async fn run(app: &App, args: HealthArgs) -> CommandResult {
     let (probe, probe_name) = if args.live { (Probe::Live, "live") } else { (Probe::Ready, "ready") };
     let candidates = match &args.config {
-        Some(path) => of_node(app, path)?,
-        None => vec![Options { token: None, ..app.options(&app.settings.addresses[..1])? }],
+        Some(path) => local_node_options(app, path)?,
+        None => vec![Options { token: None, ..app.client_options(&app.settings.addresses[..1])? }],
     };
     let mut problems = Vec::new();
     for options in candidates {
@@ -54,17 +54,17 @@ pub async fn run(app: &App, args: Args) -> Outcome {
     let is_healthy = problems.is_empty();
     let line =
         if is_healthy { probe_name.to_owned() } else { format!("not {probe_name}: {}", problems.join("; ")) };
-    app.output.text(&Health { ok: is_healthy, probe: probe_name, wrong: problems }, &(line + "\n"))?;
-    Ok(if is_healthy { Exit::Done } else { Exit::Failed })
+    app.output.print_text(&Health { ok: is_healthy, probe: probe_name, wrong: problems }, &(line + "\n"))?;
+    Ok(if is_healthy { ExitKind::Done } else { ExitKind::Failed })
 }
 
 /// Returns the options for connecting to the local node, in fallback order. Unless the settings name a CA, trusts the
 /// root key's CA or the node's own certificate file.
-fn of_node(app: &App, path: &Path) -> Result<Vec<Options>, CommandError> {
+fn local_node_options(app: &App, path: &Path) -> Result<Vec<Options>, CommandError> {
     let unusable = |problem: String| {
         CommandError::usage(problem, "pass the configuration file that the node was started with")
     };
-    let config = Config::load(path).map_err(|error| unusable(error.to_string()))?;
+    let config = NodeConfig::load(path).map_err(|error| unusable(error.to_string()))?;
     let mut address = config.listen.client;
     if address.ip().is_unspecified() {
         let loopback: IpAddr =
@@ -76,20 +76,20 @@ fn of_node(app: &App, path: &Path) -> Result<Vec<Options>, CommandError> {
     if config.listen.client_tls == ClientTls::Off {
         return Ok(vec![options_for("http")]);
     }
-    let configured_ca = app.settings.ca()?;
+    let configured_ca = app.settings.read_ca()?;
     let node_certificate = config.tls.as_ref().map(|tls| {
         let read = fs::read_to_string(&tls.cert_file);
         read.map_err(|error| unusable(format!("`{}`: {error}", tls.cert_file.display())))
     });
     let (ca, name) = match node_certificate.transpose()? {
-        Some(pem) => (Some(configured_ca.unwrap_or(pem)), advertised(&config)),
-        None => (configured_ca, pki::server_certificate_name(&config).or_else(|| advertised(&config))),
+        Some(pem) => (Some(configured_ca.unwrap_or(pem)), advertised_host(&config)),
+        None => (configured_ca, pki::server_certificate_name(&config).or_else(|| advertised_host(&config))),
     };
     let is_mutual = config.listen.client_tls == ClientTls::Mutual;
     if let (Some(ca), false) = (&ca, is_mutual) {
         return Ok(vec![Options { server_name: name, ..options_for("https").ca(ca) }]);
     }
-    let certificates = pki::temporary_certificates(&config, PROBE).map_err(|error| {
+    let certificates = pki::temporary_certificates(&config, PROBE_CERTIFICATE_NAME).map_err(|error| {
         let source = std::error::Error::source(&error).map_or_else(String::new, |cause| format!(": {cause}"));
         let next =
             "run it as a user that can read the node's root key: the probe's certificate is derived from it";
@@ -106,7 +106,7 @@ fn of_node(app: &App, path: &Path) -> Result<Vec<Options>, CommandError> {
 }
 
 /// Returns the host part of the node's advertised address.
-fn advertised(config: &Config) -> Option<String> {
+fn advertised_host(config: &NodeConfig) -> Option<String> {
     let host_and_port = config.listen.advertise.as_deref().and_then(|address| address.rsplit_once(':'));
     host_and_port.map(|(host, _)| host.trim_matches(['[', ']']).to_owned())
 }

@@ -7,17 +7,17 @@ use clap::CommandFactory;
 
 use super::Cli;
 use crate::{
-    exit::{CommandError, Exit, Outcome},
+    exit::{CommandError, CommandResult, ExitKind},
     manual, output,
 };
 
 #[derive(Debug, clap::Args)]
-pub struct Args {
+pub struct HelpArgs {
     /// A command, an alert, a page of the manual, or: manual, exit-codes, environment
     topic: Vec<String>,
 }
 
-const EXIT_CODES: &str = "\
+const EXIT_CODES_HELP: &str = "\
 Exit codes
     0  success
     1  failure
@@ -31,7 +31,7 @@ Exit codes
   130  interrupted
 ";
 
-const ENVIRONMENT: &str = "\
+const ENVIRONMENT_HELP: &str = "\
 Settings, in order of precedence: flag, environment variable, file, default
   flag                variable             file         default
   --addr              REVOLVE_ADDR         addr         http://127.0.0.1:7800
@@ -51,30 +51,30 @@ REVOLVE_JOIN_TOKEN holds the token for `revolve cluster join` if --token-file is
 A token cannot be passed as a flag. NO_COLOR and TERM=dumb disable colour.
 ";
 
-pub fn run(args: &Args) -> Outcome {
+pub fn run(args: &HelpArgs) -> CommandResult {
     let words: Vec<_> = args.topic.iter().map(String::as_str).collect();
     let text = match words.as_slice() {
-        ["exit-codes"] => EXIT_CODES.to_owned(),
-        ["environment"] => ENVIRONMENT.to_owned(),
-        ["manual"] => manual::contents(),
+        ["exit-codes"] => EXIT_CODES_HELP.to_owned(),
+        ["environment"] => ENVIRONMENT_HELP.to_owned(),
+        ["manual"] => manual::table_of_contents(),
         // Show the guide, because gate configuration errors refer to this topic. `--help` shows the few flags.
-        ["gate"] => manual::find("guides/gate").map_or_else(|| command(&words), Ok)?,
-        [topic] => command(&words).or_else(|error| manual::find(topic).ok_or(error))?,
-        words => command(words)?,
+        ["gate"] => manual::find_topic("guides/gate").map_or_else(|| command_help(&words), Ok)?,
+        [topic] => command_help(&words).or_else(|error| manual::find_topic(topic).ok_or(error))?,
+        words => command_help(words)?,
     };
-    output::write(&text)?;
-    Ok(Exit::Done)
+    output::write_stdout(&text)?;
+    Ok(ExitKind::Done)
 }
 
-pub fn write_man_pages(dir: &Path) -> Outcome {
+pub fn write_man_pages(dir: &Path) -> CommandResult {
     let all = Cli::command().mut_subcommands(|command| command.hide(false));
     fs::create_dir_all(dir)
         .and_then(|()| clap_mangen::generate_to(all, dir))
         .with_context(|| format!("failed to write to `{}`", dir.display()))?;
-    Ok(Exit::Done)
+    Ok(ExitKind::Done)
 }
 
-fn command(words: &[&str]) -> Result<String, CommandError> {
+fn command_help(words: &[&str]) -> Result<String, CommandError> {
     let mut root = Cli::command();
     root.build();
     let mut command = &mut root;

@@ -15,31 +15,31 @@ use api::{
 };
 use clap::Subcommand;
 
-use super::{resource, text};
+use super::{non_empty, resource};
 use crate::{
     app::App,
     confirm::confirm,
-    exit::{Exit, Outcome},
+    exit::{CommandResult, ExitKind},
     query,
 };
 
 #[derive(Debug, Subcommand)]
-pub enum Verb {
+pub enum IdentityCommand {
     #[command(flatten)]
-    Resource(resource::Verb),
+    Resource(resource::ResourceCommand),
     /// Compare a workload's token with the identities; exit 2 unless exactly one matches
     Explain {
         /// File with the JWT, or - for standard input; it is not sent anywhere
         #[arg(value_name = "FILE")]
         token: PathBuf,
         /// Compare only with this identity
-        #[arg(long, value_name = "NAME", value_parser = text())]
+        #[arg(long, value_name = "NAME", value_parser = non_empty())]
         identity: Option<String>,
     },
     /// Compare the rights granted to an identity with those it has used
     Reach {
         /// Identity name
-        #[arg(value_parser = text())]
+        #[arg(value_parser = non_empty())]
         name: String,
         /// How far to look back; 90d by default and at most
         #[arg(long, value_name = "SPAN", value_parser = Span::parse_nonzero)]
@@ -48,10 +48,10 @@ pub enum Verb {
     /// Revoke all of an identity's access and issue nothing until it is unlocked
     Lock {
         /// Identity name
-        #[arg(value_parser = text())]
+        #[arg(value_parser = non_empty())]
         name: String,
         /// Reason, for the audit log
-        #[arg(long, value_parser = text())]
+        #[arg(long, value_parser = non_empty())]
         reason: String,
         /// Skip confirmation
         #[arg(long)]
@@ -60,32 +60,32 @@ pub enum Verb {
     /// Unlock an identity; its credentials get new values
     Unlock {
         /// Identity name
-        #[arg(value_parser = text())]
+        #[arg(value_parser = non_empty())]
         name: String,
         /// Why the lock is no longer needed
-        #[arg(long, value_parser = text())]
+        #[arg(long, value_parser = non_empty())]
         reason: String,
     },
     /// Record an access review and set the next review date
-    Review(Review),
+    Review(ReviewIdentityArgs),
     /// Set an identity's risk level, for use in policies
     Risk {
         /// Identity name
-        #[arg(value_parser = text())]
+        #[arg(value_parser = non_empty())]
         name: String,
         /// Risk level
         #[arg(value_parser = ["low", "elevated", "high"])]
         risk: String,
         /// Reason, for the audit log
-        #[arg(long, value_parser = text())]
+        #[arg(long, value_parser = non_empty())]
         reason: String,
     },
 }
 
 #[derive(Debug, clap::Args)]
-pub struct Review {
+pub struct ReviewIdentityArgs {
     /// Identity name
-    #[arg(value_parser = text())]
+    #[arg(value_parser = non_empty())]
     name: String,
     /// What the identity may do
     #[arg(
@@ -132,88 +132,94 @@ pub struct Review {
 }
 
 #[derive(Debug, Subcommand)]
-pub enum Owner {
+pub enum OwnerCommand {
     /// Offboard an owner: revoke their access and rotate what they know; reassign their identities within 14 days
     Leave {
         /// Owner, as written in identities
-        #[arg(value_parser = text())]
+        #[arg(value_parser = non_empty())]
         name: String,
         /// Reason, for the audit log
-        #[arg(long, value_parser = text())]
+        #[arg(long, value_parser = non_empty())]
         reason: String,
     },
     /// Record that an owner has returned
     Return {
         /// Owner, as written in identities
-        #[arg(value_parser = text())]
+        #[arg(value_parser = non_empty())]
         name: String,
         /// Reason, for the audit log
-        #[arg(long, value_parser = text())]
+        #[arg(long, value_parser = non_empty())]
         reason: String,
     },
 }
 
-pub async fn run(app: &App, verb: Verb) -> Outcome {
+pub async fn run(app: &App, verb: IdentityCommand) -> CommandResult {
     match verb {
-        Verb::Resource(verb) => return resource::run(app, Kind::Identity, verb).await,
-        Verb::Explain { token, identity } => return explain::run(app, &token, identity.as_deref()).await,
-        Verb::Reach { name, window } => return reach::run(app, name, window).await,
-        Verb::Lock { name, reason, yes } => {
+        IdentityCommand::Resource(verb) => return resource::run(app, Kind::Identity, verb).await,
+        IdentityCommand::Explain { token, identity } => {
+            return explain::run(app, &token, identity.as_deref()).await;
+        }
+        IdentityCommand::Reach { name, window } => return reach::run(app, name, window).await,
+        IdentityCommand::Lock { name, reason, yes } => {
             let action = format!(
                 "locking identity `{name}` (all its logins end; its credentials get new values at unlock)"
             );
             confirm(&app.output, yes, &action, &name)?;
             let response =
                 app.client()?.lock_identity(LockIdentityRequest { name: name.clone(), reason }).await?;
-            app.output.brief(&RevocationResult { id: response.id.clone(), revisions: response.revisions })?;
-            app.output.note(&format!(
+            app.output.print_summary(&RevocationResult {
+                id: response.id.clone(),
+                revisions: response.revisions,
+            })?;
+            app.output.print_note(&format!(
                 "locked until `revolve identity unlock {name}`; its leases: `revolve lease list`"
             ));
         }
-        Verb::Unlock { name, reason } => {
+        IdentityCommand::Unlock { name, reason } => {
             let request = UnlockIdentityRequest { name: name.clone(), reason };
             app.client()?.unlock_identity(request).await?;
-            app.output.note(&format!("identity `{name}` is unlocked; its credentials get new values"));
+            app.output.print_note(&format!("identity `{name}` is unlocked; its credentials get new values"));
         }
-        Verb::Review(Review { name, may, when, ends, owner, used, next }) => {
+        IdentityCommand::Review(ReviewIdentityArgs { name, may, when, ends, owner, used, next }) => {
             let request =
                 ReviewIdentityRequest { name: name.clone(), may, when, ends, owner, used, next_ms: next.0 };
             app.client()?.review_identity(request).await?;
-            app.output
-                .note(&format!("identity `{name}` is reviewed; update `reviewBy` in its YAML file too"));
+            app.output.print_note(&format!(
+                "identity `{name}` is reviewed; update `reviewBy` in its YAML file too"
+            ));
         }
-        Verb::Risk { name, risk, reason } => {
+        IdentityCommand::Risk { name, risk, reason } => {
             let request = SetRiskRequest { name: name.clone(), risk: risk.clone(), reason };
             app.client()?.set_risk(request).await?;
-            app.output.note(&format!("the risk of identity `{name}` is {risk}"));
+            app.output.print_note(&format!("the risk of identity `{name}` is {risk}"));
         }
     }
-    Ok(Exit::Done)
+    Ok(ExitKind::Done)
 }
 
-pub async fn owner(app: &App, verb: Owner) -> Outcome {
+pub async fn run_owner(app: &App, verb: OwnerCommand) -> CommandResult {
     let (owner, returned, reason) = match verb {
-        Owner::Leave { name, reason } => (name, false, reason),
-        Owner::Return { name, reason } => (name, true, reason),
+        OwnerCommand::Leave { name, reason } => (name, false, reason),
+        OwnerCommand::Return { name, reason } => (name, true, reason),
     };
     let client = app.client()?;
     let request = RecordDepartureRequest { owner: owner.clone(), returned, reason };
     let response = client.record_departure(request).await?;
     if !response.revoked_tokens.is_empty() {
-        app.output.note(&format!("revoked tokens: {}", response.revoked_tokens.join(", ")));
+        app.output.print_note(&format!("revoked tokens: {}", response.revoked_tokens.join(", ")));
     }
     if !response.kept_tokens.is_empty() {
-        app.output.note(&format!(
+        app.output.print_note(&format!(
             "left alone as machine or spare tokens: {}; if `{owner}` holds one, have an admin run \
              `revolve token revoke NAME`",
             response.kept_tokens.join(", ")
         ));
     }
-    let all = query::all(&client, Kind::Identity).await?.into_iter().filter_map(|it| it.kind);
+    let all = query::fetch_all_resources(&client, Kind::Identity).await?.into_iter().filter_map(|it| it.kind);
     let is_theirs = |it: &Wire| matches!(it, Wire::Identity(identity) if identity.owner.to_lowercase() == owner.to_lowercase());
     let owned = all.filter(is_theirs).count();
     let next =
         if returned { "" } else { "; `revolve finding list` shows what has ended and what is left to do" };
-    app.output.note(&format!("`{owner}` is the owner of {owned} identities{next}"));
-    Ok(Exit::Done)
+    app.output.print_note(&format!("`{owner}` is the owner of {owned} identities{next}"));
+    Ok(ExitKind::Done)
 }

@@ -5,10 +5,10 @@ use std::{collections::BTreeSet, fmt::Write as _};
 use api::{document::ExistingLogin, resource::Kind, v1::ListLoginsRequest};
 use model::time::{Span, Time};
 
-use super::text;
+use super::non_empty;
 use crate::{
     app::App,
-    exit::{CommandError, Exit, Outcome},
+    exit::{CommandError, CommandResult, ExitKind},
     query,
 };
 
@@ -16,30 +16,30 @@ use crate::{
 const REVIEW_AFTER: Span = Span::days(365);
 
 #[derive(Debug, clap::Args)]
-pub struct Args {
+pub struct ImportArgs {
     /// Target name; given alone, lists its logins
-    #[arg(value_parser = text())]
+    #[arg(value_parser = non_empty())]
     target: String,
     /// Print YAML that adopts these logins
-    #[arg(value_parser = text())]
+    #[arg(value_parser = non_empty())]
     logins: Vec<String>,
     /// Owner of the new identities
-    #[arg(long, value_parser = text(), default_value = "nobody-yet")]
+    #[arg(long, value_parser = non_empty(), default_value = "nobody-yet")]
     owner: String,
     /// Environment of the new identities
-    #[arg(long, value_parser = text(), default_value = "production")]
+    #[arg(long, value_parser = non_empty(), default_value = "production")]
     environment: String,
 }
 
-pub async fn run(app: &App, args: Args) -> Outcome {
+pub async fn run(app: &App, args: ImportArgs) -> CommandResult {
     let request = ListLoginsRequest { target: args.target.clone() };
     let found = app.client()?.list_logins(request).await?.logins;
     let found: Vec<ExistingLogin> = found.iter().map(ExistingLogin::from).collect();
     if args.logins.is_empty() {
-        app.output.list(&found)?;
+        app.output.print_list(&found)?;
         let unmanaged = found.iter().filter(|login| login.credential.is_none()).count();
-        app.output.note(&format!("{unmanaged} of {} belong to no credential", found.len()));
-        return Ok(Exit::Done);
+        app.output.print_note(&format!("{unmanaged} of {} belong to no credential", found.len()));
+        return Ok(ExitKind::Done);
     }
     for login in &args.logins {
         let existing = found.iter().find(|one| one.name == *login);
@@ -52,30 +52,30 @@ pub async fn run(app: &App, args: Args) -> Outcome {
             return Err(CommandError::refused(message, "leave it out"));
         }
     }
-    let documents = documents(&args, app.output.now(), names_in_use(app).await?);
-    crate::output::write(&documents)?;
-    app.output.note("put each password in use into its file, then `revolve plan -f` tries them");
-    Ok(Exit::Done)
+    let documents = generate_yaml(&args, app.output.now(), names_in_use(app).await?);
+    crate::output::write_stdout(&documents)?;
+    app.output.print_note("put each password in use into its file, then `revolve plan -f` tries them");
+    Ok(ExitKind::Done)
 }
 
 /// Existing resource names, which the generated YAML must not overwrite.
 async fn names_in_use(app: &App) -> Result<BTreeSet<String>, CommandError> {
     let mut names = BTreeSet::new();
     for kind in [Kind::Identity, Kind::Credential, Kind::Schedule] {
-        let found = query::all(&app.client()?, kind).await?;
+        let found = query::fetch_all_resources(&app.client()?, kind).await?;
         names.extend(found.iter().filter_map(|row| Some(row.key()?.1.to_owned())));
     }
     Ok(names)
 }
 
-fn documents(args: &Args, now: Time, mut taken: BTreeSet<String>) -> String {
+fn generate_yaml(args: &ImportArgs, now: Time, mut taken: BTreeSet<String>) -> String {
     let review_by = now.plus(REVIEW_AFTER).to_string();
     let review_by = review_by.split('T').next().unwrap_or_default();
     let mut text = String::new();
     for login in &args.logins {
-        let name = name_of(login, &mut taken);
+        let name = unique_resource_name(login, &mut taken);
         let [login, target, owner, environment] =
-            [login, &args.target, &args.owner, &args.environment].map(|text| quoted(text));
+            [login, &args.target, &args.owner, &args.environment].map(|text| quote_yaml(text));
         write!(
             text,
             "apiVersion: revolve/v1
@@ -106,7 +106,7 @@ spec:
   timing: {{every: 30d}}
 ---
 ",
-            purpose = quoted(&format!("taken over from {}", args.target)),
+            purpose = quote_yaml(&format!("taken over from {}", args.target)),
         )
         .expect("writing to a string cannot fail");
     }
@@ -115,12 +115,12 @@ spec:
 }
 
 /// Quotes an arbitrary string for YAML.
-fn quoted(text: &str) -> String {
+fn quote_yaml(text: &str) -> String {
     serde_json::to_string(text).expect("serializing a string cannot fail")
 }
 
 /// Derives a valid, unused resource name from a login name, which may contain any characters.
-fn name_of(login: &str, taken: &mut BTreeSet<String>) -> String {
+fn unique_resource_name(login: &str, taken: &mut BTreeSet<String>) -> String {
     let sanitize = |c: char| if c.is_ascii_alphanumeric() { c.to_ascii_lowercase() } else { '-' };
     let name: String = login.chars().map(sanitize).take(50).collect();
     let name = name.split('-').filter(|part| !part.is_empty()).collect::<Vec<_>>().join("-");
@@ -140,9 +140,13 @@ mod tests {
     #[test]
     fn the_generated_yaml_is_valid_for_any_login_name() {
         let logins = ["orders_app", "Orders App", "ü'\"\n: {x}", "-"].map(str::to_owned).to_vec();
-        let args =
-            Args { target: "pg-main".into(), logins, owner: "a: b".into(), environment: "production".into() };
-        let text = documents(&args, Time(1_800_000_000_000), BTreeSet::from(["orders-app-2".to_owned()]));
+        let args = ImportArgs {
+            target: "pg-main".into(),
+            logins,
+            owner: "a: b".into(),
+            environment: "production".into(),
+        };
+        let text = generate_yaml(&args, Time(1_800_000_000_000), BTreeSet::from(["orders-app-2".to_owned()]));
         let documents = document::parse(&text, "imported.yaml").unwrap();
         let names: Vec<&str> =
             documents.iter().step_by(3).map(|document| document.name.value.as_str()).collect();

@@ -1,76 +1,76 @@
 //! `revolve job`: registers work that must not lose its login, so that rotations wait for it.
 
-use agent::job::patiently;
+use agent::job::retry_job_start;
 use api::{
     document::{ConsumerJob, Span},
     v1::{EndJobRequest, ListJobsRequest, RenewJobRequest, StartJobRequest},
 };
 use clap::Subcommand;
 
-use super::text;
+use super::non_empty;
 use crate::{
     app::App,
-    exit::{Exit, Outcome},
-    query::unknown_answer,
+    exit::{CommandResult, ExitKind},
+    query::unexpected_response,
 };
 
 #[derive(Debug, Subcommand)]
-pub enum Verb {
+pub enum JobCommand {
     /// Start a job, which rotations wait for; read the login only after starting it
     Start {
         #[command(flatten)]
-        job: Named,
+        job: JobNameArgs,
         /// The job expires if it is not renewed or ended within this time [default: 1h]
         #[arg(long, value_name = "SPAN", value_parser = Span::parse_nonzero)]
         ttl: Option<Span>,
     },
     /// Report that a job is still running
-    Renew(Named),
+    Renew(JobNameArgs),
     /// End a job, so that rotations continue
     End {
         #[command(flatten)]
-        job: Named,
+        job: JobNameArgs,
         /// Reason, for the audit log; required unless the job is yours
-        #[arg(long, value_parser = text())]
+        #[arg(long, value_parser = non_empty())]
         reason: Option<String>,
     },
     /// List running jobs
     List {
         /// Only jobs that use this credential
-        #[arg(long, value_parser = text())]
+        #[arg(long, value_parser = non_empty())]
         credential: Option<String>,
     },
 }
 
 #[derive(Debug, clap::Args)]
-pub struct Named {
+pub struct JobNameArgs {
     /// Job name; concurrent runs need different names
-    #[arg(value_parser = text())]
+    #[arg(value_parser = non_empty())]
     name: String,
     /// The credential that the job uses
-    #[arg(long, value_name = "NAME", value_parser = text())]
+    #[arg(long, value_name = "NAME", value_parser = non_empty())]
     credential: String,
 }
 
-pub async fn run(app: &App, verb: Verb) -> Outcome {
+pub async fn run(app: &App, verb: JobCommand) -> CommandResult {
     let client = app.client()?;
     match verb {
-        Verb::Start { job: Named { name, credential }, ttl } => {
+        JobCommand::Start { job: JobNameArgs { name, credential }, ttl } => {
             let request = StartJobRequest { credential, name, version: 0, ttl_ms: ttl.unwrap_or_default().0 };
-            let started = patiently(async || client.start_job(request.clone()).await).await?;
-            app.output.brief(&ConsumerJob::from(&started.job.ok_or_else(unknown_answer)?))?;
+            let started = retry_job_start(async || client.start_job(request.clone()).await).await?;
+            app.output.print_summary(&ConsumerJob::from(&started.job.ok_or_else(unexpected_response)?))?;
         }
-        Verb::Renew(Named { name, credential }) => {
+        JobCommand::Renew(JobNameArgs { name, credential }) => {
             let renewed = client.renew_job(RenewJobRequest { credential, name }).await?;
-            app.output.brief(&ConsumerJob::from(&renewed.job.ok_or_else(unknown_answer)?))?;
+            app.output.print_summary(&ConsumerJob::from(&renewed.job.ok_or_else(unexpected_response)?))?;
         }
-        Verb::End { job: Named { name, credential }, reason } => {
+        JobCommand::End { job: JobNameArgs { name, credential }, reason } => {
             let request =
                 EndJobRequest { credential, name: name.clone(), reason: reason.unwrap_or_default() };
             client.end_job(request).await?;
-            app.output.note(&format!("job `{name}` has ended"));
+            app.output.print_note(&format!("job `{name}` has ended"));
         }
-        Verb::List { credential } => {
+        JobCommand::List { credential } => {
             let mut request =
                 ListJobsRequest { credential: credential.unwrap_or_default(), ..Default::default() };
             let mut jobs = Vec::new();
@@ -82,8 +82,8 @@ pub async fn run(app: &App, verb: Verb) -> Outcome {
                     break;
                 }
             }
-            app.output.list(&jobs)?;
+            app.output.print_list(&jobs)?;
         }
     }
-    Ok(Exit::Done)
+    Ok(ExitKind::Done)
 }

@@ -12,32 +12,34 @@ use api::{
 use clap::{Subcommand, ValueEnum};
 use model::time::Time;
 
-use super::text;
-use crate::{
-    app::App,
-    confirm::confirm,
-    exit::{CommandError, Exit, Outcome},
-    output::{self, when},
-    show,
-    wait::{self, Poll},
-};
+use super::non_empty;
+use crate::app::App;
+use crate::confirm::confirm;
+use crate::exit::CommandError;
+use crate::exit::CommandResult;
+use crate::exit::ExitKind;
+use crate::output;
+use crate::output::time_format;
+use crate::show;
+use crate::wait;
+use crate::wait::PollStatus;
 
-const RESUME: &str = "revolve key status";
+const STATUS_COMMAND: &str = "revolve key status";
 
 #[derive(Debug, Subcommand)]
-pub enum Verb {
+pub enum KeyCommand {
     /// Show the keys, their nodes and the next step; exit 2 if action is needed
     Status,
     /// Replace the data key, the root key or the signing key
-    Rotate(Rotate),
+    Rotate(RotateKeyArgs),
     /// Finish a root key rotation: stop accepting the old key
-    Finish(Finish),
+    Finish(FinishKeyArgs),
     /// Generate a root key file
-    Generate(Generate),
+    Generate(GenerateKeyArgs),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub enum Kind {
+pub enum KeyKindArg {
     /// The key that seals secrets
     Data,
     /// The key that wraps the data key, given to each node in a file
@@ -47,11 +49,11 @@ pub enum Kind {
 }
 
 #[derive(Debug, clap::Args)]
-pub struct Rotate {
+pub struct RotateKeyArgs {
     /// Which key
-    kind: Kind,
+    kind: KeyKindArg,
     /// Reason, for the audit log
-    #[arg(long, value_parser = text())]
+    #[arg(long, value_parser = non_empty())]
     reason: String,
     /// Skip confirmation
     #[arg(long)]
@@ -63,23 +65,23 @@ pub struct Rotate {
     #[arg(long)]
     immediately: bool,
     /// Maximum time to wait
-    #[arg(long, default_value = wait::DEFAULT_LIMIT, value_name = "SPAN")]
+    #[arg(long, default_value = wait::DEFAULT_TIMEOUT, value_name = "SPAN")]
     timeout: Span,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub enum RootOnly {
+pub enum RootKeyKindArg {
     /// The key that wraps the data key
     Root,
 }
 
 #[derive(Debug, clap::Args)]
-pub struct Finish {
+pub struct FinishKeyArgs {
     /// Which key
     #[arg(value_name = "KIND")]
-    _kind: RootOnly,
+    _kind: RootKeyKindArg,
     /// Reason, for the audit log
-    #[arg(long, value_parser = text())]
+    #[arg(long, value_parser = non_empty())]
     reason: String,
     /// Skip confirmation
     #[arg(long)]
@@ -87,76 +89,77 @@ pub struct Finish {
 }
 
 #[derive(Debug, clap::Args)]
-pub struct Generate {
+pub struct GenerateKeyArgs {
     /// Which key
     #[arg(value_name = "KIND")]
-    _kind: RootOnly,
+    _kind: RootKeyKindArg,
     /// File to create; never overwritten
     #[arg(long, value_name = "FILE")]
     to: PathBuf,
 }
 
-pub async fn run(app: &App, verb: Verb) -> Outcome {
+pub async fn run(app: &App, verb: KeyCommand) -> CommandResult {
     match verb {
-        Verb::Status => {
-            let keys = look(app).await?;
-            app.output.screen(&keys)?;
-            Ok(if keys.next.is_empty() { Exit::Done } else { Exit::Attention })
+        KeyCommand::Status => {
+            let keys = fetch_keys(app).await?;
+            app.output.print_view(&keys)?;
+            Ok(if keys.next.is_empty() { ExitKind::Done } else { ExitKind::Attention })
         }
-        Verb::Rotate(args) => match args.kind {
-            Kind::Signing => rotate_signing(app, args).await,
-            Kind::Data | Kind::Root if args.immediately => {
+        KeyCommand::Rotate(args) => match args.kind {
+            KeyKindArg::Signing => rotate_signing_key(app, args).await,
+            KeyKindArg::Data | KeyKindArg::Root if args.immediately => {
                 Err(CommandError::usage("`--immediately` applies only to the signing key", "remove the flag"))
             }
-            Kind::Data => rotate_data(app, args).await,
-            Kind::Root => rotate_root(app, args).await,
+            KeyKindArg::Data => rotate_data_key(app, args).await,
+            KeyKindArg::Root => rotate_root_key(app, args).await,
         },
-        Verb::Finish(args) => finish(app, args).await,
-        Verb::Generate(args) => generate(&args),
+        KeyCommand::Finish(args) => finish_root_key_rotation(app, args).await,
+        KeyCommand::Generate(args) => run_generate(&args),
     }
 }
 
 /// Generates a root key. Works without a cluster.
-pub fn generate(args: &Generate) -> Outcome {
+pub fn run_generate(args: &GenerateKeyArgs) -> CommandResult {
     let id = server::init::generate_root_key(&args.to).map_err(anyhow::Error::from)?;
-    output::write(&format!("{id}\n"))?;
-    output::complain(&format!(
+    output::write_stdout(&format!("{id}\n"))?;
+    output::write_stderr_line(&format!(
         "Root key {id} is in {}, for its owner alone. Bring it to every node as its `next_root_key_file`, and keep a copy \
          apart from the data.",
         args.to.display()
     ));
-    Ok(Exit::Done)
+    Ok(ExitKind::Done)
 }
 
-async fn rotate_data(app: &App, args: Rotate) -> Outcome {
+async fn rotate_data_key(app: &App, args: RotateKeyArgs) -> CommandResult {
     confirm(&app.output, args.yes, "rotating the data key and resealing every secret", "data")?;
     let response = app.client()?.rotate_data_key(RotateDataKeyRequest { reason: args.reason }).await?;
-    app.output.note(&format!(
+    app.output.print_note(&format!(
         "data key {} seals from now on; data key {} is retiring",
         response.id, response.retiring
     ));
     if !args.wait {
-        app.output.note(&format!("watch it with `{RESUME}`"));
-        return Ok(Exit::Done);
+        app.output.print_note(&format!("watch it with `{STATUS_COMMAND}`"));
+        return Ok(ExitKind::Done);
     }
-    wait::until(&app.output, args.timeout, RESUME, async || {
-        let keys = look(app).await?;
+    wait::poll_until(&app.output, args.timeout, STATUS_COMMAND, async || {
+        let keys = fetch_keys(app).await?;
         Ok(match keys.values_left(response.retiring) {
-            None => Poll::Done(()),
-            Some(0) => {
-                Poll::Pending(format!("nothing is sealed under data key {} any more", response.retiring))
-            }
+            None => PollStatus::Done(()),
+            Some(0) => PollStatus::Pending(format!(
+                "nothing is sealed under data key {} any more",
+                response.retiring
+            )),
             Some(left) => {
-                Poll::Pending(format!("{left} values are left under data key {}", response.retiring))
+                PollStatus::Pending(format!("{left} values are left under data key {}", response.retiring))
             }
         })
     })
     .await?;
-    app.output.note(&format!("data key {} is destroyed", response.retiring));
-    Ok(Exit::Done)
+    app.output.print_note(&format!("data key {} is destroyed", response.retiring));
+    Ok(ExitKind::Done)
 }
 
-async fn rotate_root(app: &App, args: Rotate) -> Outcome {
+async fn rotate_root_key(app: &App, args: RotateKeyArgs) -> CommandResult {
     if args.wait {
         return Err(CommandError::usage("`--wait` does not apply to the root key", "remove the flag"));
     }
@@ -166,53 +169,57 @@ async fn rotate_root(app: &App, args: Rotate) -> Outcome {
         certificates.into_iter().filter(|it| it.revoked_ms == 0 && it.expires_ms > app.output.now().0);
     let names: Vec<_> = valid.map(|it| it.name).collect::<BTreeSet<_>>().into_iter().collect();
     if !names.is_empty() {
-        app.output.note(&format!(
+        app.output.print_note(&format!(
             "these clients need the new ca.pem first; running agents fetch it: {}",
             names.join(", ")
         ));
     }
     confirm(&app.output, args.yes, "activating the next root key", "root")?;
     let response = app.client()?.rotate_root_key(RotateRootKeyRequest { reason: args.reason }).await?;
+    app.output.print_note(&format!(
+        "root key {} wraps the data keys now, in place of {}",
+        response.id, response.former
+    ));
     app.output
-        .note(&format!("root key {} wraps the data keys now, in place of {}", response.id, response.former));
-    app.output.note("next: revolve key finish root --reason … --yes, once `revolve key status` says so");
-    Ok(Exit::Done)
+        .print_note("next: revolve key finish root --reason … --yes, once `revolve key status` says so");
+    Ok(ExitKind::Done)
 }
 
-async fn rotate_signing(app: &App, args: Rotate) -> Outcome {
+async fn rotate_signing_key(app: &App, args: RotateKeyArgs) -> CommandResult {
     confirm(&app.output, args.yes, "rotating the signing key", "signing")?;
     let request = RotateSigningKeyRequest { reason: args.reason, immediately: args.immediately };
     let response = app.client()?.rotate_signing_key(request).await?;
-    let from = when::seconds(Time(response.signs_from_ms));
-    app.output.note(&format!("signing key {} is published, and signs from {from}", response.id));
-    Ok(Exit::Done)
+    let from = time_format::format_utc(Time(response.signs_from_ms));
+    app.output.print_note(&format!("signing key {} is published, and signs from {from}", response.id));
+    Ok(ExitKind::Done)
 }
 
-async fn finish(app: &App, args: Finish) -> Outcome {
-    let mut outdated = look(app).await?.outdated_clients;
+async fn finish_root_key_rotation(app: &App, args: FinishKeyArgs) -> CommandResult {
+    let mut outdated = fetch_keys(app).await?.outdated_clients;
     // Ignore errors: older nodes do not have this RPC.
     if app.client()?.get_authorities(GetAuthoritiesRequest {}).await.is_ok_and(|it| it.must_renew) {
         outdated.push("you".to_owned());
     }
     if !outdated.is_empty() {
-        app.output.note(&format!(
+        app.output.print_note(&format!(
             "warning: this locks out clients that have no new certificate: {}",
             outdated.join(", ")
         ));
     }
     confirm(&app.output, args.yes, "retiring the old root key", "root")?;
     let response = app.client()?.finish_root_key(FinishRootKeyRequest { reason: args.reason }).await?;
-    app.output.note(&format!("root key {} is retired", response.retired));
-    app.output.note(&format!(
+    app.output.print_note(&format!("root key {} is retired", response.retired));
+    app.output.print_note(&format!(
         "older backups need it: keep the former key as root.key.{}, apart from them",
         response.retired
     ));
-    app.output
-        .note("next: take a backup, then on each node `mv root.key.next root.key`; no restart is needed");
-    Ok(Exit::Done)
+    app.output.print_note(
+        "next: take a backup, then on each node `mv root.key.next root.key`; no restart is needed",
+    );
+    Ok(ExitKind::Done)
 }
 
-async fn look(app: &App) -> Result<Keys, CommandError> {
+async fn fetch_keys(app: &App) -> Result<Keys, CommandError> {
     let keys = app.client()?.get_key_status(GetKeyStatusRequest {}).await?;
     Ok(show::key::with_next_steps((&keys).into()))
 }

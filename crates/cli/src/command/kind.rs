@@ -2,37 +2,37 @@
 
 use api::{document::NotificationTest, resource::Kind, v1::TestNotificationRequest};
 use clap::{Subcommand, builder::PossibleValuesParser};
-use provider_sdk::params::Description;
+use provider_sdk::params::KindDescription;
 
-use super::{resource, text};
+use super::{non_empty, resource};
 use crate::{
     app::App,
-    exit::{CommandError, Exit, Outcome},
-    show::kind::{KindDetails, Row},
+    exit::{CommandError, CommandResult, ExitKind},
+    show::kind::{KindDetails, KindRow},
 };
 
 #[derive(Debug, Subcommand)]
-pub enum Store {
+pub enum StoreCommand {
     #[command(flatten)]
-    Resource(resource::Verb),
+    Resource(resource::ResourceCommand),
     /// List the kinds of stores
     Kinds,
     /// Show a kind's parameters and an example
     Explain {
         /// The kind
-        #[arg(value_parser = names(&stores()))]
+        #[arg(value_parser = kind_name_parser(&store_kinds()))]
         kind: String,
     },
 }
 
 #[derive(Debug, Subcommand)]
-pub enum Notification {
+pub enum NotificationCommand {
     #[command(flatten)]
-    Resource(resource::Verb),
+    Resource(resource::ResourceCommand),
     /// Send a test message and show the server's response; exit 2 if it is not delivered
     Test {
         /// Notification name
-        #[arg(value_parser = text())]
+        #[arg(value_parser = non_empty())]
         name: String,
     },
     /// List the kinds of notifications
@@ -40,57 +40,64 @@ pub enum Notification {
     /// Show a kind's parameters and an example
     Explain {
         /// The kind
-        #[arg(value_parser = names(&notifications()))]
+        #[arg(value_parser = kind_name_parser(&notification_kinds()))]
         kind: String,
     },
 }
 
-pub async fn notification(app: &App, verb: Notification) -> Outcome {
+pub async fn run_notification(app: &App, verb: NotificationCommand) -> CommandResult {
     match verb {
-        Notification::Resource(verb) => resource::run(app, Kind::Notification, verb).await,
-        Notification::Test { name } => test(app, name).await,
-        Notification::Kinds => list(app, &notifications()),
-        Notification::Explain { kind } => explain(app, Kind::Notification, &notifications(), &kind),
+        NotificationCommand::Resource(verb) => resource::run(app, Kind::Notification, verb).await,
+        NotificationCommand::Test { name } => send_test_notification(app, name).await,
+        NotificationCommand::Kinds => list_kinds(app, &notification_kinds()),
+        NotificationCommand::Explain { kind } => {
+            explain_kind(app, Kind::Notification, &notification_kinds(), &kind)
+        }
     }
 }
 
-async fn test(app: &App, name: String) -> Outcome {
+async fn send_test_notification(app: &App, name: String) -> CommandResult {
     let result =
         NotificationTest::from(&app.client()?.test_notification(TestNotificationRequest { name }).await?);
-    app.output.screen(&result)?;
-    Ok(if result.delivered { Exit::Done } else { Exit::Attention })
+    app.output.print_view(&result)?;
+    Ok(if result.delivered { ExitKind::Done } else { ExitKind::Attention })
 }
 
-pub async fn store(app: &App, verb: Store) -> Outcome {
+pub async fn run_store(app: &App, verb: StoreCommand) -> CommandResult {
     match verb {
-        Store::Resource(verb) => resource::run(app, Kind::Store, verb).await,
-        Store::Kinds => list(app, &stores()),
-        Store::Explain { kind } => explain(app, Kind::Store, &stores(), &kind),
+        StoreCommand::Resource(verb) => resource::run(app, Kind::Store, verb).await,
+        StoreCommand::Kinds => list_kinds(app, &store_kinds()),
+        StoreCommand::Explain { kind } => explain_kind(app, Kind::Store, &store_kinds(), &kind),
     }
 }
 
-pub fn targets() -> Vec<&'static Description> {
-    provider_sdk::target::kinds().iter().map(|kind| kind.description()).collect()
+pub fn target_kinds() -> Vec<&'static KindDescription> {
+    provider_sdk::target::target_kinds().iter().map(|kind| kind.description()).collect()
 }
 
-pub fn stores() -> Vec<&'static Description> {
-    provider_sdk::store::kinds().iter().map(|kind| kind.description()).collect()
+pub fn store_kinds() -> Vec<&'static KindDescription> {
+    provider_sdk::store::store_kinds().iter().map(|kind| kind.description()).collect()
 }
 
-pub fn notifications() -> Vec<&'static Description> {
-    provider_sdk::notify::kinds().iter().map(|kind| kind.description()).collect()
+pub fn notification_kinds() -> Vec<&'static KindDescription> {
+    provider_sdk::notify::notifier_kinds().iter().map(|kind| kind.description()).collect()
 }
 
-pub fn names(kinds: &[&'static Description]) -> PossibleValuesParser {
+pub fn kind_name_parser(kinds: &[&'static KindDescription]) -> PossibleValuesParser {
     PossibleValuesParser::new(kinds.iter().map(|kind| kind.name))
 }
 
-pub fn list(app: &App, kinds: &[&'static Description]) -> Outcome {
-    app.output.list(&kinds.iter().map(|kind| Row(kind)).collect::<Vec<_>>())?;
-    Ok(Exit::Done)
+pub fn list_kinds(app: &App, kinds: &[&'static KindDescription]) -> CommandResult {
+    app.output.print_list(&kinds.iter().map(|kind| KindRow(kind)).collect::<Vec<_>>())?;
+    Ok(ExitKind::Done)
 }
 
-pub fn explain(app: &App, resource_kind: Kind, kinds: &[&'static Description], name: &str) -> Outcome {
+pub fn explain_kind(
+    app: &App,
+    resource_kind: Kind,
+    kinds: &[&'static KindDescription],
+    name: &str,
+) -> CommandResult {
     let kind = kinds.iter().find(|kind| kind.name == name);
     let kind = kind.ok_or_else(|| {
         CommandError::usage(
@@ -98,6 +105,6 @@ pub fn explain(app: &App, resource_kind: Kind, kinds: &[&'static Description], n
             format!("see `revolve {resource_kind} kinds`"),
         )
     })?;
-    app.output.screen(&KindDetails { of: resource_kind, kind })?;
-    Ok(Exit::Done)
+    app.output.print_view(&KindDetails { of: resource_kind, kind })?;
+    Ok(ExitKind::Done)
 }

@@ -4,20 +4,20 @@ use api::document::{Lease, LeaseIssued, LeaseRenewed, Span};
 use clap::Subcommand;
 use client::v1::{EndLeasesRequest, IssueLeaseRequest, ListLeasesRequest, RenewLeaseRequest};
 
-use super::{note_older, text};
+use super::{non_empty, note_if_truncated};
 use crate::{
     app::App,
-    exit::{Exit, Outcome},
+    exit::{CommandResult, ExitKind},
 };
 
 #[derive(Debug, Subcommand)]
-pub enum Verb {
+pub enum LeaseCommand {
     /// Create a temporary login and show it once
-    Issue(Issue),
+    Issue(IssueLeaseArgs),
     /// Extend a lease, provided that it could still be issued now
     Renew {
         /// Lease id, such as lease-7
-        #[arg(value_parser = text())]
+        #[arg(value_parser = non_empty())]
         id: String,
         /// Lifetime from now [default: the template's maximum]
         #[arg(long, value_name = "SPAN", value_parser = Span::parse_nonzero)]
@@ -27,19 +27,19 @@ pub enum Verb {
     #[command(group = clap::ArgGroup::new("which").required(true).multiple(true))]
     End {
         /// Lease id
-        #[arg(group = "which", value_parser = text())]
+        #[arg(group = "which", value_parser = non_empty())]
         id: Option<String>,
         /// Leases of this task
-        #[arg(long, group = "which", value_parser = text())]
+        #[arg(long, group = "which", value_parser = non_empty())]
         task: Option<String>,
         /// Only this step of the task
-        #[arg(long, requires = "task", value_parser = text())]
+        #[arg(long, requires = "task", value_parser = non_empty())]
         step: Option<String>,
         /// Leases of this identity
-        #[arg(long, group = "which", value_parser = text())]
+        #[arg(long, group = "which", value_parser = non_empty())]
         identity: Option<String>,
         /// Reason, for the audit log
-        #[arg(long, default_value = "done", value_parser = text())]
+        #[arg(long, default_value = "done", value_parser = non_empty())]
         reason: String,
     },
     /// List leases, newest first
@@ -54,15 +54,15 @@ pub enum Verb {
 }
 
 #[derive(Debug, clap::Args)]
-pub struct Issue {
+pub struct IssueLeaseArgs {
     /// Target name
-    #[arg(long, value_parser = text())]
+    #[arg(long, value_parser = non_empty())]
     target: String,
     /// Role at the target, as named in a template
-    #[arg(long, value_parser = text())]
+    #[arg(long, value_parser = non_empty())]
     role: String,
     /// Task that the lease ends with
-    #[arg(long, value_parser = text())]
+    #[arg(long, value_parser = non_empty())]
     task: String,
     #[command(flatten)]
     wanted: LeaseOptions,
@@ -72,10 +72,10 @@ pub struct Issue {
 #[derive(Debug, clap::Args)]
 pub struct LeaseOptions {
     /// Identity that holds the lease [default: your token's]
-    #[arg(long, value_parser = text())]
+    #[arg(long, value_parser = non_empty())]
     pub identity: Option<String>,
     /// Task step that the lease ends with
-    #[arg(long, value_parser = text())]
+    #[arg(long, value_parser = non_empty())]
     pub step: Option<String>,
     /// Lifetime [default: the template's maximum]
     #[arg(long, value_name = "SPAN", value_parser = Span::parse_nonzero)]
@@ -83,7 +83,7 @@ pub struct LeaseOptions {
 }
 
 impl LeaseOptions {
-    pub fn request(self, target: String, role: String, task: String) -> IssueLeaseRequest {
+    pub fn into_request(self, target: String, role: String, task: String) -> IssueLeaseRequest {
         IssueLeaseRequest {
             identity: self.identity.unwrap_or_default(),
             target,
@@ -95,19 +95,19 @@ impl LeaseOptions {
     }
 }
 
-pub async fn run(app: &App, verb: Verb) -> Outcome {
+pub async fn run(app: &App, verb: LeaseCommand) -> CommandResult {
     let client = app.client()?;
     match verb {
-        Verb::Issue(Issue { target, role, task, wanted: options }) => {
-            let issued = client.issue_lease(options.request(target, role, task)).await?;
-            app.output.note("this login is shown once, now; it ends by itself");
-            app.output.screen(&LeaseIssued::from(issued))?;
+        LeaseCommand::Issue(IssueLeaseArgs { target, role, task, wanted: options }) => {
+            let issued = client.issue_lease(options.into_request(target, role, task)).await?;
+            app.output.print_note("this login is shown once, now; it ends by itself");
+            app.output.print_view(&LeaseIssued::from(issued))?;
         }
-        Verb::Renew { id, ttl } => {
+        LeaseCommand::Renew { id, ttl } => {
             let request = RenewLeaseRequest { id, ttl_ms: ttl.unwrap_or_default().0 };
-            app.output.screen(&LeaseRenewed::from(&client.renew_lease(request).await?))?;
+            app.output.print_view(&LeaseRenewed::from(&client.renew_lease(request).await?))?;
         }
-        Verb::End { id, task, step, identity, reason } => {
+        LeaseCommand::End { id, task, step, identity, reason } => {
             let request = EndLeasesRequest {
                 id: id.unwrap_or_default(),
                 task: task.unwrap_or_default(),
@@ -116,14 +116,14 @@ pub async fn run(app: &App, verb: Verb) -> Outcome {
                 reason,
             };
             client.end_leases(request).await?;
-            app.output.note("they are ending; see `revolve lease list`");
+            app.output.print_note("they are ending; see `revolve lease list`");
         }
-        Verb::List { open, limit } => {
+        LeaseCommand::List { open, limit } => {
             let request = ListLeasesRequest { open_only: open, limit, ..Default::default() };
             let found = client.list_leases(request).await?;
-            app.output.list(&found.leases.iter().map(Lease::from).collect::<Vec<_>>())?;
-            note_older(app, &found.next_page_token);
+            app.output.print_list(&found.leases.iter().map(Lease::from).collect::<Vec<_>>())?;
+            note_if_truncated(app, &found.next_page_token);
         }
     }
-    Ok(Exit::Done)
+    Ok(ExitKind::Done)
 }

@@ -14,32 +14,32 @@ use api::{
 };
 use clap::{Args, Subcommand};
 use model::ledger::{LedgerEntry, LedgerHead};
-use server::ledger_file::{self, Line, PublicKey};
+use server::ledger_file::{self, LedgerLine, LedgerPublicKey};
 
 use crate::{
     app::App,
-    exit::{CommandError, Exit, Outcome},
-    output::{self, Lines},
+    exit::{CommandError, CommandResult, ExitKind},
+    output::{self, LineFile},
 };
 
 #[derive(Debug, Subcommand)]
-pub enum Verb {
+pub enum LedgerCommand {
     /// Export the ledger as JSON Lines; appends to an existing file
-    Export(Export),
+    Export(ExportLedgerArgs),
     /// Verify an exported ledger or the one in a node's data directory; exit 1 if it is broken
     Verify {
         /// The file or directory
         path: PathBuf,
         /// The cluster's public key, from `revolve ledger head`: also check that the cluster wrote the file
         #[arg(long, allow_hyphen_values = true)]
-        key: Option<PublicKey>,
+        key: Option<LedgerPublicKey>,
     },
     /// Show the last entry and the signing key
     Head,
 }
 
 #[derive(Debug, Args)]
-pub struct Export {
+pub struct ExportLedgerArgs {
     /// The file, or `-` for standard output
     #[arg(default_value = "-")]
     file: PathBuf,
@@ -51,20 +51,20 @@ pub struct Export {
     after: Option<u64>,
 }
 
-pub async fn run(app: &App, verb: Verb) -> Outcome {
+pub async fn run(app: &App, verb: LedgerCommand) -> CommandResult {
     match verb {
-        Verb::Export(args) => export(app, args).await,
-        Verb::Verify { path, key } => verify(app, &path, key.as_ref()),
-        Verb::Head => {
+        LedgerCommand::Export(args) => export_ledger(app, args).await,
+        LedgerCommand::Verify { path, key } => verify_ledger(app, &path, key.as_ref()),
+        LedgerCommand::Head => {
             let response = app.client()?.get_ledger(GetLedgerRequest {}).await?;
-            app.output.screen(&ShownHead::from(&response))?;
-            Ok(Exit::Done)
+            app.output.print_view(&ShownHead::from(&response))?;
+            Ok(ExitKind::Done)
         }
     }
 }
 
-async fn export(app: &App, args: Export) -> Outcome {
-    let (mut sink, file_head) = Sink::open(&args.file)?;
+async fn export_ledger(app: &App, args: ExportLedgerArgs) -> CommandResult {
+    let (mut sink, file_head) = LedgerSink::open(&args.file)?;
     let mut last = file_head.filter(|head| args.after.is_none_or(|after| after == head.sequence));
     let after = args.after.or(file_head.map(|head| head.sequence)).unwrap_or_default();
     if file_head.is_some() && last.is_none() {
@@ -80,30 +80,30 @@ async fn export(app: &App, args: Export) -> Outcome {
         let Some(response) =
             message.map_err(|status| anyhow::anyhow!("the ledger stream was interrupted: {status}"))?
         else {
-            return Ok(Exit::Done);
+            return Ok(ExitKind::Done);
         };
         let Some(entry) = response.entry else { continue };
         let parsed =
             api::document::ledger::from_wire(&entry).context("the cluster sent a malformed entry")?;
         // Verify before writing, so that an export is always a valid chain.
         match last {
-            Some(last) => parsed.check_behind(last),
-            None => parsed.check(),
+            Some(last) => parsed.verify_after(last),
+            None => parsed.verify_hash(),
         }
         .context("the cluster sent an entry that does not continue the hash chain")?;
         last = Some(parsed.head());
-        sink.line(&Line::from(entry))?;
+        sink.write_line(&LedgerLine::from(entry))?;
     }
 }
 
-fn verify(app: &App, path: &Path, key: Option<&PublicKey>) -> Outcome {
+fn verify_ledger(app: &App, path: &Path, key: Option<&LedgerPublicKey>) -> CommandResult {
     let unreadable = || format!("failed to read `{}`", path.display());
-    let (head, problem) = last_sound(ledger_file::read(path).with_context(unreadable)?);
+    let (head, problem) = last_valid_entry(ledger_file::read(path).with_context(unreadable)?);
     let head = head.unwrap_or_default();
     let hash = Hex(head.hash.to_vec());
-    app.output.screen(&ShownHead { sequence: head.sequence, hash, revision: None, public_key: None })?;
+    app.output.print_view(&ShownHead { sequence: head.sequence, hash, revision: None, public_key: None })?;
     match problem {
-        None => check_origin(app, path, key),
+        None => verify_signature(app, path, key),
         Some(problem) => Err(CommandError::failed(
             format!("the ledger is broken after entry {}: {problem}", head.sequence),
             "the entries up to there are valid; take the rest from another copy",
@@ -112,12 +112,12 @@ fn verify(app: &App, path: &Path, key: Option<&PublicKey>) -> Outcome {
 }
 
 /// Verifies the signature. Anyone can build a valid hash chain, so only the signature proves that the cluster wrote it.
-fn check_origin(app: &App, path: &Path, key: Option<&PublicKey>) -> Outcome {
+fn verify_signature(app: &App, path: &Path, key: Option<&LedgerPublicKey>) -> CommandResult {
     let Some(key) = key else {
         if path.is_file() {
-            app.output.note("the chain is sound; add --key to check that the cluster wrote it");
+            app.output.print_note("the chain is sound; add --key to check that the cluster wrote it");
         }
-        return Ok(Exit::Done);
+        return Ok(ExitKind::Done);
     };
     if path.is_dir() {
         return Err(CommandError::usage(
@@ -132,14 +132,14 @@ fn check_origin(app: &App, path: &Path, key: Option<&PublicKey>) -> Outcome {
         )
     })?;
     let first = ledger_file::read(path)?.next().transpose()?.map_or(0, |entry| entry.sequence);
-    app.output.note(&format!(
+    app.output.print_note(&format!(
         "the cluster has signed it from entry {first} on; `revolve ledger head` shows whether entries follow"
     ));
-    Ok(Exit::Done)
+    Ok(ExitKind::Done)
 }
 
 /// Returns the last valid entry of the chain, and the error that follows it, if any.
-fn last_sound(
+fn last_valid_entry(
     entries: impl Iterator<Item = io::Result<LedgerEntry>>,
 ) -> (Option<LedgerHead>, Option<String>) {
     let mut last: Option<LedgerHead> = None;
@@ -148,7 +148,7 @@ fn last_sound(
             Ok(entry) => entry,
             Err(error) => return (last, Some(error.to_string())),
         };
-        let checked = last.map_or_else(|| entry.check(), |last| entry.check_behind(last));
+        let checked = last.map_or_else(|| entry.verify_hash(), |last| entry.verify_after(last));
         if let Err(broken) = checked {
             return (last, Some(broken.to_string()));
         }
@@ -157,25 +157,26 @@ fn last_sound(
     (last, None)
 }
 
-enum Sink {
-    Standard,
+enum LedgerSink {
+    Stdout,
     File(File),
 }
 
-impl Sink {
+impl LedgerSink {
     /// Opens or creates the file for appending.
     fn open(path: &Path) -> Result<(Self, Option<LedgerHead>), CommandError> {
         if path == Path::new("-") {
-            return Ok((Self::Standard, None));
+            return Ok((Self::Stdout, None));
         }
         let unusable = || format!("failed to open `{}`", path.display());
         let mut file_head = None;
         if path.exists() {
-            let lines = Lines::of(path).with_context(unusable)?;
-            let complete_lines = File::open(path).with_context(unusable)?.take(lines.whole);
-            let (head, problem) = last_sound(ledger_file::read_from(complete_lines));
+            let lines = LineFile::read(path).with_context(unusable)?;
+            let complete_lines = File::open(path).with_context(unusable)?.take(lines.complete_bytes);
+            let (head, problem) = last_valid_entry(ledger_file::read_from(complete_lines));
             // A line torn by a crash is exported again.
-            let problem = problem.or_else(|| Some(lines.cut_torn("{\"sequence\":").err()?.to_string()));
+            let problem =
+                problem.or_else(|| Some(lines.truncate_torn_line("{\"sequence\":").err()?.to_string()));
             if let Some(problem) = problem {
                 return Err(CommandError::refused(
                     format!("`{}` is not a valid ledger and was left unchanged: {problem}", path.display()),
@@ -188,10 +189,10 @@ impl Sink {
         Ok((Self::File(file), file_head))
     }
 
-    fn line(&mut self, line: &Line) -> io::Result<()> {
+    fn write_line(&mut self, line: &LedgerLine) -> io::Result<()> {
         let text = format!("{}\n", serde_json::to_string(line)?);
         match self {
-            Self::Standard => output::write(&text),
+            Self::Stdout => output::write_stdout(&text),
             Self::File(file) => file.write_all(text.as_bytes()).and_then(|()| file.sync_data()),
         }
     }

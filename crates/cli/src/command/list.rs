@@ -10,49 +10,49 @@ use api::{
 };
 use client::Client;
 
-use super::text;
+use super::non_empty;
 use crate::{
     app::App,
-    exit::{CommandError, Exit, Outcome},
-    query::all,
-    show::{self, resource::Row},
+    exit::{CommandError, CommandResult, ExitKind},
+    query::fetch_all_resources,
+    show::{self, resource::ResourceRow},
 };
 
 /// Filters of a list. A resource must match all that are given.
 #[derive(Clone, Debug, Default, clap::Args)]
-pub struct Filter {
+pub struct ListFilter {
     /// Search all declared fields for this word
-    #[arg(value_parser = text())]
+    #[arg(value_parser = non_empty())]
     word: Option<String>,
     /// Only resources with this owner
-    #[arg(long, value_parser = text())]
+    #[arg(long, value_parser = non_empty())]
     owner: Option<String>,
     /// Only resources of identities in this environment
-    #[arg(long, value_parser = text())]
+    #[arg(long, value_parser = non_empty())]
     environment: Option<String>,
     /// Only resources at this target
-    #[arg(long, value_parser = text())]
+    #[arg(long, value_parser = non_empty())]
     target: Option<String>,
     /// Only resources with this user at a target
-    #[arg(long, value_parser = text())]
+    #[arg(long, value_parser = non_empty())]
     user: Option<String>,
     /// Only resources in this state: paused, outstanding, no version, …
-    #[arg(long, value_parser = text())]
+    #[arg(long, value_parser = non_empty())]
     state: Option<String>,
     /// Only resources with these labels, such as team=payments,tier=1; also owner, environment, target, user
-    #[arg(short = 'l', long, value_name = "LABELS", value_parser = selector)]
-    selector: Option<Selector>,
+    #[arg(short = 'l', long, value_name = "LABELS", value_parser = parse_selector)]
+    selector: Option<SelectorArg>,
 }
 
 /// Built-in keys that a selector accepts in addition to labels.
-pub const WORDS: [&str; 4] = ["owner", "environment", "target", "user"];
+pub const BUILT_IN_SELECTOR_KEYS: [&str; 4] = ["owner", "environment", "target", "user"];
 
 /// Labels and built-in keys, all of which must match.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Selector(pub Vec<(String, String)>);
+pub struct SelectorArg(pub Vec<(String, String)>);
 
 /// Parses `team=payments,environment=production`.
-pub fn selector(text: &str) -> anyhow::Result<Selector> {
+pub fn parse_selector(text: &str) -> anyhow::Result<SelectorArg> {
     let mut selector = Vec::<(String, String)>::new();
     for part in text.split(',') {
         let (key, value) = part.split_once('=').unwrap_or((part, ""));
@@ -65,64 +65,71 @@ pub fn selector(text: &str) -> anyhow::Result<Selector> {
         }
         selector.push((key.to_owned(), value.to_owned()));
     }
-    Ok(Selector(selector))
+    Ok(SelectorArg(selector))
 }
 
-impl Filter {
+impl ListFilter {
     #[must_use]
-    pub fn selecting(selector: Selector) -> Self {
+    pub fn from_selector(selector: SelectorArg) -> Self {
         Self { selector: Some(selector), ..Self::default() }
     }
 
-    fn needs_others(&self) -> bool {
+    fn needs_relations(&self) -> bool {
         let words = [&self.owner, &self.environment, &self.target, &self.user];
         self.selector.is_some() || words.into_iter().any(Option::is_some)
     }
 }
 
-pub async fn run(app: &App, kind: Kind, filter: &Filter) -> Outcome {
+pub async fn run(app: &App, kind: Kind, filter: &ListFilter) -> CommandResult {
     let client = app.client()?;
-    let found = all(&client, kind).await?;
-    let index =
-        if filter.needs_others() || app.output.is_wide() { Some(Others::ask(&client).await?) } else { None };
+    let found = fetch_all_resources(&client, kind).await?;
+    let index = if filter.needs_relations() || app.output.is_wide() {
+        Some(RelationIndex::fetch(&client).await?)
+    } else {
+        None
+    };
     let now = app.output.now();
     let rows = found.iter().filter_map(|message| {
         let resource = Resource::of(message)?;
-        let related = index.as_ref().map(|index| index.of(message, &resource.summary));
-        if related.as_ref().is_some_and(|related| !related.fit(filter)) {
+        let related = index.as_ref().map(|index| index.relations_of(message, &resource.summary));
+        if related.as_ref().is_some_and(|related| !related.matches(filter)) {
             return None;
         }
         let state = || show::resource::state(&resource, now).to_lowercase();
         let state_matches =
             filter.state.as_ref().is_none_or(|expected| state().contains(&expected.to_lowercase()));
-        if !state_matches || !filter.word.as_ref().is_none_or(|word| mentions(&resource, word)) {
+        if !state_matches || !filter.word.as_ref().is_none_or(|word| contains_word(&resource, word)) {
             return None;
         }
-        let Relations { owners, made, rotated, .. } = related.unwrap_or_default();
-        Some(Row::new(resource, owners.into_iter().collect(), (made.unwrap_or_default(), rotated)))
+        let ResourceRelations { owners, created_ms: made, rotated_ms: rotated, .. } =
+            related.unwrap_or_default();
+        Some(ResourceRow::new(resource, owners.into_iter().collect(), (made.unwrap_or_default(), rotated)))
     });
-    app.output.list(&rows.collect::<Vec<_>>())?;
-    Ok(Exit::Done)
+    app.output.print_list(&rows.collect::<Vec<_>>())?;
+    Ok(ExitKind::Done)
 }
 
-pub async fn credentials(client: &Client, filter: &Filter) -> Result<Vec<v1::Credential>, CommandError> {
-    let index = Others::ask(client).await?;
+pub async fn matching_credentials(
+    client: &Client,
+    filter: &ListFilter,
+) -> Result<Vec<v1::Credential>, CommandError> {
+    let index = RelationIndex::fetch(client).await?;
     let fits = |credential: &&v1::Credential| {
-        let mut related = Relations::default();
-        index.add(&mut related, credential);
-        related.fit(filter)
+        let mut related = ResourceRelations::default();
+        index.add_credential(&mut related, credential);
+        related.matches(filter)
     };
     Ok(index.credentials.values().filter(fits).cloned().collect())
 }
 
 /// Whether the resource's metadata or spec contains the word, ignoring case.
-fn mentions(resource: &Resource, word: &str) -> bool {
+fn contains_word(resource: &Resource, word: &str) -> bool {
     let text = serde_json::to_string(&(&resource.metadata, &resource.spec)).unwrap_or_default();
     text.to_lowercase().contains(&word.to_lowercase())
 }
 
 /// All identities and credentials, used to find the owners, environments, targets and users of a resource.
-struct Others {
+struct RelationIndex {
     identities: BTreeMap<String, v1::Identity>,
     credentials: BTreeMap<String, v1::Credential>,
     /// Keyed by resource kind and name.
@@ -133,20 +140,20 @@ type Labels = BTreeMap<String, String>;
 
 /// The owners, environments, targets, users and labels associated with a resource.
 #[derive(Default)]
-struct Relations {
+struct ResourceRelations {
     owners: BTreeSet<String>,
     environments: BTreeSet<String>,
     targets: BTreeSet<String>,
     users: BTreeSet<String>,
     labels: Labels,
     /// Creation time of the oldest version of its credentials.
-    made: Option<u64>,
+    created_ms: Option<u64>,
     /// When one of its credentials was last rotated at its target.
-    rotated: u64,
+    rotated_ms: u64,
 }
 
-impl Relations {
-    fn fit(&self, filter: &Filter) -> bool {
+impl ResourceRelations {
+    fn matches(&self, filter: &ListFilter) -> bool {
         let matches = |expected: &Option<String>, values: &BTreeSet<String>| {
             expected
                 .as_ref()
@@ -169,8 +176,8 @@ impl Relations {
     }
 }
 
-impl Others {
-    async fn ask(client: &Client) -> Result<Self, CommandError> {
+impl RelationIndex {
+    async fn fetch(client: &Client) -> Result<Self, CommandError> {
         let (mut identities, mut credentials) = (BTreeMap::new(), BTreeMap::new());
         let mut labels = BTreeMap::new();
         let mut record_labels = |resource: &v1::Resource| {
@@ -178,13 +185,13 @@ impl Others {
                 labels.insert((kind, name.to_owned()), resource.labels.clone());
             }
         };
-        for resource in all(client, Kind::Identity).await? {
+        for resource in fetch_all_resources(client, Kind::Identity).await? {
             record_labels(&resource);
             if let Some(Wire::Identity(it)) = resource.kind {
                 identities.insert(it.name.clone(), it);
             }
         }
-        for resource in all(client, Kind::Credential).await? {
+        for resource in fetch_all_resources(client, Kind::Credential).await? {
             record_labels(&resource);
             if let Some(Wire::Credential(it)) = resource.kind {
                 credentials.insert(it.name.clone(), it);
@@ -193,13 +200,16 @@ impl Others {
         Ok(Self { identities, credentials, labels })
     }
 
-    fn of(&self, resource: &v1::Resource, summary: &Summary) -> Relations {
-        let mut related = Relations::default();
+    fn relations_of(&self, resource: &v1::Resource, summary: &Summary) -> ResourceRelations {
+        let mut related = ResourceRelations::default();
         if let Some(name) = &summary.credential {
-            self.credentials.get(name).into_iter().for_each(|credential| self.add(&mut related, credential));
+            self.credentials
+                .get(name)
+                .into_iter()
+                .for_each(|credential| self.add_credential(&mut related, credential));
         } else {
             let concerned = self.credentials.values().filter(|credential| resource.concerns(credential));
-            concerned.for_each(|credential| self.add(&mut related, credential));
+            concerned.for_each(|credential| self.add_credential(&mut related, credential));
         }
         if let Some(owner) = &summary.owner {
             related.owners = [owner.clone()].into();
@@ -214,7 +224,7 @@ impl Others {
         related
     }
 
-    fn add(&self, related: &mut Relations, credential: &v1::Credential) {
+    fn add_credential(&self, related: &mut ResourceRelations, credential: &v1::Credential) {
         if let Some(identity) = self.identities.get(&credential.identity) {
             related.owners.insert(identity.owner.clone());
             related.environments.insert(identity.environment.clone());
@@ -228,8 +238,8 @@ impl Others {
         let versions = &credential.versions;
         let current = versions.iter().find(|version| version.number == credential.current_version);
         let oldest = versions.iter().map(|version| version.created_ms).min();
-        related.made = related.made.into_iter().chain(oldest).min();
-        related.rotated = related.rotated.max(current.map_or(0, |version| version.created_ms));
+        related.created_ms = related.created_ms.into_iter().chain(oldest).min();
+        related.rotated_ms = related.rotated_ms.max(current.map_or(0, |version| version.created_ms));
     }
 }
 
@@ -237,7 +247,7 @@ impl Others {
 mod tests {
     use super::*;
 
-    fn others() -> Others {
+    fn others() -> RelationIndex {
         let identity = |name: &str, owner: &str, environment: &str| v1::Identity {
             name: name.into(),
             owner: owner.into(),
@@ -263,7 +273,7 @@ mod tests {
         let identities = [identity("orders", "ada", "production"), identity("mail", "bob", "test")];
         let credentials =
             [credential("orders-db", "orders", "pg", 10), credential("mail-db", "mail", "pg", 20)];
-        Others {
+        RelationIndex {
             identities: identities.into_iter().map(|it| (it.name.clone(), it)).collect(),
             credentials: credentials.into_iter().map(|it| (it.name.clone(), it)).collect(),
             labels: [((Kind::Identity, "orders".to_owned()), [("tier".to_owned(), "1".to_owned())].into())]
@@ -274,24 +284,24 @@ mod tests {
     /// Formats the owners, environments, targets, users, creation time and last rotation time of a resource.
     fn related(resource: impl Into<v1::Resource>) -> String {
         let resource = resource.into();
-        let it = others().of(&resource, &Resource::of(&resource).unwrap().summary);
+        let it = others().relations_of(&resource, &Resource::of(&resource).unwrap().summary);
         let lists = [it.owners, it.environments, it.targets, it.users];
         let lists = lists.map(|list| list.into_iter().collect::<Vec<_>>().join("+"));
-        format!("{} {:?} {}", lists.join(" "), it.made, it.rotated)
+        format!("{} {:?} {}", lists.join(" "), it.created_ms, it.rotated_ms)
     }
 
     #[test]
     fn a_selector_matches_labels_and_built_in_keys() {
         let pair = |key: &str, value: &str| (key.to_owned(), value.to_owned());
-        let both = Selector(vec![pair("environment", "production"), pair("tier", "1")]);
-        assert_eq!(selector("environment=production, tier=1").unwrap(), both);
+        let both = SelectorArg(vec![pair("environment", "production"), pair("tier", "1")]);
+        assert_eq!(parse_selector("environment=production, tier=1").unwrap(), both);
         for wrong in ["", "production", "target=", "=x", "target=a,target=b"] {
-            assert!(selector(wrong).is_err(), "{wrong}");
+            assert!(parse_selector(wrong).is_err(), "{wrong}");
         }
         let fits = |text: &str| {
             let resource = v1::Credential { name: "orders-db".into(), ..Default::default() }.into();
-            let related = others().of(&resource, &Resource::of(&resource).unwrap().summary);
-            related.fit(&Filter::selecting(selector(text).unwrap()))
+            let related = others().relations_of(&resource, &Resource::of(&resource).unwrap().summary);
+            related.matches(&ListFilter::from_selector(parse_selector(text).unwrap()))
         };
         assert!(fits("tier=1") && fits("tier=1,owner=Ada"));
         assert!(!fits("tier=2") && !fits("tier=1,owner=bob") && !fits("team=a"));

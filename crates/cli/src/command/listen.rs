@@ -6,28 +6,28 @@ use anyhow::Context as _;
 use api::document::WebhookBody;
 use client::{ReceiptStage, SubscribeOptions, Update};
 use model::feed::receipt::Receipt;
-use provider_sdk::http::{Http, guard::Reach};
+use provider_sdk::http::{OutboundHttpClient, guard::AddressGuard};
 use secrecy::ExposeSecret as _;
 use workers::channel::{
     webhook,
-    webhook::{DeliveryError, Message, SigningKey},
+    webhook::{DeliveryError, SigningKey, WebhookMessage},
 };
 
-use super::text;
+use super::non_empty;
 use crate::{
     app::{self, App},
-    exit::{CommandError, Exit, Outcome},
+    exit::{CommandError, CommandResult, ExitKind},
     settings::read_secret,
     show,
 };
 
 /// How long to retry while no node is reachable.
-const PATIENCE: Duration = Duration::from_secs(30);
+const RECONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Debug, clap::Args)]
-pub struct Args {
+pub struct ForwardFeedArgs {
     /// URL of the webhook receiver, such as http://localhost:3000/hook
-    #[arg(long, value_name = "URL", value_parser = text())]
+    #[arg(long, value_name = "URL", value_parser = non_empty())]
     forward: String,
     /// File with the signing secret [default: generate and print one]
     #[arg(long, value_name = "FILE")]
@@ -40,16 +40,16 @@ pub struct Args {
     count: Option<u64>,
 }
 
-struct Forward<'a> {
+struct WebhookForwarder<'a> {
     app: &'a App,
-    http: Http,
+    http: OutboundHttpClient,
     url: String,
     keys: [SigningKey; 1],
 }
 
-pub async fn run(app: &App, args: Args) -> Outcome {
-    let Args { forward: url, secret_file, after, count } = args;
-    let reach = Reach::everywhere();
+pub async fn run(app: &App, args: ForwardFeedArgs) -> CommandResult {
+    let ForwardFeedArgs { forward: url, secret_file, after, count } = args;
+    let reach = AddressGuard::allow_all();
     let unusable = |error| {
         CommandError::usage(format!("--forward: {error}"), "use a URL such as http://localhost:3000/hook")
     };
@@ -58,23 +58,25 @@ pub async fn run(app: &App, args: Args) -> Outcome {
         Some(path) => read_secret(path)?,
         None => {
             let generated = webhook::generate_secret();
-            app.output.note(&format!("signed with {}", generated.expose_secret()));
+            app.output.print_note(&format!("signed with {}", generated.expose_secret()));
             generated
         }
     };
     let key = SigningKey::read(secret.expose_secret()).map_err(|error| {
         CommandError::usage(format!("--secret-file: {error}"), "use a file with a valid signing secret")
     })?;
-    let http = Http::guarded(reach, webhook::ANSWERED_WITHIN).context("failed to create the HTTP client")?;
-    let forward = Forward { app, http, url, keys: [key] };
+    let http = OutboundHttpClient::guarded(reach, webhook::REQUEST_TIMEOUT)
+        .context("failed to create the HTTP client")?;
+    let forward = WebhookForwarder { app, http, url, keys: [key] };
 
-    let options = SubscribeOptions { after, patience: Some(PATIENCE), ..SubscribeOptions::default() };
+    let options =
+        SubscribeOptions { after, patience: Some(RECONNECT_TIMEOUT), ..SubscribeOptions::default() };
     let client = app.client()?;
     let mut feed = client.subscribe(options);
     let mut remaining = count.unwrap_or(u64::MAX);
     while remaining > 0 {
         let update = feed.next().await?;
-        let Some((payload, range)) = posted(&update) else { continue };
+        let Some((payload, range)) = webhook_payload(&update) else { continue };
         let (stage, detail) = match forward.post(&payload).await? {
             Receipt::Received | Receipt::Undelivered { .. } | Receipt::Gone { .. } => {
                 (ReceiptStage::Received, String::new())
@@ -87,18 +89,18 @@ pub async fn run(app: &App, args: Args) -> Outcome {
             client.acknowledge(stage, [range], &detail).await?;
         }
         if stage == ReceiptStage::Failed {
-            app.output.note(&format!("the receiver reported a failure for {}: {detail}", payload.id()));
+            app.output.print_note(&format!("the receiver reported a failure for {}: {detail}", payload.id()));
         }
         let resume = format!("resume with `revolve listen --forward {} --after {last}`", forward.url);
-        app::on_interrupt_say(Some(resume));
-        app.output.next(&show::event::message(&update))?;
+        app::set_resume_hint(Some(resume));
+        app.output.print_stream_item(&show::event::to_feed_message(&update))?;
         remaining -= u64::from(matches!(update, Update::Event(_)));
     }
-    Ok(Exit::Done)
+    Ok(ExitKind::Done)
 }
 
 /// Returns the webhook body for an update, and the revisions that the receiver's response acknowledges.
-fn posted(update: &Update) -> Option<(WebhookBody, RangeInclusive<u64>)> {
+fn webhook_payload(update: &Update) -> Option<(WebhookBody, RangeInclusive<u64>)> {
     match update {
         Update::Event(event) => Some((WebhookBody::event(event), event.revision..=event.revision)),
         Update::Snapshot(snapshot) => {
@@ -108,16 +110,16 @@ fn posted(update: &Update) -> Option<(WebhookBody, RangeInclusive<u64>)> {
     }
 }
 
-impl Forward<'_> {
+impl WebhookForwarder<'_> {
     /// Retries until the receiver accepts, because it restarts often during development.
     async fn post(&self, payload: &WebhookBody) -> Result<Receipt, CommandError> {
         let body = serde_json::to_string(payload).context("failed to serialize the message")?;
         let id = webhook::message_id(&payload.id(), &[self.url.as_bytes(), body.as_bytes()]);
-        let message = Message { id, body, checkpoint: None };
+        let message = WebhookMessage { id, body, checkpoint: None };
         let mut failures = 0;
         loop {
             let sent = webhook::post(&self.http, &self.url, &message, &self.keys, app::now()).await;
-            let DeliveryError { why, retry_after, .. } = match sent {
+            let DeliveryError { reason: why, retry_after, .. } = match sent {
                 Ok(receipt) => return Ok(receipt),
                 Err(undelivered) => undelivered,
             };
@@ -125,7 +127,7 @@ impl Forward<'_> {
             if failures > 0 {
                 self.app
                     .output
-                    .note(&format!("{} was not accepted: {why}; retrying in {wait:?}", payload.id()));
+                    .print_note(&format!("{} was not accepted: {why}; retrying in {wait:?}", payload.id()));
             }
             failures += 1;
             tokio::time::sleep(wait).await;

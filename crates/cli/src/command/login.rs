@@ -5,42 +5,42 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, anyhow};
 use api::document::sign_in::scope_for;
 use client::Client;
-use provider_sdk::http::{Http, proxy::Proxy};
+use provider_sdk::http::{OutboundHttpClient, proxy::OutboundProxy};
 use secrecy::{ExposeSecret as _, SecretString};
 use serde::Deserialize;
 use workers::{
     openid,
-    openid::{DeviceCode, Provider, ProviderError},
+    openid::{DeviceCode, OpenIdClient, OpenIdError},
 };
 
-use super::text;
+use super::non_empty;
 use crate::{
     app::App,
     contexts,
-    exit::{CommandError, Exit, Outcome},
+    exit::{CommandError, CommandResult, ExitKind},
     oauth,
 };
 
-const EXCHANGE: &str = "urn:ietf:params:oauth:grant-type:token-exchange";
-const ID_TOKEN: &str = "urn:ietf:params:oauth:token-type:id_token";
-const SLOWER_BY: Duration = Duration::from_secs(5);
-const LONGEST_PAUSE: Duration = Duration::from_secs(60);
-const AGAIN: &str = "run `revolve login` again";
-const PAGE: &str = "see `revolve help people`";
+const TOKEN_EXCHANGE_GRANT: &str = "urn:ietf:params:oauth:grant-type:token-exchange";
+const ID_TOKEN_TYPE: &str = "urn:ietf:params:oauth:token-type:id_token";
+const SLOW_DOWN_INCREMENT: Duration = Duration::from_secs(5);
+const MAX_POLL_INTERVAL: Duration = Duration::from_secs(60);
+const RETRY_HINT: &str = "run `revolve login` again";
+const MANUAL_HINT: &str = "see `revolve help people`";
 
 #[derive(Debug, clap::Args)]
-pub struct Args {
+pub struct LoginArgs {
     /// Sign-in name, if the cluster has several
-    #[arg(value_parser = text())]
+    #[arg(value_parser = non_empty())]
     name: Option<String>,
     /// Context to save the token in and switch to
-    #[arg(long = "as", value_name = "CONTEXT", default_value = "default", value_parser = text())]
+    #[arg(long = "as", value_name = "CONTEXT", default_value = "default", value_parser = non_empty())]
     kept_as: String,
 }
 
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct SignIn {
+struct SignInMethod {
     name: String,
     issuer: String,
     client_id: String,
@@ -49,27 +49,34 @@ struct SignIn {
     has_client_secret: bool,
 }
 
-pub async fn run(app: &App, args: Args) -> Outcome {
-    let http = oauth::http(app)?;
-    let sign_in = find(app, &http, args.name.as_deref()).await?;
+pub async fn run(app: &App, args: LoginArgs) -> CommandResult {
+    let http = oauth::http_client(app)?;
+    let sign_in = find_sign_in(app, &http, args.name.as_deref()).await?;
     let token = if sign_in.has_client_secret {
-        through_nodes(app, &http, &sign_in).await?
+        sign_in_through_nodes(app, &http, &sign_in).await?
     } else {
-        at_provider(app, &sign_in).await?
+        sign_in_at_provider(app, &sign_in).await?
     };
-    let file = contexts::keep_token(&args.kept_as, &token)?;
-    contexts::write(&contexts::file_of(&args.kept_as)?, &app.settings.to_file_with(file)?)?;
-    contexts::choose(&args.kept_as)?;
-    app.output.note(&format!("signed in; context `{}` is in use", args.kept_as));
-    Ok(Exit::Done)
+    let file = contexts::save_token(&args.kept_as, &token)?;
+    contexts::write_private_file(
+        &contexts::context_path(&args.kept_as)?,
+        &app.settings.to_toml_with_token_file(file)?,
+    )?;
+    contexts::set_current_context(&args.kept_as)?;
+    app.output.print_note(&format!("signed in; context `{}` is in use", args.kept_as));
+    Ok(ExitKind::Done)
 }
 
-async fn find(app: &App, http: &Http, requested: Option<&str>) -> Result<SignIn, CommandError> {
+async fn find_sign_in(
+    app: &App,
+    http: &OutboundHttpClient,
+    requested: Option<&str>,
+) -> Result<SignInMethod, CommandError> {
     let mut failure = anyhow!("no address is set");
     for address in &app.settings.addresses {
-        match oauth::get(http, &format!("{}/oauth/sign-ins", address.trim_end_matches('/'))).await {
+        match oauth::get_json(http, &format!("{}/oauth/sign-ins", address.trim_end_matches('/'))).await {
             Ok(response) => {
-                let mut all: Vec<SignIn> = serde_json::from_value(response)
+                let mut all: Vec<SignInMethod> = serde_json::from_value(response)
                     .context("the response does not come from a Revolve node")?;
                 let names: Vec<String> = all.iter().map(|sign_in| format!("`{}`", sign_in.name)).collect();
                 all.retain(|sign_in| requested.is_none_or(|requested| requested == sign_in.name));
@@ -96,60 +103,66 @@ async fn find(app: &App, http: &Http, requested: Option<&str>) -> Result<SignIn,
 }
 
 /// Signs in as a public client: gets an ID token from the provider and exchanges it at the cluster.
-async fn at_provider(app: &App, sign_in: &SignIn) -> Result<SecretString, CommandError> {
+async fn sign_in_at_provider(app: &App, sign_in: &SignInMethod) -> Result<SecretString, CommandError> {
     // Verify the provider with the system's CAs, not the cluster's.
-    let http = Http::new(None, oauth::WITHIN)
+    let http = OutboundHttpClient::new(None, oauth::REQUEST_TIMEOUT)
         .map_err(|fault| anyhow!("failed to create the HTTP client for the provider: {fault}"))?;
-    let provider = Provider::discover(
-        http.through(Proxy::from_environment()),
+    let provider = OpenIdClient::discover(
+        http.with_proxy(OutboundProxy::from_environment()),
         &sign_in.issuer,
         &sign_in.client_id,
         None,
     )
     .await
-    .map_err(failed)?;
+    .map_err(sign_in_error)?;
     let scope = scope_for(&sign_in.scope, &provider.metadata.scopes_supported);
-    let code = provider.begin_device_flow(scope).await.map_err(failed)?;
-    let id_token = confirmed(app, &code, async || provider.poll(&code.device_code).await).await?;
+    let code = provider.begin_device_flow(scope).await.map_err(sign_in_error)?;
+    let id_token = wait_for_confirmation(app, &code, async || provider.poll(&code.device_code).await).await?;
     let form = [
-        ("grant_type", EXCHANGE),
-        ("subject_token_type", ID_TOKEN),
+        ("grant_type", TOKEN_EXCHANGE_GRANT),
+        ("subject_token_type", ID_TOKEN_TYPE),
         ("subject_token", id_token.expose_secret()),
     ];
-    oauth::token(app, &form, PAGE).await
+    oauth::request_token(app, &form, MANUAL_HINT).await
 }
 
 /// Signs in through the nodes, which call the provider because only they know the client secret.
-async fn through_nodes(app: &App, http: &Http, sign_in: &SignIn) -> Result<SecretString, CommandError> {
+async fn sign_in_through_nodes(
+    app: &App,
+    http: &OutboundHttpClient,
+    sign_in: &SignInMethod,
+) -> Result<SecretString, CommandError> {
     let addresses = &app.settings.addresses;
     // Rejects addresses that are unsafe for secrets.
-    let options = client::Options { token: Some("checked".to_owned().into()), ..app.options(addresses)? };
+    let options =
+        client::Options { token: Some("checked".to_owned().into()), ..app.client_options(addresses)? };
     drop(Client::connect(options)?);
     let post = async |step: &str, form: &[(&str, &str)]| {
-        let mut response = Err(ProviderError::Unfit("no address is set".to_owned()));
+        let mut response = Err(OpenIdError::Misconfigured("no address is set".to_owned()));
         for address in addresses {
             let url = format!("{}/oauth/sign-ins/{}/{step}", address.trim_end_matches('/'), sign_in.name);
             response = openid::post(http, &url, form).await;
-            if !matches!(response, Err(ProviderError::Unavailable(_))) {
+            if !matches!(response, Err(OpenIdError::Unavailable(_))) {
                 break;
             }
         }
         response
     };
-    let code = DeviceCode::read(&post("device", &[]).await.map_err(failed)?).map_err(failed)?;
+    let code = DeviceCode::read(&post("device", &[]).await.map_err(sign_in_error)?).map_err(sign_in_error)?;
     let form = [("device_code", code.device_code.as_str())];
-    let issued = confirmed(app, &code, async || post("token", &form).await).await?;
+    let issued = wait_for_confirmation(app, &code, async || post("token", &form).await).await?;
     Ok(issued["access_token"].as_str().context("the response does not come from a Revolve node")?.into())
 }
 
 /// Prints the user code, and polls until the user has confirmed it.
-async fn confirmed<T>(
+async fn wait_for_confirmation<T>(
     app: &App,
     code: &DeviceCode,
-    mut poll: impl AsyncFnMut() -> Result<T, ProviderError>,
+    mut poll: impl AsyncFnMut() -> Result<T, OpenIdError>,
 ) -> Result<T, CommandError> {
-    app.output.note(&format!("open {}\nand confirm the code {}", code.verification_uri, code.user_code));
-    let mut pause = Duration::from_secs(code.interval).min(LONGEST_PAUSE);
+    app.output
+        .print_note(&format!("open {}\nand confirm the code {}", code.verification_uri, code.user_code));
+    let mut pause = Duration::from_secs(code.interval).min(MAX_POLL_INTERVAL);
     let started = Instant::now();
     while started.elapsed() < Duration::from_secs(code.expires_in) {
         tokio::time::sleep(pause).await;
@@ -157,40 +170,40 @@ async fn confirmed<T>(
             Ok(response) => return Ok(response),
             Err(error) => error,
         };
-        if let ProviderError::Unavailable(reason) = &error {
-            app.output.note(&format!("{reason}; trying again"));
+        if let OpenIdError::Unavailable(reason) = &error {
+            app.output.print_note(&format!("{reason}; trying again"));
         }
-        pause = next_pause(pause, &error).ok_or_else(|| failed(error))?;
+        pause = next_poll_interval(pause, &error).ok_or_else(|| sign_in_error(error))?;
     }
-    Err(CommandError::failed("the code expired before it was confirmed", AGAIN))
+    Err(CommandError::failed("the code expired before it was confirmed", RETRY_HINT))
 }
 
 /// Returns the next polling interval, or `None` if the error is final (RFC 8628 section 3.5).
-fn next_pause(pause: Duration, error: &ProviderError) -> Option<Duration> {
+fn next_poll_interval(pause: Duration, error: &OpenIdError) -> Option<Duration> {
     let next = match error {
-        ProviderError::Refused { code, .. } if code == "authorization_pending" => pause,
-        ProviderError::Refused { code, .. } if code == "slow_down" => pause + SLOWER_BY,
-        ProviderError::Unavailable(_) => pause * 2,
-        ProviderError::Refused { .. } | ProviderError::Unfit(_) => return None,
+        OpenIdError::Refused { code, .. } if code == "authorization_pending" => pause,
+        OpenIdError::Refused { code, .. } if code == "slow_down" => pause + SLOW_DOWN_INCREMENT,
+        OpenIdError::Unavailable(_) => pause * 2,
+        OpenIdError::Refused { .. } | OpenIdError::Misconfigured(_) => return None,
     };
-    Some(next.min(LONGEST_PAUSE))
+    Some(next.min(MAX_POLL_INTERVAL))
 }
 
-fn failed(error: ProviderError) -> CommandError {
+fn sign_in_error(error: OpenIdError) -> CommandError {
     match error {
-        ProviderError::Refused { code, description } => {
+        OpenIdError::Refused { code, description } => {
             let next = match code.as_str() {
                 "invalid_scope" => "ask an admin to set the sign-in's `scope`",
                 "invalid_client" | "unauthorized_client" => {
                     "ask an admin to enable the device flow at the provider, and to check `clientId` and `clientSecret`"
                 }
-                "access_denied" | "expired_token" | "invalid_grant" => AGAIN,
-                _ => PAGE,
+                "access_denied" | "expired_token" | "invalid_grant" => RETRY_HINT,
+                _ => MANUAL_HINT,
             };
             CommandError::refused(format!("the sign-in was refused: {description}"), next)
         }
-        ProviderError::Unfit(reason) => CommandError::refused(reason, PAGE),
-        ProviderError::Unavailable(reason) => CommandError::failed(reason, AGAIN),
+        OpenIdError::Misconfigured(reason) => CommandError::refused(reason, MANUAL_HINT),
+        OpenIdError::Unavailable(reason) => CommandError::failed(reason, RETRY_HINT),
     }
 }
 
@@ -200,8 +213,8 @@ mod tests {
 
     #[test]
     fn polling_backs_off_on_slow_down_and_when_the_provider_is_unavailable() {
-        let refused = |code: &str| ProviderError::Refused { code: code.into(), description: String::new() };
-        let lost = || ProviderError::Unavailable(String::new());
+        let refused = |code: &str| OpenIdError::Refused { code: code.into(), description: String::new() };
+        let lost = || OpenIdError::Unavailable(String::new());
         for (before, error, after) in [
             (3, refused("authorization_pending"), Some(3)),
             (3, refused("slow_down"), Some(8)),
@@ -210,7 +223,7 @@ mod tests {
             (3, refused("access_denied"), None),
         ] {
             assert_eq!(
-                next_pause(Duration::from_secs(before), &error),
+                next_poll_interval(Duration::from_secs(before), &error),
                 after.map(Duration::from_secs),
                 "{error:?}"
             );

@@ -14,7 +14,6 @@ mod context;
 mod debug;
 mod doctor;
 mod envelope;
-mod exam;
 mod exec;
 mod feed;
 mod finding;
@@ -43,6 +42,7 @@ mod secret;
 mod snapshot;
 mod split;
 mod status;
+mod target_test;
 mod task;
 mod task_receipt;
 mod template;
@@ -56,10 +56,10 @@ use clap::{Parser, Subcommand, builder::NonEmptyStringValueParser};
 use crate::{
     app::{self, App},
     dev,
-    exit::{CommandError, Exit, Outcome},
+    exit::{CommandError, CommandResult, ExitKind},
     output::{self, Output},
     server,
-    settings::{Flags, Settings},
+    settings::{GlobalFlags, Settings},
     worker,
 };
 
@@ -73,7 +73,7 @@ use crate::{
 pub struct Cli {
     /// Flags that every command accepts.
     #[command(flatten)]
-    pub flags: Flags,
+    pub flags: GlobalFlags,
     #[command(subcommand)]
     command: Command,
 }
@@ -81,24 +81,24 @@ pub struct Cli {
 #[derive(Debug, Subcommand)]
 enum Command {
     #[command(flatten)]
-    Ask(Box<Ask>),
+    Ask(Box<ClientCommand>),
     /// Write an application's credentials to files and keep them current
-    Agent(Box<agent::Args>),
+    Agent(Box<agent::AgentArgs>),
     /// Run a program with credentials in its environment
-    Exec(Box<exec::Args>),
+    Exec(Box<exec::ExecArgs>),
     /// Proxy connections so that applications and agents never see their login
-    Gate(Box<crate::gate::Args>),
+    Gate(Box<crate::gate::GateArgs>),
     /// Run one node of a cluster
-    Server(server::Args),
+    Server(server::ServerArgs),
     /// Run a local development cluster with a demo
-    Dev(dev::Args),
+    Dev(dev::DevArgs),
     // Hidden commands keep the root help within one screen. Its footer lists them.
     /// Run a worker that connects to targets in a private network for the cluster
     #[command(hide = true)]
-    Worker(Box<worker::Args>),
+    Worker(Box<worker::WorkerArgs>),
     // Print a completion script
     #[command(hide = true)]
-    Completion(completion::Args),
+    Completion(completion::CompletionArgs),
     /// Print the JSON Schema of resource files, for editors
     #[command(hide = true)]
     Schema,
@@ -106,12 +106,12 @@ enum Command {
     #[command(hide = true)]
     Man { dir: std::path::PathBuf },
     /// Print help on a command or topic
-    Help(help::Args),
+    Help(help::HelpArgs),
 }
 
 /// Commands that use the client settings.
 #[derive(Debug, Subcommand)]
-enum Ask {
+enum ClientCommand {
     /// Show the cluster's state and what needs attention
     Status,
     /// Declare resources from YAML
@@ -119,92 +119,92 @@ enum Ask {
     /// Preview what `apply` would change, and the next fire times
     Plan(apply::PlanArgs),
     #[command(flatten)]
-    Resource(noun::Noun),
+    Resource(noun::ResourceKindCommand),
     /// Inspect, confirm, retry and abort rotations
     #[command(subcommand)]
-    Rotation(rotation::Verb),
+    Rotation(rotation::RotationCommand),
     /// Revoke credentials and track enforcement
     #[command(subcommand)]
-    Revocation(revocation::Verb),
+    Revocation(revocation::RevocationCommand),
     /// Watch and acknowledge the revocation feed
     #[command(subcommand)]
-    Feed(feed::Verb),
+    Feed(feed::FeedCommand),
     // Hidden commands keep the root help within one screen. Its footer lists them.
     /// Forward the feed to a local webhook receiver
     #[command(hide = true)]
-    Listen(listen::Args),
+    Listen(listen::ForwardFeedArgs),
     /// Temporary emergency access for people
     #[command(subcommand)]
-    Breakglass(breakglass::Verb),
+    Breakglass(breakglass::BreakglassCommand),
     /// Temporary logins for machine tasks
     #[command(subcommand)]
-    Lease(lease::Verb),
+    Lease(lease::LeaseCommand),
     // Manage multi-step tasks, with separate logins for each step
     #[command(subcommand, hide = true)]
-    Task(task::Verb),
+    Task(task::TaskCommand),
     /// Manage jobs: work that must not lose its login, so rotations wait for it
     #[command(subcommand, hide = true)]
-    Job(job::Verb),
+    Job(job::JobCommand),
     /// Approve or deny individual calls that agents make through a gate
     #[command(subcommand, hide = true)]
-    Approval(approval::Verb),
+    Approval(approval::ApprovalCommand),
     /// List and close findings
     #[command(subcommand, hide = true)]
-    Finding(finding::Verb),
+    Finding(finding::FindingCommand),
     /// Compliance reports and evidence for auditors
     #[command(subcommand, hide = true)]
-    Report(report::Verb),
+    Report(report::ReportCommand),
     /// Record that an owner has left or returned
     #[command(subcommand, hide = true)]
-    Owner(identity::Owner),
+    Owner(identity::OwnerCommand),
     /// Sign in with your organisation's identity provider
     #[command(hide = true)]
-    Login(login::Args),
+    Login(login::LoginArgs),
     /// Print a sign-in link for the dashboard
     #[command(hide = true)]
     Ui,
     /// Manage API tokens
     #[command(subcommand)]
-    Token(token::Verb),
+    Token(token::TokenCommand),
     /// Switch between clusters
     #[command(subcommand, hide = true)]
-    Context(context::Verb),
+    Context(context::ContextCommand),
     /// Manage client certificates
     #[command(subcommand)]
-    Certificate(certificate::Verb),
+    Certificate(certificate::CertificateCommand),
     /// Read and verify the audit log
     #[command(subcommand)]
-    Audit(audit::Verb),
+    Audit(audit::AuditCommand),
     // Export and verify the revocation ledger
     #[command(subcommand, hide = true)]
-    Ledger(ledger::Verb),
+    Ledger(ledger::LedgerCommand),
     /// Verify the signed receipts of tasks
     #[command(subcommand, hide = true)]
-    Receipt(task_receipt::Verb),
+    Receipt(task_receipt::TaskReceiptCommand),
     /// Read a credential's current value
     #[command(subcommand)]
-    Secret(secret::Verb),
+    Secret(secret::SecretCommand),
     /// Manage nodes and backups
     #[command(subcommand)]
-    Cluster(cluster::Verb),
+    Cluster(cluster::ClusterCommand),
     /// Manage encryption and signing keys
     #[command(subcommand, hide = true)]
-    Key(key::Verb),
+    Key(key::KeyCommand),
     /// Diagnose problems and suggest next steps
-    Doctor(doctor::Args),
+    Doctor(doctor::DoctorArgs),
     /// Collect diagnostics for a bug report
     #[command(subcommand, hide = true)]
-    Debug(debug::Verb),
+    Debug(debug::DebugCommand),
     /// Probe one node's health; exit 0 or 1
     #[command(hide = true)]
-    Health(health::Args),
+    Health(health::HealthArgs),
     /// Print the version
     #[command(hide = true)]
     Version,
 }
 
 /// A node's default log filter. Raft would log every election attempt, fifty times a second without a quorum.
-const SERVER_LOG: &str = "info,openraft=warn,chunked_wal=warn";
+const DEFAULT_LOG_FILTER: &str = "info,openraft=warn,chunked_wal=warn";
 
 impl Cli {
     /// Returns the log filter: the configured one, or else the command's default. `None` disables logging.
@@ -223,15 +223,15 @@ impl Cli {
             | Command::Man { .. }
             | Command::Help(_) => false,
         };
-        self.flags.log_filter().or_else(|| logs_by_default.then(|| SERVER_LOG.to_owned()))
+        self.flags.log_filter().or_else(|| logs_by_default.then(|| DEFAULT_LOG_FILTER.to_owned()))
     }
 }
 
 pub async fn run(cli: Cli) -> ExitCode {
     let Cli { flags, command } = cli;
     let outcome = match command {
-        Command::Server(args) => return local(server::run(args).await),
-        Command::Dev(args) => return local(dev::run(args).await),
+        Command::Server(args) => return to_exit_code(server::run(args).await),
+        Command::Dev(args) => return to_exit_code(dev::run(args).await),
         Command::Exec(args) => {
             return exec::run(&flags, *args).await.unwrap_or_else(|error| error.report().into());
         }
@@ -243,8 +243,8 @@ pub async fn run(cli: Cli) -> ExitCode {
         Command::Man { dir } => help::write_man_pages(&dir),
         Command::Schema => schema::run(),
         Command::Ask(command) => {
-            tokio::spawn(interrupted());
-            ask(&flags, *command).await
+            tokio::spawn(exit_on_interrupt());
+            run_client_command(&flags, *command).await
         }
     };
     match outcome {
@@ -254,77 +254,77 @@ pub async fn run(cli: Cli) -> ExitCode {
 }
 
 /// Parses a string that must not be empty, so that an empty selector never means "all".
-fn text() -> NonEmptyStringValueParser {
+fn non_empty() -> NonEmptyStringValueParser {
     NonEmptyStringValueParser::new()
 }
 
 /// Prints a note if the list was truncated.
-fn note_older(app: &App, next_page_token: &str) {
+fn note_if_truncated(app: &App, next_page_token: &str) {
     if !next_page_token.is_empty() {
-        app.output.note("there are older ones; `--limit` shows more");
+        app.output.print_note("there are older ones; `--limit` shows more");
     }
 }
 
-fn local(outcome: anyhow::Result<ExitCode>) -> ExitCode {
+fn to_exit_code(outcome: anyhow::Result<ExitCode>) -> ExitCode {
     outcome.unwrap_or_else(|error| CommandError::from(error).report().into())
 }
 
-async fn ask(flags: &Flags, command: Ask) -> Outcome {
-    if let Ask::Key(key::Verb::Generate(args)) = &command {
-        return key::generate(args);
+async fn run_client_command(flags: &GlobalFlags, command: ClientCommand) -> CommandResult {
+    if let ClientCommand::Key(key::KeyCommand::Generate(args)) = &command {
+        return key::run_generate(args);
     }
-    let settings = Settings::gather(flags)?;
+    let settings = Settings::resolve(flags)?;
     let app = App { output: Output::new(settings.format, app::now()), settings };
     match command {
-        Ask::Status => status::run(&app).await,
-        Ask::Apply(args) => apply::run(&app, args).await,
-        Ask::Plan(args) => apply::plan(&app, args).await,
-        Ask::Resource(noun) => noun::run(&app, noun).await,
-        Ask::Rotation(verb) => rotation::run(&app, verb).await,
-        Ask::Revocation(verb) => revocation::run(&app, verb).await,
-        Ask::Feed(verb) => feed::run(&app, verb).await,
-        Ask::Listen(args) => listen::run(&app, args).await,
-        Ask::Breakglass(verb) => breakglass::run(&app, verb).await,
-        Ask::Lease(verb) => lease::run(&app, verb).await,
-        Ask::Task(verb) => task::run(&app, verb).await,
-        Ask::Job(verb) => job::run(&app, verb).await,
-        Ask::Approval(verb) => approval::run(&app, verb).await,
-        Ask::Finding(verb) => finding::run(&app, verb).await,
-        Ask::Report(verb) => report::run(&app, verb).await,
-        Ask::Owner(verb) => identity::owner(&app, verb).await,
-        Ask::Login(args) => login::run(&app, args).await,
-        Ask::Ui => ui::run(&app).await,
-        Ask::Token(verb) => token::run(&app, verb).await,
-        Ask::Context(verb) => context::run(&app, verb),
-        Ask::Certificate(verb) => certificate::run(&app, verb).await,
-        Ask::Audit(verb) => audit::run(&app, verb).await,
-        Ask::Ledger(verb) => ledger::run(&app, verb).await,
-        Ask::Receipt(verb) => task_receipt::run(&app, verb),
-        Ask::Secret(verb) => secret::run(&app, verb).await,
-        Ask::Cluster(verb) => cluster::run(&app, verb).await,
-        Ask::Key(verb) => key::run(&app, verb).await,
-        Ask::Doctor(args) => doctor::run(&app, args).await,
-        Ask::Debug(verb) => debug::run(&app, verb).await,
-        Ask::Health(args) => health::run(&app, args).await,
-        Ask::Version => version(&app),
+        ClientCommand::Status => status::run(&app).await,
+        ClientCommand::Apply(args) => apply::run(&app, args).await,
+        ClientCommand::Plan(args) => apply::run_plan(&app, args).await,
+        ClientCommand::Resource(noun) => noun::run(&app, noun).await,
+        ClientCommand::Rotation(verb) => rotation::run(&app, verb).await,
+        ClientCommand::Revocation(verb) => revocation::run(&app, verb).await,
+        ClientCommand::Feed(verb) => feed::run(&app, verb).await,
+        ClientCommand::Listen(args) => listen::run(&app, args).await,
+        ClientCommand::Breakglass(verb) => breakglass::run(&app, verb).await,
+        ClientCommand::Lease(verb) => lease::run(&app, verb).await,
+        ClientCommand::Task(verb) => task::run(&app, verb).await,
+        ClientCommand::Job(verb) => job::run(&app, verb).await,
+        ClientCommand::Approval(verb) => approval::run(&app, verb).await,
+        ClientCommand::Finding(verb) => finding::run(&app, verb).await,
+        ClientCommand::Report(verb) => report::run(&app, verb).await,
+        ClientCommand::Owner(verb) => identity::run_owner(&app, verb).await,
+        ClientCommand::Login(args) => login::run(&app, args).await,
+        ClientCommand::Ui => ui::run(&app).await,
+        ClientCommand::Token(verb) => token::run(&app, verb).await,
+        ClientCommand::Context(verb) => context::run(&app, verb),
+        ClientCommand::Certificate(verb) => certificate::run(&app, verb).await,
+        ClientCommand::Audit(verb) => audit::run(&app, verb).await,
+        ClientCommand::Ledger(verb) => ledger::run(&app, verb).await,
+        ClientCommand::Receipt(verb) => task_receipt::run(&app, verb),
+        ClientCommand::Secret(verb) => secret::run(&app, verb).await,
+        ClientCommand::Cluster(verb) => cluster::run(&app, verb).await,
+        ClientCommand::Key(verb) => key::run(&app, verb).await,
+        ClientCommand::Doctor(args) => doctor::run(&app, args).await,
+        ClientCommand::Debug(verb) => debug::run(&app, verb).await,
+        ClientCommand::Health(args) => health::run(&app, args).await,
+        ClientCommand::Version => print_version(&app),
     }
 }
 
-fn version(app: &App) -> Outcome {
+fn print_version(app: &App) -> CommandResult {
     let version = crate::VERSION;
-    app.output.text(&serde_json::json!({ "version": version }), &format!("revolve {version}\n"))?;
-    Ok(Exit::Done)
+    app.output.print_text(&serde_json::json!({ "version": version }), &format!("revolve {version}\n"))?;
+    Ok(ExitKind::Done)
 }
 
 /// Exits at Ctrl-C, with a note that the operation continues on the cluster.
-async fn interrupted() {
+async fn exit_on_interrupt() {
     if tokio::signal::ctrl_c().await.is_err() {
         return;
     }
-    if let Some(resume) = app::resume() {
-        output::complain(&resume);
+    if let Some(resume) = app::resume_hint() {
+        output::write_stderr_line(&resume);
     }
-    std::process::exit(Exit::Interrupted as i32);
+    std::process::exit(ExitKind::Interrupted as i32);
 }
 
 #[cfg(test)]

@@ -8,22 +8,22 @@ use api::{
     v1::{Policy, SimulatePoliciesRequest, resource::Kind as Wire},
 };
 use clap::Subcommand;
-use model::{access::decision::Verdict, time::Time};
-use policy::{Action, Policies, PolicyContext, PolicyEntity, PolicyRequest};
+use model::{access::decision::DecisionVerdict, time::Time};
+use policy::{Action, PolicyContext, PolicyEngine, PolicyEntity, PolicyRequest};
 use serde::{Deserialize, Serialize};
 
-use super::{resource, text};
+use super::{non_empty, resource};
 use crate::{
     app::App,
-    exit::{CommandError, Exit, Outcome},
-    output::{Cell, Show, Tone},
+    exit::{CommandError, CommandResult, ExitKind},
+    output::{TableCell, TableRow, Tone},
     resource::source,
 };
 
 #[derive(Debug, Subcommand)]
-pub enum Verb {
+pub enum PolicyCommand {
     #[command(flatten)]
-    Resource(resource::Verb),
+    Resource(resource::ResourceCommand),
     /// Run test cases against policy files, offline; exit 1 if one fails
     Test {
         /// YAML file with the cases
@@ -38,7 +38,7 @@ pub enum Verb {
         #[arg(short = 'f', long = "file", value_name = "FILE", required_unless_present = "without")]
         files: Vec<PathBuf>,
         /// Leave out this policy; may be repeated
-        #[arg(long, value_name = "NAME", value_parser = text())]
+        #[arg(long, value_name = "NAME", value_parser = non_empty())]
         without: Vec<String>,
         /// How far back to replay
         #[arg(long, value_name = "SPAN", default_value = "7d", value_parser = Span::parse_nonzero)]
@@ -50,7 +50,7 @@ pub enum Verb {
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Case {
+struct PolicyTestCase {
     case: String,
     action: Action,
     principal: PolicyEntity,
@@ -79,40 +79,44 @@ struct CaseResult {
     verdict: String,
 }
 
-impl Show for CaseResult {
-    const HEADS: &'static [&'static str] = &["case", "result", "verdict"];
+impl TableRow for CaseResult {
+    const HEADERS: &'static [&'static str] = &["case", "result", "verdict"];
 
     fn name(&self) -> String {
         self.case.clone()
     }
 
-    fn cells(&self, _now: Time) -> Vec<Cell> {
-        let result =
-            if self.passed { Cell::toned("ok", Tone::Good) } else { Cell::toned("FAILED", Tone::Bad) };
+    fn cells(&self, _now: Time) -> Vec<TableCell> {
+        let result = if self.passed {
+            TableCell::with_tone("ok", Tone::Good)
+        } else {
+            TableCell::with_tone("FAILED", Tone::Bad)
+        };
         vec![self.case.clone().into(), result, self.verdict.clone().into()]
     }
 }
 
-pub async fn run(app: &App, verb: Verb) -> Outcome {
+pub async fn run(app: &App, verb: PolicyCommand) -> CommandResult {
     match verb {
-        Verb::Resource(verb) => resource::run(app, Kind::Policy, verb).await,
-        Verb::Test { cases, files } => test(app, &cases, &files),
-        Verb::Simulate { files, without, since } => {
-            let request = SimulatePoliciesRequest { policies: declared(&files)?, without, since_ms: since.0 };
+        PolicyCommand::Resource(verb) => resource::run(app, Kind::Policy, verb).await,
+        PolicyCommand::Test { cases, files } => run_test_cases(app, &cases, &files),
+        PolicyCommand::Simulate { files, without, since } => {
+            let request =
+                SimulatePoliciesRequest { policies: load_policies(&files)?, without, since_ms: since.0 };
             let response = app.client()?.simulate_policies(request).await?;
             let simulated = PolicySimulation::from(&response);
-            app.output.screen(&simulated)?;
-            Ok(if simulated.changed.is_empty() { Exit::Done } else { Exit::Attention })
+            app.output.print_view(&simulated)?;
+            Ok(if simulated.changed.is_empty() { ExitKind::Done } else { ExitKind::Attention })
         }
-        Verb::Schema => {
-            app.output.text(policy::SCHEMA, policy::SCHEMA)?;
-            Ok(Exit::Done)
+        PolicyCommand::Schema => {
+            app.output.print_text(policy::SCHEMA, policy::SCHEMA)?;
+            Ok(ExitKind::Done)
         }
     }
 }
 
 /// Loads the policies from files that may also declare other resources.
-fn declared(files: &[PathBuf]) -> Result<Vec<Policy>, CommandError> {
+fn load_policies(files: &[PathBuf]) -> Result<Vec<Policy>, CommandError> {
     if files.is_empty() {
         return Ok(Vec::new());
     }
@@ -128,21 +132,22 @@ fn declared(files: &[PathBuf]) -> Result<Vec<Policy>, CommandError> {
     Ok(found)
 }
 
-fn test(app: &App, cases: &std::path::Path, files: &[PathBuf]) -> Outcome {
-    let declared = declared(files)?;
+fn run_test_cases(app: &App, cases: &std::path::Path, files: &[PathBuf]) -> CommandResult {
+    let declared = load_policies(files)?;
     let texts = declared.iter().map(|it| (it.name.as_str(), it.policy.as_str()));
-    let policies = Policies::read_declared(texts)
+    let policies = PolicyEngine::parse_strict(texts)
         .map_err(|error| CommandError::usage(error.to_string(), "see `revolve policy schema`"))?;
     let path = cases.display();
     let text = server::text::read(cases)
         .map_err(|error| CommandError::usage(format!("failed to read `{path}`: {error}"), ""))?;
     let options = serde_saphyr::options! { with_snippet: false };
-    let cases: Vec<Case> = serde_saphyr::from_str_with_options(&text, options).map_err(|error| {
-        CommandError::usage(
-            format!("{path}: {error}"),
-            "each case needs `case`, `action`, `principal`, `resource` and `expect`",
-        )
-    })?;
+    let cases: Vec<PolicyTestCase> =
+        serde_saphyr::from_str_with_options(&text, options).map_err(|error| {
+            CommandError::usage(
+                format!("{path}: {error}"),
+                "each case needs `case`, `action`, `principal`, `resource` and `expect`",
+            )
+        })?;
     if cases.is_empty() {
         return Err(CommandError::usage(
             format!("{path} contains no test cases"),
@@ -150,30 +155,30 @@ fn test(app: &App, cases: &std::path::Path, files: &[PathBuf]) -> Outcome {
         ));
     }
     let results: Vec<CaseResult> =
-        cases.into_iter().map(|case| judge(&policies, case, app.output.now())).collect();
-    app.output.list(&results)?;
+        cases.into_iter().map(|case| evaluate_case(&policies, case, app.output.now())).collect();
+    app.output.print_list(&results)?;
     let failed = results.iter().filter(|it| !it.passed).count();
     if failed > 0 {
         return Err(CommandError::failed(format!("{failed} of {} cases failed", results.len()), ""));
     }
-    Ok(Exit::Done)
+    Ok(ExitKind::Done)
 }
 
-fn judge(policies: &Policies, case: Case, now: Time) -> CaseResult {
-    let Case { case, action, principal, resource, context, at, expect, by } = case;
+fn evaluate_case(policies: &PolicyEngine, case: PolicyTestCase, now: Time) -> CaseResult {
+    let PolicyTestCase { case, action, principal, resource, context, at, expect, by } = case;
     let now = at.map_or(now, |at| Time(at.0));
     let request = PolicyRequest { context, ..PolicyRequest::new(action, principal, resource, now) };
     // An invalid case must fail, rather than count as a denial.
-    let verdict = match policies.ask(&request) {
+    let verdict = match policies.try_authorize(&request) {
         Ok(verdict) => verdict,
         Err(error) => return CaseResult { case, passed: false, verdict: format!("not judged: {error}") },
     };
     let (decision, reason) = match verdict {
-        Verdict::Allowed { by } if by.is_empty() => {
+        DecisionVerdict::Allowed { by } if by.is_empty() => {
             (ExpectedDecision::Allowed, "no policy matches".to_owned())
         }
-        Verdict::Allowed { by } => (ExpectedDecision::Allowed, by),
-        Verdict::Denied { why } => (ExpectedDecision::Denied, why),
+        DecisionVerdict::Allowed { by } => (ExpectedDecision::Allowed, by),
+        DecisionVerdict::Denied { why } => (ExpectedDecision::Denied, why),
     };
     let is_by_expected_policy =
         by.is_none_or(|by| reason.contains(&format!("`{by}`")) || reason.contains(&format!("`{by}#")));
@@ -197,7 +202,7 @@ mod tests {
 
     #[test]
     fn cases_can_test_gate_actions() {
-        let policies = Policies::read([("shop", POLICY)]).unwrap();
+        let policies = PolicyEngine::parse([("shop", POLICY)]).unwrap();
         for (action, context, expect, passed) in [
             ("query", "{statements: [select], tables: [shop.orders]}", "allowed", true),
             ("query", "{writes: [shop.orders]}", "denied", true),
@@ -212,7 +217,7 @@ mod tests {
                 "{{case: it, action: {action}, context: {context}, expect: {expect}, \
                  principal: {{type: Identity, name: agent}}, resource: {{type: Target, name: db}}}}"
             );
-            let result = judge(&policies, serde_saphyr::from_str(&case).unwrap(), Time(0));
+            let result = evaluate_case(&policies, serde_saphyr::from_str(&case).unwrap(), Time(0));
             assert_eq!(result.passed, passed, "{case}: {}", result.verdict);
         }
     }

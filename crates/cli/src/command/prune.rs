@@ -8,24 +8,24 @@ use api::{
 };
 use client::Client;
 
-use super::list::{self, Selector};
+use super::list::{self, SelectorArg};
 use crate::{app::App, confirm::confirm, exit::CommandError, query, resource::source::LocatedResource};
 
 /// Flags that remove undeclared resources after the declared ones are applied.
 #[derive(Debug, clap::Args)]
-pub struct Prune {
+pub struct PruneArgs {
     /// Remove resources that match --selector and are not in the files
     #[arg(long, requires = "selector")]
     prune: bool,
     /// Labels to prune by, such as team=payments
-    #[arg(short = 'l', long, value_name = "LABELS", value_parser = labels, requires = "prune")]
-    selector: Option<Selector>,
+    #[arg(short = 'l', long, value_name = "LABELS", value_parser = parse_label_selector, requires = "prune")]
+    selector: Option<SelectorArg>,
 }
 
 /// Accepts only labels: the built-in keys do not apply to stores or consumers.
-fn labels(text: &str) -> anyhow::Result<Selector> {
-    let selector = list::selector(text)?;
-    match selector.0.iter().find(|(key, _)| list::WORDS.contains(&key.as_str())) {
+fn parse_label_selector(text: &str) -> anyhow::Result<SelectorArg> {
+    let selector = list::parse_selector(text)?;
+    match selector.0.iter().find(|(key, _)| list::BUILT_IN_SELECTOR_KEYS.contains(&key.as_str())) {
         None => Ok(selector),
         Some((key, _)) => anyhow::bail!("--prune selects by labels only, and `{key}` is not a label"),
     }
@@ -33,20 +33,20 @@ fn labels(text: &str) -> anyhow::Result<Selector> {
 
 type ResourceKey = (Kind, String);
 
-impl Prune {
+impl PruneArgs {
     /// Finds matching resources that are not in `declared`, dependents first.
-    pub async fn find(
+    pub async fn find_undeclared(
         &self,
         client: &Client,
         declared: &[LocatedResource],
     ) -> Result<Vec<ResourceKey>, CommandError> {
-        let Some(Selector(labels)) = &self.selector else { return Ok(Vec::new()) };
+        let Some(SelectorArg(labels)) = &self.selector else { return Ok(Vec::new()) };
         let declared: BTreeSet<(Kind, &str)> = declared.iter().filter_map(|one| one.resource.key()).collect();
         let mut kinds = Kind::ALL;
         kinds.sort_by_key(|kind| std::cmp::Reverse(*kind));
         let mut found = Vec::new();
         // A credential inherits the labels of its identity.
-        let identities = query::all(client, Kind::Identity).await?;
+        let identities = query::fetch_all_resources(client, Kind::Identity).await?;
         let inherited = |resource: &Resource, key: &String| {
             let Some(Wire::Credential(it)) = &resource.kind else { return None };
             let mut identities = identities.iter();
@@ -54,7 +54,7 @@ impl Prune {
             identity.labels.get(key).cloned()
         };
         for kind in kinds {
-            for resource in query::all(client, kind).await? {
+            for resource in query::fetch_all_resources(client, kind).await? {
                 let label = |key| resource.labels.get(key).cloned().or_else(|| inherited(&resource, key));
                 let matches = labels.iter().all(|(key, value)| label(key).as_ref() == Some(value));
                 let undeclared = resource.key().filter(|key| matches && !declared.contains(key));
@@ -65,12 +65,17 @@ impl Prune {
     }
 
     /// Lists the resources, asks for confirmation and removes them. One refusal does not stop the rest.
-    pub async fn remove(&self, app: &App, found: Vec<ResourceKey>, yes: bool) -> Result<(), CommandError> {
+    pub async fn remove_undeclared(
+        &self,
+        app: &App,
+        found: Vec<ResourceKey>,
+        yes: bool,
+    ) -> Result<(), CommandError> {
         if found.is_empty() {
             return Ok(());
         }
         let names: Vec<String> = found.iter().map(|(kind, name)| format!("{kind}/{name}")).collect();
-        app.output.note(&format!("no longer declared: {}", names.join(", ")));
+        app.output.print_note(&format!("no longer declared: {}", names.join(", ")));
         let count = names.len().to_string();
         confirm(&app.output, yes, &format!("removing {count} of them"), &count)?;
         let client = app.client()?;
@@ -78,7 +83,7 @@ impl Prune {
         for ((kind, name), display_name) in found.into_iter().zip(names) {
             let request = RemoveResourceRequest { kind: ResourceKind::from(kind).into(), name };
             match client.remove_resource(request).await {
-                Ok(_) => app.output.note(&format!("{display_name} is removed")),
+                Ok(_) => app.output.print_note(&format!("{display_name} is removed")),
                 Err(client::Error::Refused(refused)) => refusals.push(format!("{display_name}: {refused}")),
                 Err(error) => return Err(error.into()),
             }

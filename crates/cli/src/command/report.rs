@@ -3,17 +3,17 @@
 use api::document::Date;
 use clap::{Subcommand, builder::PossibleValuesParser};
 use model::time::Time;
-use server::evidence::USUAL_PERIOD;
+use server::evidence::DEFAULT_EVIDENCE_PERIOD;
 
-use super::text;
+use super::non_empty;
 use crate::{
     app::App,
-    exit::{Exit, Outcome},
-    report::{Controls, FRAMEWORKS, evidence, measures},
+    exit::{CommandResult, ExitKind},
+    report::{ControlsReport, FRAMEWORKS, evidence, measures},
 };
 
 #[derive(Debug, Subcommand)]
-pub enum Verb {
+pub enum ReportCommand {
     /// Show measurements by framework control, with the command behind each
     Controls {
         /// Only this framework
@@ -23,7 +23,7 @@ pub enum Verb {
     /// Export all records of one identity as a document
     Evidence {
         /// Identity name
-        #[arg(long, value_parser = text())]
+        #[arg(long, value_parser = non_empty())]
         identity: String,
         /// Start date [default: 90 days ago]
         #[arg(long, value_name = "DATE")]
@@ -31,17 +31,18 @@ pub enum Verb {
     },
 }
 
-pub async fn run(app: &App, verb: Verb) -> Outcome {
+pub async fn run(app: &App, verb: ReportCommand) -> CommandResult {
     let (client, now) = (app.client()?, app.output.now());
     match verb {
-        Verb::Controls { framework } => {
-            let measured = measures::of(&client, now).await?;
-            app.output.screen(&Controls::new(framework.as_deref(), &measured))?;
+        ReportCommand::Controls { framework } => {
+            let measured = measures::collect_measures(&client, now).await?;
+            app.output.print_view(&ControlsReport::new(framework.as_deref(), &measured))?;
         }
-        Verb::Evidence { identity, from } => {
-            let from = from.map_or(Time(now.0.saturating_sub(USUAL_PERIOD.0)), |from| Time(from.0));
-            app.output.screen(&evidence::gather(&client, &identity, from, now).await?)?;
+        ReportCommand::Evidence { identity, from } => {
+            let from =
+                from.map_or(Time(now.0.saturating_sub(DEFAULT_EVIDENCE_PERIOD.0)), |from| Time(from.0));
+            app.output.print_view(&evidence::collect_evidence(&client, &identity, from, now).await?)?;
         }
     }
-    Ok(Exit::Done)
+    Ok(ExitKind::Done)
 }

@@ -8,30 +8,30 @@ use api::{
 use clap::Subcommand;
 
 use super::{
-    list::{self, Filter},
-    text,
+    list::{self, ListFilter},
+    non_empty,
 };
 use crate::{
     app::App,
     confirm::confirm,
-    exit::{Exit, Outcome},
-    query::unknown_answer,
+    exit::{CommandResult, ExitKind},
+    query::unexpected_response,
 };
 
 #[derive(Debug, Subcommand)]
-pub enum Verb {
+pub enum ResourceCommand {
     /// List resources, optionally filtered
-    List(Filter),
+    List(ListFilter),
     /// Show a resource as YAML that `apply` accepts
     Get {
         /// Name
-        #[arg(value_parser = text())]
+        #[arg(value_parser = non_empty())]
         name: String,
     },
     /// Remove a resource that nothing depends on
     Remove {
         /// Name
-        #[arg(value_parser = text())]
+        #[arg(value_parser = non_empty())]
         name: String,
         /// Skip confirmation
         #[arg(long)]
@@ -39,17 +39,17 @@ pub enum Verb {
     },
 }
 
-pub async fn run(app: &App, kind: Kind, verb: Verb) -> Outcome {
+pub async fn run(app: &App, kind: Kind, verb: ResourceCommand) -> CommandResult {
     let client = app.client()?;
     match verb {
-        Verb::List(filter) => return list::run(app, kind, &filter).await,
-        Verb::Get { name } => {
+        ResourceCommand::List(filter) => return list::run(app, kind, &filter).await,
+        ResourceCommand::Get { name } => {
             let request = GetResourceRequest { kind: ResourceKind::from(kind).into(), name };
             let resource = client.resource(request).await?.resource;
-            let resource = resource.as_ref().and_then(Resource::of).ok_or_else(unknown_answer)?;
-            app.output.item(&resource)?;
+            let resource = resource.as_ref().and_then(Resource::of).ok_or_else(unexpected_response)?;
+            app.output.print_item(&resource)?;
         }
-        Verb::Remove { name, yes } => {
+        ResourceCommand::Remove { name, yes } => {
             confirm(&app.output, yes, &format!("removing {kind} `{name}`"), &name)?;
             client
                 .remove_resource(RemoveResourceRequest {
@@ -57,8 +57,8 @@ pub async fn run(app: &App, kind: Kind, verb: Verb) -> Outcome {
                     name: name.clone(),
                 })
                 .await?;
-            app.output.note(&format!("{kind} `{name}` is removed"));
+            app.output.print_note(&format!("{kind} `{name}` is removed"));
         }
     }
-    Ok(Exit::Done)
+    Ok(ExitKind::Done)
 }

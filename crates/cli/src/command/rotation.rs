@@ -7,21 +7,21 @@ use clap::Subcommand;
 use client::v1::{AbortRotationRequest, ConfirmRotationRequest, GetRotationRequest, RetryRotationRequest};
 use secrecy::ExposeSecret as _;
 
-use super::{note_older, schedule, text};
+use super::{non_empty, note_if_truncated, schedule};
 use crate::{
     app::App,
     confirm::confirm,
-    exit::{Exit, Outcome},
-    query::unknown_answer,
+    exit::{CommandResult, ExitKind},
+    query::unexpected_response,
     settings, wait,
 };
 
 #[derive(Debug, Subcommand)]
-pub enum Verb {
+pub enum RotationCommand {
     /// List rotations, newest first
     List {
         /// Only rotations of this credential
-        #[arg(long, value_parser = text())]
+        #[arg(long, value_parser = non_empty())]
         credential: Option<String>,
         /// Only rotations that have not ended
         #[arg(long)]
@@ -33,22 +33,22 @@ pub enum Verb {
     /// Show a rotation and its history
     Get {
         /// Rotation id, such as rot-42
-        #[arg(value_parser = text())]
+        #[arg(value_parser = non_empty())]
         id: String,
         /// Wait until all consumers have switched to the new version, or the rotation has failed
         #[arg(long)]
         wait: bool,
         /// Maximum time to wait
-        #[arg(long, default_value = wait::DEFAULT_LIMIT, value_name = "SPAN")]
+        #[arg(long, default_value = wait::DEFAULT_TIMEOUT, value_name = "SPAN")]
         timeout: Span,
     },
     /// Roll back to the old version
     Abort {
         /// Rotation id, such as rot-42
-        #[arg(value_parser = text())]
+        #[arg(value_parser = non_empty())]
         id: String,
         /// Reason, for the audit log
-        #[arg(long, value_parser = text())]
+        #[arg(long, value_parser = non_empty())]
         reason: String,
         /// Skip confirmation
         #[arg(long)]
@@ -57,61 +57,61 @@ pub enum Verb {
     /// Confirm that a manual step is done
     Confirm {
         /// Rotation id, such as rot-42
-        #[arg(value_parser = text())]
+        #[arg(value_parser = non_empty())]
         id: String,
         /// Evidence, such as a ticket
-        #[arg(long, value_parser = text())]
+        #[arg(long, value_parser = non_empty())]
         evidence: String,
         /// File with the new value, if the manual step created one
         #[arg(long, value_name = "FILE")]
         secret_file: Option<PathBuf>,
         /// Identifier of the new value, such as a key id [default: the user]
-        #[arg(long, requires = "secret_file", value_parser = text())]
+        #[arg(long, requires = "secret_file", value_parser = non_empty())]
         principal: Option<String>,
     },
     /// Retry a quarantined rotation
     Retry {
         /// Rotation id, such as rot-42
-        #[arg(value_parser = text())]
+        #[arg(value_parser = non_empty())]
         id: String,
     },
 }
 
-pub async fn run(app: &App, verb: Verb) -> Outcome {
+pub async fn run(app: &App, verb: RotationCommand) -> CommandResult {
     let client = app.client()?;
     match verb {
-        Verb::List { credential, open, limit } => {
+        RotationCommand::List { credential, open, limit } => {
             let credential = credential.unwrap_or_default();
             let request =
                 api::v1::ListRotationsRequest { credential, open_only: open, limit, ..Default::default() };
             let found = client.rotations(request).await?;
-            app.output.list(&found.rotations.iter().map(Rotation::from).collect::<Vec<_>>())?;
-            note_older(app, &found.next_page_token);
+            app.output.print_list(&found.rotations.iter().map(Rotation::from).collect::<Vec<_>>())?;
+            note_if_truncated(app, &found.next_page_token);
         }
-        Verb::Get { id, wait: true, timeout } => {
-            return schedule::follow(app, &client, &id, timeout).await;
+        RotationCommand::Get { id, wait: true, timeout } => {
+            return schedule::wait_for_rotation(app, &client, &id, timeout).await;
         }
-        Verb::Get { id, .. } => {
+        RotationCommand::Get { id, .. } => {
             let found = client.get_rotation(GetRotationRequest { id }).await?.rotation;
-            app.output.item(&Rotation::from(&found.ok_or_else(unknown_answer)?))?;
+            app.output.print_item(&Rotation::from(&found.ok_or_else(unexpected_response)?))?;
         }
-        Verb::Abort { id, reason, yes } => {
+        RotationCommand::Abort { id, reason, yes } => {
             confirm(&app.output, yes, &format!("aborting rotation `{id}`"), &id)?;
             client.abort_rotation(AbortRotationRequest { id: id.clone(), reason }).await?;
-            app.output.note(&format!("rotation `{id}` rolls back to the previous version"));
+            app.output.print_note(&format!("rotation `{id}` rolls back to the previous version"));
         }
-        Verb::Confirm { id, evidence, secret_file, principal } => {
+        RotationCommand::Confirm { id, evidence, secret_file, principal } => {
             let secret = secret_file.map(|file| settings::read_secret(&file)).transpose()?;
             let secret = secret.map(|secret| secret.expose_secret().to_owned()).unwrap_or_default();
             let principal = principal.unwrap_or_default();
             let request = ConfirmRotationRequest { id: id.clone(), evidence, principal, secret };
             client.confirm_rotation(request).await?;
-            app.output.note(&format!("rotation `{id}` continues"));
+            app.output.print_note(&format!("rotation `{id}` continues"));
         }
-        Verb::Retry { id } => {
+        RotationCommand::Retry { id } => {
             client.retry_rotation(RetryRotationRequest { id: id.clone() }).await?;
-            app.output.note(&format!("rotation `{id}` continues"));
+            app.output.print_note(&format!("rotation `{id}` continues"));
         }
     }
-    Ok(Exit::Done)
+    Ok(ExitKind::Done)
 }

@@ -9,31 +9,33 @@ use clap::Subcommand;
 use client::Client;
 use model::{
     time::{Span, Time},
-    timing::{self, Clock, PERIOD_FLOOR, Timing},
+    timing::{self, CronRules, PERIOD_FLOOR, Timing},
 };
 use server::time_zones::BundledTimeZones;
 
-use super::{resource, text};
-use crate::{
-    app::{self, App},
-    exit::{CommandError, Exit, Outcome},
-    output::when,
-    query::unknown_answer,
-    show,
-    wait::{self, Poll},
-};
+use super::{non_empty, resource};
+use crate::app;
+use crate::app::App;
+use crate::exit::CommandError;
+use crate::exit::CommandResult;
+use crate::exit::ExitKind;
+use crate::output::time_format;
+use crate::query::unexpected_response;
+use crate::show;
+use crate::wait;
+use crate::wait::PollStatus;
 
 #[derive(Debug, Subcommand)]
-pub enum Verb {
+pub enum ScheduleCommand {
     #[command(flatten)]
-    Resource(resource::Verb),
+    Resource(resource::ResourceCommand),
     /// Pause a schedule, so that it starts no rotations until resumed
     Pause {
         /// Schedule name
-        #[arg(value_parser = text())]
+        #[arg(value_parser = non_empty())]
         name: String,
         /// Reason, for the audit log
-        #[arg(long, value_parser = text())]
+        #[arg(long, value_parser = non_empty())]
         reason: String,
         /// Resume automatically at this date (UTC) or timestamp
         #[arg(long, value_name = "INSTANT")]
@@ -42,42 +44,42 @@ pub enum Verb {
     /// Resume a paused schedule
     Resume {
         /// Schedule name
-        #[arg(value_parser = text())]
+        #[arg(value_parser = non_empty())]
         name: String,
     },
     /// Start a rotation now
     Trigger {
         /// Schedule name
-        #[arg(value_parser = text())]
+        #[arg(value_parser = non_empty())]
         name: String,
         /// Wait until the rotation ends, or only the overlap remains
         #[arg(long)]
         wait: bool,
         /// Maximum time to wait
-        #[arg(long, default_value = wait::DEFAULT_LIMIT, value_name = "SPAN")]
+        #[arg(long, default_value = wait::DEFAULT_TIMEOUT, value_name = "SPAN")]
         timeout: document::Span,
     },
     /// Show the next fire times of a declared schedule, or of a cron expression or interval offline
-    Preview(Preview),
+    Preview(PreviewArgs),
 }
 
 #[derive(Debug, clap::Args)]
 #[command(group = clap::ArgGroup::new("timing").required(true))]
-pub struct Preview {
+pub struct PreviewArgs {
     /// Five cron fields or a macro, such as '0 9 * * 1'
-    #[arg(group = "timing", value_parser = text())]
+    #[arg(group = "timing", value_parser = non_empty())]
     expression: Option<String>,
     /// A fixed interval, such as 30d
     #[arg(long, group = "timing", value_name = "SPAN")]
     every: Option<document::Span>,
     /// A declared schedule, taking its window, stagger and freezes into account
-    #[arg(long, group = "timing", value_name = "NAME", value_parser = text(), conflicts_with = "tz")]
+    #[arg(long, group = "timing", value_name = "NAME", value_parser = non_empty(), conflicts_with = "tz")]
     schedule: Option<String>,
     /// Offset of the interval
     #[arg(long, requires = "every", value_name = "SPAN", conflicts_with = "name")]
     phase: Option<document::Span>,
     /// Schedule name, which sets the offset when there is no phase
-    #[arg(long, requires = "every", value_name = "NAME", value_parser = text())]
+    #[arg(long, requires = "every", value_name = "NAME", value_parser = non_empty())]
     name: Option<String>,
     /// IANA time zone of the expression
     #[arg(long, value_name = "ZONE", default_value = "UTC", conflicts_with = "every")]
@@ -90,72 +92,78 @@ pub struct Preview {
     after: Option<Date>,
 }
 
-pub async fn run(app: &App, verb: Verb) -> Outcome {
+pub async fn run(app: &App, verb: ScheduleCommand) -> CommandResult {
     match verb {
-        Verb::Resource(verb) => return resource::run(app, Kind::Schedule, verb).await,
-        Verb::Preview(Preview { schedule: Some(schedule), count, after, .. }) => {
+        ScheduleCommand::Resource(verb) => return resource::run(app, Kind::Schedule, verb).await,
+        ScheduleCommand::Preview(PreviewArgs { schedule: Some(schedule), count, after, .. }) => {
             let (count, after_ms) = (count.into(), after.unwrap_or_default().0);
             let request = v1::PreviewScheduleRequest { timing: None, count, after_ms, schedule };
             let next = app.client()?.preview(request).await?.next;
-            app.output.list(&next.iter().map(Fire::from).collect::<Vec<_>>())?;
+            app.output.print_list(&next.iter().map(Fire::from).collect::<Vec<_>>())?;
             if next.is_empty() {
-                app.output.note("it is paused, or never due again");
+                app.output.print_note("it is paused, or never due again");
             }
         }
-        Verb::Preview(preview) => return show_preview(app, &preview),
-        Verb::Pause { name, reason, until } => {
+        ScheduleCommand::Preview(preview) => return preview_offline(app, &preview),
+        ScheduleCommand::Pause { name, reason, until } => {
             // In the API, 0 means no end. Send the epoch as 1, so that it still counts as a time in the past.
             let until_ms = until.map_or(0, |until| until.0.max(1));
             let request = PauseScheduleRequest { name: name.clone(), reason, until_ms };
             app.client()?.pause(request).await?;
-            let end = until.map(|until| format!(" until {}", when::seconds(Time(until.0))));
-            app.output.note(&format!("schedule `{name}` is paused{}", end.unwrap_or_default()));
+            let end = until.map(|until| format!(" until {}", time_format::format_utc(Time(until.0))));
+            app.output.print_note(&format!("schedule `{name}` is paused{}", end.unwrap_or_default()));
             if until.is_some() {
-                app.output
-                    .note("rotations that fall due until then are skipped; a Freeze would only delay them");
+                app.output.print_note(
+                    "rotations that fall due until then are skipped; a Freeze would only delay them",
+                );
             }
         }
-        Verb::Resume { name } => {
+        ScheduleCommand::Resume { name } => {
             app.client()?.resume_schedule(ResumeScheduleRequest { name: name.clone() }).await?;
-            app.output.note(&format!("schedule `{name}` is resumed"));
+            app.output.print_note(&format!("schedule `{name}` is resumed"));
         }
-        Verb::Trigger { name, wait, timeout } => {
+        ScheduleCommand::Trigger { name, wait, timeout } => {
             let client = app.client()?;
             let id = client.trigger_schedule(TriggerScheduleRequest { name }).await?.rotation;
             if wait {
-                return follow(app, &client, &id, timeout).await;
+                return wait_for_rotation(app, &client, &id, timeout).await;
             }
-            app.output.text(&RotationReference { rotation: id.clone() }, &format!("{id}\n"))?;
+            app.output.print_text(&RotationReference { rotation: id.clone() }, &format!("{id}\n"))?;
         }
     }
-    Ok(Exit::Done)
+    Ok(ExitKind::Done)
 }
 
 /// Waits until a rotation has ended or only its overlap remains, then prints it.
-pub async fn follow(app: &App, client: &Client, id: &str, timeout: document::Span) -> Outcome {
+pub async fn wait_for_rotation(
+    app: &App,
+    client: &Client,
+    id: &str,
+    timeout: document::Span,
+) -> CommandResult {
     let resume = format!("revolve rotation get {id}");
-    let ended = wait::until(&app.output, timeout, &resume, async || {
+    let ended = wait::poll_until(&app.output, timeout, &resume, async || {
         let rotation = client.get_rotation(GetRotationRequest { id: id.to_owned() }).await?.rotation;
-        let rotation = rotation.ok_or_else(unknown_answer)?;
+        let rotation = rotation.ok_or_else(unexpected_response)?;
         Ok(match rotation.stage.as_str() {
-            "settled" | "aborted" | "quarantined" => Poll::Done(rotation),
+            "settled" | "aborted" | "quarantined" => PollStatus::Done(rotation),
             _ if !rotation.waiting_for_jobs.is_empty() => {
-                Poll::Pending(show::rotation::standing(&(&rotation).into()))
+                PollStatus::Pending(show::rotation::summarize_progress(&(&rotation).into()))
             }
             // The new version is in use, and no consumer is outstanding.
-            "drain" if rotation.waiting_for.is_empty() => Poll::Done(rotation),
-            "drain" => Poll::Pending(format!(
+            "drain" if rotation.waiting_for.is_empty() => PollStatus::Done(rotation),
+            "drain" => PollStatus::Pending(format!(
                 "{}; `revolve consumer waive` excuses one that has left",
-                show::rotation::standing(&(&rotation).into())
+                show::rotation::summarize_progress(&(&rotation).into())
             )),
-            _ => Poll::Pending(show::rotation::standing(&(&rotation).into())),
+            _ => PollStatus::Pending(show::rotation::summarize_progress(&(&rotation).into())),
         })
     });
     let ended = ended.await?;
-    app.output.clone().counting_from(app::now()).item(&Rotation::from(&ended))?;
+    app.output.clone().with_now(app::now()).print_item(&Rotation::from(&ended))?;
     if ended.stage == "drain" {
-        let (version, end) = (ended.to_version, when::seconds(Time(ended.drain_until_ms)));
-        app.output.note(&match ended.used_by.as_str() {
+        let (version, end) = (ended.to_version, time_format::format_utc(Time(ended.drain_until_ms)));
+        app.output.print_note(&match ended.used_by.as_str() {
             "" => format!(
                 "version {version} is in use; the old one ends by {end}, unless it is still used then"
             ),
@@ -165,32 +173,32 @@ pub async fn follow(app: &App, client: &Client, id: &str, timeout: document::Spa
         });
     }
     Ok(match ended.stage.as_str() {
-        "settled" | "drain" => Exit::Done,
-        "quarantined" => Exit::Attention,
-        _ => Exit::Failed,
+        "settled" | "drain" => ExitKind::Done,
+        "quarantined" => ExitKind::Attention,
+        _ => ExitKind::Failed,
     })
 }
 
-fn show_preview(app: &App, preview: &Preview) -> Outcome {
+fn preview_offline(app: &App, preview: &PreviewArgs) -> CommandResult {
     let after = preview.after.map_or_else(|| app.output.now(), |instant| Time(instant.0));
     let timing = match (&preview.expression, preview.every) {
         (Some(expression), _) => Timing::cron(expression, &preview.tz, after),
         (None, every) => {
             let every = Span(every.unwrap_or_default().0);
-            let by_name = preview.name.as_ref().map(|name| timing::phase(name, every));
+            let by_name = preview.name.as_ref().map(|name| timing::default_phase(name, every));
             let given = preview.phase.map(|phase| Span(phase.0));
             Timing::every(every, by_name.or(given).unwrap_or_default(), PERIOD_FLOOR)
         }
     };
     let timing =
         timing.map_err(|error| CommandError::usage(error.to_string(), "see `revolve help resources`"))?;
-    let clock = Clock { zones: &BundledTimeZones, ..Clock::default() };
-    let fires = timing.preview_by(clock, after, preview.count.into());
+    let clock = CronRules { zones: &BundledTimeZones, ..CronRules::default() };
+    let fires = timing.preview_with_rules(clock, after, preview.count.into());
     let fires: Vec<Fire> = fires.iter().map(|fire| (&v1::FireTime::from(fire)).into()).collect();
     // Relative times are measured from `--after`, if it is given.
-    app.output.clone().counting_from(after).list(&fires)?;
+    app.output.clone().with_now(after).print_list(&fires)?;
     if preview.every.is_some() && preview.phase.is_none() && preview.name.is_none() {
-        app.output.note("without a phase, the schedule's name sets the offset: give it as --name");
+        app.output.print_note("without a phase, the schedule's name sets the offset: give it as --name");
     }
-    Ok(Exit::Done)
+    Ok(ExitKind::Done)
 }

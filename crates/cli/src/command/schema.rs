@@ -3,13 +3,13 @@
 use api::document;
 
 use crate::{
-    exit::{Exit, Outcome},
+    exit::{CommandResult, ExitKind},
     output,
 };
 
-pub fn run() -> Outcome {
-    output::write(&output::json(&document::schema())?)?;
-    Ok(Exit::Done)
+pub fn run() -> CommandResult {
+    output::write_stdout(&output::to_json(&document::schema())?)?;
+    Ok(ExitKind::Done)
 }
 
 #[cfg(test)]

@@ -3,25 +3,25 @@
 use api::{document::Login, v1::GetSecretRequest};
 use clap::Subcommand;
 
-use super::text;
+use super::non_empty;
 use crate::{
     app::App,
-    exit::{Exit, Outcome},
+    exit::{CommandResult, ExitKind},
 };
 
 #[derive(Debug, Subcommand)]
-pub enum Verb {
+pub enum SecretCommand {
     /// Print the current value from the store `builtin`
     Get {
         /// The credential
-        #[arg(value_parser = text())]
+        #[arg(value_parser = non_empty())]
         credential: String,
     },
 }
 
-pub async fn run(app: &App, verb: Verb) -> Outcome {
-    let Verb::Get { credential } = verb;
+pub async fn run(app: &App, verb: SecretCommand) -> CommandResult {
+    let SecretCommand::Get { credential } = verb;
     let found = app.client()?.get_secret(GetSecretRequest { credential }).await?;
-    app.output.screen(&Login::from(found))?;
-    Ok(Exit::Done)
+    app.output.print_view(&Login::from(found))?;
+    Ok(ExitKind::Done)
 }

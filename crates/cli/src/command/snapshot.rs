@@ -1,6 +1,6 @@
 //! `revolve cluster snapshot`: backup and restore.
 
-mod folder;
+mod backup_dir;
 
 use std::{
     fs::File,
@@ -16,46 +16,46 @@ use api::{
 use clap::{Args, Subcommand};
 use model::name::{ConsumerName, NodeId};
 use server::{
-    backup::{BackupError, Reader, RootKey},
-    config::Config,
+    backup::{BackupError, BackupReader, RootKey},
+    config::NodeConfig,
     restore::{self, ConsumerRecord, RestoreError, RestorePlan, RestoreReport},
 };
 
-use super::text;
+use super::non_empty;
 use crate::{
     app::{self, App},
     confirm::confirm,
-    exit::{CommandError, Exit, Outcome},
+    exit::{CommandError, CommandResult, ExitKind},
     output::Output,
     show,
 };
 
 #[derive(Debug, Subcommand)]
-pub enum Verb {
+pub enum SnapshotCommand {
     /// Write an encrypted backup of the state to a file
-    Save(Save),
+    Save(SaveSnapshotArgs),
     /// Describe and verify a backup
-    Inspect(Inspect),
+    Inspect(InspectSnapshotArgs),
     /// Restore the first node's data from a backup and the newest ledger
-    Restore(Restore),
+    Restore(RestoreSnapshotArgs),
     /// Resume normal operation after reviewing a restore
-    Confirm(Confirm),
+    Confirm(ConfirmRestoreArgs),
 }
 
 #[derive(Debug, Args)]
-pub struct Save {
+pub struct SaveSnapshotArgs {
     /// A new file, or a directory in which to create a timestamped backup
     file: PathBuf,
     /// With a directory: keep this many backups of this cluster and delete older ones
-    #[arg(long, value_name = "COUNT", value_parser = folder::parse_count)]
+    #[arg(long, value_name = "COUNT", value_parser = backup_dir::parse_count)]
     keep: Option<std::num::NonZeroUsize>,
     /// Reason, for the audit log
-    #[arg(long, value_parser = text())]
+    #[arg(long, value_parser = non_empty())]
     reason: String,
 }
 
 #[derive(Debug, Args)]
-pub struct Inspect {
+pub struct InspectSnapshotArgs {
     /// The backup file, or a directory to use its newest backup
     file: PathBuf,
     /// Fail if the backup is older than this, such as 26h
@@ -67,7 +67,7 @@ pub struct Inspect {
 }
 
 #[derive(Debug, Args)]
-pub struct Restore {
+pub struct RestoreSnapshotArgs {
     /// The backup
     file: PathBuf,
     /// Configuration of the first node; its data directory must be empty
@@ -77,7 +77,7 @@ pub struct Restore {
     #[arg(long = "ledger", value_name = "PATH")]
     ledgers: Vec<PathBuf>,
     /// A consumer's events from `revolve feed watch -o json`; NAME= names the consumer
-    #[arg(long = "consumer", value_name = "[NAME=]FILE", value_parser = kept)]
+    #[arg(long = "consumer", value_name = "[NAME=]FILE", value_parser = parse_consumer_record)]
     consumers: Vec<ConsumerRecord>,
     /// A revision that a consumer or other client is known to have seen
     #[arg(long, value_name = "REVISION", default_value_t = 0)]
@@ -86,7 +86,7 @@ pub struct Restore {
     #[arg(long, requires = "reason")]
     accept_loss: bool,
     /// Reason for accepting the loss, for the audit log
-    #[arg(long, value_parser = text())]
+    #[arg(long, value_parser = non_empty())]
     reason: Option<String>,
     /// Skip confirmation
     #[arg(long)]
@@ -94,31 +94,31 @@ pub struct Restore {
 }
 
 #[derive(Debug, Args)]
-pub struct Confirm {
+pub struct ConfirmRestoreArgs {
     /// Reason, for the audit log
-    #[arg(long, value_parser = text())]
+    #[arg(long, value_parser = non_empty())]
     reason: String,
     /// Skip confirmation
     #[arg(long)]
     yes: bool,
 }
 
-pub async fn run(app: &App, verb: Verb) -> Outcome {
+pub async fn run(app: &App, verb: SnapshotCommand) -> CommandResult {
     match verb {
-        Verb::Save(args) => save(app, args).await,
-        Verb::Inspect(args) => inspect(app, &args),
-        Verb::Restore(args) => put_back(app, args),
-        Verb::Confirm(args) => {
+        SnapshotCommand::Save(args) => save_backup(app, args).await,
+        SnapshotCommand::Inspect(args) => inspect_backup(app, &args),
+        SnapshotCommand::Restore(args) => restore_backup(app, args),
+        SnapshotCommand::Confirm(args) => {
             let action = "resuming the schedules, rotations and grants of the restored cluster";
             confirm(&app.output, args.yes, action, "confirm")?;
             app.client()?.confirm_restore(ConfirmRestoreRequest { reason: args.reason }).await?;
-            app.output.note("everything fires again");
-            Ok(Exit::Done)
+            app.output.print_note("everything fires again");
+            Ok(ExitKind::Done)
         }
     }
 }
 
-async fn save(app: &App, args: Save) -> Outcome {
+async fn save_backup(app: &App, args: SaveSnapshotArgs) -> CommandResult {
     if !args.file.is_dir() {
         if args.keep.is_some() {
             return Err(CommandError::usage(
@@ -126,17 +126,17 @@ async fn save(app: &App, args: Save) -> Outcome {
                 "create the directory first",
             ));
         }
-        return save_file(app, args).await;
+        return save_backup_to_file(app, args).await;
     }
-    let file = folder::new_file(&args.file, app::now());
-    save_file(app, Save { file: file.clone(), ..args }).await?;
+    let file = backup_dir::new_backup_path(&args.file, app::now());
+    save_backup_to_file(app, SaveSnapshotArgs { file: file.clone(), ..args }).await?;
     if let Some(keep) = args.keep {
-        folder::prune(&app.output, &args.file, &file, keep)?;
+        backup_dir::prune_backups(&app.output, &args.file, &file, keep)?;
     }
-    Ok(Exit::Done)
+    Ok(ExitKind::Done)
 }
 
-async fn save_file(app: &App, args: Save) -> Outcome {
+async fn save_backup_to_file(app: &App, args: SaveSnapshotArgs) -> CommandResult {
     if args.file.exists() {
         return Err(CommandError::refused(
             format!("`{}` already exists, and a backup never overwrites a file", args.file.display()),
@@ -146,7 +146,7 @@ async fn save_file(app: &App, args: Save) -> Outcome {
     let unwritable = || format!("failed to write `{}`", args.file.display());
     let mut file = tempfile::Builder::new()
         .suffix(".part")
-        .tempfile_in(folder_of(&args.file))
+        .tempfile_in(parent_dir(&args.file))
         .with_context(unwritable)?;
     let mut stream = app.client()?.save_snapshot(SaveSnapshotRequest { reason: args.reason }).await?;
     let bar = indicatif::ProgressBar::new(0).with_message("records");
@@ -168,37 +168,38 @@ async fn save_file(app: &App, args: Save) -> Outcome {
         return Err(CommandError::failed("the backup is incomplete", "take the backup again"));
     }
     file.as_file().sync_all().with_context(unwritable)?;
-    let backup = Reader::open(file.path()).map_err(failed)?;
+    let backup = BackupReader::open(file.path()).map_err(backup_error)?;
     file.persist_noclobber(&args.file).with_context(unwritable)?;
-    File::open(folder_of(&args.file)).and_then(|dir| dir.sync_all()).with_context(unwritable)?;
-    describe(&app.output, &args.file, &backup, false)?;
-    app.output
-        .note("keep it apart from root.key, and a ledger beside it: revolve ledger export --follow FILE");
-    Ok(Exit::Done)
+    File::open(parent_dir(&args.file)).and_then(|dir| dir.sync_all()).with_context(unwritable)?;
+    print_backup(&app.output, &args.file, &backup, false)?;
+    app.output.print_note(
+        "keep it apart from root.key, and a ledger beside it: revolve ledger export --follow FILE",
+    );
+    Ok(ExitKind::Done)
 }
 
-fn inspect(app: &App, args: &Inspect) -> Outcome {
-    let file = if args.file.is_dir() { folder::newest(&args.file)? } else { args.file.clone() };
-    let backup = Reader::open(&file).map_err(failed)?;
+fn inspect_backup(app: &App, args: &InspectSnapshotArgs) -> CommandResult {
+    let file = if args.file.is_dir() { backup_dir::newest_backup(&args.file)? } else { args.file.clone() };
+    let backup = BackupReader::open(&file).map_err(backup_error)?;
     if let Some(path) = &args.root_key_file {
         let retired_key =
             backup.root_key().map(|id| path.with_added_extension(id.to_string())).filter(|it| it.exists());
         let root = RootKey::read_from(retired_key.as_ref().unwrap_or(path))
             .context("failed to load the root key")?;
         check_root_key(&backup, &root)?;
-        restore::load(&file, &root).map_err(|error| refused(&error))?;
+        restore::load_backup(&file, &root).map_err(|error| restore_error(&error))?;
     }
-    describe(&app.output, &file, &backup, args.root_key_file.is_some())?;
-    match args.max_age.filter(|max| app::now().since(backup.about().created_at).0 > max.0) {
+    print_backup(&app.output, &file, &backup, args.root_key_file.is_some())?;
+    match args.max_age.filter(|max| app::now().since(backup.info().created_at).0 > max.0) {
         Some(max) => Err(CommandError::failed(
             format!("the backup is older than {max}"),
             "check the job that takes backups",
         )),
-        None => Ok(Exit::Done),
+        None => Ok(ExitKind::Done),
     }
 }
 
-fn check_root_key(backup: &Reader, root: &RootKey) -> Result<(), CommandError> {
+fn check_root_key(backup: &BackupReader, root: &RootKey) -> Result<(), CommandError> {
     let Some(required) = backup.root_key().filter(|id| *id != root.id()) else { return Ok(()) };
     Err(CommandError::refused(
         format!("the root key does not open this backup: it needs root key {required}, not {}", root.id()),
@@ -206,50 +207,61 @@ fn check_root_key(backup: &Reader, root: &RootKey) -> Result<(), CommandError> {
     ))
 }
 
-fn describe(output: &Output, file: &Path, backup: &Reader, opened: bool) -> Result<(), CommandError> {
+fn print_backup(
+    output: &Output,
+    file: &Path,
+    backup: &BackupReader,
+    opened: bool,
+) -> Result<(), CommandError> {
     let root_key = backup.root_key().map(|id| id.to_string());
-    Ok(output.screen(&Backup { root_key, ..show::backup::describe(file, backup.about(), opened) })?)
+    Ok(output
+        .print_view(&Backup { root_key, ..show::backup::describe_backup(file, backup.info(), opened) })?)
 }
 
-fn put_back(app: &App, args: Restore) -> Outcome {
-    let config = Config::load(&args.config).context("failed to load the configuration")?;
+fn restore_backup(app: &App, args: RestoreSnapshotArgs) -> CommandResult {
+    let config = NodeConfig::load(&args.config).context("failed to load the configuration")?;
     let node = NodeId(config.node);
     let peers = config.peer_addresses().context("failed to load the configuration")?;
     let address = peers.get(&node).cloned().unwrap_or_default();
-    let root = server::node::root_key(&config).context("failed to load the root key")?;
-    check_root_key(&Reader::open(&args.file).map_err(failed)?, &root)?;
+    let root = server::node::read_root_key(&config).context("failed to load the root key")?;
+    check_root_key(&BackupReader::open(&args.file).map_err(backup_error)?, &root)?;
     if args.accept_loss {
         let action =
             "accepting the loss (access revoked, rotated or ended since the backup may become valid again)";
         confirm(&app.output, args.yes, action, "accept-loss")?;
     }
-    app.output.note("reading the backup and the ledgers");
+    app.output.print_note("reading the backup and the ledgers");
     let plan = RestorePlan {
         backup: &args.file,
         ledgers: &args.ledgers,
         consumers: &args.consumers,
         seen_revision: args.seen_revision,
         accept_loss: args.reason.filter(|_| args.accept_loss),
-        by: "operator".to_owned(),
+        actor: "operator".to_owned(),
         at: app::now(),
         data: config.data.clone(),
         node,
         address,
         root: &root,
     };
-    let report = restore::restore(&plan).map_err(|error| refused(&error))?;
-    said(app, &report, &config.data, &args.config)?;
+    let report = restore::restore(&plan).map_err(|error| restore_error(&error))?;
+    print_restore_report(app, &report, &config.data, &args.config)?;
     let summary = &report.summary;
     let needs_attention = report.loss_accepted
         || summary.from_consumers > 0
         || !summary.unproven.is_empty()
         || !summary.lost.is_empty();
-    Ok(if needs_attention { Exit::Attention } else { Exit::Done })
+    Ok(if needs_attention { ExitKind::Attention } else { ExitKind::Done })
 }
 
-fn said(app: &App, report: &RestoreReport, data: &Path, config: &Path) -> Result<(), CommandError> {
-    app.output.screen(&show::backup::describe_restore(report, data))?;
-    app.output.note(&format!(
+fn print_restore_report(
+    app: &App,
+    report: &RestoreReport,
+    data: &Path,
+    config: &Path,
+) -> Result<(), CommandError> {
+    app.output.print_view(&show::backup::describe_restore(report, data))?;
+    app.output.print_note(&format!(
         "next: revolve server --config {} and the other nodes with empty data folders; \
          nothing fires until: revolve cluster snapshot confirm --reason …",
         config.display()
@@ -257,11 +269,11 @@ fn said(app: &App, report: &RestoreReport, data: &Path, config: &Path) -> Result
     Ok(())
 }
 
-fn failed(error: BackupError) -> CommandError {
-    refused(&RestoreError::from(error))
+fn backup_error(error: BackupError) -> CommandError {
+    restore_error(&RestoreError::from(error))
 }
 
-fn refused(error: &RestoreError) -> CommandError {
+fn restore_error(error: &RestoreError) -> CommandError {
     let mut message = error.to_string();
     let mut source = std::error::Error::source(error);
     while let Some(cause) = source {
@@ -272,20 +284,20 @@ fn refused(error: &RestoreError) -> CommandError {
         RestoreError::NoLedger { .. } => {
             "pass `--ledger` with an old node's data directory or an exported ledger; if there is none, use `--accept-loss --reason …`"
         }
-        RestoreError::TooOld { .. } => {
+        RestoreError::LedgerTooOld { .. } => {
             "look for a newer ledger; if there is none, use `--accept-loss --reason …`"
         }
-        RestoreError::Untold { .. } => {
+        RestoreError::MissingEvents { .. } => {
             "look for a newer ledger, or for the event file of a consumer that receives all events; if there is none, use `--accept-loss --reason …`"
         }
-        RestoreError::Contradicted { .. } => "omit the file that comes from another cluster or was modified",
-        RestoreError::Record { .. } | RestoreError::Together(_) => {
+        RestoreError::Contradiction { .. } => "omit the file that comes from another cluster or was modified",
+        RestoreError::InvalidRecord { .. } | RestoreError::IncompatibleRecords(_) => {
             "pass the output of `revolve feed watch -o json`"
         }
         RestoreError::Forked(..) => {
             "omit it if it comes from another cluster; otherwise find out which one is correct"
         }
-        RestoreError::Folder { .. } => {
+        RestoreError::CreateDataDir { .. } => {
             "use a configuration whose data directory is empty, or move its contents elsewhere"
         }
         RestoreError::DataKey => "use the root key that the cluster had when the backup was taken",
@@ -301,7 +313,7 @@ fn refused(error: &RestoreError) -> CommandError {
 }
 
 /// Parses `FILE` or `NAME=FILE`. A path that contains `=` needs a leading `./`.
-fn kept(text: &str) -> anyhow::Result<ConsumerRecord> {
+fn parse_consumer_record(text: &str) -> anyhow::Result<ConsumerRecord> {
     let (consumer, path) = match text.split_once('=') {
         Some((name, path)) if !name.contains('/') => (Some(name.parse::<ConsumerName>()?), path),
         Some(_) | None => (None, text),
@@ -312,6 +324,6 @@ fn kept(text: &str) -> anyhow::Result<ConsumerRecord> {
     Ok(ConsumerRecord { consumer, path: path.into() })
 }
 
-fn folder_of(path: &Path) -> &Path {
+fn parent_dir(path: &Path) -> &Path {
     path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }

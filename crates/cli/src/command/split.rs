@@ -15,25 +15,25 @@ use api::{
 use client::{Client, Error};
 use model::feed::event::ReasonCode;
 
-use self::plan::{Declared, Move, Plan};
-use super::{revocation, text};
+use self::plan::{ConsumerMove, SplitInputs, SplitPlan};
+use super::{non_empty, revocation};
 use crate::{
     app::{self, App},
     confirm::confirm,
-    exit::{CommandError, Exit, Outcome},
-    query::{self, unknown_answer},
-    wait::{self, Poll},
+    exit::{CommandError, CommandResult, ExitKind},
+    query::{self, unexpected_response},
+    wait::{self, PollStatus},
 };
 
-const RESUME: &str = "run the same command again to continue";
+const RESUME_HINT: &str = "run the same command again to continue";
 
 #[derive(Debug, clap::Args)]
-pub struct Args {
+pub struct SplitArgs {
     /// The shared credential
-    #[arg(value_parser = text())]
+    #[arg(value_parser = non_empty())]
     name: String,
     /// A consumer's users at the target; may be repeated [default: USER_CONSUMER]
-    #[arg(long, value_name = "CONSUMER=USER[,USER]", value_parser = users)]
+    #[arg(long, value_name = "CONSUMER=USER[,USER]", value_parser = parse_consumer_users)]
     user: Vec<(String, Vec<String>)>,
     /// Rotate the new credentials at this interval [default: same as the shared one]
     #[arg(long, value_name = "SPAN", value_parser = Span::parse_nonzero)]
@@ -42,63 +42,67 @@ pub struct Args {
     #[arg(long)]
     dry_run: bool,
     /// Reason, for the audit log
-    #[arg(long, value_parser = text(), required_unless_present = "dry_run")]
+    #[arg(long, value_parser = non_empty(), required_unless_present = "dry_run")]
     reason: Option<String>,
     /// How long the shared login keeps working after the last acknowledgement
     #[arg(long, default_value = "10s", value_name = "SPAN")]
     grace: Span,
     /// Maximum time to wait for each consumer
-    #[arg(long, default_value = wait::DEFAULT_LIMIT, value_name = "SPAN")]
+    #[arg(long, default_value = wait::DEFAULT_TIMEOUT, value_name = "SPAN")]
     timeout: Span,
     /// Skip confirmation
     #[arg(long)]
     yes: bool,
 }
 
-pub async fn run(app: &App, args: Args) -> Outcome {
-    let split = Split { app, client: app.client()?, args };
-    let mut plan = split.plan().await?;
-    plan.missing = split.missing(&plan).await?;
-    app.output.text(&plan, &plan.text())?;
+pub async fn run(app: &App, args: SplitArgs) -> CommandResult {
+    let split = CredentialSplit { app, client: app.client()?, args };
+    let mut plan = split.load_plan().await?;
+    plan.missing = split.find_blockers(&plan).await?;
+    app.output.print_text(&plan, &plan.render_text())?;
     if !plan.missing.is_empty() {
-        app.output.note("nothing was changed");
-        return Ok(Exit::Attention);
+        app.output.print_note("nothing was changed");
+        return Ok(ExitKind::Attention);
     }
     if split.args.dry_run {
-        return Ok(Exit::Done);
+        return Ok(ExitKind::Done);
     }
     let name = &split.args.name;
     confirm(&app.output, split.args.yes, &format!("splitting credential `{name}`"), name)?;
     for (index, migration) in plan.moves.iter().enumerate().filter(|(_, migration)| !migration.has_moved) {
         let progress = format!("{} of {}", index + 1, plan.moves.len());
         let mut has_triggered = false;
-        split.until(async || split.advance(migration, &progress, &mut has_triggered).await).await?;
-        app.output
-            .note(&format!("{progress}: `{}` has moved to `{}`", migration.consumer, migration.credential));
+        split
+            .poll_until_done(async || split.advance_move(migration, &progress, &mut has_triggered).await)
+            .await?;
+        app.output.print_note(&format!(
+            "{progress}: `{}` has moved to `{}`",
+            migration.consumer, migration.credential
+        ));
     }
-    split.end_shared().await
+    split.revoke_shared().await
 }
 
-struct Split<'a> {
+struct CredentialSplit<'a> {
     app: &'a App,
     client: Client,
-    args: Args,
+    args: SplitArgs,
 }
 
-impl Split<'_> {
-    async fn plan(&self) -> Result<Plan, CommandError> {
-        let shared = self.resource(Kind::Credential, &self.args.name).await?;
+impl CredentialSplit<'_> {
+    async fn load_plan(&self) -> Result<SplitPlan, CommandError> {
+        let shared = self.fetch_resource(Kind::Credential, &self.args.name).await?;
         let mut resources = Vec::new();
         for kind in [Kind::Identity, Kind::Credential, Kind::Schedule, Kind::Consumer] {
-            resources.extend(query::all(&self.client, kind).await?);
+            resources.extend(query::fetch_all_resources(&self.client, kind).await?);
         }
         let users: BTreeMap<_, _> = self.args.user.iter().cloned().collect();
-        Plan::new(&Declared { shared, resources, users, every: self.args.every })
+        SplitPlan::new(&SplitInputs { shared, resources, users, every: self.args.every })
     }
 
     /// Returns the problems that would keep the new credentials from working. The dry run makes the cluster refuse now
     /// what it would refuse later.
-    async fn missing(&self, plan: &Plan) -> Result<Vec<String>, CommandError> {
+    async fn find_blockers(&self, plan: &SplitPlan) -> Result<Vec<String>, CommandError> {
         let resources: Vec<_> =
             plan.moves.iter().flat_map(|migration| migration.to_declare.clone()).collect();
         if resources.is_empty() {
@@ -112,31 +116,31 @@ impl Split<'_> {
             note.starts_with("the target was not asked")
                 || (note.contains("; run: ") && users.iter().any(|user| note.contains(user.as_str())))
         };
-        let mut missing = self.obstacles(&self.args.name).await?;
+        let mut missing = self.blocking_issues(&self.args.name).await?;
         missing.extend(changes.into_iter().flat_map(|change| change.notes).filter(blocks));
         missing.dedup();
         Ok(missing)
     }
 
     /// Advances one consumer's move as far as possible, and reports what it is waiting for.
-    async fn advance(
+    async fn advance_move(
         &self,
-        migration: &Move,
+        migration: &ConsumerMove,
         progress: &str,
         has_triggered: &mut bool,
-    ) -> Result<Poll<()>, CommandError> {
-        let Move { consumer, credential, .. } = migration;
-        let pending = |status: String| Ok(Poll::Pending(format!("{progress}: {status}")));
+    ) -> Result<PollStatus<()>, CommandError> {
+        let ConsumerMove { consumer, credential, .. } = migration;
+        let pending = |status: String| Ok(PollStatus::Pending(format!("{progress}: {status}")));
         if !migration.to_declare.is_empty() && !*has_triggered {
-            self.apply(migration.to_declare.clone()).await?;
+            self.apply_resources(migration.to_declare.clone()).await?;
         }
         // Subscribe before the first version is published, so that these consumers receive its event.
         for name in migration.listeners.iter().chain([consumer]) {
-            self.subscribe(name, credential, true).await?;
+            self.set_subscription(name, credential, true).await?;
         }
-        let dedicated = self.credential(credential).await?;
+        let dedicated = self.fetch_credential(credential).await?;
         if dedicated.current_version == 0 {
-            return pending(self.first_version(&dedicated, has_triggered).await?);
+            return pending(self.advance_first_rotation(&dedicated, has_triggered).await?);
         }
         if migration.must_read && !dedicated.readers.contains(consumer) {
             return pending(format!("waiting for `{consumer}` to read `{credential}`"));
@@ -144,14 +148,14 @@ impl Split<'_> {
         if self.consumer(consumer).await?.0.unenforced.contains(credential) {
             return pending(format!("waiting for `{consumer}` to acknowledge `{credential}`"));
         }
-        if let Some(job) = self.jobs().await?.iter().find(|job| job.consumer == *consumer) {
+        if let Some(job) = self.running_jobs().await?.iter().find(|job| job.consumer == *consumer) {
             return pending(format!("waiting for job `{}` of `{consumer}` to end", job.name));
         }
-        self.subscribe(consumer, &self.args.name, false).await?;
-        Ok(Poll::Done(()))
+        self.set_subscription(consumer, &self.args.name, false).await?;
+        Ok(PollStatus::Done(()))
     }
 
-    async fn first_version(
+    async fn advance_first_rotation(
         &self,
         dedicated: &v1::Credential,
         has_triggered: &mut bool,
@@ -159,23 +163,24 @@ impl Split<'_> {
         let (name, id) = (&dedicated.name, &dedicated.rotation);
         if !id.is_empty() {
             let found = self.client.get_rotation(v1::GetRotationRequest { id: id.clone() }).await?;
-            let rotation = found.rotation.ok_or_else(unknown_answer)?;
+            let rotation = found.rotation.ok_or_else(unexpected_response)?;
             if rotation.stage == "quarantined" {
                 let message = format!("failed to set the first password of `{name}`: {}", rotation.failure);
-                let next = format!("fix the cause, run `revolve rotation retry {id}`, then {RESUME}");
+                let next = format!("fix the cause, run `revolve rotation retry {id}`, then {RESUME_HINT}");
                 return Err(CommandError::failed(message, next));
             }
         } else if *has_triggered {
-            let next = format!("see why with `revolve rotation list --credential {name}`, then {RESUME}");
+            let next =
+                format!("see why with `revolve rotation list --credential {name}`, then {RESUME_HINT}");
             return Err(CommandError::failed(
                 format!("the rotation of `{name}` did not create a version"),
                 next,
             ));
         } else {
-            let missing = self.obstacles(name).await?;
+            let missing = self.blocking_issues(name).await?;
             if !missing.is_empty() {
                 let message = format!("`{name}` is not ready: {}", missing.join("; "));
-                return Err(CommandError::failed(message, format!("fix these problems, then {RESUME}")));
+                return Err(CommandError::failed(message, format!("fix these problems, then {RESUME_HINT}")));
             }
             self.client.trigger_schedule(v1::TriggerScheduleRequest { name: name.clone() }).await?;
             *has_triggered = true;
@@ -184,22 +189,22 @@ impl Split<'_> {
     }
 
     /// Revokes the shared credential. Removes its schedule first, which would otherwise bring the login back.
-    async fn end_shared(&self) -> Outcome {
+    async fn revoke_shared(&self) -> CommandResult {
         let (name, output) = (&self.args.name, &self.app.output);
-        output.note(&format!("all have moved; `{name}` works for {} more", self.args.grace));
+        output.print_note(&format!("all have moved; `{name}` works for {} more", self.args.grace));
         tokio::time::sleep(Duration::from_millis(self.args.grace.0)).await;
-        let ending = self.until(async || {
-            let plan = self.plan().await?;
+        let ending = self.poll_until_done(async || {
+            let plan = self.load_plan().await?;
             if let Some(late) = plan.moves.iter().find(|migration| !migration.has_moved) {
                 let message =
                     format!("consumer `{}` also uses `{name}`, so it was not revoked", late.consumer);
-                return Err(CommandError::failed(message, RESUME));
+                return Err(CommandError::failed(message, RESUME_HINT));
             }
             if plan.has_stores {
-                return Ok(Poll::Done(None));
+                return Ok(PollStatus::Done(None));
             }
-            if let Some(job) = self.jobs().await?.first() {
-                return Ok(Poll::Pending(format!("waiting for job `{}` to end", job.name)));
+            if let Some(job) = self.running_jobs().await?.first() {
+                return Ok(PollStatus::Pending(format!("waiting for job `{}` to end", job.name)));
             }
             if let Some(name) = plan.schedule {
                 let kind = v1::ResourceKind::Schedule.into();
@@ -212,42 +217,42 @@ impl Split<'_> {
                 reason: self.args.reason.clone().unwrap_or_default(),
                 ack_within_ms: 0,
             };
-            Ok(Poll::Done(Some(self.client.create_revocation(request).await?.id)))
+            Ok(PollStatus::Done(Some(self.client.create_revocation(request).await?.id)))
         });
         let Some(id) = ending.await? else {
-            output.note(&format!(
+            output.print_note(&format!(
                 "`{name}` still works, because Revolve cannot see who reads its stores. When nobody does, remove its schedule and run \
                  `revolve revocation create credential {name} --reason-code cessation-of-operation --reason REASON`"
             ));
-            return Ok(Exit::Attention);
+            return Ok(ExitKind::Attention);
         };
-        let status = revocation::ended(self.app, &self.client, &id, self.args.timeout).await?;
+        let status = revocation::wait_until_enforced(self.app, &self.client, &id, self.args.timeout).await?;
         if !status.is_refused() {
-            output.note(&format!(
+            output.print_note(&format!(
                 "`{name}` is revoked, but not proven dead: see `revolve revocation status {id}`"
             ));
-            return Ok(Exit::Attention);
+            return Ok(ExitKind::Attention);
         }
-        output.note(&format!(
+        output.print_note(&format!(
             "`{name}` is revoked ({id}), and its login is refused. Update your YAML files, and run `revolve credential remove {name}`"
         ));
-        Ok(Exit::Done)
+        Ok(ExitKind::Done)
     }
 
-    /// Polls like [`wait::until`], with a different Ctrl-C message: unlike a rotation, a split stops with the command.
-    async fn until<T>(
+    /// Polls like [`wait::poll_until`], with a different Ctrl-C message: unlike a rotation, a split stops with the command.
+    async fn poll_until_done<T>(
         &self,
-        mut poll: impl AsyncFnMut() -> Result<Poll<T>, CommandError>,
+        mut poll: impl AsyncFnMut() -> Result<PollStatus<T>, CommandError>,
     ) -> Result<T, CommandError> {
         let poll = async || {
-            app::on_interrupt_say(Some(format!("the split has stopped; {RESUME}")));
+            app::set_resume_hint(Some(format!("the split has stopped; {RESUME_HINT}")));
             poll().await
         };
-        wait::until(&self.app.output, self.args.timeout, RESUME, poll).await
+        wait::poll_until(&self.app.output, self.args.timeout, RESUME_HINT, poll).await
     }
 
     /// Adds a credential to a consumer's subscription, or removes it.
-    async fn subscribe(&self, name: &str, credential: &str, subscribed: bool) -> Result<(), Error> {
+    async fn set_subscription(&self, name: &str, credential: &str, subscribed: bool) -> Result<(), Error> {
         let (mut consumer, labels) = self.consumer(name).await?;
         let credentials = &mut consumer.subscription.get_or_insert_default().credentials;
         if credentials.iter().any(|it| it == credential) == subscribed {
@@ -255,7 +260,7 @@ impl Split<'_> {
         }
         credentials.retain(|it| it != credential);
         credentials.extend(subscribed.then(|| credential.to_owned()));
-        self.apply(vec![v1::Resource {
+        self.apply_resources(vec![v1::Resource {
             kind: Some(Message::Consumer(consumer)),
             labels,
             ..Default::default()
@@ -263,11 +268,11 @@ impl Split<'_> {
         .await
     }
 
-    async fn apply(&self, resources: Vec<v1::Resource>) -> Result<(), Error> {
+    async fn apply_resources(&self, resources: Vec<v1::Resource>) -> Result<(), Error> {
         self.client.apply_resources(v1::ApplyRequest { resources, ..Default::default() }).await.map(drop)
     }
 
-    async fn obstacles(&self, credential: &str) -> Result<Vec<String>, Error> {
+    async fn blocking_issues(&self, credential: &str) -> Result<Vec<String>, Error> {
         let kind = v1::ResourceKind::Credential.into();
         let found = self.client.check(v1::CheckRequest { kind, name: credential.to_owned() }).await?;
         let blocking = found.obstacles.iter().filter(|it| Obstacle::from(*it).is_in_the_way());
@@ -279,7 +284,7 @@ impl Split<'_> {
     }
 
     /// Returns the running jobs that use the shared login.
-    async fn jobs(&self) -> Result<Vec<v1::ConsumerJob>, Error> {
+    async fn running_jobs(&self) -> Result<Vec<v1::ConsumerJob>, Error> {
         let (mut jobs, mut page_token) = (Vec::new(), String::new());
         loop {
             let request = v1::ListJobsRequest { credential: self.args.name.clone(), limit: 0, page_token };
@@ -292,24 +297,24 @@ impl Split<'_> {
         }
     }
 
-    async fn credential(&self, name: &str) -> Result<v1::Credential, Error> {
-        let found = self.resource(Kind::Credential, name).await?;
-        if let Some(Message::Credential(it)) = found.kind { Ok(it) } else { Err(unknown_answer()) }
+    async fn fetch_credential(&self, name: &str) -> Result<v1::Credential, Error> {
+        let found = self.fetch_resource(Kind::Credential, name).await?;
+        if let Some(Message::Credential(it)) = found.kind { Ok(it) } else { Err(unexpected_response()) }
     }
 
     async fn consumer(&self, name: &str) -> Result<(v1::Consumer, BTreeMap<String, String>), Error> {
-        let v1::Resource { kind, labels, .. } = self.resource(Kind::Consumer, name).await?;
-        if let Some(Message::Consumer(it)) = kind { Ok((it, labels)) } else { Err(unknown_answer()) }
+        let v1::Resource { kind, labels, .. } = self.fetch_resource(Kind::Consumer, name).await?;
+        if let Some(Message::Consumer(it)) = kind { Ok((it, labels)) } else { Err(unexpected_response()) }
     }
 
-    async fn resource(&self, kind: Kind, name: &str) -> Result<v1::Resource, Error> {
+    async fn fetch_resource(&self, kind: Kind, name: &str) -> Result<v1::Resource, Error> {
         let request =
             v1::GetResourceRequest { kind: v1::ResourceKind::from(kind).into(), name: name.to_owned() };
-        self.client.resource(request).await?.resource.ok_or_else(unknown_answer)
+        self.client.resource(request).await?.resource.ok_or_else(unexpected_response)
     }
 }
 
-fn users(text: &str) -> anyhow::Result<(String, Vec<String>)> {
+fn parse_consumer_users(text: &str) -> anyhow::Result<(String, Vec<String>)> {
     let (consumer, users) = text.split_once('=').unwrap_or((text, ""));
     if consumer.is_empty() || users.split(',').any(str::is_empty) {
         anyhow::bail!("expected CONSUMER=USER[,USER], such as `billing=billing_a,billing_b`");

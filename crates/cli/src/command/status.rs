@@ -4,16 +4,16 @@ use api::{document::Status, v1::GetStatusRequest};
 
 use crate::{
     app::App,
-    exit::{Exit, Outcome},
+    exit::{CommandResult, ExitKind},
 };
 
-pub async fn run(app: &App) -> Outcome {
+pub async fn run(app: &App) -> CommandResult {
     let found = app.client()?.get_status(GetStatusRequest {}).await?;
     let status = Status::from(&found);
-    app.output.screen(&status)?;
+    app.output.print_view(&status)?;
     Ok(match (status.leader.is_some(), status.needs_attention()) {
-        (false, _) => Exit::Unreachable,
-        (true, true) => Exit::Attention,
-        (true, false) => Exit::Done,
+        (false, _) => ExitKind::Unreachable,
+        (true, true) => ExitKind::Attention,
+        (true, false) => ExitKind::Done,
     })
 }

@@ -14,45 +14,46 @@ use api::{
 };
 use clap::Subcommand;
 
-use super::text;
-use crate::{
-    app::App,
-    exit::{CommandError, Exit, GATED, Outcome},
-    proof::Door,
-};
+use super::non_empty;
+use crate::app::App;
+use crate::exit::CommandError;
+use crate::exit::CommandResult;
+use crate::exit::ExitKind;
+use crate::exit::GATED_LOGINS_HINT;
+use crate::token_exchange::ClientFactory;
 
 #[derive(Debug, Subcommand)]
-pub enum Verb {
+pub enum TaskCommand {
     /// Start a task whose steps have their own logins
-    Start(Start),
+    Start(StartTaskArgs),
     /// Declare a task for another identity, which can then only enter its steps
-    Declare(Declare),
+    Declare(DeclareTaskArgs),
     /// End the current step and show the next step's logins once
     Step {
         /// The task
-        #[arg(value_parser = text())]
+        #[arg(value_parser = non_empty())]
         name: String,
         /// The step to enter
-        #[arg(value_parser = text())]
+        #[arg(value_parser = non_empty())]
         step: String,
         #[command(flatten)]
-        proof: Proof,
+        proof: ProofArgs,
     },
     /// End a task with its logins and subtasks
     Complete {
         /// The task
-        #[arg(value_parser = text())]
+        #[arg(value_parser = non_empty())]
         name: String,
         /// Reason, for the audit log
-        #[arg(long, default_value = "done", value_parser = text())]
+        #[arg(long, default_value = "done", value_parser = non_empty())]
         reason: String,
         #[command(flatten)]
-        proof: Proof,
+        proof: ProofArgs,
     },
     /// Print the signed receipt of a task; exit 2 unless the end of each login is proven
-    Receipt(super::task_receipt::Get),
+    Receipt(super::task_receipt::GetReceiptArgs),
     /// Show the calls that a task made through gates
-    Calls(calls::Calls),
+    Calls(calls::TaskCallsArgs),
     /// List tasks by name
     List {
         /// Only open tasks
@@ -62,21 +63,21 @@ pub enum Verb {
 }
 
 #[derive(Debug, clap::Args)]
-pub struct Start {
+pub struct StartTaskArgs {
     /// Task name
-    #[arg(value_parser = text())]
+    #[arg(value_parser = non_empty())]
     name: String,
     /// A step and its logins, such as load=warehouse/writer,pg-main/readonly; repeat for each step, in order
-    #[arg(long = "step", value_name = "NAME=TARGET/ROLE,…", required = true, value_parser = step)]
+    #[arg(long = "step", value_name = "NAME=TARGET/ROLE,…", required = true, value_parser = parse_step)]
     steps: Vec<(String, Vec<(String, String)>)>,
     /// Identity that runs the task [default: your token's]
-    #[arg(long, value_parser = text())]
+    #[arg(long, value_parser = non_empty())]
     identity: Option<String>,
     /// One of your own tasks, part of which this task delegates
-    #[arg(long = "parent", alias = "part-of", value_name = "TASK", value_parser = text(), requires = "identity")]
+    #[arg(long = "parent", alias = "part-of", value_name = "TASK", value_parser = non_empty(), requires = "identity")]
     part_of: Option<String>,
     /// The person on whose behalf the task runs
-    #[arg(long, value_name = "PERSON", value_parser = text())]
+    #[arg(long, value_name = "PERSON", value_parser = non_empty())]
     on_behalf_of: Option<String>,
     /// Maximum lifetime [default: 24h]
     #[arg(long = "ttl", alias = "lasts", value_name = "SPAN", value_parser = Span::parse_nonzero)]
@@ -84,51 +85,51 @@ pub struct Start {
 }
 
 #[derive(Debug, clap::Args)]
-pub struct Declare {
+pub struct DeclareTaskArgs {
     /// Task name
-    #[arg(value_parser = text())]
+    #[arg(value_parser = non_empty())]
     name: String,
     /// Identity that runs the task
-    #[arg(long, value_parser = text())]
+    #[arg(long, value_parser = non_empty())]
     identity: String,
     /// A step and its logins, such as load=warehouse/writer,pg-main/readonly; repeat for each step, in order
-    #[arg(long = "step", value_name = "NAME=TARGET/ROLE,…", required = true, value_parser = step)]
+    #[arg(long = "step", value_name = "NAME=TARGET/ROLE,…", required = true, value_parser = parse_step)]
     steps: Vec<(String, Vec<(String, String)>)>,
     /// A claim the workload's token must have: run_id=4711, /kubernetes.io/pod/name=report-x7; may be repeated
-    #[arg(long = "claim", value_name = "NAME=VALUE", value_parser = claim)]
+    #[arg(long = "claim", value_name = "NAME=VALUE", value_parser = parse_claim)]
     claims: Vec<(String, String)>,
     /// The person on whose behalf the task runs
-    #[arg(long, value_name = "PERSON", value_parser = text())]
+    #[arg(long, value_name = "PERSON", value_parser = non_empty())]
     on_behalf_of: Option<String>,
     /// Maximum lifetime [default: 24h]
     #[arg(long, value_name = "SPAN", value_parser = Span::parse_nonzero)]
     ttl: Option<Span>,
     #[command(flatten)]
-    proof: Proof,
+    proof: ProofArgs,
 }
 
 #[derive(Debug, clap::Args)]
 #[group(skip)]
-pub struct Proof {
+pub struct ProofArgs {
     /// Authenticate with a workload token, such as a pipeline's
     #[arg(long, value_name = "FILE")]
     proof: Option<PathBuf>,
 }
 
-impl Proof {
+impl ProofArgs {
     async fn client(self, app: &App) -> Result<client::Client, CommandError> {
-        Door::new(app, self.proof, None).client().await
+        ClientFactory::new(app, self.proof, None).client().await
     }
 }
 
-fn claim(text: &str) -> anyhow::Result<(String, String)> {
+fn parse_claim(text: &str) -> anyhow::Result<(String, String)> {
     let parts = text.split_once('=').filter(|(name, value)| !name.is_empty() && !value.is_empty());
     let (name, value) = parts.context("expected NAME=VALUE, such as run_id=4711")?;
     Ok((name.to_owned(), value.to_owned()))
 }
 
 /// Parses `load=warehouse/writer,pg-main/readonly`.
-fn step(text: &str) -> anyhow::Result<(String, Vec<(String, String)>)> {
+fn parse_step(text: &str) -> anyhow::Result<(String, Vec<(String, String)>)> {
     let (name, logins) = text.split_once('=').unwrap_or((text, ""));
     let read = |login: &str| {
         let (target, role) =
@@ -145,43 +146,46 @@ fn step(text: &str) -> anyhow::Result<(String, Vec<(String, String)>)> {
     Ok((name.to_owned(), logins))
 }
 
-pub async fn run(app: &App, verb: Verb) -> Outcome {
+pub async fn run(app: &App, verb: TaskCommand) -> CommandResult {
     match verb {
-        Verb::Start(start) => {
-            let Start { name, steps, identity, part_of, on_behalf_of, lasts } = start;
+        TaskCommand::Start(start) => {
+            let StartTaskArgs { name, steps, identity, part_of, on_behalf_of, lasts } = start;
             let first = steps.first().map(|(name, _)| name.clone()).unwrap_or_default();
             let request = StartTaskRequest {
                 name: name.clone(),
                 identity: identity.unwrap_or_default(),
-                steps: to_wire(steps),
+                steps: steps_to_wire(steps),
                 parent: part_of.unwrap_or_default(),
                 on_behalf_of: on_behalf_of.unwrap_or_default(),
                 lasts_ms: lasts.unwrap_or_default().0,
             };
             app.client()?.start_task(request).await?;
-            app.output.note(&format!("begun; get the first logins with `revolve task step {name} {first}`"));
+            app.output
+                .print_note(&format!("begun; get the first logins with `revolve task step {name} {first}`"));
         }
-        Verb::Declare(args) => declare(app, args).await?,
-        Verb::Step { name, step, proof } => {
+        TaskCommand::Declare(args) => declare_task(app, args).await?,
+        TaskCommand::Step { name, step, proof } => {
             let client = proof.client(app).await?;
             let logins = client.enter_step(EnterStepRequest { task: name, step }).await?.logins;
             let logins: Vec<LeaseIssued> = logins.into_iter().map(LeaseIssued::from).collect();
             if logins.is_empty() {
-                app.output.note(&format!("the step is entered, and no login was handed out; {GATED}"));
-                app.output.text(&logins, "")?;
+                app.output.print_note(&format!(
+                    "the step is entered, and no login was handed out; {GATED_LOGINS_HINT}"
+                ));
+                app.output.print_text(&logins, "")?;
             } else {
-                app.output.note("these logins are shown once, now; they end with the step");
-                app.output.list(&logins)?;
+                app.output.print_note("these logins are shown once, now; they end with the step");
+                app.output.print_list(&logins)?;
             }
         }
-        Verb::Complete { name, reason, proof } => {
+        TaskCommand::Complete { name, reason, proof } => {
             let client = proof.client(app).await?;
             client.end_leases(EndLeasesRequest { task: name, reason, ..Default::default() }).await?;
-            app.output.note("its logins are ending; see `revolve lease list`");
+            app.output.print_note("its logins are ending; see `revolve lease list`");
         }
-        Verb::Receipt(args) => return super::task_receipt::get(app, args).await,
-        Verb::Calls(args) => return calls::run(app, args).await,
-        Verb::List { open } => {
+        TaskCommand::Receipt(args) => return super::task_receipt::run_get(app, args).await,
+        TaskCommand::Calls(args) => return calls::run(app, args).await,
+        TaskCommand::List { open } => {
             let client = app.client()?;
             let (mut tasks, mut page_token) = (Vec::new(), String::new());
             loop {
@@ -193,14 +197,14 @@ pub async fn run(app: &App, verb: Verb) -> Outcome {
                     break;
                 }
             }
-            app.output.list(&tasks)?;
+            app.output.print_list(&tasks)?;
         }
     }
-    Ok(Exit::Done)
+    Ok(ExitKind::Done)
 }
 
-async fn declare(app: &App, args: Declare) -> Result<(), CommandError> {
-    let Declare { name, identity, steps, claims: given, on_behalf_of, ttl, proof } = args;
+async fn declare_task(app: &App, args: DeclareTaskArgs) -> Result<(), CommandError> {
+    let DeclareTaskArgs { name, identity, steps, claims: given, on_behalf_of, ttl, proof } = args;
     let mut claims = BTreeMap::new();
     for (claim, value) in given {
         if claims.insert(claim.clone(), value).is_some() {
@@ -215,17 +219,17 @@ async fn declare(app: &App, args: Declare) -> Result<(), CommandError> {
     let request = DeclareTaskRequest {
         name,
         identity,
-        steps: to_wire(steps),
+        steps: steps_to_wire(steps),
         on_behalf_of: on_behalf_of.unwrap_or_default(),
         ttl_ms: ttl.unwrap_or_default().0,
         claims,
     };
     proof.client(app).await?.declare_task(request).await?;
-    app.output.note(&next);
+    app.output.print_note(&next);
     Ok(())
 }
 
-fn to_wire(steps: Vec<(String, Vec<(String, String)>)>) -> Vec<TaskStep> {
+fn steps_to_wire(steps: Vec<(String, Vec<(String, String)>)>) -> Vec<TaskStep> {
     let login = |(target, role)| TaskLogin { target, role };
     let step =
         |(name, logins): (String, Vec<_>)| TaskStep { name, logins: logins.into_iter().map(login).collect() };
@@ -240,10 +244,10 @@ mod tests {
     fn a_step_is_parsed_with_its_logins() {
         let login = |target: &str, role: &str| (target.to_owned(), role.to_owned());
         let both = vec![login("warehouse", "writer"), login("pg-main", "readonly")];
-        assert_eq!(step("load=warehouse/writer,pg-main/readonly").unwrap(), ("load".to_owned(), both));
-        assert_eq!(step("check").unwrap(), ("check".to_owned(), Vec::new()));
+        assert_eq!(parse_step("load=warehouse/writer,pg-main/readonly").unwrap(), ("load".to_owned(), both));
+        assert_eq!(parse_step("check").unwrap(), ("check".to_owned(), Vec::new()));
         for wrong in ["=a/b", "load=a", "load=/b", "load=a/"] {
-            assert!(step(wrong).is_err(), "{wrong}");
+            assert!(parse_step(wrong).is_err(), "{wrong}");
         }
     }
 }

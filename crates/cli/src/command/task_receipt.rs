@@ -14,45 +14,46 @@ use api::{
 use clap::{Args, Subcommand};
 use server::{
     evidence::task_receipt::{
-        self, FILE_BYTES, ReceiptError, ReceiptResult, SignedTaskReceipt, TaskReceipt, TrustedKeys,
+        self, MAX_RECEIPT_FILE_BYTES, ReceiptError, ReceiptResult, SignedTaskReceipt, TaskReceipt,
+        TrustedKeys,
     },
-    ledger_file::PublicKey,
+    ledger_file::LedgerPublicKey,
 };
 
-use super::text;
+use super::non_empty;
 use crate::{
     app::App,
-    exit::{CommandError, Exit, Outcome},
-    output::{Screen as _, in_line},
-    wait::{self, Poll},
+    exit::{CommandError, CommandResult, ExitKind},
+    output::{TextView as _, escape_line},
+    wait::{self, PollStatus},
 };
 
 #[derive(Debug, Subcommand)]
-pub enum Verb {
+pub enum TaskReceiptCommand {
     /// Verify and show saved receipts, offline; exit 1 if one is not genuine, 2 if a login is not proven to have ended
-    Verify(Verify),
+    Verify(VerifyReceiptArgs),
 }
 
 #[derive(Debug, Args)]
 #[command(group = clap::ArgGroup::new("trusted").required(true).multiple(true))]
-pub struct Verify {
+pub struct VerifyReceiptArgs {
     /// A receipt, or evidence as JSON; `-` for standard input
     file: PathBuf,
     /// The cluster's public key, from `revolve ledger head`; may be repeated
     #[arg(long, allow_hyphen_values = true, group = "trusted")]
-    key: Vec<PublicKey>,
+    key: Vec<LedgerPublicKey>,
     /// A saved copy of the cluster's /.well-known/jwks.json; may be repeated
     #[arg(long, value_name = "FILE", group = "trusted")]
     keys: Vec<PathBuf>,
 }
 
 #[derive(Debug, Args)]
-pub struct Get {
+pub struct GetReceiptArgs {
     /// Task name, as declared or as given in its leases
-    #[arg(value_parser = text())]
+    #[arg(value_parser = non_empty())]
     name: String,
     /// Identity that runs the task, if several use the same task name
-    #[arg(long, value_parser = text())]
+    #[arg(long, value_parser = non_empty())]
     identity: Option<String>,
     /// The run that started at this time [default: the newest]
     #[arg(long, value_name = "INSTANT")]
@@ -64,11 +65,11 @@ pub struct Get {
     #[arg(long)]
     wait: bool,
     /// Maximum time to wait
-    #[arg(long, default_value = wait::DEFAULT_LIMIT, value_name = "SPAN")]
+    #[arg(long, default_value = wait::DEFAULT_TIMEOUT, value_name = "SPAN")]
     timeout: Span,
 }
 
-pub async fn get(app: &App, args: Get) -> Outcome {
+pub async fn run_get(app: &App, args: GetReceiptArgs) -> CommandResult {
     let client = app.client()?;
     let mut request = GetTaskReceiptRequest {
         task: args.name.clone(),
@@ -78,7 +79,7 @@ pub async fn get(app: &App, args: Get) -> Outcome {
     let fetch = async |request: GetTaskReceiptRequest| -> Result<_, CommandError> {
         let response = client.get_task_receipt(request).await?;
         let signed = SignedTaskReceipt::from_node(response.receipt.unwrap_or_default().jws);
-        let receipt = signed.read().context("failed to parse the receipt")?;
+        let receipt = signed.parse_content().context("failed to parse the receipt")?;
         Ok((signed, receipt, response.runs))
     };
     let (mut signed, mut receipt, runs) = fetch(request.clone()).await?;
@@ -86,11 +87,11 @@ pub async fn get(app: &App, args: Get) -> Outcome {
         // Pin this run, so that polling does not switch to a newer one.
         (request.identity, request.started_ms) = (receipt.identity.clone(), receipt.started.0);
         let resume = format!("revolve task receipt {} --wait", args.name);
-        (signed, receipt) = wait::until(&app.output, args.timeout, &resume, async || {
+        (signed, receipt) = wait::poll_until(&app.output, args.timeout, &resume, async || {
             let (signed, receipt, _) = fetch(request.clone()).await?;
             Ok(match receipt.gaps.first().filter(|_| receipt.result == ReceiptResult::Open) {
-                Some(gap) => Poll::Pending(in_line(gap).into_owned()),
-                None => Poll::Done((signed, receipt)),
+                Some(gap) => PollStatus::Pending(escape_line(gap).into_owned()),
+                None => PollStatus::Done((signed, receipt)),
             })
         })
         .await?;
@@ -98,32 +99,32 @@ pub async fn get(app: &App, args: Get) -> Outcome {
     let line = format!("{}\n", signed.jws);
     if let Some(path) = &args.out {
         fs::write(path, line).with_context(|| format!("failed to write `{}`", path.display()))?;
-        app.output.text(&signed, &receipt.screen(&app.output))?;
+        app.output.print_text(&signed, &receipt.render_text(&app.output))?;
     } else {
-        app.output.text(&signed, &line)?;
-        app.output.note(receipt.verdict());
-        receipt.gaps.iter().for_each(|gap| app.output.note(&format!("- {}", in_line(gap))));
+        app.output.print_text(&signed, &line)?;
+        app.output.print_note(receipt.verdict());
+        receipt.gaps.iter().for_each(|gap| app.output.print_note(&format!("- {}", escape_line(gap))));
     }
     if runs > 1 && args.started.is_none() {
-        app.output.note(&format!("this is the newest of {runs} runs; `--started` selects another"));
+        app.output.print_note(&format!("this is the newest of {runs} runs; `--started` selects another"));
     }
-    Ok(exit_of([&receipt]))
+    Ok(exit_code_for([&receipt]))
 }
 
-pub fn run(app: &App, verb: Verb) -> Outcome {
-    let Verb::Verify(args) = verb;
+pub fn run(app: &App, verb: TaskReceiptCommand) -> CommandResult {
+    let TaskReceiptCommand::Verify(args) = verb;
     let mut keys = TrustedKeys::default();
     args.key.into_iter().for_each(|key| keys.add(key));
     for path in &args.keys {
-        keys.add_set(&read(path)?).map_err(|error| {
+        keys.add_jwk_set(&read_input(path)?).map_err(|error| {
             CommandError::usage(
                 format!("`{}`: {error}", path.display()),
                 "save /.well-known/jwks.json of a node",
             )
         })?;
     }
-    let text = read(&args.file)?;
-    let verified = task_receipt::verify(&text, &keys).map_err(|error| {
+    let text = read_input(&args.file)?;
+    let verified = task_receipt::verify_receipts(&text, &keys).map_err(|error| {
         CommandError::failed(
             format!("failed to verify `{}`: {error}", args.file.display()),
             next_step(&error),
@@ -131,20 +132,22 @@ pub fn run(app: &App, verb: Verb) -> Outcome {
     })?;
     let screens: Vec<String> = verified
         .iter()
-        .map(|it| format!("{}\nThe signature is good, by key {}.\n", it.receipt.screen(&app.output), it.key))
+        .map(|it| {
+            format!("{}\nThe signature is good, by key {}.\n", it.receipt.render_text(&app.output), it.key)
+        })
         .collect();
-    app.output.text(&verified, &screens.join("\n"))?;
+    app.output.print_text(&verified, &screens.join("\n"))?;
     if text.trim_start().starts_with('{') {
-        app.output.note("only the receipts in this file are signed");
+        app.output.print_note("only the receipts in this file are signed");
     }
-    Ok(exit_of(verified.iter().map(|it| &it.receipt)))
+    Ok(exit_code_for(verified.iter().map(|it| &it.receipt)))
 }
 
-fn exit_of<'a>(receipts: impl IntoIterator<Item = &'a TaskReceipt>) -> Exit {
+fn exit_code_for<'a>(receipts: impl IntoIterator<Item = &'a TaskReceipt>) -> ExitKind {
     if receipts.into_iter().all(|it| it.result == ReceiptResult::Ended) {
-        Exit::Done
+        ExitKind::Done
     } else {
-        Exit::Attention
+        ExitKind::Attention
     }
 }
 
@@ -163,14 +166,17 @@ const fn next_step(error: &ReceiptError) -> &'static str {
     }
 }
 
-fn read(path: &Path) -> anyhow::Result<String> {
+fn read_input(path: &Path) -> anyhow::Result<String> {
     let read = || {
         let source: Box<dyn Read> =
             if path == Path::new("-") { Box::new(io::stdin()) } else { Box::new(File::open(path)?) };
         let mut bytes = Vec::new();
-        source.take(FILE_BYTES + 1).read_to_end(&mut bytes)?;
-        if bytes.len() as u64 > FILE_BYTES {
-            return Err(io::Error::other(format!("the file is larger than {} MiB", FILE_BYTES >> 20)));
+        source.take(MAX_RECEIPT_FILE_BYTES + 1).read_to_end(&mut bytes)?;
+        if bytes.len() as u64 > MAX_RECEIPT_FILE_BYTES {
+            return Err(io::Error::other(format!(
+                "the file is larger than {} MiB",
+                MAX_RECEIPT_FILE_BYTES >> 20
+            )));
         }
         server::text::decode(bytes)
     };

@@ -7,21 +7,21 @@ use api::{
 };
 use clap::Subcommand;
 
-use super::{resource, text};
+use super::{non_empty, resource};
 use crate::{
     app::App,
-    exit::{Exit, Outcome},
-    output::{in_line, yaml},
+    exit::{CommandResult, ExitKind},
+    output::{escape_line, to_yaml},
 };
 
 #[derive(Debug, Subcommand)]
-pub enum Verb {
+pub enum TemplateCommand {
     #[command(flatten)]
-    Resource(resource::Verb),
+    Resource(resource::ResourceCommand),
     /// Print a template with only the rights that were used, as YAML that `apply` accepts
     Suggest {
         /// Template name
-        #[arg(value_parser = text())]
+        #[arg(value_parser = non_empty())]
         name: String,
         /// Minimum number of fully measured tasks for each of its identities [default: 10]
         #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
@@ -32,27 +32,27 @@ pub enum Verb {
     },
 }
 
-pub async fn run(app: &App, verb: Verb) -> Outcome {
+pub async fn run(app: &App, verb: TemplateCommand) -> CommandResult {
     let request = match verb {
-        Verb::Resource(verb) => return resource::run(app, Kind::LeaseTemplate, verb).await,
-        Verb::Suggest { name, min_tasks, min_age } => SuggestTemplateRequest {
+        TemplateCommand::Resource(verb) => return resource::run(app, Kind::LeaseTemplate, verb).await,
+        TemplateCommand::Suggest { name, min_tasks, min_age } => SuggestTemplateRequest {
             name,
             min_tasks: min_tasks.unwrap_or_default(),
             min_age_ms: min_age.map(|age| age.0),
         },
     };
     let suggestion = TemplateSuggestion::from(&app.client()?.suggest_template(request).await?);
-    let template = suggestion.template.as_ref().ok_or_else(crate::query::unknown_answer)?;
-    app.output.text(template, &yaml(template)?)?;
+    let template = suggestion.template.as_ref().ok_or_else(crate::query::unexpected_response)?;
+    app.output.print_text(template, &to_yaml(template)?)?;
     let dropped =
         if suggestion.dropped.is_empty() { "nothing".to_owned() } else { suggestion.dropped.join(", ") };
-    app.output.note(&format!(
+    app.output.print_note(&format!(
         "by {} wholly measured tasks, it drops {}",
         suggestion.tasks,
-        in_line(&dropped)
+        escape_line(&dropped)
     ));
     for note in &suggestion.notes {
-        app.output.note(&in_line(note));
+        app.output.print_note(&escape_line(note));
     }
-    Ok(Exit::Done)
+    Ok(ExitKind::Done)
 }

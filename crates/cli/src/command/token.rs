@@ -16,17 +16,17 @@ use client::v1::RevokeTokenRequest;
 use model::{access::token::Role, caps, time::Time};
 use secrecy::ExposeSecret;
 
-use super::text;
+use super::non_empty;
 use crate::{
     app::App,
     confirm::confirm,
-    exit::{CommandError, Exit, Outcome},
+    exit::{CommandError, CommandResult, ExitKind},
 };
 
 #[derive(Debug, Subcommand)]
-pub enum Verb {
+pub enum TokenCommand {
     /// Issue a token; it is shown once
-    Issue(Issue),
+    Issue(IssueTokenArgs),
     /// List tokens, without their secrets
     List,
     /// Renew your consumer token in the last third of its lifetime, as `revolve agent` does
@@ -34,10 +34,10 @@ pub enum Verb {
     /// Revoke a token
     Revoke {
         /// Token name
-        #[arg(value_parser = text())]
+        #[arg(value_parser = non_empty())]
         name: String,
         /// Reason, for the audit log
-        #[arg(long, value_parser = text())]
+        #[arg(long, value_parser = non_empty())]
         reason: String,
         /// Skip confirmation
         #[arg(long)]
@@ -46,33 +46,33 @@ pub enum Verb {
 }
 
 #[derive(Debug, clap::Args)]
-pub struct Issue {
+pub struct IssueTokenArgs {
     /// Token name
-    #[arg(value_parser = text())]
+    #[arg(value_parser = non_empty())]
     name: String,
     /// Role of the token
-    #[arg(long, value_parser = PossibleValuesParser::new(roles()))]
+    #[arg(long, value_parser = PossibleValuesParser::new(issuable_roles()))]
     role: String,
     /// Person or service that uses it [default: the token's name]
-    #[arg(long, value_parser = text())]
+    #[arg(long, value_parser = non_empty())]
     principal: Option<String>,
     /// For role consumer: the consumer's name
-    #[arg(long, value_parser = text(), required_if_eq("role", "consumer"))]
+    #[arg(long, value_parser = non_empty(), required_if_eq("role", "consumer"))]
     consumer: Option<String>,
     /// For role workload: the identity that holds its leases
-    #[arg(long, value_parser = text(), required_if_eq("role", "workload"))]
+    #[arg(long, value_parser = non_empty(), required_if_eq("role", "workload"))]
     identity: Option<String>,
     /// Lifetime, such as 90d; at most 2 years, or 5 with --reason [default: until unused for 90 days, at most 2 years]
     #[arg(long, value_name = "SPAN", value_parser = Span::parse_nonzero)]
     ttl: Option<Span>,
     /// Limit an operator's or approver's changes to this environment; may be repeated
-    #[arg(long, value_parser = text())]
+    #[arg(long, value_parser = non_empty())]
     environment: Vec<String>,
     /// Limit an operator's or approver's changes to this owner; may be repeated
-    #[arg(long, value_parser = text())]
+    #[arg(long, value_parser = non_empty())]
     owner: Vec<String>,
     /// Purpose of the token
-    #[arg(long, value_parser = text())]
+    #[arg(long, value_parser = non_empty())]
     reason: Option<String>,
     /// Write it to a new file that only you can read, instead of stdout
     #[arg(long, value_name = "FILE")]
@@ -80,38 +80,39 @@ pub struct Issue {
 }
 
 /// Returns the roles that can be issued directly. A worker gets its token through an invitation.
-fn roles() -> impl Iterator<Item = &'static str> {
+fn issuable_roles() -> impl Iterator<Item = &'static str> {
     Role::ALL.into_iter().filter(|role| *role != Role::Worker).map(Role::as_str)
 }
 
-pub async fn run(app: &App, verb: Verb) -> Outcome {
+pub async fn run(app: &App, verb: TokenCommand) -> CommandResult {
     match verb {
-        Verb::Issue(args) => issue(app, args).await,
-        Verb::List => {
+        TokenCommand::Issue(args) => issue_token(app, args).await,
+        TokenCommand::List => {
             let found = app.client()?.tokens(api::v1::ListTokensRequest::default()).await?.tokens;
-            app.output.list(&found.iter().map(Token::from).collect::<Vec<_>>())?;
-            Ok(Exit::Done)
+            app.output.print_list(&found.iter().map(Token::from).collect::<Vec<_>>())?;
+            Ok(ExitKind::Done)
         }
-        Verb::Renew => {
+        TokenCommand::Renew => {
             let response = app.client()?.renew_token(RenewTokenRequest {}).await?;
-            app.output.screen(&TokenRenewed::from(&response))?;
-            Ok(Exit::Done)
+            app.output.print_view(&TokenRenewed::from(&response))?;
+            Ok(ExitKind::Done)
         }
-        Verb::Revoke { name, reason, yes } => {
+        TokenCommand::Revoke { name, reason, yes } => {
             confirm(&app.output, yes, &format!("revoking token `{name}`"), &name)?;
             app.client()?.revoke_token(RevokeTokenRequest { name: name.clone(), reason }).await?;
-            app.output.note(&format!("token `{name}` is revoked"));
-            Ok(Exit::Done)
+            app.output.print_note(&format!("token `{name}` is revoked"));
+            Ok(ExitKind::Done)
         }
     }
 }
 
-async fn issue(app: &App, args: Issue) -> Outcome {
-    let Issue { name, role, principal, consumer, identity, ttl, environment, owner, reason, out } = args;
+async fn issue_token(app: &App, args: IssueTokenArgs) -> CommandResult {
+    let IssueTokenArgs { name, role, principal, consumer, identity, ttl, environment, owner, reason, out } =
+        args;
     let principal_is_token_name =
         principal.is_none() && !["consumer", "workload", "backup"].contains(&role.as_str());
     // Create the file first, so that no token is issued that cannot be saved.
-    let file = out.as_deref().map(create).transpose()?;
+    let file = out.as_deref().map(create_token_file).transpose()?;
     let request = IssueTokenRequest {
         name: name.clone(),
         principal: principal.unwrap_or_default(),
@@ -129,39 +130,41 @@ async fn issue(app: &App, args: Issue) -> Outcome {
             if let Some(path) = &out
                 && let Err(error) = fs::remove_file(path)
             {
-                app.output.note(&format!("failed to remove the empty file `{}`: {error}", path.display()));
+                app.output
+                    .print_note(&format!("failed to remove the empty file `{}`: {error}", path.display()));
             }
             return Err(error.into());
         }
     };
     for warning in &response.warnings {
-        app.output.note(&format!("warning: {warning}"));
+        app.output.print_note(&format!("warning: {warning}"));
     }
     if principal_is_token_name {
-        app.output.note(&format!(
+        app.output.print_note(&format!(
             "this token acts as `{name}`: give all tokens of one person the same --principal, or they could approve \
              their own requests"
         ));
     }
     let expires = Time(response.expires_ms);
     if ttl.is_some_and(|ttl| ttl.0 > caps::TOKEN_MAX.0) {
-        app.output.note(&format!("it ends at {expires}: tokens last at most 2 years, or 5 with --reason"));
+        app.output
+            .print_note(&format!("it ends at {expires}: tokens last at most 2 years, or 5 with --reason"));
     }
     let issued = IssuedToken { name, token: response.token.into(), expires: Timestamp(response.expires_ms) };
     match (file, out) {
         (Some(mut file), Some(path)) => {
             writeln!(file, "{}", issued.token.expose_secret())?;
-            app.output.note(&format!("the token is in `{}`", path.display()));
+            app.output.print_note(&format!("the token is in `{}`", path.display()));
         }
         (_, _) => {
-            app.output.note("this token is shown once, now");
-            app.output.screen(&issued)?;
+            app.output.print_note("this token is shown once, now");
+            app.output.print_view(&issued)?;
         }
     }
-    Ok(Exit::Done)
+    Ok(ExitKind::Done)
 }
 
-fn create(path: &Path) -> Result<fs::File, CommandError> {
+fn create_token_file(path: &Path) -> Result<fs::File, CommandError> {
     let opened = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path);
     opened.map_err(|error| {
         CommandError::usage(

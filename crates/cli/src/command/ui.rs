@@ -5,12 +5,12 @@ use serde_json::json;
 
 use crate::{
     app::App,
-    dashboard::{LinkError, link},
-    exit::{CommandError, Exit, Outcome},
+    dashboard::{LinkError, request_sign_in_link},
+    exit::{CommandError, CommandResult, ExitKind},
     oauth,
 };
 
-pub async fn run(app: &App) -> Outcome {
+pub async fn run(app: &App) -> CommandResult {
     let Some(token) = app.settings.token()? else {
         return Err(CommandError::usage(
             "there is no token to sign in with",
@@ -19,19 +19,19 @@ pub async fn run(app: &App) -> Outcome {
     };
     // Rejects addresses that are unsafe for secrets.
     drop(app.client()?);
-    let http = oauth::http(app)?;
+    let http = oauth::http_client(app)?;
     let mut failure = anyhow!("no address is set");
     for address in &app.settings.addresses {
-        match link(&http, address, &token).await {
+        match request_sign_in_link(&http, address, &token).await {
             Ok(url) => {
-                app.output.text(&json!({ "url": url }), &format!("{url}\n"))?;
-                app.output.note("open it in a browser: it works once, within 10 minutes");
+                app.output.print_text(&json!({ "url": url }), &format!("{url}\n"))?;
+                app.output.print_note("open it in a browser: it works once, within 10 minutes");
                 if app.settings.client_certificate_file().is_some() {
-                    app.output.note(
+                    app.output.print_note(
                         "the browser needs your client certificate and ca.pem: see `revolve help dashboard`",
                     );
                 }
-                return Ok(Exit::Done);
+                return Ok(ExitKind::Done);
             }
             Err(LinkError::Refused { detail }) => {
                 return Err(CommandError::refused(detail, "use a token that belongs to a person"));

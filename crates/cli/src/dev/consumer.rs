@@ -6,7 +6,7 @@ use client::{
 };
 use tokio::sync::mpsc;
 
-use super::target::Session;
+use super::target::DemoSession;
 
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ConsumerAction {
@@ -42,7 +42,7 @@ pub async fn run(client: Client, port: u16, actions: mpsc::Sender<ConsumerAction
             }
         };
         let Update::Event(event) = update else { continue };
-        let (stage, action) = match act(&client, port, &event, &mut session).await {
+        let (stage, action) = match handle_event(&client, port, &event, &mut session).await {
             Ok(action) => (ReceiptStage::Enforced, action),
             Err(error) => (ReceiptStage::Failed, Some(ConsumerAction::Failed(format!("{error:#}")))),
         };
@@ -59,16 +59,16 @@ pub async fn run(client: Client, port: u16, actions: mpsc::Sender<ConsumerAction
     }
 }
 
-async fn act(
+async fn handle_event(
     client: &Client,
     port: u16,
     event: &Event,
-    session: &mut Option<Session>,
+    session: &mut Option<DemoSession>,
 ) -> anyhow::Result<Option<ConsumerAction>> {
     match event.kind() {
         EventKind::CredentialRotated | EventKind::CredentialRestored => {
             let secret = client.get_secret(GetSecretRequest { credential: event.credential.clone() }).await?;
-            *session = Some(Session::open(port, &secret.username, &secret.password.into()).await?);
+            *session = Some(DemoSession::open(port, &secret.username, &secret.password.into()).await?);
             Ok(Some(ConsumerAction::Moved { version: secret.version }))
         }
         EventKind::CredentialRevoked => Ok(Some(ConsumerAction::Dropped { version: event.version })),

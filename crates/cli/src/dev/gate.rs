@@ -11,17 +11,18 @@ use api::v1;
 use client::Client;
 use gate::{
     Gate, GateError,
-    config::{Callers, Config, KEEP, Listener, LoginSource, Protocol},
+    config::{
+        CallerAuth, DEFAULT_RECORD_RETENTION, GateConfig, ListenerConfig, LoginSource, ProtocolSettings,
+    },
 };
 use serde_json::json;
 use tokio::{net::TcpListener, task::JoinHandle, time::timeout};
 use tokio_util::sync::CancellationToken;
 
-use super::{
-    nodes::Nodes,
-    orders,
-    story::{CREDENTIAL, consumer_token},
-};
+use super::nodes::DevCluster;
+use super::orders;
+use crate::dev::demo::CREDENTIAL;
+use crate::dev::demo::issue_consumer_token;
 
 const CONSUMER: &str = "demo-gate";
 /// Also used as the task name of the listener's callers.
@@ -29,7 +30,7 @@ const LISTENER: &str = "demo-orders";
 const USERNAME: &str = "app";
 const PASSWORD: &str = "never-changes";
 const POLICY: &str = "demo-keep-orders";
-const READY_WITHIN: Duration = Duration::from_secs(30);
+const READY_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub struct DemoGate {
     gate: Gate,
@@ -41,31 +42,33 @@ pub struct DemoGate {
 }
 
 impl DemoGate {
-    pub async fn start(nodes: &Nodes, admin: &Client, target_port: u16) -> anyhow::Result<Self> {
+    pub async fn start(nodes: &DevCluster, admin: &Client, target_port: u16) -> anyhow::Result<Self> {
         let service = TcpListener::bind("127.0.0.1:0").await.context("cannot open a port for the demo")?;
-        let state = nodes.folder().join("gate");
-        let config = config(service.local_addr()?, &state)?;
+        let state = nodes.dir().join("gate");
+        let config = gate_config(service.local_addr()?, &state)?;
         tokio::spawn(orders::serve(service, target_port));
 
-        let request =
-            v1::ApplyRequest { resources: vec![consumer().into(), policy().into()], ..Default::default() };
+        let request = v1::ApplyRequest {
+            resources: vec![consumer().into(), policy_resource().into()],
+            ..Default::default()
+        };
         admin.apply_resources(request).await.context("cannot declare the gate")?;
-        let options = nodes.options(consumer_token(admin, CONSUMER).await?);
+        let options = nodes.client_options(issue_consumer_token(admin, CONSUMER).await?);
         let gate = Gate::bind(config, move || Ok(options.clone())).await?;
-        let address = gate.address(LISTENER).context("the gate has no listener")?;
+        let address = gate.listener_address(LISTENER).context("the gate has no listener")?;
         let stop = CancellationToken::new();
         let mut running = tokio::spawn({
             let (gate, stop) = (gate.clone(), stop.clone());
             async move { gate.run(stop).await }
         });
         tokio::select! {
-            result = &mut running => return Err(failure(result?)),
-            ready = timeout(READY_WITHIN, gate.ready()) => ready.context("the gate is not ready; run with --log to see why")?,
+            result = &mut running => return Err(stopped_error(result?)),
+            ready = timeout(READY_TIMEOUT, gate.ready()) => ready.context("the gate is not ready; run with --log to see why")?,
         }
         Ok(Self { gate, address, state, stop, running: Some(running) })
     }
 
-    pub fn commands(&self) -> String {
+    pub fn example_commands(&self) -> String {
         let (curl, url) =
             (format!("curl -u {USERNAME}:{PASSWORD}"), format!("http://{}/orders", self.address));
         [
@@ -81,7 +84,7 @@ impl DemoGate {
     pub async fn check(&mut self) -> anyhow::Result<()> {
         self.gate.commit_soon();
         match self.running.take_if(|running| running.is_finished()) {
-            Some(running) => Err(failure(running.await?)),
+            Some(running) => Err(stopped_error(running.await?)),
             None => Ok(()),
         }
     }
@@ -96,7 +99,7 @@ impl DemoGate {
 }
 
 /// Removes the gate of a previous run from the saved state, because rotations would wait for it.
-pub async fn forget(admin: &Client) -> anyhow::Result<()> {
+pub async fn remove_previous_gate(admin: &Client) -> anyhow::Result<()> {
     let kind = v1::ResourceKind::Consumer.into();
     match admin.resource(v1::GetResourceRequest { kind, name: CONSUMER.into() }).await {
         Ok(_) => {}
@@ -112,31 +115,31 @@ pub async fn forget(admin: &Client) -> anyhow::Result<()> {
     admin.remove_resource(request).await.map(drop).context("failed to remove the previous run's gate")
 }
 
-fn failure(result: Result<(), GateError>) -> anyhow::Error {
+fn stopped_error(result: Result<(), GateError>) -> anyhow::Error {
     result.map_or_else(
         |error| anyhow!(error).context("the gate has stopped"),
         |()| anyhow!("the gate has stopped"),
     )
 }
 
-fn config(service: SocketAddr, state: &Path) -> anyhow::Result<Config> {
-    let callers = Callers::Password { username: USERNAME.into(), password: PASSWORD.into() };
-    let listener = Listener {
+fn gate_config(service: SocketAddr, state: &Path) -> anyhow::Result<GateConfig> {
+    let callers = CallerAuth::Password { username: USERNAME.into(), password: PASSWORD.into() };
+    let listener = ListenerConfig {
         listen: Some(([127, 0, 0, 1], 0).into()),
-        ..Listener::new(LISTENER, LoginSource::Credential(CREDENTIAL.into()), callers)
+        ..ListenerConfig::new(LISTENER, LoginSource::Credential(CREDENTIAL.into()), callers)
     };
-    let mut http: gate::http::Settings = serde_json::from_value(json!({
+    let mut http: gate::http::HttpSettings = serde_json::from_value(json!({
         "upstream": format!("http://{service}"),
         "headers": {"X-User": "{{username}}", "X-Password": "{{password}}"},
     }))?;
     http.check(&listener, state)?;
-    let listeners = vec![(listener, Protocol::Http(Box::new(http)))];
-    Ok(Config {
+    let listeners = vec![(listener, ProtocolSettings::Http(Box::new(http)))];
+    Ok(GateConfig {
         instance: "dev".into(),
-        state: state.to_owned(),
-        keep: KEEP,
+        state_dir: state.to_owned(),
+        record_retention: DEFAULT_RECORD_RETENTION,
         monitoring: None,
-        drain: gate::config::Drain::default(),
+        drain: gate::config::DrainConfig::default(),
         listeners,
     })
 }
@@ -152,7 +155,7 @@ fn consumer() -> v1::Consumer {
     }
 }
 
-fn policy() -> v1::Policy {
+fn policy_resource() -> v1::Policy {
     let policy = format!(
         "@remedy(\"cancel the order instead\")\n\
          forbid (principal, action == Action::\"request\", resource)\n\

@@ -6,16 +6,16 @@ use anyhow::{Context as _, bail};
 use api::v1 as api_v1;
 use client::{Client, v1};
 
-use super::target::Session;
+use super::target::DemoSession;
 
 const TEMPLATE: &str = "demo-report";
 const TASK: &str = "demo-report";
 const ROLE: &str = "readonly";
-const WITHIN: Duration = Duration::from_secs(30);
-const LOOK_EVERY: Duration = Duration::from_millis(20);
+const TIMEOUT: Duration = Duration::from_secs(30);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Leases a login, uses it, ends its task and waits until the login is refused. Reports each step to `line`.
-pub async fn live_and_die(
+pub async fn run_lease_demo(
     admin: &Client,
     port: u16,
     identity: &str,
@@ -33,12 +33,12 @@ pub async fn live_and_die(
     let apply_request =
         || api_v1::ApplyRequest { resources: vec![template.clone().into()], ..Default::default() };
     // Retry, because right after startup not every node has reported that it supports leases.
-    let deadline = Instant::now() + WITHIN;
+    let deadline = Instant::now() + TIMEOUT;
     while let Err(error) = admin.apply_resources(apply_request()).await {
         if Instant::now() > deadline {
             return Err(error).context("failed to declare the lease template");
         }
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     let request = v1::IssueLeaseRequest {
         identity: identity.into(),
@@ -49,17 +49,17 @@ pub async fn live_and_die(
     };
     let login = admin.issue_lease(request).await.context("cannot lease a login")?;
     line(&format!("lease issued      {}, a login of its own for task {TASK}", login.id))?;
-    let session = Session::open(port, &login.username, &login.password.into()).await?;
+    let session = DemoSession::open(port, &login.username, &login.password.into()).await?;
     line("lease used        it logs in")?;
     let end = v1::EndLeasesRequest { task: TASK.into(), reason: "done".into(), ..Default::default() };
     admin.end_leases(end).await.context("cannot end the task")?;
     let ended = Instant::now();
-    session.cut().await;
+    session.wait_until_closed().await;
     while !is_refused(admin, &login.id).await? {
-        if ended.elapsed() > WITHIN {
+        if ended.elapsed() > TIMEOUT {
             bail!("the login of {} was not confirmed as revoked; run with --log to see why", login.id);
         }
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     line("lease ended       with its task: its session was cut, and a login was refused (probe)")
 }

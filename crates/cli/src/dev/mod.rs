@@ -2,13 +2,13 @@
 //! a demo consumer that must switch before the old version is retired. For evaluation, not for production.
 
 mod consumer;
+mod demo;
 mod gate;
 mod lease;
 mod nodes;
 mod orders;
-mod story;
+mod pending_work;
 mod target;
-mod waiting;
 
 use std::{path::PathBuf, process::ExitCode};
 
@@ -16,15 +16,15 @@ use anyhow::Context;
 use clap::Args as ClapArgs;
 use tokio::signal::unix::{SignalKind, signal};
 
-use nodes::Nodes;
-use story::Story;
+use demo::DemoScript;
+use nodes::DevCluster;
 use target::DemoTarget;
 
 use crate::output;
 
 /// Run a demo cluster, target and consumer, and rotate a credential every minute
 #[derive(ClapArgs, Debug)]
-pub struct Args {
+pub struct DevArgs {
     /// Number of nodes; more than one run as separate processes
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=7))]
     nodes: u16,
@@ -42,14 +42,14 @@ pub struct Args {
     log: bool,
 }
 
-impl Args {
+impl DevArgs {
     #[must_use]
     pub const fn wants_log(&self) -> bool {
         self.log
     }
 }
 
-pub async fn run(args: Args) -> anyhow::Result<ExitCode> {
+pub async fn run(args: DevArgs) -> anyhow::Result<ExitCode> {
     let scratch = tempfile::Builder::new()
         .prefix("revolve-dev-")
         .tempdir()
@@ -57,20 +57,20 @@ pub async fn run(args: Args) -> anyhow::Result<ExitCode> {
     let is_persistent = args.data.is_some();
     let dir = args.data.clone().unwrap_or_else(|| scratch.path().join("cluster"));
 
-    let nodes = Nodes::start(&dir, args.nodes, args.port, args.log).await?;
+    let nodes = DevCluster::start(&dir, args.nodes, args.port, args.log).await?;
     let target = DemoTarget::start().await?;
-    let mut demo = Story::new(nodes, target, is_persistent);
+    let mut demo = DemoScript::new(nodes, target, is_persistent);
     let result = tokio::select! {
-        result = demo.tell(args.gate) => result,
+        result = demo.run(args.gate) => result,
         signal = tokio::signal::ctrl_c() => signal.context("cannot wait for Ctrl-C"),
-        () = terminated() => Ok(()),
+        () = wait_for_sigterm() => Ok(()),
     };
-    demo.end().await;
+    demo.stop().await;
     result.map(|()| ExitCode::SUCCESS)
 }
 
 /// Waits for SIGTERM. Handling it ensures that the temporary directory is removed.
-async fn terminated() {
+async fn wait_for_sigterm() {
     match signal(SignalKind::terminate()) {
         Ok(mut sigterm) => drop(sigterm.recv().await),
         Err(_) => std::future::pending().await,
@@ -78,6 +78,6 @@ async fn terminated() {
 }
 
 /// Writes a line to stdout, which is reserved for the demo's output.
-fn say(text: &str) -> anyhow::Result<()> {
-    Ok(output::write(&format!("{text}\n"))?)
+fn print_line(text: &str) -> anyhow::Result<()> {
+    Ok(output::write_stdout(&format!("{text}\n"))?)
 }

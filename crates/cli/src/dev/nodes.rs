@@ -11,66 +11,66 @@ use anyhow::{Context, bail};
 use client::{Client, Options};
 use secrecy::SecretString;
 use server::{
-    config::Config,
-    init::{ADMIN_TOKEN_FILE, Addresses, Plan, ROOT_KEY_FILE, init},
-    node::{Listeners, Server},
+    config::NodeConfig,
+    init::{ADMIN_TOKEN_FILE, InitPlan, NodeAddresses, ROOT_KEY_FILE, init},
+    node::{NodeListeners, Server},
 };
 use tokio::process::{Child, ChildStdin, Command};
 use tokio_util::sync::CancellationToken;
 
 /// How long the cluster may take to form.
-const FORMED_WITHIN: Duration = Duration::from_secs(30);
-const WEBHOOKS_HERE: &str = "\n[webhooks]\nallow = [\"127.0.0.0/8\", \"::1/128\"]\n";
-const ASK_EVERY: Duration = Duration::from_millis(25);
+const CLUSTER_FORM_TIMEOUT: Duration = Duration::from_secs(30);
+const LOOPBACK_WEBHOOKS_CONFIG: &str = "\n[webhooks]\nallow = [\"127.0.0.0/8\", \"::1/128\"]\n";
+const POLL_INTERVAL: Duration = Duration::from_millis(25);
 
-pub struct Nodes {
-    folder: PathBuf,
-    addresses: Vec<Addresses>,
+pub struct DevCluster {
+    dir: PathBuf,
+    addresses: Vec<NodeAddresses>,
     running: NodeHandle,
 }
 
 enum NodeHandle {
-    Here { server: Box<Server>, shutdown: CancellationToken },
-    Processes(Vec<Process>),
+    InProcess { server: Box<Server>, shutdown: CancellationToken },
+    Processes(Vec<NodeProcess>),
 }
 
-struct Process {
+struct NodeProcess {
     child: Child,
     /// The child exits when this pipe closes, so it cannot outlive this process, even after a crash.
-    _tether: Option<ChildStdin>,
+    _stdin: Option<ChildStdin>,
 }
 
-impl Nodes {
+impl DevCluster {
     /// Starts `count` nodes with their state under `dir`, which is initialized if it is new.
     pub async fn start(dir: &Path, count: u16, port: u16, log: bool) -> anyhow::Result<Self> {
-        let addresses = Addresses::loopback(count, port);
+        let addresses = NodeAddresses::loopback(count, port);
         if dir.join(ROOT_KEY_FILE).exists() {
-            let configured = (1..).take_while(|n| configuration(dir, *n).exists()).count();
+            let configured = (1..).take_while(|n| node_config_path(dir, *n).exists()).count();
             if configured != usize::from(count) {
                 bail!("`{}` holds a cluster of {configured} nodes; use --nodes {configured}", dir.display());
             }
         } else {
-            init(&Plan { folder: dir.to_owned(), nodes: addresses.clone() })
+            init(&InitPlan { folder: dir.to_owned(), nodes: addresses.clone() })
                 .with_context(|| format!("cannot set up `{}`", dir.display()))?;
         }
         let dir = fs::canonicalize(dir)?;
         for number in 1..=usize::from(count) {
-            allow_webhooks_here(&configuration(&dir, number))?;
+            allow_loopback_webhooks(&node_config_path(&dir, number))?;
         }
-        let configs: Vec<Config> = (1..=usize::from(count))
-            .map(|number| Config::load(&configuration(&dir, number)))
+        let configs: Vec<NodeConfig> = (1..=usize::from(count))
+            .map(|number| NodeConfig::load(&node_config_path(&dir, number)))
             .collect::<Result<_, _>>()?;
         let addresses = configs
             .iter()
-            .map(|config| Addresses { client: config.listen.client, peer: config.listen.peer })
+            .map(|config| NodeAddresses { client: config.listen.client, peer: config.listen.peer })
             .collect();
-        let running = match <[Config; 1]>::try_from(configs) {
-            Ok([config]) => here(config).await?,
+        let running = match <[NodeConfig; 1]>::try_from(configs) {
+            Ok([config]) => start_in_process(config).await?,
             Err(_) => NodeHandle::Processes(
-                (1..=count).map(|n| process(&dir, n, log)).collect::<anyhow::Result<_>>()?,
+                (1..=count).map(|n| spawn_node(&dir, n, log)).collect::<anyhow::Result<_>>()?,
             ),
         };
-        Ok(Self { folder: dir, addresses, running })
+        Ok(Self { dir: dir, addresses, running })
     }
 
     /// Returns the addresses of all nodes in the format of `REVOLVE_ADDR`.
@@ -82,12 +82,12 @@ impl Nodes {
         self.addresses.len()
     }
 
-    pub fn folder(&self) -> &Path {
-        &self.folder
+    pub fn dir(&self) -> &Path {
+        &self.dir
     }
 
     pub fn token_file(&self) -> PathBuf {
-        self.folder.join(ADMIN_TOKEN_FILE)
+        self.dir.join(ADMIN_TOKEN_FILE)
     }
 
     /// Returns the pid of node `id`, if it runs as a separate process and is alive.
@@ -97,25 +97,25 @@ impl Nodes {
         processes.get(index)?.child.id()
     }
 
-    pub fn token(&self) -> anyhow::Result<SecretString> {
+    pub fn admin_token(&self) -> anyhow::Result<SecretString> {
         let text = fs::read_to_string(self.token_file()).context("cannot read the admin token")?;
         Ok(text.trim().to_owned().into())
     }
 
-    pub fn admin(&self) -> anyhow::Result<Client> {
-        self.client(self.token()?)
+    pub fn admin_client(&self) -> anyhow::Result<Client> {
+        self.client(self.admin_token()?)
     }
 
     pub fn client(&self, token: SecretString) -> anyhow::Result<Client> {
-        Ok(Client::connect(self.options(token))?)
+        Ok(Client::connect(self.client_options(token))?)
     }
 
-    pub fn options(&self, token: SecretString) -> Options {
+    pub fn client_options(&self, token: SecretString) -> Options {
         Options::new(self.addresses.iter().map(|node| format!("http://{}", node.client))).token(token)
     }
 
     /// Waits until the cluster has a leader and accepts the admin token. Returns the leader's id.
-    pub async fn formed(&mut self, admin: &Client) -> anyhow::Result<u64> {
+    pub async fn wait_for_leader(&mut self, admin: &Client) -> anyhow::Result<u64> {
         let poll_leader = async {
             loop {
                 let response = admin.get_cluster(client::v1::GetClusterRequest {}).await;
@@ -124,25 +124,25 @@ impl Nodes {
                 {
                     return cluster.leader;
                 }
-                tokio::time::sleep(ASK_EVERY).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
         };
         tokio::select! {
             leader = poll_leader => Ok(leader),
-            () = tokio::time::sleep(FORMED_WITHIN) => bail!("no leader after {} s; run with --log to see why", FORMED_WITHIN.as_secs()),
-            error = self.running.ended() => Err(error),
+            () = tokio::time::sleep(CLUSTER_FORM_TIMEOUT) => bail!("no leader after {} s; run with --log to see why", CLUSTER_FORM_TIMEOUT.as_secs()),
+            error = self.running.wait_for_failure() => Err(error),
         }
     }
 
     pub async fn stop(self) {
         match self.running {
-            NodeHandle::Here { server, shutdown } => {
+            NodeHandle::InProcess { server, shutdown } => {
                 shutdown.cancel();
                 server.stop().await;
             }
             NodeHandle::Processes(processes) => {
                 for mut process in processes {
-                    drop(process._tether.take());
+                    drop(process._stdin.take());
                     if let Err(error) = process.child.wait().await {
                         tracing::warn!(%error, "failed to wait for a node process");
                     }
@@ -154,9 +154,9 @@ impl Nodes {
 
 impl NodeHandle {
     /// Waits until the in-process node fails or a node process exits. Used while the cluster is forming.
-    async fn ended(&mut self) -> anyhow::Error {
+    async fn wait_for_failure(&mut self) -> anyhow::Error {
         match self {
-            Self::Here { server, .. } => match server.ended().await {
+            Self::InProcess { server, .. } => match server.wait_for_shutdown().await {
                 Err(error) => error.into(),
                 Ok(()) => anyhow::anyhow!("the node was stopped"),
             },
@@ -171,31 +171,31 @@ impl NodeHandle {
 }
 
 /// Allows webhooks to loopback addresses, unless the configuration already has a `[webhooks]` section.
-fn allow_webhooks_here(config_path: &Path) -> anyhow::Result<()> {
+fn allow_loopback_webhooks(config_path: &Path) -> anyhow::Result<()> {
     let text = fs::read_to_string(config_path)?;
     if !text.contains("[webhooks]") {
-        fs::write(config_path, text + WEBHOOKS_HERE)?;
+        fs::write(config_path, text + LOOPBACK_WEBHOOKS_CONFIG)?;
     }
     Ok(())
 }
 
-fn configuration(dir: &Path, number: usize) -> PathBuf {
+fn node_config_path(dir: &Path, number: usize) -> PathBuf {
     dir.join(format!("node-{number}.toml"))
 }
 
-async fn here(config: Config) -> anyhow::Result<NodeHandle> {
-    let listeners = Listeners::bind(&config)
+async fn start_in_process(config: NodeConfig) -> anyhow::Result<NodeHandle> {
+    let listeners = NodeListeners::bind(&config)
         .await
         .context("cannot start: is another `revolve dev` running? choose another port with --port")?;
     let shutdown = CancellationToken::new();
     let server = Box::new(Server::start(config, listeners, shutdown.clone()).await?);
-    Ok(NodeHandle::Here { server, shutdown })
+    Ok(NodeHandle::InProcess { server, shutdown })
 }
 
-fn process(dir: &Path, number: u16, log: bool) -> anyhow::Result<Process> {
+fn spawn_node(dir: &Path, number: u16, log: bool) -> anyhow::Result<NodeProcess> {
     let binary = std::env::current_exe().context("failed to find the current executable")?;
     let mut command = Command::new(binary);
-    command.args(["server", "--until-stdin-closes", "--config"]).arg(configuration(dir, number.into()));
+    command.args(["server", "--until-stdin-closes", "--config"]).arg(node_config_path(dir, number.into()));
     command.stdin(Stdio::piped()).stdout(Stdio::null()).kill_on_drop(true);
     // Ctrl-C goes to the whole foreground group. A separate group lets this process stop the nodes in order.
     command.process_group(0);
@@ -205,5 +205,5 @@ fn process(dir: &Path, number: u16, log: bool) -> anyhow::Result<Process> {
     }
     let mut child = command.spawn().with_context(|| format!("cannot start node {number}"))?;
     let stdin = child.stdin.take();
-    Ok(Process { child, _tether: stdin })
+    Ok(NodeProcess { child, _stdin: stdin })
 }

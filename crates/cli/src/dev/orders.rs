@@ -9,24 +9,24 @@ use tokio::{
     time::timeout,
 };
 
-use super::target::Session;
+use super::target::DemoSession;
 
-const REQUEST_BYTES: u64 = 1 << 20;
-const ANSWER_WITHIN: Duration = Duration::from_secs(5);
+const MAX_REQUEST_BYTES: u64 = 1 << 20;
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub async fn serve(listener: TcpListener, target_port: u16) {
     while let Ok((stream, _)) = listener.accept().await {
         tokio::spawn(async move {
-            if !matches!(timeout(ANSWER_WITHIN, answer(stream, target_port)).await, Ok(Ok(()))) {
+            if !matches!(timeout(RESPONSE_TIMEOUT, handle_request(stream, target_port)).await, Ok(Ok(()))) {
                 tracing::debug!("the demo service failed to respond to a request");
             }
         });
     }
 }
 
-async fn answer(mut stream: TcpStream, target_port: u16) -> std::io::Result<()> {
+async fn handle_request(mut stream: TcpStream, target_port: u16) -> std::io::Result<()> {
     let (reader, mut writer) = stream.split();
-    let mut reader = BufReader::new(reader.take(REQUEST_BYTES));
+    let mut reader = BufReader::new(reader.take(MAX_REQUEST_BYTES));
     let (mut line, mut user, mut password) = (String::new(), String::new(), String::new());
     while reader.read_line(&mut line).await? > 2 {
         match line.trim_end().split_once(": ") {
@@ -37,7 +37,7 @@ async fn answer(mut stream: TcpStream, target_port: u16) -> std::io::Result<()> 
         line.clear();
     }
     // The response leaks the password on purpose, to show that the gate redacts it.
-    let (status, body) = match Session::open(target_port, &user, &password.as_str().into()).await {
+    let (status, body) = match DemoSession::open(target_port, &user, &password.as_str().into()).await {
         Ok(_) => {
             let hash = hex::encode(&Sha256::digest(&password)[..4]);
             ("200 OK", format!("logged in as {user} with {password} (hash {hash})\n"))

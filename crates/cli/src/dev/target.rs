@@ -1,7 +1,7 @@
 //! The demo target, and a client that logs in to it as an application would.
 
 use anyhow::{Context, bail};
-use provider_demo::Service;
+use provider_demo::DemoService;
 use provider_sdk::{Login, Password};
 use secrecy::{ExposeSecret, SecretString};
 use tokio::{
@@ -14,7 +14,7 @@ pub const ADMIN: &str = "admin";
 
 /// The demo target: a TCP service in this process that checks credentials and keeps sessions.
 pub struct DemoTarget {
-    service: Service,
+    service: DemoService,
     admin: Login,
 }
 
@@ -23,7 +23,7 @@ impl DemoTarget {
         let listener =
             TcpListener::bind("127.0.0.1:0").await.context("cannot open a port for the demo target")?;
         let admin = Login::new(ADMIN, Password::generate(&model::resource::target::SecretPolicy::default()));
-        let service = Service::start(listener, &admin).context("cannot start the demo target")?;
+        let service = DemoService::start(listener, &admin).context("cannot start the demo target")?;
         Ok(Self { service, admin })
     }
 
@@ -36,14 +36,14 @@ impl DemoTarget {
     }
 
     /// Restores a login from saved state.
-    pub fn honour(&self, username: &str, password: &SecretString) {
-        self.service.honour(&Login::new(username, password.clone()));
+    pub fn restore_login(&self, username: &str, password: &SecretString) {
+        self.service.add_password(&Login::new(username, password.clone()));
     }
 }
 
-pub struct Session(BufReader<TcpStream>);
+pub struct DemoSession(BufReader<TcpStream>);
 
-impl Session {
+impl DemoSession {
     /// Logs in. Fails if the target refuses the login.
     pub async fn open(port: u16, username: &str, password: &SecretString) -> anyhow::Result<Self> {
         let stream =
@@ -51,18 +51,18 @@ impl Session {
         let mut session = Self(BufReader::new(stream));
         let line = zeroize_line(format!("LOGIN {username} {}\n", password.expose_secret()));
         session.0.write_all(line.expose_secret().as_bytes()).await?;
-        match session.answer().await?.as_deref() {
+        match session.read_response().await?.as_deref() {
             Some("OK") => Ok(session),
             _ => bail!("the demo target refused the login of `{username}`"),
         }
     }
 
     /// Waits until the target closes the session.
-    pub async fn cut(mut self) {
-        while let Ok(Some(_)) = self.answer().await {}
+    pub async fn wait_until_closed(mut self) {
+        while let Ok(Some(_)) = self.read_response().await {}
     }
 
-    async fn answer(&mut self) -> std::io::Result<Option<String>> {
+    async fn read_response(&mut self) -> std::io::Result<Option<String>> {
         let mut line = String::new();
         let read = self.0.read_line(&mut line).await?;
         Ok((read > 0).then(|| line.trim_end().to_owned()))

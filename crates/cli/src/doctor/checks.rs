@@ -7,48 +7,48 @@ use std::collections::{BTreeMap, BTreeSet};
 use api::document::{Diagnosis, Severity, Status};
 use model::{caps, finding::Kind, time::Span};
 
-use super::Examination;
+use super::ClusterObservation;
 
 /// A follower this many entries behind cannot take over soon.
-const LAG_ENTRIES: u64 = 5_000;
+const MAX_LAG_ENTRIES: u64 = 5_000;
 /// A certificate is overdue for renewal when less than this, and less than a quarter of its lifetime, remains.
 /// The alert uses the same thresholds.
-const CERTIFICATE_LEFT: Span = Span::days(3);
+const MIN_CERTIFICATE_VALIDITY: Span = Span::days(3);
 /// How many items of a long list are shown.
-const SHOWN: usize = 5;
+const MAX_LISTED_ITEMS: usize = 5;
 
-type Check = fn(&Examination) -> Vec<Problem>;
+type CheckFn = fn(&ClusterObservation) -> Vec<CheckProblem>;
 
 /// All checks with their names. The names are stable.
-pub(super) const CHECKS: &[(&str, Check)] = &[
-    ("nodes", nodes),
-    ("leader", leader),
-    ("quorum", quorum),
-    ("learners", learners),
-    ("lag", lag),
-    ("readiness", readiness),
-    ("disk", disk),
-    ("clock", clock),
-    ("digest", digest),
-    ("versions", versions),
-    ("certificates", certificates),
-    ("root-key", root_key),
-    ("ending-access", own_certificate),
-    ("logins", restored::logins),
-    ("status", incomplete_status),
+pub(super) const CHECKS: &[(&str, CheckFn)] = &[
+    ("nodes", check_nodes),
+    ("leader", check_leader),
+    ("quorum", check_quorum),
+    ("learners", check_learners),
+    ("lag", check_lag),
+    ("readiness", check_readiness),
+    ("disk", check_disk),
+    ("clock", check_clock),
+    ("digest", check_digest),
+    ("versions", check_versions),
+    ("certificates", check_certificates),
+    ("root-key", check_root_key),
+    ("ending-access", check_own_certificate),
+    ("logins", restored::check_logins),
+    ("status", check_status_complete),
 ];
 
 /// A finding without the name of its check.
-pub(super) struct Problem {
+pub(super) struct CheckProblem {
     severity: Severity,
-    what: String,
-    why: &'static str,
+    message: String,
+    impact: &'static str,
     next: String,
 }
 
-impl Problem {
-    pub(super) fn of(self, check: &'static str) -> Diagnosis {
-        let Self { severity, what, why, next } = self;
+impl CheckProblem {
+    pub(super) fn into_diagnosis(self, check: &'static str) -> Diagnosis {
+        let Self { severity, message: what, impact: why, next } = self;
         Diagnosis {
             severity,
             check,
@@ -68,13 +68,13 @@ fn problem(
     what: impl Into<String>,
     why: &'static str,
     next: impl Into<String>,
-) -> Problem {
-    Problem { severity, what: what.into(), why, next: next.into() }
+) -> CheckProblem {
+    CheckProblem { severity, message: what.into(), impact: why, next: next.into() }
 }
 
-fn nodes(state: &Examination) -> Vec<Problem> {
+fn check_nodes(state: &ClusterObservation) -> Vec<CheckProblem> {
     let unreachable_nodes =
-        state.nodes.iter().filter_map(|node| Some((&node.address, node.answer.as_ref().err()?)));
+        state.nodes.iter().filter_map(|node| Some((&node.address, node.response.as_ref().err()?)));
     unreachable_nodes
         .map(|(address, error)| {
             problem(
@@ -87,10 +87,10 @@ fn nodes(state: &Examination) -> Vec<Problem> {
         .collect()
 }
 
-fn leader(state: &Examination) -> Vec<Problem> {
-    let leaders: BTreeSet<u64> = state.answers().map(|view| view.leader).collect();
+fn check_leader(state: &ClusterObservation) -> Vec<CheckProblem> {
+    let leaders: BTreeSet<u64> = state.responses().map(|view| view.leader).collect();
     let leader_count = leaders.iter().filter(|leader| **leader != 0).count();
-    match (state.answers().count(), leader_count) {
+    match (state.responses().count(), leader_count) {
         (0, _) => vec![problem(
             Severity::Critical,
             "no node answers",
@@ -108,7 +108,7 @@ fn leader(state: &Examination) -> Vec<Problem> {
             Severity::Warning,
             format!(
                 "the nodes do not agree on who leads: {}",
-                list(leaders.iter().map(|id| node_or_none(*id)))
+                join_truncated(leaders.iter().map(|id| node_name_or_none(*id)))
             ),
             "an election is under way, or a node is cut off from the others",
             "retry in a few seconds; if it persists, check the peer ports between the nodes",
@@ -116,11 +116,11 @@ fn leader(state: &Examination) -> Vec<Problem> {
     }
 }
 
-fn quorum(state: &Examination) -> Vec<Problem> {
+fn check_quorum(state: &ClusterObservation) -> Vec<CheckProblem> {
     let voters: Vec<_> = state.members().iter().filter(|member| member.voter).collect();
     let up = voters.iter().filter(|member| state.is_up(member)).count();
-    let down = voters.iter().filter(|member| !state.is_up(member)).map(|member| node(member.id));
-    let down = list(down);
+    let down = voters.iter().filter(|member| !state.is_up(member)).map(|member| node_name(member.id));
+    let down = join_truncated(down);
     if voters.is_empty() || up == voters.len() {
         return Vec::new();
     }
@@ -148,12 +148,12 @@ fn quorum(state: &Examination) -> Vec<Problem> {
     )]
 }
 
-fn learners(state: &Examination) -> Vec<Problem> {
+fn check_learners(state: &ClusterObservation) -> Vec<CheckProblem> {
     const WHY: &str = "it does not count for the quorum";
     let learners = state.members().iter().filter(|member| !member.voter);
     learners
         .map(|member| {
-            let name = node(member.id);
+            let name = node_name(member.id);
             if member.awaited {
                 let next = format!("start it, or run `revolve cluster remove {name}`");
                 return problem(
@@ -182,13 +182,13 @@ fn learners(state: &Examination) -> Vec<Problem> {
         .collect()
 }
 
-fn lag(state: &Examination) -> Vec<Problem> {
-    let lagging = state.members().iter().filter(|member| member.lag.is_some_and(|lag| lag > LAG_ENTRIES));
+fn check_lag(state: &ClusterObservation) -> Vec<CheckProblem> {
+    let lagging = state.members().iter().filter(|member| member.lag.is_some_and(|lag| lag > MAX_LAG_ENTRIES));
     lagging
         .map(|member| {
             problem(
                 Severity::Warning,
-                format!("{} lacks {} entries", node(member.id), member.lag.unwrap_or_default()),
+                format!("{} lacks {} entries", node_name(member.id), member.lag.unwrap_or_default()),
                 "it cannot become leader, and its data is stale",
                 "check again: if the lag grows, that node's disk or network is too slow",
             )
@@ -196,21 +196,22 @@ fn lag(state: &Examination) -> Vec<Problem> {
         .collect()
 }
 
-fn readiness(state: &Examination) -> Vec<Problem> {
-    let unready = state.answers().flat_map(|view| view.unready.iter().map(move |reason| (view.node, reason)));
+fn check_readiness(state: &ClusterObservation) -> Vec<CheckProblem> {
+    let unready =
+        state.responses().flat_map(|view| view.unready.iter().map(move |reason| (view.node, reason)));
     unready
         .map(|(id, reason)| {
             let next = if state.leader().is_some() {
                 format!(
                     "read its log; if it waits for an operator: `revolve cluster rejoin {} --reason …`",
-                    node(id)
+                    node_name(id)
                 )
             } else {
                 "leave it running, and restore the quorum first".to_owned()
             };
             problem(
                 Severity::Warning,
-                format!("{} is not ready: {reason}", node(id)),
+                format!("{} is not ready: {reason}", node_name(id)),
                 "load balancers should send it no calls, and it may not count for the quorum",
                 next,
             )
@@ -218,12 +219,12 @@ fn readiness(state: &Examination) -> Vec<Problem> {
         .collect()
 }
 
-fn disk(state: &Examination) -> Vec<Problem> {
-    let full = state.answers().filter(|view| view.disk_full);
+fn check_disk(state: &ClusterObservation) -> Vec<CheckProblem> {
+    let full = state.responses().filter(|view| view.disk_full);
     full.map(|view| {
         problem(
             Severity::Critical,
-            format!("the disk of {} is full", node(view.node)),
+            format!("the disk of {} is full", node_name(view.node)),
             "the node refuses writes and gives up leadership; if most disks are full, the cluster refuses everything",
             "free space on that disk: the node resumes automatically",
         )
@@ -231,15 +232,15 @@ fn disk(state: &Examination) -> Vec<Problem> {
     .collect()
 }
 
-fn clock(state: &Examination) -> Vec<Problem> {
-    let offsets = state.answers().filter_map(|view| Some((view.node, view.clock_off_ms?)));
+fn check_clock(state: &ClusterObservation) -> Vec<CheckProblem> {
+    let offsets = state.responses().filter_map(|view| Some((view.node, view.clock_off_ms?)));
     offsets.map(|(id, offset)| {
         let direction = if offset > 0 { "ahead" } else { "behind" };
         problem(
             Severity::Warning,
             format!(
                 "the wall clock of {} is {} {direction}, and is not followed",
-                node(id),
+                node_name(id),
                 Span(offset.unsigned_abs())
             ),
             "the node gives up leadership; if most clocks are wrong, schedules follow the last agreed time",
@@ -250,18 +251,19 @@ fn clock(state: &Examination) -> Vec<Problem> {
 }
 
 /// Compares digests, which is only possible at the same log entry. The nodes also do this continuously.
-fn digest(state: &Examination) -> Vec<Problem> {
+fn check_digest(state: &ClusterObservation) -> Vec<CheckProblem> {
     let mut by_entry: BTreeMap<u64, BTreeSet<&str>> = BTreeMap::new();
-    for view in state.answers() {
+    for view in state.responses() {
         by_entry.entry(view.applied).or_default().insert(&view.digest);
     }
     let differing = by_entry.into_iter().filter(|(_, digests)| digests.len() > 1);
     differing
         .map(|(entry, _)| {
-            let nodes = state.answers().filter(|view| view.applied == entry).map(|view| node(view.node));
+            let nodes =
+                state.responses().filter(|view| view.applied == entry).map(|view| node_name(view.node));
             problem(
                 Severity::Critical,
-                format!("the states of {} differ at entry {entry}", list(nodes)),
+                format!("the states of {} differ at entry {entry}", join_truncated(nodes)),
                 "a damaged state must not spread, so the minority stops and rebuilds from the other nodes",
                 "run `revolve debug bundle --out FILE` before any restart, and report the bug",
             )
@@ -269,7 +271,7 @@ fn digest(state: &Examination) -> Vec<Problem> {
         .collect()
 }
 
-fn versions(state: &Examination) -> Vec<Problem> {
+fn check_versions(state: &ClusterObservation) -> Vec<CheckProblem> {
     let versions: BTreeSet<&str> =
         state.members().iter().map(|member| member.version.as_str()).filter(|it| !it.is_empty()).collect();
     if versions.len() < 2 {
@@ -277,20 +279,21 @@ fn versions(state: &Examination) -> Vec<Problem> {
     }
     vec![problem(
         Severity::Warning,
-        format!("the nodes run different versions: {}", list(versions.iter())),
+        format!("the nodes run different versions: {}", join_truncated(versions.iter())),
         "new features are refused until every node supports them",
         "finish the upgrade, one node after the other",
     )]
 }
 
 /// Nodes renew their certificates automatically. An expiry of 0 means that the port has no certificate.
-fn certificates(state: &Examination) -> Vec<Problem> {
+fn check_certificates(state: &ClusterObservation) -> Vec<CheckProblem> {
     let Some(status) = &state.status else { return Vec::new() };
-    let expiries = state.answers().flat_map(|view| {
+    let expiries = state.responses().flat_map(|view| {
         let expiries =
             [("peer", view.peer_certificate_expires_ms), ("client", view.client_certificate_expires_ms)];
         let quarter = Some(view.certificate_lifetime_ms / 4).filter(|quarter| *quarter > 0);
-        let margin = quarter.map_or(CERTIFICATE_LEFT.0, |quarter| quarter.min(CERTIFICATE_LEFT.0));
+        let margin =
+            quarter.map_or(MIN_CERTIFICATE_VALIDITY.0, |quarter| quarter.min(MIN_CERTIFICATE_VALIDITY.0));
         expiries.map(|(port, expiry)| (view.node, port, expiry, status.now_ms.saturating_add(margin)))
     });
     let overdue = expiries.filter(|(_, _, expiry, threshold)| *expiry > 0 && expiry < threshold);
@@ -299,7 +302,7 @@ fn certificates(state: &Examination) -> Vec<Problem> {
             let remaining = Span(expiry.saturating_sub(status.now_ms));
             problem(
                 Severity::Warning,
-                format!("the certificate of the {port} port of {} ends in {remaining}", node(id)),
+                format!("the certificate of the {port} port of {} ends in {remaining}", node_name(id)),
                 "connections to that port fail once it expires",
                 "the node's log says why renewal fails; you must renew files under `[tls]` yourself",
             )
@@ -308,7 +311,7 @@ fn certificates(state: &Examination) -> Vec<Problem> {
 }
 
 /// While two root keys are live, every node must obtain the newer one.
-fn root_key(state: &Examination) -> Vec<Problem> {
+fn check_root_key(state: &ClusterObservation) -> Vec<CheckProblem> {
     let Some(keys) = &state.keys else { return Vec::new() };
     let live: Vec<_> = keys.root_keys.iter().filter(|key| key.state != "retired").collect();
     if live.len() < 2 {
@@ -317,8 +320,8 @@ fn root_key(state: &Examination) -> Vec<Problem> {
     let newer = live.into_iter().filter(|key| key.state == "held" || key.state == "active");
     newer
         .filter_map(|key| {
-            let lacking = keys.nodes.iter().filter(|id| !key.holders.contains(id)).map(|id| node(*id));
-            let lacking = list(lacking);
+            let lacking = keys.nodes.iter().filter(|id| !key.holders.contains(id)).map(|id| node_name(*id));
+            let lacking = join_truncated(lacking);
             (!lacking.is_empty()).then(|| {
                 problem(
                     Severity::Warning,
@@ -332,8 +335,9 @@ fn root_key(state: &Examination) -> Vec<Problem> {
 }
 
 /// The cluster does not track certificates that were created directly from the root key, such as the first admin's.
-fn own_certificate(state: &Examination) -> Vec<Problem> {
-    let remaining = state.own_certificate_left.filter(|remaining| *remaining <= caps::ACCESS_ENDS_SOON);
+fn check_own_certificate(state: &ClusterObservation) -> Vec<CheckProblem> {
+    let remaining =
+        state.own_certificate_remaining.filter(|remaining| *remaining <= caps::ACCESS_EXPIRY_WARNING);
     let expiring = |remaining| {
         problem(
             Severity::Warning,
@@ -345,7 +349,7 @@ fn own_certificate(state: &Examination) -> Vec<Problem> {
     remaining.map(expiring).into_iter().collect()
 }
 
-fn incomplete_status(state: &Examination) -> Vec<Problem> {
+fn check_status_complete(state: &ClusterObservation) -> Vec<CheckProblem> {
     if state.status.is_none() && state.leader().is_some() {
         let why = "rotations, revocations and the other findings were not checked";
         return vec![problem(
@@ -360,20 +364,20 @@ fn incomplete_status(state: &Examination) -> Vec<Problem> {
     older.map(|_| problem(Severity::Warning, "the status needs attention", why, "revolve status")).collect()
 }
 
-fn node(id: u64) -> String {
+fn node_name(id: u64) -> String {
     format!("node-{id}")
 }
 
-fn node_or_none(id: u64) -> String {
-    if id == 0 { "none".to_owned() } else { node(id) }
+fn node_name_or_none(id: u64) -> String {
+    if id == 0 { "none".to_owned() } else { node_name(id) }
 }
 
 /// Joins the first few items, followed by a count of the rest.
-fn list<T: ToString>(items: impl Iterator<Item = T>) -> String {
+fn join_truncated<T: ToString>(items: impl Iterator<Item = T>) -> String {
     let all: Vec<String> = items.map(|item| item.to_string()).collect();
-    let mut text = all.iter().take(SHOWN).cloned().collect::<Vec<_>>().join(", ");
-    if all.len() > SHOWN {
-        text.push_str(&format!(" and {} more", all.len() - SHOWN));
+    let mut text = all.iter().take(MAX_LISTED_ITEMS).cloned().collect::<Vec<_>>().join(", ");
+    if all.len() > MAX_LISTED_ITEMS {
+        text.push_str(&format!(" and {} more", all.len() - MAX_LISTED_ITEMS));
     }
     text
 }

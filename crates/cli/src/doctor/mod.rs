@@ -15,66 +15,68 @@ use model::{finding::Kind, time::Span};
 use crate::nodes::NodeQuery;
 
 #[derive(Debug, Default)]
-pub struct Examination {
+pub struct ClusterObservation {
     /// Every node that was queried.
-    pub nodes: Vec<Node>,
+    pub nodes: Vec<ObservedNode>,
     /// The cluster's status, from the first node that returned it.
     pub status: Option<GetStatusResponse>,
     /// The keys and the nodes that hold them, from the same node.
     pub keys: Option<GetKeyStatusResponse>,
-    pub own_certificate_left: Option<Span>,
+    pub own_certificate_remaining: Option<Span>,
 }
 
 #[derive(Debug)]
-pub struct Node {
+pub struct ObservedNode {
     pub address: String,
     /// The node's view of the cluster.
-    pub answer: Result<GetClusterResponse, client::Error>,
+    pub response: Result<GetClusterResponse, client::Error>,
 }
 
-impl From<NodeQuery> for Node {
+impl From<NodeQuery> for ObservedNode {
     fn from(query: NodeQuery) -> Self {
-        Self { address: query.address, answer: query.answer.map(|response| response.cluster) }
+        Self { address: query.address, response: query.response.map(|response| response.cluster) }
     }
 }
 
-impl Examination {
-    fn answers(&self) -> impl Iterator<Item = &GetClusterResponse> {
-        self.nodes.iter().filter_map(|node| node.answer.as_ref().ok())
+impl ClusterObservation {
+    fn responses(&self) -> impl Iterator<Item = &GetClusterResponse> {
+        self.nodes.iter().filter_map(|node| node.response.as_ref().ok())
     }
 
     /// Returns the leader, if all nodes that know one agree.
     fn leader(&self) -> Option<u64> {
-        let mut leaders = self.answers().map(|view| view.leader).filter(|leader| *leader != 0);
+        let mut leaders = self.responses().map(|view| view.leader).filter(|leader| *leader != 0);
         let first = leaders.next()?;
         leaders.all(|leader| leader == first).then_some(first)
     }
 
     /// Returns the members according to the leader, or else to any node that responded.
     fn members(&self) -> &[Member] {
-        let leader = self.answers().find(|view| view.leader == view.node);
-        leader.or_else(|| self.answers().next()).map_or(&[], |view| &view.members)
+        let leader = self.responses().find(|view| view.leader == view.node);
+        leader.or_else(|| self.responses().next()).map_or(&[], |view| &view.members)
     }
 
     /// Whether the member responded, or the leader can reach it.
     fn is_up(&self, member: &Member) -> bool {
-        let responded = self.answers().any(|view| view.node == member.id);
+        let responded = self.responses().any(|view| view.node == member.id);
         responded || (self.leader().is_some() && member.reachable)
     }
 }
 
 /// Runs all checks and sorts the worst first.
-pub fn examine(state: &Examination) -> Report {
+pub fn run_checks(state: &ClusterObservation) -> Report {
     let mut findings: Vec<Diagnosis> = checks::CHECKS
         .iter()
-        .flat_map(|(name, check)| check(state).into_iter().map(|it| it.of(name)))
+        .flat_map(|(name, check)| check(state).into_iter().map(|it| it.into_diagnosis(name)))
         .collect();
-    findings.extend(state.status.iter().flat_map(|status| &status.findings).map(|it| to_entry(&it.into())));
+    findings.extend(
+        state.status.iter().flat_map(|status| &status.findings).map(|it| finding_to_diagnosis(&it.into())),
+    );
     let names: BTreeSet<_> =
         checks::CHECKS.iter().map(|(name, _)| *name).chain(Kind::ALL.map(check_name)).collect();
     findings.sort_by_key(|finding| finding.severity);
     Report {
-        answered: state.answers().count(),
+        answered: state.responses().count(),
         asked: state.nodes.len(),
         leader: state.leader(),
         checks: names.into_iter().collect(),
@@ -83,7 +85,7 @@ pub fn examine(state: &Examination) -> Report {
 }
 
 /// Converts a cluster finding to a report entry.
-pub fn to_entry(finding: &Finding) -> Diagnosis {
+pub fn finding_to_diagnosis(finding: &Finding) -> Diagnosis {
     let kind = finding.kind.parse::<Kind>().ok();
     let is_grant_review = kind == Some(Kind::ReviewOverdue) && finding.object.starts_with("grant/");
     Diagnosis {

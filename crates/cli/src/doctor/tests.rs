@@ -8,11 +8,11 @@ use api::{
 
 use model::time::{Span, Time};
 
-use super::{Examination, Node, examine};
-use crate::output::{Format, Output, Screen as _};
+use super::{ClusterObservation, ObservedNode, run_checks};
+use crate::output::{Output, OutputFormat, TextView as _};
 
 fn screen(report: &Report) -> String {
-    report.screen(&Output::new(Format::Table, Time(0)))
+    report.render_text(&Output::new(OutputFormat::Table, Time(0)))
 }
 
 fn member(id: u64) -> Member {
@@ -31,23 +31,31 @@ fn answer(node: u64) -> GetClusterResponse {
     GetClusterResponse { node, leader: 1, applied: 9, digest: "aa".into(), members, ..Default::default() }
 }
 
-fn node(answer: GetClusterResponse) -> Node {
-    Node { address: format!("http://node-{}:7800", answer.node), answer: Ok(answer) }
+fn node(answer: GetClusterResponse) -> ObservedNode {
+    ObservedNode { address: format!("http://node-{}:7800", answer.node), response: Ok(answer) }
 }
 
-fn silent(id: u64) -> Node {
+fn silent(id: u64) -> ObservedNode {
     let tried = vec![(format!("node-{id}"), "connection refused".to_owned())];
-    Node { address: format!("http://node-{id}:7800"), answer: Err(client::Error::Unreachable { tried }) }
+    ObservedNode {
+        address: format!("http://node-{id}:7800"),
+        response: Err(client::Error::Unreachable { tried }),
+    }
 }
 
-fn healthy() -> Examination {
+fn healthy() -> ClusterObservation {
     let nodes = (1..=3).map(|id| node(answer(id))).collect();
-    Examination { nodes, status: Some(GetStatusResponse::default()), keys: None, own_certificate_left: None }
+    ClusterObservation {
+        nodes,
+        status: Some(GetStatusResponse::default()),
+        keys: None,
+        own_certificate_remaining: None,
+    }
 }
 
 /// Returns the check name and severity of each finding.
-fn found(state: &Examination) -> Vec<(&'static str, Severity)> {
-    let report = examine(state);
+fn found(state: &ClusterObservation) -> Vec<(&'static str, Severity)> {
+    let report = run_checks(state);
     assert!(
         report.findings.iter().all(|it| !it.why.is_empty() && !it.next.is_empty() && !it.what.is_empty())
     );
@@ -57,23 +65,23 @@ fn found(state: &Examination) -> Vec<(&'static str, Severity)> {
 /// Returns the findings for a healthy cluster after changing the first node's response.
 fn with(change: impl FnOnce(&mut GetClusterResponse)) -> Vec<(&'static str, Severity)> {
     let mut state = healthy();
-    change(state.nodes[0].answer.as_mut().unwrap());
+    change(state.nodes[0].response.as_mut().unwrap());
     found(&state)
 }
 
 fn with_status(status: GetStatusResponse) -> Vec<(&'static str, Severity)> {
-    found(&Examination { status: Some(status), ..healthy() })
+    found(&ClusterObservation { status: Some(status), ..healthy() })
 }
 
 #[test]
 fn reports_expiring_own_certificate() {
-    let state = Examination { own_certificate_left: Some(Span::days(3)), ..healthy() };
+    let state = ClusterObservation { own_certificate_remaining: Some(Span::days(3)), ..healthy() };
     assert_eq!(found(&state), [("ending-access", Severity::Warning)]);
 }
 
 #[test]
 fn a_healthy_cluster_has_no_findings() {
-    let report = examine(&healthy());
+    let report = run_checks(&healthy());
     assert!(!report.needs_attention(), "{}", screen(&report));
     assert!(screen(&report).ends_with("\nnothing is wrong\n"));
     assert_eq!((report.answered, report.asked, report.leader), (3, 3, Some(1)));
@@ -105,17 +113,18 @@ fn last_remaining_node_reports_no_leader_and_the_missing_voters() {
     let mut last = answer(2);
     last.leader = 0;
     last.unready = vec!["no leader is known".into()];
-    let state = Examination { nodes: vec![silent(1), node(last), silent(3)], ..Examination::default() };
+    let state =
+        ClusterObservation { nodes: vec![silent(1), node(last), silent(3)], ..ClusterObservation::default() };
     let names: Vec<_> = found(&state).into_iter().map(|(check, _)| check).collect();
     assert_eq!(names, ["leader", "quorum", "nodes", "nodes", "readiness"]);
-    let screen = screen(&examine(&state));
+    let screen = screen(&run_checks(&state));
     assert!(screen.contains("1 of 3 voters are up, and 2 are needed; away: node-1, node-3"), "{screen}");
     assert!(!screen.contains("cluster rejoin"), "that is for a node that lost its data: {screen}");
     assert!(screen.contains("`http://node-3:7800` does not answer: "), "{screen}");
     assert!(screen.contains("connection refused"), "{screen}");
     assert!(screen.contains("do not remove or wipe any node") && !screen.contains("replace"), "{screen}");
 
-    let all_down = Examination { nodes: vec![silent(1)], ..Examination::default() };
+    let all_down = ClusterObservation { nodes: vec![silent(1)], ..ClusterObservation::default() };
     assert_eq!(found(&all_down)[0], ("leader", Severity::Critical));
 }
 
@@ -123,7 +132,7 @@ fn last_remaining_node_reports_no_leader_and_the_missing_voters() {
 fn quorum_is_critical_when_one_more_failure_would_stop_the_cluster() {
     let mut state = healthy();
     state.nodes[2] = silent(3);
-    for node in state.nodes.iter_mut().filter_map(|node| node.answer.as_mut().ok()) {
+    for node in state.nodes.iter_mut().filter_map(|node| node.response.as_mut().ok()) {
         node.members[2].reachable = false;
     }
     assert_eq!(found(&state), [("quorum", Severity::Critical), ("nodes", Severity::Warning)]);
@@ -141,9 +150,9 @@ fn findings_keep_their_check_names_and_are_grouped_by_cause() {
     };
     let status =
         GetStatusResponse { findings: vec![finding; 7], has_all_findings: true, ..Default::default() };
-    let state = Examination { status: Some(status), ..healthy() };
+    let state = ClusterObservation { status: Some(status), ..healthy() };
     assert_eq!(found(&state), [("quarantined-rotations", Severity::Critical); 7]);
-    let text = screen(&examine(&state));
+    let text = screen(&run_checks(&state));
     assert!(text.contains("7 rotations have stopped") && text.contains("and 2 more"), "{text}");
     let older = GetStatusResponse { quarantined: vec![Rotation::default()], ..Default::default() };
     assert_eq!(with_status(older), [("status", Severity::Warning)]);
@@ -159,7 +168,7 @@ fn reports_nodes_without_the_new_root_key() {
     };
     let with_keys = |root_keys| {
         let keys = GetKeyStatusResponse { root_keys, nodes: vec![1, 2, 3], ..Default::default() };
-        found(&Examination { keys: Some(keys), ..healthy() })
+        found(&ClusterObservation { keys: Some(keys), ..healthy() })
     };
     let lacking = [("root-key", Severity::Warning)];
     let all = [1, 2, 3];
@@ -176,7 +185,7 @@ fn a_certificate_that_was_not_renewed_is_found() {
     let ends_of = |lifetime, peer, client| {
         let mut state = healthy();
         state.status.as_mut().unwrap().now_ms = 100 * DAY_MS;
-        let first = state.nodes[0].answer.as_mut().unwrap();
+        let first = state.nodes[0].response.as_mut().unwrap();
         (first.peer_certificate_expires_ms, first.client_certificate_expires_ms) = (peer, client);
         first.certificate_lifetime_ms = lifetime;
         found(&state)
@@ -211,8 +220,8 @@ fn reports_unexpected_probe_results_after_a_restore() {
 fn a_learner_that_never_connected_or_is_down_needs_attention() {
     let report = |learner: Member| {
         let mut state = healthy();
-        state.nodes[0].answer.as_mut().unwrap().members.push(learner);
-        let report = examine(&state);
+        state.nodes[0].response.as_mut().unwrap().members.push(learner);
+        let report = run_checks(&state);
         assert!(report.needs_attention());
         screen(&report)
     };
@@ -223,5 +232,5 @@ fn a_learner_that_never_connected_or_is_down_needs_attention() {
 
 #[test]
 fn a_status_that_could_not_be_read_is_not_called_healthy() {
-    assert_eq!(found(&Examination { status: None, ..healthy() }), [("status", Severity::Warning)]);
+    assert_eq!(found(&ClusterObservation { status: None, ..healthy() }), [("status", Severity::Warning)]);
 }

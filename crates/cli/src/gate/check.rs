@@ -5,19 +5,19 @@ use std::collections::{BTreeMap, BTreeSet};
 use api::v1;
 use client::Client;
 use gate::{
-    config::{Callers, Config, Limits, Listener, LoginSource, Protocol},
+    config::{CallerAuth, GateConfig, ListenerConfig, LoginSource, ProtocolSettings, TaskLimits},
     postgres::LoginVerifier,
-    session::{FixedPasswords, Login, UNTRACKED_PASSWORDS},
+    session::{FixedPasswords, UNTRACKED_PASSWORDS_WARNING, UpstreamLogin},
 };
 use serde_json::json;
 
 use crate::{
     app::App,
-    exit::{CommandError, Exit, Outcome},
+    exit::{CommandError, CommandResult, ExitKind},
 };
 
-pub async fn run(app: &App, config: &Config, offline: bool) -> Outcome {
-    gate::config::find_programs(&config.listeners)
+pub async fn run(app: &App, config: &GateConfig, offline: bool) -> CommandResult {
+    gate::config::check_executables(&config.listeners)
         .map_err(|error| CommandError::usage(error.to_string(), ""))?;
     let client = app.client()?;
     let listeners = || config.listeners.iter().map(|(listener, _)| listener);
@@ -29,7 +29,7 @@ pub async fn run(app: &App, config: &Config, offline: bool) -> Outcome {
     let (mut text, mut rows) = (String::new(), Vec::new());
     for (listener, protocol) in &config.listeners {
         let (name, protocol, login, callers) =
-            (&listener.name, protocol.name(), login(listener), callers(listener));
+            (&listener.name, protocol.name(), describe_login(listener), describe_callers(listener));
         let endpoint =
             listener.listen.map_or_else(|| "standard input".to_owned(), |address| address.to_string());
         text.push_str(&format!("{name}: {protocol} on {endpoint}, for {callers}, with {login}\n"));
@@ -40,7 +40,7 @@ pub async fn run(app: &App, config: &Config, offline: bool) -> Outcome {
             Some(databases) => text.push_str(&format!("  login: works at {}\n", databases.join(", "))),
             None => {}
         }
-        let Limits { rows: row_limit, bytes, requests_per_minute } = listener.limits;
+        let TaskLimits { rows: row_limit, bytes, requests_per_minute } = listener.limits;
         rows.push(json!({
             "name": name, "protocol": protocol, "listen": listener.listen, "callers": callers, "login": login,
             "limits": {"rows": row_limit, "bytes": bytes, "requestsPerMinute": requests_per_minute},
@@ -51,30 +51,31 @@ pub async fn run(app: &App, config: &Config, offline: bool) -> Outcome {
         Some(name) => format!("The gate is authenticated as consumer `{name}`.\n"),
         None => "The cluster was not asked.\n".to_owned(),
     });
-    if consumer.is_some() && listeners().any(|it| matches!(it.callers, Callers::Proven { .. })) {
+    if consumer.is_some() && listeners().any(|it| matches!(it.callers, CallerAuth::Identities { .. })) {
         text.push_str(
             "Not checked: `lease` and `identities` of the listeners. A mistake shows when a caller comes.\n",
         );
     }
-    app.output.text(&json!({ "consumer": consumer, "listeners": rows }), &text)?;
-    Ok(Exit::Done)
+    app.output.print_text(&json!({ "consumer": consumer, "listeners": rows }), &text)?;
+    Ok(ExitKind::Done)
 }
 
 /// Checks that the gate may read its credentials and that no fixed password is revoked. Returns the name of its consumer.
-async fn check_with_cluster(app: &App, client: &Client, config: &Config) -> Result<String, CommandError> {
+async fn check_with_cluster(app: &App, client: &Client, config: &GateConfig) -> Result<String, CommandError> {
     let (mut credentials, passwords) = (Vec::new(), FixedPasswords::default());
     for (listener, _) in &config.listeners {
         credentials.extend(listener.credential().map(str::to_owned));
         passwords.register(listener);
     }
-    let report = v1::FixedPasswordReport { passwords: passwords.report(), complete: false, dry_run: true };
+    let report =
+        v1::FixedPasswordReport { passwords: passwords.fingerprints(), complete: false, dry_run: true };
     let has_passwords = !report.passwords.is_empty();
     let request = v1::ReviewRequest {
         credentials: credentials.clone(),
         fixed_passwords: Some(report),
         ..Default::default()
     };
-    let review = client.review(request).await.map_err(super::of_cluster)?;
+    let review = client.review(request).await.map_err(super::explain_cluster_error)?;
     if let Some(name) = credentials.iter().find(|name| review.credentials.iter().all(|it| it.name != **name))
     {
         return Err(CommandError::refused(
@@ -92,7 +93,7 @@ async fn check_with_cluster(app: &App, client: &Client, config: &Config) -> Resu
         ));
     }
     if has_passwords && !review.tracks_passwords {
-        app.output.note(&format!("warning: {UNTRACKED_PASSWORDS}"));
+        app.output.print_note(&format!("warning: {UNTRACKED_PASSWORDS_WARNING}"));
     }
     Ok(review.gate)
 }
@@ -101,12 +102,12 @@ async fn check_with_cluster(app: &App, client: &Client, config: &Config) -> Resu
 /// active version.
 async fn verify_logins(
     client: &Client,
-    config: &Config,
+    config: &GateConfig,
 ) -> Result<BTreeMap<String, Vec<String>>, CommandError> {
     let verifier = LoginVerifier::load(config).map_err(|error| CommandError::usage(error.to_string(), ""))?;
     let (mut databases, mut credentials) = (BTreeMap::new(), BTreeSet::new());
     for (listener, protocol) in &config.listeners {
-        if let (Protocol::Postgres(_), Some(credential)) = (protocol, listener.credential()) {
+        if let (ProtocolSettings::Postgres(_), Some(credential)) = (protocol, listener.credential()) {
             databases.insert(listener.name.clone(), Vec::new());
             credentials.insert(credential);
         }
@@ -117,7 +118,7 @@ async fn verify_logins(
             outcome => outcome?,
         };
         let version = secret.version;
-        let verified = verifier.verify(name, &Login::for_verification(secret)).await.map_err(|failure| {
+        let verified = verifier.verify(name, &UpstreamLogin::for_verification(secret)).await.map_err(|failure| {
             CommandError::refused(
                 format!("version {version} of `{name}` does not work from this host: {failure}"),
                 "check the server's address, its `pg_hba.conf` and the user's privileges; see `revolve help gate`",
@@ -128,8 +129,8 @@ async fn verify_logins(
     Ok(databases)
 }
 
-fn describe_limits(limits: Limits) -> String {
-    let Limits { rows, bytes, requests_per_minute } = limits;
+fn describe_limits(limits: TaskLimits) -> String {
+    let TaskLimits { rows, bytes, requests_per_minute } = limits;
     let amount = |limit: Option<u64>| limit.map_or_else(|| "unlimited".to_owned(), |limit| limit.to_string());
     format!(
         "{} rows, {} bytes, {} requests per minute",
@@ -139,7 +140,7 @@ fn describe_limits(limits: Limits) -> String {
     )
 }
 
-fn login(listener: &Listener) -> String {
+fn describe_login(listener: &ListenerConfig) -> String {
     match &listener.login {
         LoginSource::None => "no login".to_owned(),
         LoginSource::Credential(name) => format!("credential {name}"),
@@ -147,12 +148,12 @@ fn login(listener: &Listener) -> String {
     }
 }
 
-fn callers(listener: &Listener) -> String {
+fn describe_callers(listener: &ListenerConfig) -> String {
     match &listener.callers {
-        Callers::Password { .. } => "a fixed password".to_owned(),
-        Callers::Proven { identities } if identities.is_empty() => {
+        CallerAuth::Password { .. } => "a fixed password".to_owned(),
+        CallerAuth::Identities { identities } if identities.is_empty() => {
             "the identities of the template".to_owned()
         }
-        Callers::Proven { identities } => identities.join(", "),
+        CallerAuth::Identities { identities } => identities.join(", "),
     }
 }

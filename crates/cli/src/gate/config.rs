@@ -8,7 +8,7 @@ use std::{
 use agent::host_name;
 use anyhow::ensure;
 use api::document::Span;
-use gate::config::{BoxError, Config, Drain, KEEP, WrittenListener, parse_address};
+use gate::config::{BoxError, DEFAULT_RECORD_RETENTION, DrainConfig, GateConfig, RawListener, parse_address};
 use model::caps::INSTANCE_BYTES;
 use serde::Deserialize;
 use serde_json::Value;
@@ -16,46 +16,46 @@ use server::text;
 
 use crate::{
     exit::CommandError,
-    resource::document::{Words, parse_one},
-    settings::{self, Cluster, Flags},
+    resource::document::{ErrorHints, parse_one},
+    settings::{self, ConnectionConfig, GlobalFlags},
 };
 
-pub const PAGE: &str = "see `revolve help gate`";
+pub const MANUAL_HINT: &str = "see `revolve help gate`";
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
-struct ConfigFile {
+struct RawGateConfig {
     #[serde(default)]
-    cluster: Cluster,
+    cluster: ConnectionConfig,
     instance: Option<String>,
     state: PathBuf,
     keep: Option<Span>,
-    monitoring: Option<Monitoring>,
+    monitoring: Option<RawMonitoringConfig>,
     drain_min: Option<Span>,
     drain_max: Option<Span>,
-    listeners: Vec<WrittenListener>,
+    listeners: Vec<RawListener>,
 }
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Monitoring {
+struct RawMonitoringConfig {
     listen: String,
 }
 
 /// Reads the file and fills in the connection settings that `flags` lack. Paths are relative to the file.
-pub fn load(path: &Path, flags: &mut Flags) -> Result<Config, CommandError> {
+pub fn load(path: &Path, flags: &mut GlobalFlags) -> Result<GateConfig, CommandError> {
     let file_name = path.display().to_string();
     let unreadable = |error| CommandError::usage(format!("failed to read `{file_name}`: {error}"), "");
     let text = text::read(path).map_err(unreadable)?;
-    let hints = Words { page: PAGE, variant: "word" };
-    let ConfigFile { cluster, instance, state, keep, monitoring, drain_min, drain_max, listeners } =
+    let hints = ErrorHints { manual_hint: MANUAL_HINT, variant_noun: "word" };
+    let RawGateConfig { cluster, instance, state, keep, monitoring, drain_min, drain_max, listeners } =
         parse_one(&text, &file_name, &hints)?;
     // Make the path absolute, because MCP servers may be started in another working directory.
     let path = std::path::absolute(path).map_err(unreadable)?;
     let dir = path.parent().unwrap_or(Path::new("/"));
-    cluster.fill(flags, dir);
-    let invalid = |problem: String| CommandError::usage(format!("{file_name}: {problem}"), PAGE);
-    if let Some(field) = find_empty(&parse_one(&text, &file_name, &hints)?, "") {
+    cluster.apply_defaults(flags, dir);
+    let invalid = |problem: String| CommandError::usage(format!("{file_name}: {problem}"), MANUAL_HINT);
+    if let Some(field) = find_empty_field(&parse_one(&text, &file_name, &hints)?, "") {
         return Err(invalid(format!("`{field}` has no value; set one, or omit the field")));
     }
     let instance = instance.map_or_else(host_name, Ok)?;
@@ -64,23 +64,30 @@ pub fn load(path: &Path, flags: &mut Flags) -> Result<Config, CommandError> {
             "`instance` must be 1 to {INSTANCE_BYTES} ASCII characters, without spaces"
         )));
     }
-    let keep = keep.map_or(KEEP, |span| Duration::from_millis(span.0));
+    let keep = keep.map_or(DEFAULT_RECORD_RETENTION, |span| Duration::from_millis(span.0));
     if keep.is_zero() {
         return Err(invalid("`keep` must not be zero; omit it, or set a duration such as `30d`".to_owned()));
     }
-    let listeners = WrittenListener::check_all(listeners, dir, &read_secret)
-        .map_err(|error| invalid(error.to_string()))?;
+    let listeners =
+        RawListener::check_all(listeners, dir, &read_secret).map_err(|error| invalid(error.to_string()))?;
     let monitoring = monitoring
         .map(|it| parse_address("monitoring.listen", &it.listen))
         .transpose()
         .map_err(|error| invalid(error.to_string()))?;
-    let drain = drain(drain_min, drain_max).map_err(|error| invalid(error.to_string()))?;
-    Ok(Config { instance, state: dir.join(state), keep, monitoring, drain, listeners })
+    let drain = validate_drain(drain_min, drain_max).map_err(|error| invalid(error.to_string()))?;
+    Ok(GateConfig {
+        instance,
+        state_dir: dir.join(state),
+        record_retention: keep,
+        monitoring,
+        drain,
+        listeners,
+    })
 }
 
 /// Returns the path of the first field without a value, such as a template produces for an unset variable. Such a
 /// field would be treated as omitted, which could lift a limit or turn off TLS.
-fn find_empty(value: &Value, path: &str) -> Option<String> {
+fn find_empty_field(value: &Value, path: &str) -> Option<String> {
     // An MCP server may have empty arguments, variables and headers, and not every protocol has a user name.
     let may_be_empty_text =
         [".command[", ".env.", ".headers.", ".password.username"].iter().any(|it| path.contains(it));
@@ -94,35 +101,35 @@ fn find_empty(value: &Value, path: &str) -> Option<String> {
             let name = item["name"]
                 .as_str()
                 .map_or_else(|| index.to_string(), |name| name.escape_debug().to_string());
-            find_empty(item, &format!("{path}[{name}]"))
+            find_empty_field(item, &format!("{path}[{name}]"))
         }),
         Value::Object(fields) => fields.iter().find_map(|(name, field)| {
-            find_empty(field, format!("{path}.{}", name.escape_debug()).trim_start_matches('.'))
+            find_empty_field(field, format!("{path}.{}", name.escape_debug()).trim_start_matches('.'))
         }),
         Value::Bool(_) | Value::Number(_) => None,
     }
 }
 
-fn drain(min: Option<Span>, max: Option<Span>) -> anyhow::Result<Drain> {
-    let (default, duration) = (Drain::default(), |span: Span| Duration::from_millis(span.0));
+fn validate_drain(min: Option<Span>, max: Option<Span>) -> anyhow::Result<DrainConfig> {
+    let (default, duration) = (DrainConfig::default(), |span: Span| Duration::from_millis(span.0));
     let min = min.map_or(default.min, duration);
     let max = max.map_or(default.max.max(min), duration);
     ensure!(min <= max, "`drainMin` is longer than `drainMax`");
-    Ok(Drain { min, max })
+    Ok(DrainConfig { min, max })
 }
 
 fn read_secret(path: &Path) -> Result<secrecy::SecretString, BoxError> {
-    settings::read_secret(path).map_err(|error| in_one_line(error).into())
+    settings::read_secret(path).map_err(|error| format_with_hint(error).into())
 }
 
 /// Formats the error and its next step as one line.
-pub fn in_one_line(error: CommandError) -> String {
+pub fn format_with_hint(error: CommandError) -> String {
     match error {
-        CommandError::Said { message, next, .. } if !next.is_empty() => format!("{message}; {next}"),
-        other @ (CommandError::Said { .. }
+        CommandError::Local { message, next, .. } if !next.is_empty() => format!("{message}; {next}"),
+        other @ (CommandError::Local { .. }
         | CommandError::Client(_)
         | CommandError::Output(_)
-        | CommandError::Other(_)) => other.chain(),
+        | CommandError::Other(_)) => other.display_chain(),
     }
 }
 
@@ -130,7 +137,7 @@ pub fn in_one_line(error: CommandError) -> String {
 mod tests {
     use std::{fs, os::unix::fs::PermissionsExt as _};
 
-    use gate::config::{Callers, Limits, LoginSource};
+    use gate::config::{CallerAuth, LoginSource, TaskLimits};
     use secrecy::ExposeSecret as _;
 
     use super::*;
@@ -151,7 +158,7 @@ listeners:
     postgres: {judge: true}
 ";
 
-    fn load_bytes(bytes: impl AsRef<[u8]>) -> Result<Config, CommandError> {
+    fn load_bytes(bytes: impl AsRef<[u8]>) -> Result<GateConfig, CommandError> {
         let dir = tempfile::tempdir().unwrap();
         let write = |name: &str, bytes: &[u8], mode| {
             fs::write(dir.path().join(name), bytes).unwrap();
@@ -165,7 +172,7 @@ listeners:
         write("old.password", "\u{feff}in the code\r\n".as_bytes(), 0o600);
         write("open.password", b"in the code", 0o644);
         write("gate.yaml", bytes.as_ref(), 0o644);
-        load(&dir.path().join("gate.yaml"), &mut Flags::default())
+        load(&dir.path().join("gate.yaml"), &mut GlobalFlags::default())
     }
 
     #[test]
@@ -175,7 +182,7 @@ listeners:
         for bytes in [TEXT.as_bytes(), windows.as_bytes(), &utf16] {
             let config = load_bytes(bytes).unwrap();
             let [(orders, _), (agents, _)] = config.listeners.as_slice() else { panic!("{config:?}") };
-            let Callers::Password { password, .. } = &orders.callers else { panic!("{orders:?}") };
+            let CallerAuth::Password { password, .. } = &orders.callers else { panic!("{orders:?}") };
             assert_eq!(password.expose_secret(), "in the code");
             assert!(!format!("{config:?}").contains("in the code"));
             assert_eq!((orders.max_stale, agents.max_stale), (None, Some(Duration::from_secs(300))));
@@ -185,7 +192,7 @@ listeners:
             );
             assert_eq!(
                 agents.limits,
-                Limits { rows: Some(100), bytes: Some(10 << 20), requests_per_minute: None }
+                TaskLimits { rows: Some(100), bytes: Some(10 << 20), requests_per_minute: None }
             );
         }
     }
@@ -197,11 +204,11 @@ listeners:
             "{}drainMax: 0s\n",
             TEXT.replace("postgres: {judge: true}", mcp).replace("rows: 100, ", "")
         );
-        assert_eq!(load_bytes(text).unwrap().drain, Drain { min: Duration::ZERO, max: Duration::ZERO });
+        assert_eq!(load_bytes(text).unwrap().drain, DrainConfig { min: Duration::ZERO, max: Duration::ZERO });
         let minute = Duration::from_secs(60);
         assert_eq!(
             load_bytes(format!("{TEXT}drainMin: 1m\n")).unwrap().drain,
-            Drain { min: minute, max: minute }
+            DrainConfig { min: minute, max: minute }
         );
     }
 
@@ -221,7 +228,7 @@ listeners:
         });
         assert_eq!(listeners.collect::<Vec<_>>(), [1, 3]);
         let text = blocks().find_map(|block| Some(block.split_once("policy: |")?.1)).unwrap();
-        assert!(policy::Policies::read_declared([("guide", text)]).unwrap().governs(policy::Action::Call));
+        assert!(policy::PolicyEngine::parse_strict([("guide", text)]).unwrap().governs(policy::Action::Call));
     }
 
     #[test]
@@ -281,7 +288,7 @@ listeners:
             ("judge: true", "upstream: 'localhost:5433'", "itself"),
         ] {
             assert!(TEXT.contains(from), "{from}");
-            let message = in_one_line(load_bytes(TEXT.replace(from, to)).unwrap_err());
+            let message = format_with_hint(load_bytes(TEXT.replace(from, to)).unwrap_err());
             assert!(message.contains("gate.yaml") && message.contains(expected), "{to}: {message}");
         }
     }

@@ -9,35 +9,35 @@ use std::{
     sync::Arc,
 };
 
-use agent::keep_access;
+use agent::maintain_cluster_access;
 use anyhow::Context as _;
 use clap::Subcommand;
 use futures::{FutureExt as _, future::Fuse};
 use gate::{
-    Cause, Gate, GateError,
-    config::{BoxError, Callers, Config},
-    session::Proof,
+    Gate, GateError, RefusalCause,
+    config::{BoxError, CallerAuth, GateConfig},
+    session::CallerProof,
 };
 use model::refusal::Code;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 
-use self::config::{PAGE, in_one_line};
+use self::config::{MANUAL_HINT, format_with_hint};
 use crate::{
     app::{self, App},
-    exit::{CommandError, Exit, Outcome},
+    exit::{CommandError, CommandResult, ExitKind},
     output::Output,
-    settings::{Flags, Settings},
+    settings::{GlobalFlags, Settings},
     systemd,
 };
 
 /// Let applications and agents use a login that they never see; see `revolve help gate` for the configuration
 #[derive(Debug, clap::Args)]
 #[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
-pub struct Args {
+pub struct GateArgs {
     #[command(subcommand)]
-    verb: Option<Verb>,
+    verb: Option<GateCommand>,
     /// The gate's configuration file
     #[arg(long, value_name = "FILE", required = true)]
     config: Option<PathBuf>,
@@ -53,7 +53,7 @@ pub struct Args {
 }
 
 #[derive(Debug, Subcommand)]
-enum Verb {
+enum GateCommand {
     /// Check the configuration, that the cluster accepts the gate, and that its logins work at the callers' databases
     Check {
         /// The gate's configuration file
@@ -65,34 +65,37 @@ enum Verb {
     },
 }
 
-impl Args {
+impl GateArgs {
     #[must_use]
     pub const fn wants_log(&self) -> bool {
         self.verb.is_none()
     }
 }
 
-pub async fn run(flags: &Flags, args: Args) -> Outcome {
-    if let Some(Verb::Check { config, offline }) = &args.verb {
-        let (config, app) = read(flags, config)?;
+pub async fn run(flags: &GlobalFlags, args: GateArgs) -> CommandResult {
+    if let Some(GateCommand::Check { config, offline }) = &args.verb {
+        let (config, app) = load_config_and_app(flags, config)?;
         return check::run(&app, &config, *offline).await;
     }
     prepare_process()?;
-    let (config, app) = read(flags, &args.config.unwrap_or_default())?;
+    let (config, app) = load_config_and_app(flags, &args.config.unwrap_or_default())?;
     // Create a client early, so that a bad token file keeps its own exit code.
     app.client()?;
-    let (app, state, stop) = (Arc::new(app), config.state.clone(), CancellationToken::new());
+    let (app, state, stop) = (Arc::new(app), config.state_dir.clone(), CancellationToken::new());
     let options = {
         let app = Arc::clone(&app);
-        move || app.options(&app.settings.addresses).map_err(|error| BoxError::from(in_one_line(error)))
+        move || {
+            app.client_options(&app.settings.addresses)
+                .map_err(|error| BoxError::from(format_with_hint(error)))
+        }
     };
-    let signals = Signals::listen()?;
+    let signals = GateSignals::listen()?;
     let (gate, proof) = match &args.stdio {
         Some(listener) => {
-            let proof = proof(&config, listener, args.proof.as_deref());
-            (Gate::for_stdio(config, listener, options).map_err(explain)?, Some(proof?))
+            let proof = stdio_proof(&config, listener, args.proof.as_deref());
+            (Gate::for_stdio(config, listener, options).map_err(to_command_error)?, Some(proof?))
         }
-        None => (Gate::bind(config, options).await.map_err(explain)?, None),
+        None => (Gate::bind(config, options).await.map_err(to_command_error)?, None),
     };
     let drains = proof.is_none();
     let serving = async {
@@ -104,26 +107,26 @@ pub async fn run(flags: &Flags, args: Args) -> Outcome {
     let background = async {
         let notify_ready = async {
             gate.ready().await;
-            systemd::ready("accepting connections");
+            systemd::notify_ready("accepting connections");
         };
         tokio::join!(
-            signals.obey(&gate, &stop, drains),
+            signals.handle_signals(&gate, &stop, drains),
             notify_ready,
             systemd::feed_watchdog(),
-            keep_access(&*app, &state)
+            maintain_cluster_access(&*app, &state)
         );
     };
     tokio::select! {
-        served = serving => served.map(|()| Exit::Done).map_err(explain),
-        () = background => Ok(Exit::Done),
+        served = serving => served.map(|()| ExitKind::Done).map_err(to_command_error),
+        () = background => Ok(ExitKind::Done),
     }
 }
 
-fn read(flags: &Flags, path: &Path) -> Result<(Config, App), CommandError> {
+fn load_config_and_app(flags: &GlobalFlags, path: &Path) -> Result<(GateConfig, App), CommandError> {
     let mut flags = flags.clone();
     let config = config::load(path, &mut flags)?;
-    let mut settings = Settings::gather(&flags)?;
-    settings.replacements = Some(config.state.clone());
+    let mut settings = Settings::resolve(&flags)?;
+    settings.renewal_dir = Some(config.state_dir.clone());
     Ok((config, App { output: Output::new(settings.format, app::now()), settings }))
 }
 
@@ -142,12 +145,16 @@ fn prepare_process() -> anyhow::Result<()> {
 }
 
 /// Returns the proof for the caller on stdin. No password is required, because that caller can read the configuration.
-fn proof(config: &Config, listener: &str, file: Option<&Path>) -> Result<Proof, CommandError> {
-    let has_password = |(it, _): &(gate::config::Listener, _)| {
-        it.name == listener && matches!(it.callers, Callers::Password { .. })
+fn stdio_proof(
+    config: &GateConfig,
+    listener: &str,
+    file: Option<&Path>,
+) -> Result<CallerProof, CommandError> {
+    let has_password = |(it, _): &(gate::config::ListenerConfig, _)| {
+        it.name == listener && matches!(it.callers, CallerAuth::Password { .. })
     };
     if config.listeners.iter().any(has_password) {
-        return Ok(Proof::Password);
+        return Ok(CallerProof::Password);
     }
     let Some(file) = file else {
         return Err(CommandError::usage(
@@ -158,20 +165,23 @@ fn proof(config: &Config, listener: &str, file: Option<&Path>) -> Result<Proof, 
     // The file's mode is not checked, because Kubernetes makes it readable by everyone in the pod.
     let token = server::text::read(file)
         .map_err(|error| CommandError::usage(format!("failed to read `{}`: {error}", file.display()), ""))?;
-    Ok(Proof::Token(token.trim().into()))
+    Ok(CallerProof::Token(token.trim().into()))
 }
 
-fn explain(error: GateError) -> CommandError {
+fn to_command_error(error: GateError) -> CommandError {
     match error {
-        GateError::Config(problem) => CommandError::usage(problem, PAGE),
-        GateError::Cluster(error) => of_cluster(error),
+        GateError::Config(problem) => CommandError::usage(problem, MANUAL_HINT),
+        GateError::Cluster(error) => explain_cluster_error(error),
         GateError::Refused(refusal) => {
             let exit = match refusal.cause {
-                Cause::Unproven | Cause::Forbidden => Exit::Denied,
-                Cause::Unavailable => Exit::Unreachable,
-                Cause::Malformed | Cause::NeedsApproval | Cause::Limit | Cause::Ended => Exit::Refused,
+                RefusalCause::Unauthenticated | RefusalCause::Forbidden => ExitKind::Denied,
+                RefusalCause::Unavailable => ExitKind::Unreachable,
+                RefusalCause::Malformed
+                | RefusalCause::NeedsApproval
+                | RefusalCause::LimitExceeded
+                | RefusalCause::Ended => ExitKind::Refused,
             };
-            CommandError::Said { exit, message: refusal.message, next: refusal.remedy }
+            CommandError::Local { exit, message: refusal.message, next: refusal.remedy }
         }
         GateError::Listen { ref source, .. } => CommandError::failed(
             format!("{error}: {source}"),
@@ -181,25 +191,25 @@ fn explain(error: GateError) -> CommandError {
             format!("{error}: {source}"),
             "set `state` to a directory that this user can write to",
         ),
-        GateError::Broken(_) => {
+        GateError::ComponentStopped(_) => {
             CommandError::failed(error.to_string(), "check the log, and restart the gate")
         }
     }
 }
 
-fn of_cluster(error: client::Error) -> CommandError {
+fn explain_cluster_error(error: client::Error) -> CommandError {
     let next = "a gate needs the token of a consumer with `gate: true`: \
                 `revolve token issue NAME --role consumer --consumer NAME`";
-    CommandError::advising(error, Code::PermissionDenied, next)
+    CommandError::with_remedy(error, Code::PermissionDenied, next)
 }
 
-struct Signals {
+struct GateSignals {
     terminate: tokio::signal::unix::Signal,
     interrupt: tokio::signal::unix::Signal,
     hangup: tokio::signal::unix::Signal,
 }
 
-impl Signals {
+impl GateSignals {
     fn listen() -> anyhow::Result<Self> {
         Ok(Self {
             terminate: signal(SignalKind::terminate()).context("cannot wait for SIGTERM")?,
@@ -209,13 +219,13 @@ impl Signals {
     }
 
     /// Handles signals until dropped. If `drains` is set, the gate keeps serving for its drain time after the first SIGTERM.
-    async fn obey(mut self, gate: &Gate, stop: &CancellationToken, mut drains: bool) {
+    async fn handle_signals(mut self, gate: &Gate, stop: &CancellationToken, mut drains: bool) {
         let mut draining = pin!(Fuse::terminated());
         loop {
             tokio::select! {
                 _ = self.terminate.recv() => {
                     if std::mem::take(&mut drains) {
-                        systemd::stopping();
+                        systemd::notify_stopping();
                         draining.set(gate.drain().fuse());
                         continue;
                     }
@@ -228,7 +238,7 @@ impl Signals {
                     continue;
                 }
             }
-            systemd::stopping();
+            systemd::notify_stopping();
             stop.cancel();
         }
     }

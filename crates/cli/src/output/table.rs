@@ -6,14 +6,14 @@ pub use api::document::Tone;
 use comfy_table::{Attribute, Cell as StyledCell, Color, ContentArrangement, Table, presets::NOTHING};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Cell {
+pub struct TableCell {
     text: String,
     /// Selects the colour. The text must convey the same meaning without it.
     tone: Tone,
 }
 
-impl Cell {
-    pub fn toned(text: impl Into<String>, tone: Tone) -> Self {
+impl TableCell {
+    pub fn with_tone(text: impl Into<String>, tone: Tone) -> Self {
         Self { text: text.into(), tone }
     }
 
@@ -21,19 +21,19 @@ impl Cell {
         &self.text
     }
 
-    fn shown(&self) -> Cow<'_, str> {
-        if self.text.is_empty() { "-".into() } else { in_line(&self.text) }
+    fn display_text(&self) -> Cow<'_, str> {
+        if self.text.is_empty() { "-".into() } else { escape_line(&self.text) }
     }
 }
 
-impl<T: Into<String>> From<T> for Cell {
+impl<T: Into<String>> From<T> for TableCell {
     fn from(text: T) -> Self {
         Self { text: text.into(), tone: Tone::Plain }
     }
 }
 
 /// Escapes line breaks, bidirectional controls and invisible characters.
-pub fn in_line(text: &str) -> Cow<'_, str> {
+pub fn escape_line(text: &str) -> Cow<'_, str> {
     let is_hidden = |c: char| {
         c.is_control()
             || matches!(c, '\u{200b}' | '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2060}'..='\u{206f}' | '\u{feff}')
@@ -50,7 +50,7 @@ pub fn in_line(text: &str) -> Cow<'_, str> {
 }
 
 /// Renders a table. The header row is included even if there are no rows.
-pub fn render(headers: &[&str], rows: impl Iterator<Item = Vec<Cell>>, colour: bool) -> String {
+pub fn render_table(headers: &[&str], rows: impl Iterator<Item = Vec<TableCell>>, colour: bool) -> String {
     let mut table = Table::new();
     table.load_style(NOTHING).set_content_arrangement(ContentArrangement::Disabled);
     if colour {
@@ -63,7 +63,7 @@ pub fn render(headers: &[&str], rows: impl Iterator<Item = Vec<Cell>>, colour: b
         if colour { cell.add_attribute(Attribute::Bold) } else { cell }
     }));
     for row in rows {
-        table.add_row(row.iter().map(|cell| drawn(cell, colour)));
+        table.add_row(row.iter().map(|cell| styled_cell(cell, colour)));
     }
     for column in table.column_iter_mut() {
         column.set_padding((0, 2));
@@ -77,13 +77,13 @@ pub fn render(headers: &[&str], rows: impl Iterator<Item = Vec<Cell>>, colour: b
 }
 
 /// Renders one row as an unaligned line, for streams.
-pub fn line(cells: &[Cell]) -> String {
-    let texts: Vec<_> = cells.iter().map(Cell::shown).collect();
+pub fn render_row(cells: &[TableCell]) -> String {
+    let texts: Vec<_> = cells.iter().map(TableCell::display_text).collect();
     texts.join("  ") + "\n"
 }
 
-fn drawn(cell: &Cell, colour: bool) -> StyledCell {
-    let styled = StyledCell::new(cell.shown());
+fn styled_cell(cell: &TableCell, colour: bool) -> StyledCell {
+    let styled = StyledCell::new(cell.display_text());
     if !colour {
         return styled;
     }

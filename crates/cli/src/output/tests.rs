@@ -7,13 +7,13 @@ use api::{
 };
 
 use super::*;
-use crate::show::{event::message, revocation::standing};
+use crate::show::{event::to_feed_message, revocation::summarize_acknowledgements};
 
 /// 2026-09-21T14:13:20Z.
 const NOW: Time = Time(1_790_000_000_000);
 const HOUR: u64 = 3_600_000;
 
-fn output(format: Format) -> Output {
+fn output(format: OutputFormat) -> Output {
     Output { format, colour: false, live: false, now: NOW }
 }
 
@@ -74,27 +74,31 @@ fn status() -> v1::GetRevocationResponse {
 
 #[test]
 fn a_table_has_headers_two_spaces_between_columns_and_no_borders() {
-    let text = output(Format::Table).render_list(&[rotation()]).unwrap();
+    let text = output(OutputFormat::Table).render_list(&[rotation()]).unwrap();
     assert_eq!(
         text,
         "ID     CREDENTIAL  VERSIONS  STAGE  CAUSE  STARTED                        FAILED  WAITING FOR\n\
          rot-7  orders-db   v1→v2     drain  due    2026-09-21T12:13:20Z (2h ago)  0       orders-api\n"
     );
     let empty: [Rotation; 0] = [];
-    assert_eq!(output(Format::Table).render_list(&empty).unwrap().lines().count(), 1, "only the headers");
+    assert_eq!(
+        output(OutputFormat::Table).render_list(&empty).unwrap().lines().count(),
+        1,
+        "only the headers"
+    );
 }
 
 #[test]
 fn colour_changes_nothing_but_colour() {
-    let plain = output(Format::Table).render_list(&[rotation()]).unwrap();
-    let coloured = Output { colour: true, ..output(Format::Table) }.render_list(&[rotation()]).unwrap();
+    let plain = output(OutputFormat::Table).render_list(&[rotation()]).unwrap();
+    let coloured = Output { colour: true, ..output(OutputFormat::Table) }.render_list(&[rotation()]).unwrap();
     assert!(!plain.contains('\u{1b}') && coloured.contains('\u{1b}'));
 }
 
 #[test]
 fn json_has_camel_case_fields_and_exact_instants() {
     let json: serde_json::Value =
-        serde_json::from_str(&output(Format::Json).render_item(&rotation()).unwrap()).unwrap();
+        serde_json::from_str(&output(OutputFormat::Json).render_item(&rotation()).unwrap()).unwrap();
     assert_eq!(json["fromVersion"], 1);
     assert_eq!(json["started"], "2026-09-21T12:13:20.000Z");
     assert_eq!(json["ended"], serde_json::Value::Null);
@@ -103,12 +107,12 @@ fn json_has_camel_case_fields_and_exact_instants() {
 
 #[test]
 fn the_name_format_prints_one_name_per_line() {
-    assert_eq!(output(Format::Name).render_list(&[rotation(), rotation()]).unwrap(), "rot-7\nrot-7\n");
+    assert_eq!(output(OutputFormat::Name).render_list(&[rotation(), rotation()]).unwrap(), "rot-7\nrot-7\n");
 }
 
 #[test]
 fn a_resource_is_shown_as_the_document_that_declares_it() {
-    let yaml = output(Format::Yaml).render_item(&schedule()).unwrap();
+    let yaml = output(OutputFormat::Yaml).render_item(&schedule()).unwrap();
     assert!(yaml.contains("every: 30d") && yaml.contains("phase: 1h 30m"), "{yaml}");
     let read = crate::resource::document::parse(&yaml, "x").unwrap();
     assert_eq!(read[0].name.value, "orders-db");
@@ -116,7 +120,7 @@ fn a_resource_is_shown_as_the_document_that_declares_it() {
 
 #[test]
 fn the_table_format_adds_relative_times_to_a_document() {
-    let text = output(Format::Table).render_item(&schedule()).unwrap();
+    let text = output(OutputFormat::Table).render_item(&schedule()).unwrap();
     assert!(text.contains("next: \"2026-09-30T14:13:20.000Z\"  (in 9d)"), "{text}");
 }
 
@@ -124,7 +128,7 @@ fn the_table_format_adds_relative_times_to_a_document() {
 fn a_revocation_shows_each_consumer_and_the_evidence() {
     let found = status();
     let status = RevocationStatus::from(&found);
-    let text = status.screen(&output(Format::Table));
+    let text = status.render_text(&output(OutputFormat::Table));
     for line in ["ok", "overdue", "failed: no disk", "waived", "waiting", "acks outstanding"] {
         assert!(text.contains(line), "{line}: {text}");
     }
@@ -132,14 +136,17 @@ fn a_revocation_shows_each_consumer_and_the_evidence() {
         text.ends_with("evidence  orders-db@3  revoked  login refused 2026-09-21T14:13:20Z (now)\n"),
         "{text}"
     );
-    assert_eq!(standing(&status), "rev-3: outstanding: b (12 overdue), c (12 failed), e (12 waiting)");
+    assert_eq!(
+        summarize_acknowledgements(&status),
+        "rev-3: outstanding: b (12 overdue), c (12 failed), e (12 waiting)"
+    );
     assert!(!status.revocation.acked);
 }
 
 #[test]
 fn the_feed_in_json_is_one_object_a_line_with_its_type() {
     let event = client::Update::Event(v1::Event { revision: 4, grant: "bg-7".into(), ..Default::default() });
-    let line = json_line(&message(&event)).unwrap();
+    let line = to_json_line(&to_feed_message(&event)).unwrap();
     assert!(line.starts_with(r#"{"type":"event","revision":4,"previousRevision":0,"#), "{line}");
     assert_eq!(line.lines().count(), 1);
 }
@@ -154,28 +161,31 @@ fn a_secret_appears_in_the_output_but_not_in_debug() {
         expires: None,
         connection: [("host".to_owned(), "db".to_owned())].into(),
     };
-    assert_eq!(secret.screen(&output(Format::Table)), "username=bg_7\npassword=canary-7f3a\nhost=db\n");
-    assert!(json(&secret).unwrap().contains("canary-7f3a"));
+    assert_eq!(
+        secret.render_text(&output(OutputFormat::Table)),
+        "username=bg_7\npassword=canary-7f3a\nhost=db\n"
+    );
+    assert!(to_json(&secret).unwrap().contains("canary-7f3a"));
     assert!(!format!("{secret:?}").contains("canary-7f3a"));
 }
 
 #[test]
 fn a_broken_audit_chain_is_reported_prominently() {
     let response = v1::VerifyAuditResponse { problem: "record 3 was changed".into(), ..Default::default() };
-    assert!(AuditChain::from(&response).screen(&output(Format::Table)).starts_with("BROKEN"));
+    assert!(AuditChain::from(&response).render_text(&output(OutputFormat::Table)).starts_with("BROKEN"));
 }
 
 #[test]
 fn every_view_has_a_cell_for_every_header() {
-    fn check<T: Show>(item: &T) {
-        assert_eq!(item.cells(NOW).len(), T::HEADS.len());
-        assert_eq!(item.wide(NOW).len(), T::WIDE.len());
+    fn check<T: TableRow>(item: &T) {
+        assert_eq!(item.cells(NOW).len(), T::HEADERS.len());
+        assert_eq!(item.wide_cells(NOW).len(), T::WIDE_HEADERS.len());
     }
     check(&rotation());
     check(&schedule());
     check(&Grant::from(&v1::Grant::default()));
     check(&Receipt::from(&v1::ReceiptStanding::default()));
-    check(&message(&client::Update::Event(v1::Event::default())));
+    check(&to_feed_message(&client::Update::Event(v1::Event::default())));
     check(&Token::from(&v1::Token::default()));
     check(&AuditRecord::from(&v1::AuditRecord::default()));
     check(&Change::from(&v1::ResourceChange::default()));

@@ -8,44 +8,50 @@ use api::{
 };
 use client::Client;
 use model::time::Time;
-use server::evidence::{Evidence, Sources};
+use server::evidence::{EvidenceReport, EvidenceSources};
 
-use crate::{
-    exit::CommandError,
-    output::{Output, Screen, complain, when},
-    query,
-};
+use crate::exit::CommandError;
+use crate::output::Output;
+use crate::output::TextView;
+use crate::output::time_format;
+use crate::output::write_stderr_line;
+use crate::query;
 
 /// Maximum number of rows scanned per kind.
-const LOOKED_AT: u32 = 1_000;
+const SCAN_LIMIT: u32 = 1_000;
 
-pub async fn gather(client: &Client, name: &str, from: Time, now: Time) -> Result<Evidence, CommandError> {
+pub async fn collect_evidence(
+    client: &Client,
+    name: &str,
+    from: Time,
+    now: Time,
+) -> Result<EvidenceReport, CommandError> {
     let request = v1::GetResourceRequest { kind: v1::ResourceKind::Identity.into(), name: name.to_owned() };
     let identity = client.resource(request).await?.resource;
-    let identity = identity.as_ref().and_then(Resource::of).ok_or_else(query::unknown_answer)?;
-    let mut credentials = query::all(client, Kind::Credential).await?;
+    let identity = identity.as_ref().and_then(Resource::of).ok_or_else(query::unexpected_response)?;
+    let mut credentials = query::fetch_all_resources(client, Kind::Credential).await?;
     credentials
         .retain(|it| matches!(&it.kind, Some(v1::resource::Kind::Credential(it)) if it.identity == name));
     let mut rotations = Vec::new();
     for (_, credential) in credentials.iter().filter_map(v1::Resource::key) {
         let credential = credential.to_owned();
-        let request = v1::ListRotationsRequest { credential, limit: LOOKED_AT, ..Default::default() };
+        let request = v1::ListRotationsRequest { credential, limit: SCAN_LIMIT, ..Default::default() };
         rotations.extend(client.rotations(request).await?.rotations);
     }
-    let leases = v1::ListLeasesRequest { limit: LOOKED_AT, ..Default::default() };
-    let revocations = v1::ListRevocationsRequest { limit: LOOKED_AT, ..Default::default() };
-    let sources = Sources {
+    let leases = v1::ListLeasesRequest { limit: SCAN_LIMIT, ..Default::default() };
+    let revocations = v1::ListRevocationsRequest { limit: SCAN_LIMIT, ..Default::default() };
+    let sources = EvidenceSources {
         identity,
         credentials,
         rotations,
-        schedules: query::all(client, Kind::Schedule).await?,
-        templates: query::all(client, Kind::LeaseTemplate).await?,
+        schedules: query::fetch_all_resources(client, Kind::Schedule).await?,
+        templates: query::fetch_all_resources(client, Kind::LeaseTemplate).await?,
         revocations: client.revocations(revocations).await?.revocations,
         leases: client.list_leases(leases).await?.leases,
         findings: client.list_findings(v1::ListFindingsRequest::default()).await?.findings,
         chain: client.verify_audit(v1::VerifyAuditRequest {}).await?,
     };
-    let mut evidence = Evidence::new(sources, from, now);
+    let mut evidence = EvidenceReport::new(sources, from, now);
     add_receipts(client, &mut evidence).await?;
     let request = v1::WatchAuditRequest { after_sequence: 0, last: 0, follow: false };
     let mut stream = client.watch_audit(request).await?;
@@ -56,18 +62,18 @@ pub async fn gather(client: &Client, name: &str, from: Time, now: Time) -> Resul
     Ok(evidence)
 }
 
-async fn add_receipts(client: &Client, evidence: &mut Evidence) -> Result<(), CommandError> {
+async fn add_receipts(client: &Client, evidence: &mut EvidenceReport) -> Result<(), CommandError> {
     let mut request = v1::ListTaskReceiptsRequest {
         identity: evidence.identity.metadata.name.clone(),
         from_ms: evidence.from.0,
-        limit: LOOKED_AT,
+        limit: SCAN_LIMIT,
         page_token: String::new(),
     };
     loop {
         let page = match client.list_task_receipts(request.clone()).await {
             // A node returns an empty message for a call that it does not implement.
             Err(client::Error::Failed { message }) if message.is_empty() => {
-                complain("the evidence has no receipts: this node runs an older version");
+                write_stderr_line("the evidence has no receipts: this node runs an older version");
                 return Ok(());
             }
             page => page?,
@@ -83,50 +89,50 @@ async fn add_receipts(client: &Client, evidence: &mut Evidence) -> Result<(), Co
     }
 }
 
-impl Screen for Evidence {
-    fn screen(&self, output: &Output) -> String {
+impl TextView for EvidenceReport {
+    fn render_text(&self, output: &Output) -> String {
         let name = &self.identity.metadata.name;
         let mut text = format!(
             "# Identity {name}\n\nAs of {}, with what is on record since {}.\n\n",
-            when::seconds(Time(self.made.0)),
-            when::seconds(Time(self.from.0)),
+            time_format::format_utc(Time(self.made.0)),
+            time_format::format_utc(Time(self.from.0)),
         );
-        let declared = crate::output::yaml(&self.identity).unwrap_or_default();
+        let declared = crate::output::to_yaml(&self.identity).unwrap_or_default();
         text.push_str(&format!("```yaml\n{declared}```\n"));
-        section(
+        push_section(
             &mut text,
             "Credentials",
             self.credentials.iter().map(|it| format!("{} ({})", it.metadata.name, it.summary.about)),
         );
-        section(&mut text, "Legacy keys", self.legacy_keys.iter().cloned());
-        section(
+        push_section(&mut text, "Legacy keys", self.legacy_keys.iter().cloned());
+        push_section(
             &mut text,
             "May lease",
             self.templates.iter().map(|it| format!("{}: {}", it.metadata.name, it.summary.about)),
         );
         for (heading, table) in [
-            ("Rotations", output.table(&self.rotations)),
-            ("Revocations", output.table(&self.revocations)),
-            ("Leases", output.table(&self.leases)),
-            ("Task receipts", output.table(&self.tasks)),
-            ("Findings", output.table(&self.findings)),
-            ("Audit log", output.table(&self.records)),
+            ("Rotations", output.render_table(&self.rotations)),
+            ("Revocations", output.render_table(&self.revocations)),
+            ("Leases", output.render_table(&self.leases)),
+            ("Task receipts", output.render_table(&self.tasks)),
+            ("Findings", output.render_table(&self.findings)),
+            ("Audit log", output.render_table(&self.records)),
         ] {
             text.push_str(&format!(
                 "\n## {heading}\n\n{}",
                 if table.lines().count() > 1 { table } else { "none\n".to_owned() }
             ));
         }
-        if let Some(lost) = self.lost_receipts() {
+        if let Some(lost) = self.missing_receipts_warning() {
             text.push_str(&format!("\n{lost}\n"));
         }
-        let state = self.chain.screen(output);
+        let state = self.chain.render_text(output);
         text.push_str(&format!("\n{state}"));
         text
     }
 }
 
-fn section(text: &mut String, heading: &str, lines: impl Iterator<Item = String>) {
+fn push_section(text: &mut String, heading: &str, lines: impl Iterator<Item = String>) {
     let lines: Vec<String> = lines.map(|line| format!("- {line}\n")).collect();
     let body = if lines.is_empty() { "none\n".to_owned() } else { lines.concat() };
     text.push_str(&format!("\n## {heading}\n\n{body}"));

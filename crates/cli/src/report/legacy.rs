@@ -7,30 +7,38 @@ use api::{
     v1::{self, resource::Kind as Wire},
 };
 use client::Client;
-use server::evidence::legacy::{describe, is_legacy};
+use server::evidence::legacy::{describe_key, is_legacy};
 
-use super::measures::Measure;
+use super::measures::ComplianceMeasure;
 use crate::{exit::CommandError, query};
 
 /// Maximum number of keys that the measure describes.
-const DESCRIBED: usize = 20;
+const MAX_DESCRIBED_KEYS: usize = 20;
 
 /// The names of the credentials that have a schedule.
-pub(super) async fn scheduled(client: &Client) -> Result<BTreeSet<String>, CommandError> {
+pub(super) async fn scheduled_credentials(client: &Client) -> Result<BTreeSet<String>, CommandError> {
     let credential = |it| if let Wire::Schedule(it) = it { Some(it.credential) } else { None };
-    Ok(query::all(client, Kind::Schedule).await?.into_iter().filter_map(|it| credential(it.kind?)).collect())
+    Ok(query::fetch_all_resources(client, Kind::Schedule)
+        .await?
+        .into_iter()
+        .filter_map(|it| credential(it.kind?))
+        .collect())
 }
 
-pub(super) fn measure(
+pub(super) fn measure_legacy_keys(
     credentials: &[v1::Credential],
     scheduled: &BTreeSet<String>,
     findings: &[v1::Finding],
-) -> Measure {
+) -> ComplianceMeasure {
     let keys = credentials.iter().filter(|it| is_legacy(it, scheduled));
-    let mut keys: Vec<_> = keys.map(|key| describe(key, findings)).collect();
+    let mut keys: Vec<_> = keys.map(|key| describe_key(key, findings)).collect();
     keys.sort_by_key(|(is_compliant, _)| *is_compliant);
     let noncompliant = keys.iter().filter(|(is_compliant, _)| !is_compliant).count();
     let mut lines = vec![format!("{} legacy keys, {noncompliant} out of order", keys.len())];
-    lines.extend(keys.into_iter().take(DESCRIBED).map(|(_, text)| text));
-    Measure { good: noncompliant == 0, found: lines.join(". "), evidence: "revolve credential list -o json" }
+    lines.extend(keys.into_iter().take(MAX_DESCRIBED_KEYS).map(|(_, text)| text));
+    ComplianceMeasure {
+        good: noncompliant == 0,
+        found: lines.join(". "),
+        evidence: "revolve credential list -o json",
+    }
 }

@@ -12,12 +12,12 @@ use crate::{exit::CommandError, query};
 use api::resource::Kind;
 
 /// How many of the newest grants and revocations are scanned.
-const LOOKED_AT: u32 = 1_000;
+const SCAN_LIMIT: u32 = 1_000;
 const MONTH: Span = Span::days(30);
 
 /// The result of one compliance measure.
 #[derive(Clone, Debug, Serialize)]
-pub struct Measure {
+pub struct ComplianceMeasure {
     /// Whether the measure passes.
     pub good: bool,
     pub found: String,
@@ -64,32 +64,37 @@ struct Inventory {
     now: Time,
 }
 
-const fn measure(good: bool, found: String, evidence: &'static str) -> Measure {
-    Measure { good, found, evidence }
+const fn measure(good: bool, found: String, evidence: &'static str) -> ComplianceMeasure {
+    ComplianceMeasure { good, found, evidence }
 }
 
-pub async fn of(client: &Client, now: Time) -> Result<BTreeMap<&'static str, Measure>, CommandError> {
+pub async fn collect_measures(
+    client: &Client,
+    now: Time,
+) -> Result<BTreeMap<&'static str, ComplianceMeasure>, CommandError> {
     use v1::resource::Kind as Wire;
     let listed = async |kind| {
-        Ok::<_, CommandError>(query::all(client, kind).await?.into_iter().filter_map(|it| it.kind))
+        Ok::<_, CommandError>(
+            query::fetch_all_resources(client, kind).await?.into_iter().filter_map(|it| it.kind),
+        )
     };
     let identity = |it| if let Wire::Identity(it) = it { Some(it) } else { None };
     let credential = |it| if let Wire::Credential(it) = it { Some(it) } else { None };
     let template = |it| if let Wire::LeaseTemplate(it) = it { Some(it) } else { None };
     let consumer = |it| if let Wire::Consumer(it) = it { Some(it) } else { None };
-    let grants = v1::ListGrantsRequest { limit: LOOKED_AT, ..Default::default() };
-    let leases = v1::ListLeasesRequest { limit: LOOKED_AT, ..Default::default() };
+    let grants = v1::ListGrantsRequest { limit: SCAN_LIMIT, ..Default::default() };
+    let leases = v1::ListLeasesRequest { limit: SCAN_LIMIT, ..Default::default() };
     let inventory = Inventory {
         identities: listed(Kind::Identity).await?.filter_map(identity).collect(),
         credentials: listed(Kind::Credential).await?.filter_map(credential).collect(),
-        scheduled: legacy::scheduled(client).await?,
+        scheduled: legacy::scheduled_credentials(client).await?,
         templates: listed(Kind::LeaseTemplate).await?.filter_map(template).collect(),
         consumers: listed(Kind::Consumer).await?.filter_map(consumer).collect(),
         policies: listed(Kind::Policy).await?.count(),
         findings: client.list_findings(v1::ListFindingsRequest::default()).await?.findings,
         grants: client.grants(grants).await?.grants,
         revocations: client
-            .revocations(v1::ListRevocationsRequest { limit: LOOKED_AT, ..Default::default() })
+            .revocations(v1::ListRevocationsRequest { limit: SCAN_LIMIT, ..Default::default() })
             .await?
             .revocations
             .into_iter()
@@ -102,32 +107,40 @@ pub async fn of(client: &Client, now: Time) -> Result<BTreeMap<&'static str, Mea
 }
 
 impl Inventory {
-    fn count(&self, kinds: &[&str]) -> usize {
+    fn count_findings(&self, kinds: &[&str]) -> usize {
         self.findings.iter().filter(|it| kinds.contains(&it.kind.as_str())).count()
     }
 
-    fn measures(&self) -> BTreeMap<&'static str, Measure> {
-        let all = self.of_identities().into_iter().chain(self.of_access()).chain(self.of_credentials());
-        all.chain([("legacy", legacy::measure(&self.credentials, &self.scheduled, &self.findings))]).collect()
+    fn measures(&self) -> BTreeMap<&'static str, ComplianceMeasure> {
+        let all = self
+            .identity_measures()
+            .into_iter()
+            .chain(self.access_measures())
+            .chain(self.credential_measures());
+        all.chain([(
+            "legacy",
+            legacy::measure_legacy_keys(&self.credentials, &self.scheduled, &self.findings),
+        )])
+        .collect()
     }
 
-    fn of_identities(&self) -> [(&'static str, Measure); 5] {
+    fn identity_measures(&self) -> [(&'static str, ComplianceMeasure); 5] {
         let identities = self.identities.len();
         [
             ("owners", {
-                let gone = self.count(&["owner-gone"]);
+                let gone = self.count_findings(&["owner-gone"]);
                 let found = format!(
                     "{identities} identities with one owner and one purpose each, {gone} whose owner has left"
                 );
                 measure(gone == 0, found, "revolve finding list --kind owner-gone")
             }),
             ("reviews", {
-                let late = self.count(&["review-overdue"]);
+                let late = self.count_findings(&["review-overdue"]);
                 let found = format!("{late} reviews are overdue; an identity past its review has no leases");
                 measure(late == 0, found, "revolve finding list --kind review-overdue")
             }),
             ("unused", {
-                let unused = self.count(&["identity-unused"]);
+                let unused = self.count_findings(&["identity-unused"]);
                 measure(
                     unused == 0,
                     format!("{unused} identities are unused for 90 days"),
@@ -149,7 +162,7 @@ impl Inventory {
                     by_workload.entry(&it.workload).or_default().insert(it.environment.to_lowercase());
                 }
                 let spread = by_workload.values().filter(|environments| environments.len() > 1).count();
-                let mixed = self.count(&["environments-mixed"]);
+                let mixed = self.count_findings(&["environments-mixed"]);
                 let found = format!(
                     "each identity belongs to one of {} environments; {mixed} consumers read logins of several, and {spread} workloads \
                      have identities in several",
@@ -160,10 +173,10 @@ impl Inventory {
         ]
     }
 
-    fn of_access(&self) -> [(&'static str, Measure); 5] {
+    fn access_measures(&self) -> [(&'static str, ComplianceMeasure); 5] {
         [
             ("privileges", {
-                let grown = self.count(&["privilege-grown"]);
+                let grown = self.count_findings(&["privilege-grown"]);
                 let found = format!(
                     "{} lease templates, each for one role at one target; {grown} templates or logins have gained rights, and nobody has looked yet",
                     self.templates.len()
@@ -182,9 +195,9 @@ impl Inventory {
                     "revolve lease list",
                 ),
             ),
-            ("breakglass", self.breakglass()),
+            ("breakglass", self.breakglass_measure()),
             ("anomalies", {
-                let anomalies = self.count(&[
+                let anomalies = self.count_findings(&[
                     "credential-reused",
                     "lease-off-schedule",
                     "lease-burst",
@@ -198,17 +211,17 @@ impl Inventory {
         ]
     }
 
-    fn of_credentials(&self) -> [(&'static str, Measure); 6] {
+    fn credential_measures(&self) -> [(&'static str, ComplianceMeasure); 6] {
         [
             ("standing", {
-                let standing = self.count(&["standing-access"]);
+                let standing = self.count_findings(&["standing-access"]);
                 let found =
                     format!("{} logins stand, {standing} of them could be leased", self.credentials.len());
                 measure(standing == 0, found, "revolve finding list --kind standing-access")
             }),
             ("rotation", {
                 let (all, scheduled) = (self.credentials.len(), self.scheduled.len());
-                let stopped = self.count(&["rotation-quarantined"]);
+                let stopped = self.count_findings(&["rotation-quarantined"]);
                 let found = format!(
                     "{scheduled} of {all} credentials rotate by schedule, {stopped} rotations have stopped"
                 );
@@ -216,20 +229,20 @@ impl Inventory {
             }),
             ("sharing", {
                 let excused = self.credentials.iter().filter(|it| it.shared.is_some()).count();
-                let found_shared = self.count(&["credential-shared"]);
+                let found_shared = self.count_findings(&["credential-shared"]);
                 let found =
                     format!("{excused} credentials are shared by a dated exception, {found_shared} without");
                 measure(found_shared == 0, found, "revolve finding list --kind credential-shared")
             }),
             ("consumers", {
-                let behind = self.count(&["receipt-overdue", "consumer-silent"]);
+                let behind = self.count_findings(&["receipt-overdue", "consumer-silent"]);
                 let found =
                     format!("{} consumers answer for revocations, {behind} are behind", self.consumers.len());
                 measure(behind == 0, found, "revolve consumer list")
             }),
             ("revocations", {
                 let open = self.revocations.iter().filter(|it| !it.acked).count();
-                let alive = self.count(&["end-outstanding", "secret-exposed"]);
+                let alive = self.count_findings(&["end-outstanding", "secret-exposed"]);
                 let found = format!(
                     "{} revocations, {open} not enforced everywhere yet; {alive} logins should have ended and have not",
                     self.revocations.len()
@@ -247,16 +260,16 @@ impl Inventory {
         ]
     }
 
-    fn breakglass(&self) -> Measure {
+    fn breakglass_measure(&self) -> ComplianceMeasure {
         let recent = self.grants.iter().filter(|it| it.requested_ms >= self.now.0.saturating_sub(MONTH.0));
         let recent = recent.filter(|it| it.stage != "sealed");
         let waiting = self.grants.iter().filter(|it| it.stage == "awaiting-review").count();
-        let routine = self.count(&["breakglass-routine"]);
+        let routine = self.count_findings(&["breakglass-routine"]);
         let found = format!(
             "people asked for break-glass {} times in 30 days, {waiting} are not reviewed",
             recent.count()
         );
-        Measure { good: waiting == 0 && routine == 0, found, evidence: "revolve breakglass list" }
+        ComplianceMeasure { good: waiting == 0 && routine == 0, found, evidence: "revolve breakglass list" }
     }
 }
 

@@ -10,14 +10,14 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::output::{Output, Screen};
-use measures::Measure;
+use crate::output::{Output, TextView};
+use measures::ComplianceMeasure;
 
 /// Frameworks, their controls, and the measures for each control.
 const CONTROLS: &str = include_str!("controls.toml");
 
 #[derive(Debug, Deserialize)]
-struct Book {
+struct ControlCatalog {
     framework: Vec<Framework>,
 }
 
@@ -38,12 +38,12 @@ struct Control {
 /// Measures grouped by framework and control.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Controls {
-    pub frameworks: Vec<ControlResult>,
+pub struct ControlsReport {
+    pub frameworks: Vec<FrameworkResult>,
 }
 
 #[derive(Debug, Serialize)]
-pub struct ControlResult {
+pub struct FrameworkResult {
     id: String,
     name: String,
     controls: Vec<MeasuredControl>,
@@ -55,29 +55,29 @@ struct MeasuredControl {
     title: String,
     /// Whether all of its measures pass.
     good: bool,
-    measures: BTreeMap<String, Measure>,
+    measures: BTreeMap<String, ComplianceMeasure>,
 }
 
 pub const FRAMEWORKS: [&str; 4] = ["owasp-nhi-2025", "nist-csf-2.0", "nist-sp-800-207", "owasp-agentic-2026"];
 
-fn book() -> Book {
+fn load_catalog() -> ControlCatalog {
     toml::from_str(CONTROLS).expect("the embedded controls.toml is valid")
 }
 
-impl Controls {
+impl ControlsReport {
     /// Groups `measures` by control, for the framework `only` or for all.
-    pub fn new(only: Option<&str>, measures: &BTreeMap<&'static str, Measure>) -> Self {
-        let chosen = book().framework.into_iter().filter(|it| only.is_none_or(|only| only == it.id));
+    pub fn new(only: Option<&str>, measures: &BTreeMap<&'static str, ComplianceMeasure>) -> Self {
+        let chosen = load_catalog().framework.into_iter().filter(|it| only.is_none_or(|only| only == it.id));
         let control = |control: Control| {
             let found = control
                 .measures
                 .iter()
                 .filter_map(|name| Some((name.clone(), measures.get(name.as_str())?.clone())));
-            let found: BTreeMap<String, Measure> = found.collect();
+            let found: BTreeMap<String, ComplianceMeasure> = found.collect();
             let good = found.values().all(|measure| measure.good);
             MeasuredControl { id: control.id, title: control.title, good, measures: found }
         };
-        let frameworks = chosen.map(|framework| ControlResult {
+        let frameworks = chosen.map(|framework| FrameworkResult {
             id: framework.id,
             name: framework.name,
             controls: framework.controls.into_iter().map(control).collect(),
@@ -86,8 +86,8 @@ impl Controls {
     }
 }
 
-impl Screen for Controls {
-    fn screen(&self, _output: &Output) -> String {
+impl TextView for ControlsReport {
+    fn render_text(&self, _output: &Output) -> String {
         let mut text = String::new();
         for framework in &self.frameworks {
             text.push_str(&format!("{}\n", framework.name));
@@ -111,8 +111,8 @@ mod tests {
     #[test]
     fn every_control_refers_to_known_measures() {
         let known = measures::NAMES;
-        assert_eq!(book().framework.iter().map(|it| it.id.clone()).collect::<Vec<_>>(), FRAMEWORKS);
-        for framework in book().framework {
+        assert_eq!(load_catalog().framework.iter().map(|it| it.id.clone()).collect::<Vec<_>>(), FRAMEWORKS);
+        for framework in load_catalog().framework {
             assert!(!framework.controls.is_empty());
             for control in framework.controls {
                 assert!(!control.measures.is_empty(), "{}", control.id);

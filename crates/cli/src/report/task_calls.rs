@@ -3,19 +3,19 @@
 use model::time::Time;
 use server::evidence::task_calls::{CallGroup, GateCalls, TaskCalls};
 
-use crate::output::{Cell, Output, Screen, Show, in_line};
+use crate::output::{Output, TableCell, TableRow, TextView, escape_line};
 
-impl Screen for TaskCalls {
-    fn screen(&self, output: &Output) -> String {
+impl TextView for TaskCalls {
+    fn render_text(&self, output: &Output) -> String {
         let title = format!("Task {} of {}, started {}", self.task, self.identity, Time(self.started.0));
         let lines = [title].into_iter().chain(self.gaps.iter().map(|gap| format!("  - {gap}")));
-        let head: String = lines.map(|line| in_line(&line).into_owned() + "\n").collect();
-        format!("{head}\n{}", self.calls.screen(output))
+        let head: String = lines.map(|line| escape_line(&line).into_owned() + "\n").collect();
+        format!("{head}\n{}", self.calls.render_text(output))
     }
 }
 
-impl Screen for GateCalls {
-    fn screen(&self, output: &Output) -> String {
+impl TextView for GateCalls {
+    fn render_text(&self, output: &Output) -> String {
         let totals = &self.totals;
         if totals.calls() == 0 {
             return "No call at a gate is on record.\n".to_owned();
@@ -35,7 +35,7 @@ impl Screen for GateCalls {
             .collect();
         let mut text =
             format!("Calls at gates: {}; {} rows, {} bytes\n", counts.join(", "), totals.rows, totals.bytes);
-        output.table(&self.requests).lines().for_each(|line| text.push_str(&format!("  {line}\n")));
+        output.render_table(&self.requests).lines().for_each(|line| text.push_str(&format!("  {line}\n")));
         if self.unlisted > 0 {
             text.push_str(&format!(
                 "  and {} more; `revolve task calls --records` lists all\n",
@@ -48,22 +48,22 @@ impl Screen for GateCalls {
                 "gate {gate}, chain {:.16}, segments {first} to {last}, head {}",
                 head.chain, head.hash
             );
-            text.push_str(&format!("  {:<13}{}\n", "records", in_line(&line)));
+            text.push_str(&format!("  {:<13}{}\n", "records", escape_line(&line)));
         }
         text
     }
 }
 
-impl Show for CallGroup {
-    const HEADS: &'static [&'static str] =
+impl TableRow for CallGroup {
+    const HEADERS: &'static [&'static str] =
         &["calls", "rows", "bytes", "listener", "database", "request", "outcome"];
 
     fn name(&self) -> String {
         self.what.clone()
     }
 
-    fn cells(&self, _: Time) -> Vec<Cell> {
-        let outcome = outcome(&self.outcome, self.reason.as_deref(), self.approved_by.as_deref());
+    fn cells(&self, _: Time) -> Vec<TableCell> {
+        let outcome = describe_outcome(&self.outcome, self.reason.as_deref(), self.approved_by.as_deref());
         let numbers = [self.count, self.rows, self.bytes].map(|number| number.to_string());
         numbers
             .into_iter()
@@ -73,12 +73,12 @@ impl Show for CallGroup {
                 self.what.clone(),
                 outcome,
             ])
-            .map(Cell::from)
+            .map(TableCell::from)
             .collect()
     }
 }
 
-pub fn outcome(word: &str, reason: Option<&str>, approved_by: Option<&str>) -> String {
+pub fn describe_outcome(word: &str, reason: Option<&str>, approved_by: Option<&str>) -> String {
     let approved = approved_by.map(|person| format!(", approved by {person}")).unwrap_or_default();
     let reason = reason.map(|reason| format!(": {reason}")).unwrap_or_default();
     format!("{word}{approved}{reason}")
@@ -89,7 +89,7 @@ mod tests {
     use api::v1;
 
     use super::*;
-    use crate::output::Format;
+    use crate::output::OutputFormat;
 
     #[test]
     fn caller_supplied_text_is_escaped() {
@@ -101,7 +101,7 @@ mod tests {
             requests: vec![group],
             ..Default::default()
         });
-        let screen = calls.screen(&Output::new(Format::Table, Time(0)));
+        let screen = calls.render_text(&Output::new(OutputFormat::Table, Time(0)));
         assert_eq!(screen.matches("a\\nb\\u{1b}[2K\\u{202e}").count(), 3, "{screen}");
         assert!(screen.contains("3 refused") && screen.contains("and 2 more"), "{screen}");
     }

@@ -3,7 +3,7 @@
 use api::document::Date;
 use model::{
     time::Time,
-    usage::{Action, Right},
+    usage::{AccessAction, AccessRight},
 };
 use serde::Serialize;
 use server::evidence::task_receipt::{
@@ -11,147 +11,164 @@ use server::evidence::task_receipt::{
     TaskReceipt,
 };
 
-use crate::output::{Cell, Output, Screen, Show, in_line, when};
+use crate::output::Output;
+use crate::output::TableCell;
+use crate::output::TableRow;
+use crate::output::TextView;
+use crate::output::escape_line;
+use crate::output::time_format;
 
 /// A table row that compares a granted right with its use.
 #[derive(Debug, PartialEq, Eq, Serialize)]
-struct RightUse {
+struct RightUsageRow {
     right: String,
     granted: &'static str,
     used: String,
 }
 
-impl Screen for TaskReceipt {
-    fn screen(&self, output: &Output) -> String {
-        let mut text = Text::default();
-        text.line(&format!("Task {} of {}: {}", self.task, self.identity, self.verdict()));
-        self.gaps.iter().for_each(|gap| text.line(&format!("  - {gap}")));
-        text.line("");
+impl TextView for TaskReceipt {
+    fn render_text(&self, output: &Output) -> String {
+        let mut text = EscapedText::default();
+        text.push_line(&format!("Task {} of {}: {}", self.task, self.identity, self.verdict()));
+        self.gaps.iter().for_each(|gap| text.push_line(&format!("  - {gap}")));
+        text.push_line("");
         // Print the full timestamp, because `--started` accepts it.
-        text.field("started", &Time(self.started.0).to_string());
-        text.field("ended", &self.ended.map_or_else(|| "not yet".to_owned(), instant));
-        text.field("as of", &instant(self.made));
+        text.push_field("started", &Time(self.started.0).to_string());
+        text.push_field("ended", &self.ended.map_or_else(|| "not yet".to_owned(), format_date));
+        text.push_field("as of", &format_date(self.made));
         let sources = if self.logins.is_empty() { "calls" } else { "leases" };
         match (self.declared, &self.origin) {
-            (true, Some(origin)) => text.origin("declared by", origin, "its declaration"),
-            (true, None) => text.field("declared by", "not on record"),
-            (false, _) => text.field("declared", &format!("no: {sources} only name it, and more may follow")),
+            (true, Some(origin)) => text.push_origin("declared by", origin, "its declaration"),
+            (true, None) => text.push_field("declared by", "not on record"),
+            (false, _) => {
+                text.push_field("declared", &format!("no: {sources} only name it, and more may follow"))
+            }
         }
-        text.field("for", self.on_behalf_of.as_deref().unwrap_or_default());
-        text.field("steps", &self.steps.join(", "));
-        text.field("part of", self.parent.as_deref().unwrap_or_default());
+        text.push_field("for", self.on_behalf_of.as_deref().unwrap_or_default());
+        text.push_field("steps", &self.steps.join(", "));
+        text.push_field("part of", self.parent.as_deref().unwrap_or_default());
         if !self.subtasks.is_empty() && self.subtask_results.is_empty() {
-            text.field("subtasks", &format!("{} (see their own receipts)", self.subtasks.join(", ")));
+            text.push_field("subtasks", &format!("{} (see their own receipts)", self.subtasks.join(", ")));
         }
         for ReceiptSubtask { task, identity, result, logins, .. } in &self.subtask_results {
-            text.field("subtask", &format!("{task} by {identity}: {}, logins: {logins}", result.as_str()));
+            text.push_field(
+                "subtask",
+                &format!("{task} by {identity}: {}, logins: {logins}", result.as_str()),
+            );
         }
         if let Some(until) = self.forgotten_until {
-            text.field("records", &format!("those of its identity are whole after {}", instant(until)));
+            text.push_field(
+                "records",
+                &format!("those of its identity are whole after {}", format_date(until)),
+            );
         }
-        self.logins.iter().for_each(|login| text.login(login, output));
+        self.logins.iter().for_each(|login| text.push_login(login, output));
         if let Some(calls) = &self.calls {
-            text.line("");
-            text.0.push_str(&calls.screen(output));
+            text.push_line("");
+            text.0.push_str(&calls.render_text(output));
         }
         text.0
     }
 }
 
-impl Show for TaskReceipt {
-    const HEADS: &'static [&'static str] = &["task", "started", "logins", "result"];
+impl TableRow for TaskReceipt {
+    const HEADERS: &'static [&'static str] = &["task", "started", "logins", "result"];
 
     fn name(&self) -> String {
         self.task.clone()
     }
 
-    fn cells(&self, _: Time) -> Vec<Cell> {
+    fn cells(&self, _: Time) -> Vec<TableCell> {
         let (started, logins) = (Time(self.started.0).to_string(), self.logins.len().to_string());
         vec![self.task.as_str().into(), started.into(), logins.into(), self.verdict().into()]
     }
 }
 
-impl Show for RightUse {
-    const HEADS: &'static [&'static str] = &["right", "granted", "used"];
+impl TableRow for RightUsageRow {
+    const HEADERS: &'static [&'static str] = &["right", "granted", "used"];
 
     fn name(&self) -> String {
         self.right.clone()
     }
 
-    fn cells(&self, _: Time) -> Vec<Cell> {
+    fn cells(&self, _: Time) -> Vec<TableCell> {
         vec![self.right.as_str().into(), self.granted.into(), self.used.as_str().into()]
     }
 }
 
 /// A text buffer that escapes each line, so that user-supplied text cannot forge another line.
 #[derive(Default)]
-struct Text(String);
+struct EscapedText(String);
 
-impl Text {
-    fn line(&mut self, line: &str) {
-        self.0.push_str(&in_line(line));
+impl EscapedText {
+    fn push_line(&mut self, line: &str) {
+        self.0.push_str(&escape_line(line));
         self.0.push('\n');
     }
 
     /// Skips the field if `value` is empty.
-    fn field(&mut self, name: &str, value: &str) {
+    fn push_field(&mut self, name: &str, value: &str) {
         if !value.is_empty() {
-            self.line(&format!("  {name:<13}{value}"));
+            self.push_line(&format!("  {name:<13}{value}"));
         }
     }
 
-    fn origin(&mut self, name: &str, origin: &ReceiptOrigin, decision: &str) {
-        self.field(name, &origin.by);
-        self.field("proof", &origin.proof);
-        self.field("claims", &pairs(&origin.claims));
+    fn push_origin(&mut self, name: &str, origin: &ReceiptOrigin, decision: &str) {
+        self.push_field(name, &origin.by);
+        self.push_field("proof", &origin.proof);
+        self.push_field("claims", &format_pairs(&origin.claims));
         let policies = origin.policies.join(", ");
         let none = format!("none decided on {decision}");
-        self.field("policies", if policies.is_empty() { &none } else { &policies });
+        self.push_field("policies", if policies.is_empty() { &none } else { &policies });
     }
 
-    fn login(&mut self, login: &ReceiptLogin, output: &Output) {
+    fn push_login(&mut self, login: &ReceiptLogin, output: &Output) {
         let step = login.step.as_ref().map(|step| format!(", step {step}")).unwrap_or_default();
         let username = login.username.as_deref().unwrap_or("no login was made");
-        self.line("");
-        self.line(&format!("{} at {}{step}: {username}", login.lease, login.target));
+        self.push_line("");
+        self.push_line(&format!("{} at {}{step}: {username}", login.lease, login.target));
         match &login.origin {
-            Some(origin) => self.origin("asked by", origin, "the issue of this login"),
-            None => {
-                self.field("asked by", &format!("{}; proof and policies are not on record", login.requester))
-            }
+            Some(origin) => self.push_origin("asked by", origin, "the issue of this login"),
+            None => self.push_field(
+                "asked by",
+                &format!("{}; proof and policies are not on record", login.requester),
+            ),
         }
-        self.field("template", &login.template);
-        self.field("role", login.role.as_deref().unwrap_or_default());
+        self.push_field("template", &login.template);
+        self.push_field("role", login.role.as_deref().unwrap_or_default());
         for (table, columns) in &login.columns {
-            self.field("columns", &format!("{table}: {}", columns.join(", ")));
+            self.push_field("columns", &format!("{table}: {}", columns.join(", ")));
         }
         for (table, values) in &login.rows {
-            self.field("rows", &format!("{table}: {}", pairs(values)));
+            self.push_field("rows", &format!("{table}: {}", format_pairs(values)));
         }
-        self.field("issued", &instant(login.issued));
+        self.push_field("issued", &format_date(login.issued));
         let ended = login.ended.zip(login.end_reason.as_ref());
-        self.field(
+        self.push_field(
             "ended",
-            &ended.map_or_else(|| "not yet".to_owned(), |(at, reason)| format!("{}, {reason}", instant(at))),
+            &ended.map_or_else(
+                || "not yet".to_owned(),
+                |(at, reason)| format!("{}, {reason}", format_date(at)),
+            ),
         );
-        let tried = login.tried.map(instant).unwrap_or_default();
+        let tried = login.tried.map(format_date).unwrap_or_default();
         for place in &login.places {
             let note = place.note.as_ref().map(|note| format!(" ({note})")).unwrap_or_default();
-            self.field("place", &format!("{}: {} at {tried}{note}", place.place, place.found));
+            self.push_field("place", &format!("{}: {} at {tried}{note}", place.place, place.found));
         }
-        login.notes.iter().for_each(|note| self.field("note", note));
-        self.field("use", &measured(&login.usage));
-        let rights = rights(&login.granted, &login.usage);
+        login.notes.iter().for_each(|note| self.push_field("note", note));
+        self.push_field("use", &describe_coverage(&login.usage));
+        let rights = right_usage_rows(&login.granted, &login.usage);
         if !rights.is_empty() {
-            output.table(&rights).lines().for_each(|line| self.0.push_str(&format!("    {line}\n")));
+            output.render_table(&rights).lines().for_each(|line| self.0.push_str(&format!("    {line}\n")));
         }
         if login.unlisted > 0 {
-            self.line(&format!("    and {} more rights", login.unlisted));
+            self.push_line(&format!("    and {} more rights", login.unlisted));
         }
     }
 }
 
-fn measured(usage: &ReceiptUsage) -> String {
+fn describe_coverage(usage: &ReceiptUsage) -> String {
     let coverage = match usage.coverage {
         ReceiptCoverage::Unmeasured => "not measured",
         ReceiptCoverage::Partial => "measured in part",
@@ -162,8 +179,8 @@ fn measured(usage: &ReceiptUsage) -> String {
     format!("{coverage}{source}{gap}")
 }
 
-fn rights(granted: &[ReceiptRight], usage: &ReceiptUsage) -> Vec<RightUse> {
-    let row = |right: &ReceiptRight, granted, used| RightUse {
+fn right_usage_rows(granted: &[ReceiptRight], usage: &ReceiptUsage) -> Vec<RightUsageRow> {
+    let row = |right: &ReceiptRight, granted, used| RightUsageRow {
         right: format!("{} {}", right.action, right.object),
         granted,
         used,
@@ -176,34 +193,35 @@ fn rights(granted: &[ReceiptRight], usage: &ReceiptUsage) -> Vec<RightUse> {
     let granted_rows = granted.iter().map(|right| {
         let uses = usage.used.iter().filter(|it| covers(right, &it.right));
         let count = uses.map(|it| it.count).reduce(u64::saturating_add);
-        row(right, "yes", count.map_or_else(|| unused_text.to_owned(), times))
+        row(right, "yes", count.map_or_else(|| unused_text.to_owned(), format_times))
     });
     let other_rows = usage.used.iter().filter(|it| !granted.contains(&it.right)).map(|it| {
         let is_covered = granted.iter().any(|right| covers(right, &it.right));
-        row(&it.right, if is_covered { "as part of the above" } else { "not listed" }, times(it.count))
+        row(&it.right, if is_covered { "as part of the above" } else { "not listed" }, format_times(it.count))
     });
-    let refused = |it: &ReceiptCount| row(&it.right, "no", format!("refused {}", times(it.count)));
+    let refused = |it: &ReceiptCount| row(&it.right, "no", format!("refused {}", format_times(it.count)));
     granted_rows.chain(other_rows).chain(usage.refused.iter().map(refused)).collect()
 }
 
 fn covers(granted: &ReceiptRight, used: &ReceiptRight) -> bool {
     let right = |it: &ReceiptRight| {
-        let action = [Action::Read, Action::Write].into_iter().find(|action| action.as_str() == it.action);
-        Right::new(action.unwrap_or(Action::Other), it.object.as_str())
+        let action =
+            [AccessAction::Read, AccessAction::Write].into_iter().find(|action| action.as_str() == it.action);
+        AccessRight::new(action.unwrap_or(AccessAction::Other), it.object.as_str())
     };
     right(granted).covers(&right(used))
 }
 
-fn times(count: u64) -> String {
+fn format_times(count: u64) -> String {
     if count == 1 { "once".to_owned() } else { format!("{count} times") }
 }
 
-fn pairs(pairs: &std::collections::BTreeMap<String, String>) -> String {
+fn format_pairs(pairs: &std::collections::BTreeMap<String, String>) -> String {
     pairs.iter().map(|(name, value)| format!("{name}={value}")).collect::<Vec<_>>().join(", ")
 }
 
-fn instant(at: Date) -> String {
-    when::seconds(Time(at.0))
+fn format_date(at: Date) -> String {
+    time_format::format_utc(Time(at.0))
 }
 
 #[cfg(test)]
@@ -221,7 +239,10 @@ mod tests {
                 ReceiptCount { right: right("write", "shop.items"), count: 1 },
             ];
             let refused = vec![ReceiptCount { right: right("read", "hr.pay"), count: 2 }];
-            let rows = rights(&granted, &ReceiptUsage { coverage, source: None, gap: None, used, refused });
+            let rows = right_usage_rows(
+                &granted,
+                &ReceiptUsage { coverage, source: None, gap: None, used, refused },
+            );
             rows.iter().map(|it| format!("{}|{}|{}", it.right, it.granted, it.used)).collect::<Vec<_>>()
         };
         assert_eq!(
@@ -239,8 +260,8 @@ mod tests {
 
     #[test]
     fn workload_supplied_text_cannot_forge_a_line() {
-        let mut text = Text::default();
-        text.field("steps", "a\n  place        db: refused\u{1b}[2K");
+        let mut text = EscapedText::default();
+        text.push_field("steps", "a\n  place        db: refused\u{1b}[2K");
         assert_eq!(text.0, "  steps        a\\n  place        db: refused\\u{1b}[2K\n");
     }
 }

@@ -6,42 +6,42 @@ use serde_saphyr::granit_parser::{Event, Parser, ScalarStyle};
 use crate::exit::CommandError;
 
 /// Top-level fields that hold no settings.
-const UNCHECKED: [&str; 2] = ["metadata", "status"];
+const UNCHECKED_FIELDS: [&str; 2] = ["metadata", "status"];
 
 /// A collection that is being read.
-enum Collection {
+enum OpenCollection {
     List,
     /// Holds the field whose value comes next, once its key has been read.
-    Map(Option<Field>),
+    Map(Option<FieldLocation>),
 }
 
-struct Field {
+struct FieldLocation {
     name: String,
     line: usize,
 }
 
 /// Refuses the first field without a value. Call it after parsing, which reports syntax errors.
 pub fn refuse_blank_fields(text: &str, file: &str) -> Result<(), CommandError> {
-    let Some(Field { name, line }) = first_blank_field(text) else { return Ok(()) };
+    let Some(FieldLocation { name, line }) = first_blank_field(text) else { return Ok(()) };
     Err(CommandError::usage(format!("{file}:{line}: `{name}` has no value"), "set one, or remove the field"))
 }
 
 #[expect(clippy::wildcard_enum_match_arm, reason = "the library's enum is open")]
-fn first_blank_field(text: &str) -> Option<Field> {
-    let mut open: Vec<Collection> = Vec::new();
+fn first_blank_field(text: &str) -> Option<FieldLocation> {
+    let mut open: Vec<OpenCollection> = Vec::new();
     for (event, span) in Parser::new_from_str(text).map_while(Result::ok) {
         match event {
-            Event::MappingStart(..) => open.push(Collection::Map(None)),
-            Event::SequenceStart(..) => open.push(Collection::List),
+            Event::MappingStart(..) => open.push(OpenCollection::Map(None)),
+            Event::SequenceStart(..) => open.push(OpenCollection::List),
             Event::MappingEnd | Event::SequenceEnd => {
                 open.pop();
                 end_value(&mut open);
             }
             Event::Alias(_) => end_value(&mut open),
             Event::Scalar(value, style, ..) => {
-                let Some(Collection::Map(pending)) = open.last_mut() else { continue };
+                let Some(OpenCollection::Map(pending)) = open.last_mut() else { continue };
                 let Some(field) = pending.take() else {
-                    *pending = Some(Field { name: value.into_owned(), line: span.start.line() });
+                    *pending = Some(FieldLocation { name: value.into_owned(), line: span.start.line() });
                     continue;
                 };
                 // The parser reports a missing value as `~`.
@@ -56,15 +56,15 @@ fn first_blank_field(text: &str) -> Option<Field> {
     None
 }
 
-fn end_value(open: &mut [Collection]) {
-    if let Some(Collection::Map(pending)) = open.last_mut() {
+fn end_value(open: &mut [OpenCollection]) {
+    if let Some(OpenCollection::Map(pending)) = open.last_mut() {
         *pending = None;
     }
 }
 
-fn needs_value(open: &[Collection], field: &Field) -> bool {
-    let top = if let Some(Collection::Map(Some(top))) = open.first() { top } else { field };
-    !UNCHECKED.contains(&top.name.as_str())
+fn needs_value(open: &[OpenCollection], field: &FieldLocation) -> bool {
+    let top = if let Some(OpenCollection::Map(Some(top))) = open.first() { top } else { field };
+    !UNCHECKED_FIELDS.contains(&top.name.as_str())
 }
 
 #[cfg(test)]

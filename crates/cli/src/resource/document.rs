@@ -4,60 +4,69 @@ use api::document::Declaration;
 use serde::de::DeserializeOwned;
 use serde_saphyr::{Spanned, budget::BudgetBreach};
 
-use super::{DECLARED, blank_fields::refuse_blank_fields};
+use super::{MAX_DECLARED_RESOURCES, blank_fields::refuse_blank_fields};
 use crate::exit::CommandError;
 
 /// Average budget of YAML nodes per resource, including its `status`, which is parsed but ignored.
-const NODES: usize = 400;
+const YAML_NODES_PER_RESOURCE: usize = 400;
 /// Minimum similarity, from 0 to 1, for a word to be suggested.
-const LIKENESS: f32 = 0.6;
-const QUOTE: &str = "put quotes around a string that contains a placeholder, as in \"{{password}}\"";
+const MIN_SIMILARITY: f32 = 0.6;
+const QUOTE_HINT: &str = "put quotes around a string that contains a placeholder, as in \"{{password}}\"";
 
 /// A declared resource whose name carries its source location.
-pub type Document = Declaration<Spanned<String>>;
+pub type ResourceDocument = Declaration<Spanned<String>>;
 
 /// The parts of error messages that depend on the type of file.
-pub struct Words {
+pub struct ErrorHints {
     /// The hint that points to the manual.
-    pub page: &'static str,
+    pub manual_hint: &'static str,
     /// The noun for an enum variant in messages.
-    pub variant: &'static str,
+    pub variant_noun: &'static str,
 }
 
-const DECLARATIONS: Words = Words { page: "see `revolve help resources`", variant: "kind" };
+const RESOURCE_HINTS: ErrorHints =
+    ErrorHints { manual_hint: "see `revolve help resources`", variant_noun: "kind" };
 
 /// Parses all documents of `text`. Errors name `file`, line and column, and suggest a fix for typos.
-pub fn parse(text: &str, file: &str) -> Result<Vec<Document>, CommandError> {
-    parse_at_most(DECLARED, text, file)
+pub fn parse(text: &str, file: &str) -> Result<Vec<ResourceDocument>, CommandError> {
+    parse_at_most(MAX_DECLARED_RESOURCES, text, file)
 }
 
-pub fn parse_one<T: DeserializeOwned>(text: &str, file: &str, hints: &Words) -> Result<T, CommandError> {
+pub fn parse_one<T: DeserializeOwned>(text: &str, file: &str, hints: &ErrorHints) -> Result<T, CommandError> {
     let options = serde_saphyr::options! { with_snippet: false };
-    serde_saphyr::from_str_with_options(text, options).map_err(|error| explain(&error, text, file, 1, hints))
+    serde_saphyr::from_str_with_options(text, options)
+        .map_err(|error| explain_yaml_error(&error, text, file, 1, hints))
 }
 
-fn parse_at_most(max: usize, text: &str, file: &str) -> Result<Vec<Document>, CommandError> {
+fn parse_at_most(max: usize, text: &str, file: &str) -> Result<Vec<ResourceDocument>, CommandError> {
     // Disable snippets, because a line may contain a literal secret where a reference was expected.
-    let nodes = max * NODES;
+    let nodes = max * YAML_NODES_PER_RESOURCE;
     // A trailing separator starts one more, empty document.
     let budget = serde_saphyr::budget! { max_documents: max + 1, max_nodes: nodes, max_events: 2 * nodes };
     let options = serde_saphyr::options! { with_snippet: false, budget: budget };
-    let documents = serde_saphyr::from_multiple_with_options::<Document>(text, options);
-    let documents = documents.map_err(|error| explain(&error, text, file, max, &DECLARATIONS))?;
+    let documents = serde_saphyr::from_multiple_with_options::<ResourceDocument>(text, options);
+    let documents =
+        documents.map_err(|error| explain_yaml_error(&error, text, file, max, &RESOURCE_HINTS))?;
     if documents.len() > max {
-        return Err(too_many(file, max));
+        return Err(too_many_resources(file, max));
     }
     refuse_blank_fields(text, file)?;
     Ok(documents)
 }
 
 /// Returns the error for declaring more than `max` resources, in one file or in total.
-pub fn too_many(file: &str, max: usize) -> CommandError {
+pub fn too_many_resources(file: &str, max: usize) -> CommandError {
     let message = format!("{file}: more than {max} resources are declared at once");
     CommandError::usage(message, "split them into several files, and apply those separately")
 }
 
-fn explain(error: &serde_saphyr::Error, text: &str, file: &str, max: usize, hints: &Words) -> CommandError {
+fn explain_yaml_error(
+    error: &serde_saphyr::Error,
+    text: &str,
+    file: &str,
+    max: usize,
+    hints: &ErrorHints,
+) -> CommandError {
     use serde_saphyr::Error as E;
 
     let location = match error.location() {
@@ -74,7 +83,7 @@ fn explain(error: &serde_saphyr::Error, text: &str, file: &str, max: usize, hint
     };
     let field = || field().unwrap_or_default();
     let unknown = |noun: &str, word: &str, known: &[&'static str]| {
-        let next = similar::get_close_matches(word, known, 1, LIKENESS).first().map_or_else(
+        let next = similar::get_close_matches(word, known, 1, MIN_SIMILARITY).first().map_or_else(
             || format!("use one of {}", known.join(", ")),
             |near| format!("did you mean `{near}`?"),
         );
@@ -83,14 +92,16 @@ fn explain(error: &serde_saphyr::Error, text: &str, file: &str, max: usize, hint
     #[expect(clippy::wildcard_enum_match_arm, reason = "the library's enum is open")]
     match error.without_snippet() {
         E::SerdeUnknownField { field, expected, .. } => unknown("field", field, expected),
-        E::SerdeUnknownVariant { variant, expected, .. } => unknown(hints.variant, variant, expected),
+        E::SerdeUnknownVariant { variant, expected, .. } => unknown(hints.variant_noun, variant, expected),
         E::SerdeMissingField { field, .. } => {
-            CommandError::usage(format!("{location}: `{field}` is missing"), hints.page)
+            CommandError::usage(format!("{location}: `{field}` is missing"), hints.manual_hint)
         }
-        E::Budget { breach: BudgetBreach::Documents { .. }, .. } => too_many(file, max),
-        E::Message { msg, .. } => CommandError::usage(format!("{location}: {}{msg}", field()), hints.page),
+        E::Budget { breach: BudgetBreach::Documents { .. }, .. } => too_many_resources(file, max),
+        E::Message { msg, .. } => {
+            CommandError::usage(format!("{location}: {}{msg}", field()), hints.manual_hint)
+        }
         other => {
-            let message = in_words(&other.to_string());
+            let message = rewrite_message(&other.to_string());
             // The library reports the previous line, so search for the right one.
             if message.contains(" tab")
                 && let Some(line) =
@@ -99,7 +110,7 @@ fn explain(error: &serde_saphyr::Error, text: &str, file: &str, max: usize, hint
                 let message = format!("{file}:{}: the line is indented with a tab", line + 1);
                 return CommandError::usage(message, "use spaces: YAML does not allow tabs for indentation");
             }
-            let next = if line().is_some_and(has_bare_placeholder) { QUOTE } else { hints.page };
+            let next = if line().is_some_and(has_bare_placeholder) { QUOTE_HINT } else { hints.manual_hint };
             CommandError::usage(format!("{location}: {}{message}", field()), next)
         }
     }
@@ -111,7 +122,7 @@ fn has_bare_placeholder(line: &str) -> bool {
 }
 
 /// Maps the YAML library's messages to plain ones.
-const WORDS: [(&str, &str); 8] = [
+const MESSAGE_REWRITES: [(&str, &str); 8] = [
     ("invalid u32", "expected a whole number"),
     ("invalid u64", "expected a whole number"),
     ("cannot deserialize null", "a value is missing here"),
@@ -122,8 +133,8 @@ const WORDS: [(&str, &str); 8] = [
     ("duplicate mapping key", "this field appears twice"),
 ];
 
-fn in_words(message: &str) -> String {
-    let known = WORDS.iter().find(|(pattern, _)| message.contains(pattern));
+fn rewrite_message(message: &str) -> String {
+    let known = MESSAGE_REWRITES.iter().find(|(pattern, _)| message.contains(pattern));
     // Strip the location, which the caller puts before the message.
     let plain = || message.lines().next().unwrap_or_default().split(" at line ").next().unwrap_or_default();
     known.map_or_else(|| plain().to_owned(), |(_, replacement)| (*replacement).to_owned())
@@ -137,7 +148,7 @@ mod tests {
 
     fn error_text(text: &str) -> String {
         let failure = parse(text, "f.yaml").unwrap_err();
-        let CommandError::Said { message, next, .. } = failure else { panic!("{failure}") };
+        let CommandError::Local { message, next, .. } = failure else { panic!("{failure}") };
         format!("{message} | {next}")
     }
 
@@ -254,7 +265,7 @@ mod tests {
         let notifications = include_str!("../../../../examples/notifications.yaml");
         for document in parse(notifications, "notifications.yaml").unwrap() {
             let Spec::Notification(spec) = document.spec else { panic!("another kind") };
-            let kind = provider_sdk::notify::kind(&spec.kind).unwrap();
+            let kind = provider_sdk::notify::find_notifier_kind(&spec.kind).unwrap();
             kind.check(&spec.params).unwrap();
             kind.description().check_access(spec.access.keys().map(String::as_str)).unwrap();
         }

@@ -7,4 +7,4 @@ mod fuzz;
 pub mod source;
 
 /// Maximum number of resources declared at once.
-pub const DECLARED: usize = 100_000;
+pub const MAX_DECLARED_RESOURCES: usize = 100_000;

@@ -13,8 +13,8 @@ use secrecy::SecretString;
 use server::text;
 
 use super::{
-    DECLARED,
-    document::{self, Document},
+    MAX_DECLARED_RESOURCES,
+    document::{self, ResourceDocument},
 };
 use crate::{environment, exit::CommandError, settings};
 
@@ -22,15 +22,15 @@ use crate::{environment, exit::CommandError, settings};
 pub struct LocatedResource {
     pub resource: v1::Resource,
     /// The file and the line.
-    pub place: String,
+    pub location: String,
 }
 
 /// Reads all `paths` in dependency order; `-` is stdin. Fails if they declare nothing.
 pub fn read_all(paths: &[PathBuf]) -> Result<Vec<LocatedResource>, CommandError> {
     let (mut declared, mut seen) = (Vec::new(), BTreeSet::new());
     for path in paths {
-        for file in files(path)? {
-            read(&file, &mut declared, &mut seen)?;
+        for file in list_yaml_files(path)? {
+            read_documents(&file, &mut declared, &mut seen)?;
         }
     }
     if declared.is_empty() {
@@ -40,18 +40,18 @@ pub fn read_all(paths: &[PathBuf]) -> Result<Vec<LocatedResource>, CommandError>
     let read = declared.into_iter().map(|LocatedDocument { document, file, folder }| {
         let place = format!("{file}:{}", document.name.referenced.line());
         let secrets = |reference: &SecretRef| read_secret(reference, &folder);
-        Ok(LocatedResource { resource: document.into_message(|name| name.value, &secrets)?, place })
+        Ok(LocatedResource { resource: document.into_message(|name| name.value, &secrets)?, location: place })
     });
     read.collect()
 }
 
 struct LocatedDocument {
-    document: Document,
+    document: ResourceDocument,
     file: Rc<str>,
     folder: Rc<Path>,
 }
 
-fn read(
+fn read_documents(
     file: &Path,
     declared: &mut Vec<LocatedDocument>,
     seen: &mut BTreeSet<(Kind, String)>,
@@ -59,9 +59,9 @@ fn read(
     let (text, file_name, folder) = if file == Path::new("-") {
         let mut bytes = Vec::new();
         let read = io::stdin().read_to_end(&mut bytes).and_then(|_| text::decode(bytes));
-        (read.map_err(|error| unreadable(file, &error))?, "<stdin>".to_owned(), PathBuf::from("."))
+        (read.map_err(|error| read_error(file, &error))?, "<stdin>".to_owned(), PathBuf::from("."))
     } else {
-        let text = text::read(file).map_err(|error| unreadable(file, &error))?;
+        let text = text::read(file).map_err(|error| read_error(file, &error))?;
         (text, file.display().to_string(), file.parent().unwrap_or(Path::new(".")).to_owned())
     };
     let (name, folder): (Rc<str>, Rc<Path>) = (file_name.as_str().into(), folder.into());
@@ -71,8 +71,8 @@ fn read(
             let message = format!("{file_name}: {kind} `{resource}` is declared twice");
             return Err(CommandError::usage(message, "keep one of them"));
         }
-        if declared.len() == DECLARED {
-            return Err(document::too_many(&file_name, DECLARED));
+        if declared.len() == MAX_DECLARED_RESOURCES {
+            return Err(document::too_many_resources(&file_name, MAX_DECLARED_RESOURCES));
         }
         declared.push(LocatedDocument { document, file: Rc::clone(&name), folder: Rc::clone(&folder) });
     }
@@ -83,7 +83,7 @@ fn read(
 fn read_secret(reference: &SecretRef, dir: &Path) -> Result<SecretString, CommandError> {
     match reference {
         SecretRef::File(path) => settings::read_secret(&dir.join(path)),
-        SecretRef::Env(name) => environment::variable(name).map(Into::into).ok_or_else(|| {
+        SecretRef::Env(name) => environment::env_variable(name).map(Into::into).ok_or_else(|| {
             CommandError::usage(
                 format!("the environment variable `{name}` is not set"),
                 "set it and try again",
@@ -93,15 +93,15 @@ fn read_secret(reference: &SecretRef, dir: &Path) -> Result<SecretString, Comman
 }
 
 /// Returns the file itself, or all YAML files below the directory, sorted by path.
-fn files(path: &Path) -> Result<Vec<PathBuf>, CommandError> {
+fn list_yaml_files(path: &Path) -> Result<Vec<PathBuf>, CommandError> {
     if path == Path::new("-") || !path.is_dir() {
         return Ok(vec![path.to_owned()]);
     }
     let mut found = Vec::new();
     let mut dirs = vec![path.to_owned()];
     while let Some(dir) = dirs.pop() {
-        for entry in fs::read_dir(&dir).map_err(|error| unreadable(&dir, &error))? {
-            let entry = entry.map_err(|error| unreadable(&dir, &error))?.path();
+        for entry in fs::read_dir(&dir).map_err(|error| read_error(&dir, &error))? {
+            let entry = entry.map_err(|error| read_error(&dir, &error))?.path();
             if entry.is_dir() {
                 dirs.push(entry);
             } else if entry.extension().is_some_and(|extension| extension == "yaml" || extension == "yml") {
@@ -113,6 +113,6 @@ fn files(path: &Path) -> Result<Vec<PathBuf>, CommandError> {
     Ok(found)
 }
 
-fn unreadable(path: &Path, error: &io::Error) -> CommandError {
+fn read_error(path: &Path, error: &io::Error) -> CommandError {
     CommandError::usage(format!("failed to read `{}`: {error}", path.display()), "")
 }

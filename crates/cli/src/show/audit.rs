@@ -3,21 +3,26 @@
 use api::document::{AuditChain, AuditRecord};
 use model::time::Time;
 
-use crate::output::{Cell, Output, Screen, Show, Tone, when};
+use crate::output::Output;
+use crate::output::TableCell;
+use crate::output::TableRow;
+use crate::output::TextView;
+use crate::output::Tone;
+use crate::output::time_format;
 
-impl Show for AuditRecord {
-    const HEADS: &'static [&'static str] =
+impl TableRow for AuditRecord {
+    const HEADERS: &'static [&'static str] =
         &["sequence", "at", "actor", "action", "object", "outcome", "detail"];
-    const WIDE: &'static [&'static str] = &["previous", "hash"];
+    const WIDE_HEADERS: &'static [&'static str] = &["previous", "hash"];
 
     fn name(&self) -> String {
         self.sequence.to_string()
     }
 
-    fn cells(&self, _now: Time) -> Vec<Cell> {
+    fn cells(&self, _now: Time) -> Vec<TableCell> {
         vec![
             self.sequence.to_string().into(),
-            when::seconds(Time(self.at.0)).into(),
+            time_format::format_utc(Time(self.at.0)).into(),
             match &self.token {
                 Some(token) if *token != self.actor => format!("{} ({token})", self.actor).into(),
                 Some(_) | None => self.actor.clone().into(),
@@ -25,20 +30,20 @@ impl Show for AuditRecord {
             self.action.clone().into(),
             self.object.clone().into(),
             match &self.refused {
-                Some(code) => Cell::toned(format!("refused: {code}"), Tone::Bad),
-                None => Cell::toned("done", Tone::Good),
+                Some(code) => TableCell::with_tone(format!("refused: {code}"), Tone::Bad),
+                None => TableCell::with_tone("done", Tone::Good),
             },
             self.detail.clone().into(),
         ]
     }
 
-    fn wide(&self, _now: Time) -> Vec<Cell> {
+    fn wide_cells(&self, _now: Time) -> Vec<TableCell> {
         vec![self.previous.to_string().into(), self.hash.to_string().into()]
     }
 }
 
-impl Screen for AuditChain {
-    fn screen(&self, _output: &Output) -> String {
+impl TextView for AuditChain {
+    fn render_text(&self, _output: &Output) -> String {
         match (&self.problem, self.intact) {
             (None, true) => format!("intact: {} records, head {}\n", self.records, self.head),
             (problem, _) => {

@@ -6,9 +6,11 @@ use api::document::{Backup, Hex, RestoreSummary, Timestamp};
 use model::{name::CredentialName, time::Time};
 use server::{backup::BackupInfo, restore::RestoreReport};
 
-use crate::output::{Output, Screen, when};
+use crate::output::Output;
+use crate::output::TextView;
+use crate::output::time_format;
 
-pub fn describe(file: &Path, info: &BackupInfo, opened: bool) -> Backup {
+pub fn describe_backup(file: &Path, info: &BackupInfo, opened: bool) -> Backup {
     Backup {
         file: file.display().to_string(),
         cluster: info.cluster.clone(),
@@ -31,7 +33,7 @@ pub fn describe_restore(report: &RestoreReport, data: &Path) -> RestoreSummary {
     };
     RestoreSummary {
         data: data.display().to_string(),
-        backup_at: Timestamp(report.about.created_at.0),
+        backup_at: Timestamp(report.backup_info.created_at.0),
         ledger: report.ledger.as_ref().map(|path| path.display().to_string()),
         entries: report.summary.entries,
         told_by_consumers: report.summary.from_consumers,
@@ -44,8 +46,8 @@ pub fn describe_restore(report: &RestoreReport, data: &Path) -> RestoreSummary {
     }
 }
 
-impl Screen for Backup {
-    fn screen(&self, _output: &Output) -> String {
+impl TextView for Backup {
+    fn render_text(&self, _output: &Output) -> String {
         let root_key = self.root_key.as_ref().map(|id| format!("root key  {id}\n")).unwrap_or_default();
         let checked =
             if self.opened { "opened, whole and as its header says" } else { "checksum right; not opened" };
@@ -53,7 +55,7 @@ impl Screen for Backup {
             "backup    {}\ncluster   {}\ncreated   {}\napplied   {}\nrevision  {}\nledger    entry {} {}\ndata key  {}\n{root_key}records   {}\nchecked   {checked}\n",
             self.file,
             self.cluster,
-            when::seconds(Time(self.created_at.0)),
+            time_format::format_utc(Time(self.created_at.0)),
             self.applied,
             self.revision,
             self.ledger_entry,
@@ -64,13 +66,13 @@ impl Screen for Backup {
     }
 }
 
-impl Screen for RestoreSummary {
-    fn screen(&self, _output: &Output) -> String {
+impl TextView for RestoreSummary {
+    fn render_text(&self, _output: &Output) -> String {
         let ledger = self.ledger.as_deref().unwrap_or("NONE: what was stated since the backup may be lost");
         let mut text = format!(
             "data      {}\nbackup of {}\nledger    {ledger}\nentries   {} carried out\nrevision  {}\n",
             self.data,
-            when::seconds(Time(self.backup_at.0)),
+            time_format::format_utc(Time(self.backup_at.0)),
             self.entries,
             self.revision,
         );

@@ -3,42 +3,50 @@
 use api::document::{Certificate, IssuedCertificate};
 use model::{name::NodeId, time::Time};
 
-use crate::output::{Cell, Output, Screen, Show, Tone, when};
+use crate::output::Output;
+use crate::output::TableCell;
+use crate::output::TableRow;
+use crate::output::TextView;
+use crate::output::Tone;
+use crate::output::time_format;
 
-impl Show for Certificate {
-    const HEADS: &'static [&'static str] = &["certificate", "for", "state", "expires", "reason"];
-    const WIDE: &'static [&'static str] = &["recorded", "revoked"];
+impl TableRow for Certificate {
+    const HEADERS: &'static [&'static str] = &["certificate", "for", "state", "expires", "reason"];
+    const WIDE_HEADERS: &'static [&'static str] = &["recorded", "revoked"];
 
     fn name(&self) -> String {
         let node = || self.node.map(|node| NodeId(node).to_string());
         self.serial.clone().or_else(node).unwrap_or_default()
     }
 
-    fn cells(&self, now: Time) -> Vec<Cell> {
+    fn cells(&self, now: Time) -> Vec<TableCell> {
         let state = match (self.revoked.0, self.expires.0) {
-            (0, end) if end > 0 && end <= now.0 => Cell::toned("expired", Tone::Warn),
-            (0, _) if self.outdated => Cell::toned("former-authority", Tone::Warn),
-            (0, _) => Cell::toned("good", Tone::Good),
-            (_, _) => Cell::toned("revoked", Tone::Plain),
+            (0, end) if end > 0 && end <= now.0 => TableCell::with_tone("expired", Tone::Warn),
+            (0, _) if self.outdated => TableCell::with_tone("former-authority", Tone::Warn),
+            (0, _) => TableCell::with_tone("good", Tone::Good),
+            (_, _) => TableCell::with_tone("revoked", Tone::Plain),
         };
         let reason = self.reason_code.iter().chain(&self.reason).cloned().collect::<Vec<_>>().join(": ");
         vec![
-            Show::name(self).into(),
+            TableRow::name(self).into(),
             self.name.clone().unwrap_or_default().into(),
             state,
-            when::cell(self.expires.0, now).into(),
+            time_format::format_with_relative(self.expires.0, now).into(),
             reason.into(),
         ]
     }
 
-    fn wide(&self, now: Time) -> Vec<Cell> {
-        vec![when::cell(self.recorded.0, now).into(), when::cell(self.revoked.0, now).into()]
+    fn wide_cells(&self, now: Time) -> Vec<TableCell> {
+        vec![
+            time_format::format_with_relative(self.recorded.0, now).into(),
+            time_format::format_with_relative(self.revoked.0, now).into(),
+        ]
     }
 }
 
-impl Screen for IssuedCertificate {
+impl TextView for IssuedCertificate {
     /// Renders the paths as environment variable assignments.
-    fn screen(&self, _output: &Output) -> String {
+    fn render_text(&self, _output: &Output) -> String {
         format!(
             "REVOLVE_CACERT={}\nREVOLVE_CLIENT_CERT={}\nREVOLVE_CLIENT_KEY={}\n",
             self.ca, self.certificate, self.key

@@ -6,54 +6,62 @@ use api::document::{Change, Fire, Resource};
 use model::time::Time;
 use similar::TextDiff;
 
-use crate::output::{self, Cell, Show, Tone, when};
+use crate::output;
+use crate::output::TableCell;
+use crate::output::TableRow;
+use crate::output::Tone;
+use crate::output::time_format;
 
 /// Lines of context around a difference.
-const CONTEXT: usize = 2;
+const DIFF_CONTEXT_LINES: usize = 2;
 
-impl Show for Fire {
-    const HEADS: &'static [&'static str] = &["local", "utc", "note"];
+impl TableRow for Fire {
+    const HEADERS: &'static [&'static str] = &["local", "utc", "note"];
 
     fn name(&self) -> String {
-        when::seconds(Time(self.at.0))
+        time_format::format_utc(Time(self.at.0))
     }
 
-    fn cells(&self, now: Time) -> Vec<Cell> {
+    fn cells(&self, now: Time) -> Vec<TableCell> {
         let note = self.note.clone().unwrap_or_default();
-        vec![self.local.clone().into(), when::cell(self.at.0, now).into(), Cell::toned(note, Tone::Warn)]
+        vec![
+            self.local.clone().into(),
+            time_format::format_with_relative(self.at.0, now).into(),
+            TableCell::with_tone(note, Tone::Warn),
+        ]
     }
 }
 
-impl Show for Change {
-    const HEADS: &'static [&'static str] = &["kind", "name", "action"];
+impl TableRow for Change {
+    const HEADERS: &'static [&'static str] = &["kind", "name", "action"];
 
     fn name(&self) -> String {
         format!("{}/{}", self.kind, self.name)
     }
 
-    fn cells(&self, _now: Time) -> Vec<Cell> {
+    fn cells(&self, _now: Time) -> Vec<TableCell> {
         let tone = if self.is_change() { Tone::Good } else { Tone::Plain };
-        vec![self.kind.into(), self.name.clone().into(), Cell::toned(self.action, tone)]
+        vec![self.kind.into(), self.name.clone().into(), TableCell::with_tone(self.action, tone)]
     }
 }
 
 /// Returns the change's notes, each prefixed with the resource's kind and name.
-pub fn remarks(change: &Change) -> impl Iterator<Item = String> {
-    change.notes.iter().map(|note| format!("{}: {note}", Show::name(change)))
+pub fn prefixed_notes(change: &Change) -> impl Iterator<Item = String> {
+    change.notes.iter().map(|note| format!("{}: {note}", TableRow::name(change)))
 }
 
 /// Renders the diff, the next fire times and the notes of a change.
-pub fn diff(change: &Change, now: Time) -> io::Result<String> {
+pub fn render_diff(change: &Change, now: Time) -> io::Result<String> {
     let sign = match change.action {
         "created" => '+',
         "unchanged" => '=',
         _ => '~',
     };
-    let mut text = format!("{sign} {}  {}\n", Show::name(change), change.action);
+    let mut text = format!("{sign} {}  {}\n", TableRow::name(change), change.action);
     if change.is_change() {
-        let (before, after) = (document(change.before.as_ref())?, document(change.after.as_ref())?);
+        let (before, after) = (resource_yaml(change.before.as_ref())?, resource_yaml(change.after.as_ref())?);
         let diff = TextDiff::from_lines(&before, &after);
-        for line in diff.unified_diff().context_radius(CONTEXT).to_string().lines() {
+        for line in diff.unified_diff().context_radius(DIFF_CONTEXT_LINES).to_string().lines() {
             if !line.starts_with("@@") {
                 text.push_str(&format!("    {line}\n"));
             }
@@ -67,7 +75,11 @@ pub fn diff(change: &Change, now: Time) -> io::Result<String> {
     }
     for fire in &change.next {
         let note = fire.note.as_ref().map(|note| format!("  {note}")).unwrap_or_default();
-        text.push_str(&format!("      {}  {}{note}\n", fire.local, when::cell(fire.at.0, now)));
+        text.push_str(&format!(
+            "      {}  {}{note}\n",
+            fire.local,
+            time_format::format_with_relative(fire.at.0, now)
+        ));
     }
     for note in &change.notes {
         text.push_str(&format!("    note: {note}\n"));
@@ -75,9 +87,9 @@ pub fn diff(change: &Change, now: Time) -> io::Result<String> {
     Ok(text)
 }
 
-fn document(resource: Option<&Resource>) -> io::Result<String> {
+fn resource_yaml(resource: Option<&Resource>) -> io::Result<String> {
     let Some(mut resource) = resource.cloned() else { return Ok(String::new()) };
     // It differs after every change, and is not part of the declaration.
     resource.metadata.generation = None;
-    output::yaml(&Resource { spec: resource.spec.without_deprecated_names(), ..resource })
+    output::to_yaml(&Resource { spec: resource.spec.without_deprecated_names(), ..resource })
 }

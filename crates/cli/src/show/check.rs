@@ -3,53 +3,59 @@
 use api::document::{Diagnosis, ExistingLogin, NotificationTest, Obstacle, Place, Report};
 use model::time::Time;
 
-use crate::output::{Cell, Output, Screen, Show, Tone, in_line, when};
+use crate::output::Output;
+use crate::output::TableCell;
+use crate::output::TableRow;
+use crate::output::TextView;
+use crate::output::Tone;
+use crate::output::escape_line;
+use crate::output::time_format;
 
-impl Show for ExistingLogin {
-    const HEADS: &'static [&'static str] = &["login", "credential"];
+impl TableRow for ExistingLogin {
+    const HEADERS: &'static [&'static str] = &["login", "credential"];
 
     fn name(&self) -> String {
         self.name.clone()
     }
 
-    fn cells(&self, _: Time) -> Vec<Cell> {
+    fn cells(&self, _: Time) -> Vec<TableCell> {
         vec![self.name.as_str().into(), self.credential.as_deref().unwrap_or("-").into()]
     }
 }
 
-impl Show for Place {
-    const HEADS: &'static [&'static str] = &["place", "kind", "state"];
+impl TableRow for Place {
+    const HEADERS: &'static [&'static str] = &["place", "kind", "state"];
 
     fn name(&self) -> String {
         self.name.clone()
     }
 
-    fn cells(&self, _now: Time) -> Vec<Cell> {
+    fn cells(&self, _now: Time) -> Vec<TableCell> {
         let state = match &self.hindrance {
-            None => Cell::toned("answers", Tone::Good),
-            Some(reason) => Cell::toned(in_line(reason), Tone::Warn),
+            None => TableCell::with_tone("answers", Tone::Good),
+            Some(reason) => TableCell::with_tone(escape_line(reason), Tone::Warn),
         };
         vec![self.name.clone().into(), self.kind.clone().into(), state]
     }
 }
 
-impl Screen for Obstacle {
-    fn screen(&self, _output: &Output) -> String {
+impl TextView for Obstacle {
+    fn render_text(&self, _output: &Output) -> String {
         let fix =
             self.mend.as_ref().map(|command| format!("{:<10}  run: {command}\n", "")).unwrap_or_default();
         format!("{:<10}  {}\n{fix}", self.weight, self.what)
     }
 }
 
-impl Screen for NotificationTest {
-    fn screen(&self, _output: &Output) -> String {
+impl TextView for NotificationTest {
+    fn render_text(&self, _output: &Output) -> String {
         let result = if self.delivered { "delivered, the server answered" } else { "NOT DELIVERED" };
         format!("{result}: {}\n", self.answer)
     }
 }
 
-impl Screen for Report {
-    fn screen(&self, output: &Output) -> String {
+impl TextView for Report {
+    fn render_text(&self, output: &Output) -> String {
         let leader = self.leader.map_or_else(|| "NONE".to_owned(), |id| format!("node-{id}"));
         let mut text = format!(
             "{} of {} nodes answer, leader {leader}, {} checks made\n",
@@ -57,7 +63,7 @@ impl Screen for Report {
             self.asked,
             self.checks.len()
         );
-        text.push_str(&by_cause(&self.findings, output.now()));
+        text.push_str(&render_findings_by_cause(&self.findings, output.now()));
         if !self.needs_attention() {
             text.push_str("\nnothing is wrong\n");
         }
@@ -66,7 +72,7 @@ impl Screen for Report {
 }
 
 /// Renders findings grouped by cause, for `status` and `doctor`.
-pub(super) fn by_cause(findings: &[Diagnosis], now: Time) -> String {
+pub(super) fn render_findings_by_cause(findings: &[Diagnosis], now: Time) -> String {
     const SHOWN: usize = 5;
     let mut text = String::new();
     for group in findings.chunk_by(|one, other| one.cause.is_some() && one.cause == other.cause) {
@@ -87,7 +93,10 @@ pub(super) fn by_cause(findings: &[Diagnosis], now: Time) -> String {
                 } else {
                     finding.owners.join(", ")
                 };
-                text.push_str(&format!("    since {}; owner: {owners}\n", when::cell(since.0, now)));
+                text.push_str(&format!(
+                    "    since {}; owner: {owners}\n",
+                    time_format::format_with_relative(since.0, now)
+                ));
             }
             text.push_str(&format!("    next  {}\n", finding.next));
         }

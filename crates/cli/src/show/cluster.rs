@@ -5,10 +5,15 @@ mod advice;
 use api::document::{Cluster, Member};
 use model::time::{Span, Time};
 
-use crate::output::{Cell, Output, Screen, Show, Tone, when};
+use crate::output::Output;
+use crate::output::TableCell;
+use crate::output::TableRow;
+use crate::output::TextView;
+use crate::output::Tone;
+use crate::output::time_format;
 
-impl Screen for Cluster {
-    fn screen(&self, output: &Output) -> String {
+impl TextView for Cluster {
+    fn render_text(&self, output: &Output) -> String {
         let mut text = format!(
             "leader   {}\nterm     {}\napplied  {} of {}, seen by node-{}\ndigest   {}\n",
             self.leader.map_or_else(|| "none".to_owned(), |id| format!("node-{id}")),
@@ -26,7 +31,7 @@ impl Screen for Cluster {
                 Span(offset_ms.unsigned_abs()),
             ));
         }
-        text.push_str(&level(self));
+        text.push_str(&render_feature_level(self));
         if self.changing {
             text.push_str(
                 "voters   a change is under way: a majority of the old and of the new ones must agree\n",
@@ -34,17 +39,24 @@ impl Screen for Cluster {
         }
         let client = match self.client_certificate_expires.0 {
             0 => String::new(),
-            end => format!(", client port {}", when::seconds(Time(end))),
+            end => format!(", client port {}", time_format::format_utc(Time(end))),
         };
-        let peer = when::seconds(Time(self.peer_certificate_expires.0));
+        let peer = time_format::format_utc(Time(self.peer_certificate_expires.0));
         text.push_str(&format!("certs    of node-{} good until: peer port {peer}{client}\n", self.node));
         let backup = self.last_backup.as_ref().map_or_else(
             || "none yet: revolve cluster snapshot save FILE --reason …".to_owned(),
-            |it| format!("{} by {}, up to entry {}", when::cell(it.at.0, output.now()), it.by, it.applied),
+            |it| {
+                format!(
+                    "{} by {}, up to entry {}",
+                    time_format::format_with_relative(it.at.0, output.now()),
+                    it.by,
+                    it.applied
+                )
+            },
         );
         text.push_str(&format!("backup   {backup}\n"));
-        text.push_str(&format!("\n{}", output.table(&self.members)));
-        let next = advice::next(self);
+        text.push_str(&format!("\n{}", output.render_table(&self.members)));
+        let next = advice::next_steps(self);
         if !next.is_empty() {
             text.push_str(&format!("\n{}\n", next.join("\n")));
         }
@@ -53,14 +65,14 @@ impl Screen for Cluster {
 }
 
 /// Renders the feature level and the nodes that hold it back. A binary that predates feature levels reports none.
-fn level(cluster: &Cluster) -> String {
+fn render_feature_level(cluster: &Cluster) -> String {
     let supported_levels = || cluster.members.iter().filter_map(|member| member.known_level);
     let (Some(newest), 1..) = (supported_levels().max(), cluster.level) else { return String::new() };
     if newest <= cluster.level {
         return format!("level    {}\n", cluster.level);
     }
     let lacks = |member: &&Member| member.known_level.is_none_or(|supported| supported < newest);
-    let lacking: Vec<String> = cluster.members.iter().filter(lacks).map(Show::name).collect();
+    let lacking: Vec<String> = cluster.members.iter().filter(lacks).map(TableRow::name).collect();
     let when = if lacking.is_empty() {
         "in a moment".to_owned()
     } else {
@@ -69,15 +81,15 @@ fn level(cluster: &Cluster) -> String {
     format!("level    {}, and {newest} {when}\n", cluster.level)
 }
 
-impl Show for Member {
-    const HEADS: &'static [&'static str] = &["node", "role", "state", "lag", "client address", "version"];
-    const WIDE: &'static [&'static str] = &["peer address", "storage"];
+impl TableRow for Member {
+    const HEADERS: &'static [&'static str] = &["node", "role", "state", "lag", "client address", "version"];
+    const WIDE_HEADERS: &'static [&'static str] = &["peer address", "storage"];
 
     fn name(&self) -> String {
         format!("node-{}", self.id)
     }
 
-    fn cells(&self, _now: Time) -> Vec<Cell> {
+    fn cells(&self, _now: Time) -> Vec<TableCell> {
         let role = match (self.leader, self.voter) {
             (true, _) => "leader",
             (false, true) => "voter",
@@ -85,11 +97,11 @@ impl Show for Member {
             (false, false) => "learner",
         };
         let state = if self.awaited {
-            Cell::toned("not come yet", Tone::Warn)
+            TableCell::with_tone("not come yet", Tone::Warn)
         } else if self.reachable {
-            Cell::toned("reachable", Tone::Good)
+            TableCell::with_tone("reachable", Tone::Good)
         } else {
-            Cell::toned("unreachable", Tone::Bad)
+            TableCell::with_tone("unreachable", Tone::Bad)
         };
         vec![
             self.name().into(),
@@ -101,7 +113,7 @@ impl Show for Member {
         ]
     }
 
-    fn wide(&self, _now: Time) -> Vec<Cell> {
+    fn wide_cells(&self, _now: Time) -> Vec<TableCell> {
         vec![self.peer_address.clone().into(), self.storage.clone().into()]
     }
 }

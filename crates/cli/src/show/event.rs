@@ -4,9 +4,12 @@ use api::document::{Event, FeedMessage, Heartbeat, Timestamp};
 use client::Update;
 use model::time::Time;
 
-use crate::output::{Cell, Show, Tone, when};
+use crate::output::TableCell;
+use crate::output::TableRow;
+use crate::output::Tone;
+use crate::output::time_format;
 
-pub fn message(update: &Update) -> FeedMessage {
+pub fn to_feed_message(update: &Update) -> FeedMessage {
     match update {
         Update::Event(event) => FeedMessage::Event(event.into()),
         Update::Snapshot(snapshot) => FeedMessage::Snapshot(snapshot.into()),
@@ -16,8 +19,8 @@ pub fn message(update: &Update) -> FeedMessage {
     }
 }
 
-impl Show for FeedMessage {
-    const HEADS: &'static [&'static str] = &["revision", "at", "kind", "about", "reason code", "deadline"];
+impl TableRow for FeedMessage {
+    const HEADERS: &'static [&'static str] = &["revision", "at", "kind", "about", "reason code", "deadline"];
 
     fn name(&self) -> String {
         let revision = match self {
@@ -28,31 +31,31 @@ impl Show for FeedMessage {
         revision.to_string()
     }
 
-    fn cells(&self, now: Time) -> Vec<Cell> {
+    fn cells(&self, now: Time) -> Vec<TableCell> {
         let revision = self.name().into();
         match self {
             Self::Event(event) => {
                 let tone = if event.kind == "credential-rotated" { Tone::Plain } else { Tone::Warn };
                 vec![
                     revision,
-                    when::seconds(Time(event.at.0)).into(),
-                    Cell::toned(event.kind, tone),
-                    about(event).into(),
+                    time_format::format_utc(Time(event.at.0)).into(),
+                    TableCell::with_tone(event.kind, tone),
+                    event_subject(event).into(),
                     event.reason_code.clone().into(),
-                    format!("due {}", when::cell(event.deadline.0, now)).into(),
+                    format!("due {}", time_format::format_with_relative(event.deadline.0, now)).into(),
                 ]
             }
             Self::Snapshot(snapshot) => {
                 vec![revision, format!("snapshot of {} versions", snapshot.versions.len()).into()]
             }
             Self::Heartbeat(heartbeat) => {
-                vec![revision, when::seconds(Time(heartbeat.at.0)).into(), "heartbeat".into()]
+                vec![revision, time_format::format_utc(Time(heartbeat.at.0)).into(), "heartbeat".into()]
             }
         }
     }
 }
 
-fn about(event: &Event) -> String {
+fn event_subject(event: &Event) -> String {
     match (&event.credential, event.version, &event.grant) {
         (Some(credential), Some(version), _) => format!("{credential}@{version}"),
         (_, _, Some(grant)) => format!("{grant} at {}", event.target),
@@ -68,7 +71,7 @@ mod tests {
     use super::*;
 
     fn line(update: &Update) -> String {
-        serde_json::to_string(&message(update)).unwrap()
+        serde_json::to_string(&to_feed_message(update)).unwrap()
     }
 
     #[test]

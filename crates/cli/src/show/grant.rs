@@ -3,44 +3,47 @@
 use api::document::Grant;
 use model::time::Time;
 
-use crate::output::{Cell, Show, Tone, when};
+use crate::output::TableCell;
+use crate::output::TableRow;
+use crate::output::Tone;
+use crate::output::time_format;
 
-impl Show for Grant {
-    const HEADS: &'static [&'static str] =
+impl TableRow for Grant {
+    const HEADERS: &'static [&'static str] =
         &["id", "requester", "target", "role", "duration", "stage", "expires", "ticket"];
-    const WIDE: &'static [&'static str] =
+    const WIDE_HEADERS: &'static [&'static str] =
         &["requested", "decided by", "username", "ended", "refused", "reason"];
 
     fn name(&self) -> String {
         self.id.clone()
     }
 
-    fn cells(&self, now: Time) -> Vec<Cell> {
+    fn cells(&self, now: Time) -> Vec<TableCell> {
         vec![
             self.id.clone().into(),
             self.requester.clone().into(),
             self.target.clone().into(),
             self.role.clone().into(),
             self.duration.to_string().into(),
-            Cell::toned(self.stage.clone(), tone(&self.stage)),
-            when::cell(self.expires.0, now).into(),
+            TableCell::with_tone(self.stage.clone(), stage_tone(&self.stage)),
+            time_format::format_with_relative(self.expires.0, now).into(),
             self.ticket.clone().into(),
         ]
     }
 
-    fn wide(&self, now: Time) -> Vec<Cell> {
+    fn wide_cells(&self, now: Time) -> Vec<TableCell> {
         vec![
-            when::cell(self.requested.0, now).into(),
+            time_format::format_with_relative(self.requested.0, now).into(),
             self.decided_by.clone().unwrap_or_default().into(),
             self.username.clone().unwrap_or_default().into(),
-            when::cell(self.ended.0, now).into(),
-            when::cell(self.refused.0, now).into(),
+            time_format::format_with_relative(self.ended.0, now).into(),
+            time_format::format_with_relative(self.refused.0, now).into(),
             self.reason.clone().into(),
         ]
     }
 }
 
-fn tone(stage: &str) -> Tone {
+fn stage_tone(stage: &str) -> Tone {
     match stage {
         "sealed" | "reviewed" | "denied" | "lapsed" => Tone::Plain,
         "active" => Tone::Good,

@@ -3,16 +3,22 @@
 use api::document::{DataKey, Keys, RootKey};
 use model::time::Time;
 
-use crate::output::{Cell, Output, Screen, Show, Tone, when};
+use crate::output::Output;
+use crate::output::TableCell;
+use crate::output::TableRow;
+use crate::output::TextView;
+use crate::output::Tone;
+use crate::output::time_format;
 
 /// Fills in the next steps, phrased for users of the CLI.
 pub fn with_next_steps(keys: Keys) -> Keys {
-    Keys { next: left_to_do(&keys), ..keys }
+    Keys { next: next_steps(&keys), ..keys }
 }
 
-impl Screen for Keys {
-    fn screen(&self, output: &Output) -> String {
-        let mut text = format!("{}\n{}", output.table(&self.data_keys), output.table(&self.root_keys));
+impl TextView for Keys {
+    fn render_text(&self, output: &Output) -> String {
+        let mut text =
+            format!("{}\n{}", output.render_table(&self.data_keys), output.render_table(&self.root_keys));
         for next in &self.next {
             text.push_str(&format!("\nnext: {next}\n"));
         }
@@ -20,7 +26,7 @@ impl Screen for Keys {
     }
 }
 
-fn left_to_do(keys: &Keys) -> Vec<String> {
+fn next_steps(keys: &Keys) -> Vec<String> {
     let mut next = Vec::new();
     if let Some(old) = keys.data_keys.iter().find(|key| key.state == "retiring") {
         next.push(format!(
@@ -36,14 +42,14 @@ fn left_to_do(keys: &Keys) -> Vec<String> {
     }
     let root = |state: &str| keys.root_keys.iter().find(|key| key.state == state);
     if let (Some(active), Some(leaving)) = (root("active"), root("leaving")) {
-        let missing = missing(keys, active);
+        let missing = nodes_without_key(keys, active);
         next.push(if missing.is_empty() {
             format!("revolve key finish root --reason …: this retires root key {}", leaving.id)
         } else {
             format!("bring root key {} to {missing}: it runs on the former one alone", active.id)
         });
     } else if let Some(held) = root("held") {
-        let missing = missing(keys, held);
+        let missing = nodes_without_key(keys, held);
         next.push(if missing.is_empty() {
             format!(
                 "every node holds root key {}: give clients the new ca.pem (`revolve help rotate-keys`), then \
@@ -55,7 +61,7 @@ fn left_to_do(keys: &Keys) -> Vec<String> {
         });
     }
     for retired in keys.root_keys.iter().filter(|key| key.state == "retired") {
-        let nodes = named(retired.holders.iter().filter(|node| keys.nodes.contains(node)));
+        let nodes = join_node_names(retired.holders.iter().filter(|node| keys.nodes.contains(node)));
         if !nodes.is_empty() {
             next.push(format!(
                 "on {nodes}, put the new root key in the place of {}, which is retired",
@@ -66,63 +72,63 @@ fn left_to_do(keys: &Keys) -> Vec<String> {
     next
 }
 
-fn missing(keys: &Keys, key: &RootKey) -> String {
-    named(keys.nodes.iter().filter(|node| !key.holders.contains(node)))
+fn nodes_without_key(keys: &Keys, key: &RootKey) -> String {
+    join_node_names(keys.nodes.iter().filter(|node| !key.holders.contains(node)))
 }
 
-fn named<'a>(nodes: impl Iterator<Item = &'a u64>) -> String {
+fn join_node_names<'a>(nodes: impl Iterator<Item = &'a u64>) -> String {
     nodes.map(|node| format!("node-{node}")).collect::<Vec<_>>().join(", ")
 }
 
-fn state(text: &str) -> Cell {
+fn state(text: &str) -> TableCell {
     match text {
-        "active" => Cell::toned(text, Tone::Good),
-        "retiring" | "leaving" => Cell::toned(text, Tone::Warn),
+        "active" => TableCell::with_tone(text, Tone::Good),
+        "retiring" | "leaving" => TableCell::with_tone(text, Tone::Warn),
         other => other.to_owned().into(),
     }
 }
 
-impl Show for DataKey {
-    const HEADS: &'static [&'static str] = &["data key", "state", "values", "wrapped by", "since"];
-    const WIDE: &'static [&'static str] = &["created"];
+impl TableRow for DataKey {
+    const HEADERS: &'static [&'static str] = &["data key", "state", "values", "wrapped by", "since"];
+    const WIDE_HEADERS: &'static [&'static str] = &["created"];
 
     fn name(&self) -> String {
         self.id.to_string()
     }
 
-    fn cells(&self, now: Time) -> Vec<Cell> {
+    fn cells(&self, now: Time) -> Vec<TableCell> {
         vec![
             self.name().into(),
             state(&self.state),
             self.values.to_string().into(),
             self.root_key.clone().unwrap_or_default().into(),
-            when::cell(self.since.0, now).into(),
+            time_format::format_with_relative(self.since.0, now).into(),
         ]
     }
 
-    fn wide(&self, now: Time) -> Vec<Cell> {
-        vec![when::cell(self.created.0, now).into()]
+    fn wide_cells(&self, now: Time) -> Vec<TableCell> {
+        vec![time_format::format_with_relative(self.created.0, now).into()]
     }
 }
 
-impl Show for RootKey {
-    const HEADS: &'static [&'static str] = &["root key", "state", "held by", "since"];
-    const WIDE: &'static [&'static str] = &[];
+impl TableRow for RootKey {
+    const HEADERS: &'static [&'static str] = &["root key", "state", "held by", "since"];
+    const WIDE_HEADERS: &'static [&'static str] = &[];
 
     fn name(&self) -> String {
         self.id.clone()
     }
 
-    fn cells(&self, now: Time) -> Vec<Cell> {
+    fn cells(&self, now: Time) -> Vec<TableCell> {
         vec![
             self.name().into(),
             state(&self.state),
-            named(self.holders.iter()).into(),
-            when::cell(self.since.0, now).into(),
+            join_node_names(self.holders.iter()).into(),
+            time_format::format_with_relative(self.since.0, now).into(),
         ]
     }
 
-    fn wide(&self, _now: Time) -> Vec<Cell> {
+    fn wide_cells(&self, _now: Time) -> Vec<TableCell> {
         Vec::new()
     }
 }

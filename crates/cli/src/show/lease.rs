@@ -4,19 +4,24 @@ use api::document::{Lease, LeaseIssued, LeaseRenewed};
 use model::time::Time;
 use secrecy::ExposeSecret as _;
 
-use super::secret::for_shells;
-use crate::output::{Cell, Output, Screen, Show, Tone, when};
+use super::secret::render_shell_assignments;
+use crate::output::Output;
+use crate::output::TableCell;
+use crate::output::TableRow;
+use crate::output::TextView;
+use crate::output::Tone;
+use crate::output::time_format;
 
-impl Show for Lease {
-    const HEADS: &'static [&'static str] =
+impl TableRow for Lease {
+    const HEADERS: &'static [&'static str] =
         &["id", "identity", "target", "role", "task", "step", "state", "expires"];
-    const WIDE: &'static [&'static str] = &["issued", "requester", "username", "end", "refused"];
+    const WIDE_HEADERS: &'static [&'static str] = &["issued", "requester", "username", "end", "refused"];
 
     fn name(&self) -> String {
         self.id.clone()
     }
 
-    fn cells(&self, now: Time) -> Vec<Cell> {
+    fn cells(&self, now: Time) -> Vec<TableCell> {
         let tone = match self.state.as_str() {
             "active" => Tone::Good,
             "ended" => Tone::Plain,
@@ -29,38 +34,47 @@ impl Show for Lease {
             self.role.clone().into(),
             self.task.clone().into(),
             self.step.clone().unwrap_or_default().into(),
-            Cell::toned(self.state.clone(), tone),
-            if self.state == "ended" { String::new() } else { when::cell(self.expires.0, now) }.into(),
+            TableCell::with_tone(self.state.clone(), tone),
+            if self.state == "ended" {
+                String::new()
+            } else {
+                time_format::format_with_relative(self.expires.0, now)
+            }
+            .into(),
         ]
     }
 
-    fn wide(&self, now: Time) -> Vec<Cell> {
+    fn wide_cells(&self, now: Time) -> Vec<TableCell> {
         vec![
-            when::cell(self.issued.0, now).into(),
+            time_format::format_with_relative(self.issued.0, now).into(),
             self.requester.clone().into(),
             self.username.clone().unwrap_or_default().into(),
             self.end_reason.clone().unwrap_or_default().into(),
-            when::cell(self.refused.0, now).into(),
+            time_format::format_with_relative(self.refused.0, now).into(),
         ]
     }
 }
 
-impl Screen for LeaseIssued {
+impl TextView for LeaseIssued {
     /// `key=value` lines, which a shell can source.
-    fn screen(&self, _output: &Output) -> String {
+    fn render_text(&self, _output: &Output) -> String {
         let login = [
             ("lease", self.id.as_str()),
             ("username", self.username.as_str()),
             ("password", self.password.expose_secret()),
         ];
         let connection = self.connection.iter().map(|(key, value)| (key.as_str(), value.as_str()));
-        for_shells(login.into_iter().chain(connection))
+        render_shell_assignments(login.into_iter().chain(connection))
     }
 }
 
-impl Screen for LeaseRenewed {
-    fn screen(&self, output: &Output) -> String {
+impl TextView for LeaseRenewed {
+    fn render_text(&self, output: &Output) -> String {
         let end = Time(self.expires.0);
-        format!("the lease works until {}, {}\n", when::seconds(end), when::distance(end, output.now()))
+        format!(
+            "the lease works until {}, {}\n",
+            time_format::format_utc(end),
+            time_format::format_relative(end, output.now())
+        )
     }
 }

@@ -2,10 +2,10 @@
 
 use api::document::LedgerHead;
 
-use crate::output::{Output, Screen};
+use crate::output::{Output, TextView};
 
-impl Screen for LedgerHead {
-    fn screen(&self, _output: &Output) -> String {
+impl TextView for LedgerHead {
+    fn render_text(&self, _output: &Output) -> String {
         let revision = self.revision.map(|revision| format!("revision  {revision}\n")).unwrap_or_default();
         let key = self.public_key.as_ref().map(|key| format!("key       {key}\n")).unwrap_or_default();
         format!("entry     {}\nhash      {}\n{revision}{key}", self.sequence, self.hash)

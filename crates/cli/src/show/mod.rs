@@ -7,7 +7,6 @@ pub mod change;
 mod check;
 mod cluster;
 pub mod event;
-pub mod exam;
 mod finding;
 mod grant;
 mod job;
@@ -20,6 +19,7 @@ pub mod revocation;
 pub mod rotation;
 mod secret;
 mod status;
+pub mod target_test;
 #[cfg(test)]
 mod tests;
 mod token;

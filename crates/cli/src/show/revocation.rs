@@ -5,47 +5,57 @@ use std::fmt::Write as _;
 use api::document::{Receipt, Revocation, RevocationResult, RevocationStatus};
 use model::time::Time;
 
-use crate::output::{Cell, Output, Screen, Show, Tone, in_line, when};
+use crate::output::Output;
+use crate::output::TableCell;
+use crate::output::TableRow;
+use crate::output::TextView;
+use crate::output::Tone;
+use crate::output::escape_line;
+use crate::output::time_format;
 
-impl Show for Revocation {
-    const HEADS: &'static [&'static str] = &["id", "subject", "reason code", "at", "by", "acked", "lifted"];
-    const WIDE: &'static [&'static str] = &["revisions", "reason"];
+impl TableRow for Revocation {
+    const HEADERS: &'static [&'static str] = &["id", "subject", "reason code", "at", "by", "acked", "lifted"];
+    const WIDE_HEADERS: &'static [&'static str] = &["revisions", "reason"];
 
     fn name(&self) -> String {
         self.id.clone()
     }
 
-    fn cells(&self, now: Time) -> Vec<Cell> {
+    fn cells(&self, now: Time) -> Vec<TableCell> {
         vec![
             self.id.clone().into(),
             self.subject.clone().into(),
             self.reason_code.clone().into(),
-            when::cell(self.at.0, now).into(),
+            time_format::format_with_relative(self.at.0, now).into(),
             self.by.clone().into(),
-            if self.acked { Cell::toned("yes", Tone::Good) } else { Cell::toned("no", Tone::Warn) },
-            when::cell(self.lifted.0, now).into(),
+            if self.acked {
+                TableCell::with_tone("yes", Tone::Good)
+            } else {
+                TableCell::with_tone("no", Tone::Warn)
+            },
+            time_format::format_with_relative(self.lifted.0, now).into(),
         ]
     }
 
-    fn wide(&self, _now: Time) -> Vec<Cell> {
-        vec![joined(&self.revisions).into(), self.reason.clone().into()]
+    fn wide_cells(&self, _now: Time) -> Vec<TableCell> {
+        vec![join_revisions(&self.revisions).into(), self.reason.clone().into()]
     }
 }
 
-impl Show for RevocationResult {
-    const HEADS: &'static [&'static str] = &["id", "revisions"];
+impl TableRow for RevocationResult {
+    const HEADERS: &'static [&'static str] = &["id", "revisions"];
 
     fn name(&self) -> String {
         self.id.clone()
     }
 
-    fn cells(&self, _now: Time) -> Vec<Cell> {
-        vec![self.id.clone().into(), joined(&self.revisions).into()]
+    fn cells(&self, _now: Time) -> Vec<TableCell> {
+        vec![self.id.clone().into(), join_revisions(&self.revisions).into()]
     }
 }
 
-impl Screen for RevocationStatus {
-    fn screen(&self, output: &Output) -> String {
+impl TextView for RevocationStatus {
+    fn render_text(&self, output: &Output) -> String {
         let revocation = &self.revocation;
         let mut text = format!(
             "{}  {}  {}  {}\nby {} {}: {}\n\n",
@@ -53,26 +63,26 @@ impl Screen for RevocationStatus {
             revocation.subject,
             revocation.reason_code,
             if revocation.acked { "acknowledged" } else { "acks outstanding" },
-            in_line(&revocation.by),
-            when::cell(revocation.at.0, output.now()),
-            in_line(&revocation.reason),
+            escape_line(&revocation.by),
+            time_format::format_with_relative(revocation.at.0, output.now()),
+            escape_line(&revocation.reason),
         );
         if self.receipts.is_empty() {
             text.push_str("no consumer is concerned\n");
         } else {
-            text.push_str(&output.table(&self.receipts));
+            text.push_str(&output.render_table(&self.receipts));
         }
         for evidence in &self.evidence {
             let open = evidence.open_places();
             let probe_result = match evidence.refused.0 {
                 0 if open.is_empty() => "no login was seen to be refused yet".to_owned(),
                 0 => "not seen to be refused everywhere".to_owned(),
-                at => format!("login refused {}", when::cell(at, output.now())),
+                at => format!("login refused {}", time_format::format_with_relative(at, output.now())),
             };
             // Writing to a string does not fail.
             let _ = write!(text, "\nevidence  {}  {}  {probe_result}", evidence.subject, evidence.state);
             for line in open.iter().map(String::as_str).chain(evidence.next_step()) {
-                let _ = write!(text, "\n          {}", in_line(line));
+                let _ = write!(text, "\n          {}", escape_line(line));
             }
         }
         if !self.evidence.is_empty() {
@@ -83,18 +93,18 @@ impl Screen for RevocationStatus {
 }
 
 /// Summarizes in one line the logins that no probe has yet seen refused.
-pub fn unproven(status: &RevocationStatus) -> String {
+pub fn summarize_unproven(status: &RevocationStatus) -> String {
     let open = status.evidence.iter().filter(|evidence| evidence.refused.0 == 0);
     let open = open.map(|evidence| match evidence.open_places().join("; ") {
         places if places.is_empty() => evidence.subject.clone(),
-        places => format!("{} at {}", evidence.subject, in_line(&places)),
+        places => format!("{} at {}", evidence.subject, escape_line(&places)),
     });
     let open: Vec<String> = open.collect();
     format!("{}: no login was seen to be refused yet with {}", status.revocation.id, open.join(", "))
 }
 
 /// Summarizes in one line the required consumers that have not acknowledged yet.
-pub fn standing(status: &RevocationStatus) -> String {
+pub fn summarize_acknowledgements(status: &RevocationStatus) -> String {
     let id = &status.revocation.id;
     let open = |it: &&Receipt| it.required && !matches!(it.state, "ok" | "waived");
     let brief = |it: &Receipt| format!("{} ({} {})", it.consumer, it.revision, it.state);
@@ -105,16 +115,16 @@ pub fn standing(status: &RevocationStatus) -> String {
     format!("{id}: outstanding: {}", open.join(", "))
 }
 
-impl Show for Receipt {
-    const HEADS: &'static [&'static str] =
+impl TableRow for Receipt {
+    const HEADERS: &'static [&'static str] =
         &["consumer", "revision", "required", "delivered", "received", "enforced", "state", "deadline"];
 
     fn name(&self) -> String {
         self.consumer.clone()
     }
 
-    fn cells(&self, now: Time) -> Vec<Cell> {
-        let yes = |yes: bool| Cell::from(if yes { "yes" } else { "no" });
+    fn cells(&self, now: Time) -> Vec<TableCell> {
+        let yes = |yes: bool| TableCell::from(if yes { "yes" } else { "no" });
         let tone = match self.state {
             "ok" | "waived" => Tone::Good,
             "waiting" => Tone::Warn,
@@ -131,13 +141,13 @@ impl Show for Receipt {
             yes(self.delivered),
             yes(self.received),
             yes(self.enforced),
-            Cell::toned(state, tone),
-            when::cell(self.deadline.0, now).into(),
+            TableCell::with_tone(state, tone),
+            time_format::format_with_relative(self.deadline.0, now).into(),
         ]
     }
 }
 
-fn joined(revisions: &[u64]) -> String {
+fn join_revisions(revisions: &[u64]) -> String {
     let revisions: Vec<_> = revisions.iter().map(u64::to_string).collect();
     revisions.join(", ")
 }

@@ -3,49 +3,52 @@
 use api::document::Rotation;
 use model::time::Time;
 
-use crate::output::{Cell, Show, Tone, when};
+use crate::output::TableCell;
+use crate::output::TableRow;
+use crate::output::Tone;
+use crate::output::time_format;
 
-impl Show for Rotation {
-    const HEADS: &'static [&'static str] =
+impl TableRow for Rotation {
+    const HEADERS: &'static [&'static str] =
         &["id", "credential", "versions", "stage", "cause", "started", "failed", "waiting for"];
-    const WIDE: &'static [&'static str] = &["schedule", "ended", "class", "failure"];
+    const WIDE_HEADERS: &'static [&'static str] = &["schedule", "ended", "class", "failure"];
 
     fn name(&self) -> String {
         self.id.clone()
     }
 
-    fn cells(&self, now: Time) -> Vec<Cell> {
+    fn cells(&self, now: Time) -> Vec<TableCell> {
         vec![
             self.id.clone().into(),
             self.credential.clone().into(),
-            versions(self).into(),
-            Cell::toned(self.stage.clone(), tone(self)),
+            versions_text(self).into(),
+            TableCell::with_tone(self.stage.clone(), stage_tone(self)),
             self.cause.clone().into(),
-            when::cell(self.started.0, now).into(),
+            time_format::format_with_relative(self.started.0, now).into(),
             self.failed_attempts.to_string().into(),
-            self.by_hand.clone().unwrap_or_else(|| awaited(self)).into(),
+            self.by_hand.clone().unwrap_or_else(|| waiting_for_text(self)).into(),
         ]
     }
 
-    fn wide(&self, now: Time) -> Vec<Cell> {
+    fn wide_cells(&self, now: Time) -> Vec<TableCell> {
         vec![
             self.schedule.clone().unwrap_or_default().into(),
-            when::cell(self.ended.0, now).into(),
+            time_format::format_with_relative(self.ended.0, now).into(),
             self.failure_class.clone().unwrap_or_default().into(),
             self.failure.clone().unwrap_or_default().into(),
         ]
     }
 }
 
-pub fn standing(rotation: &Rotation) -> String {
+pub fn summarize_progress(rotation: &Rotation) -> String {
     let Rotation { id, credential, stage, .. } = rotation;
-    let mut line = format!("{id} {credential} {}: {stage}", versions(rotation));
-    let awaited = awaited(rotation);
+    let mut line = format!("{id} {credential} {}: {stage}", versions_text(rotation));
+    let awaited = waiting_for_text(rotation);
     if !awaited.is_empty() {
         line.push_str(&format!(", waiting for {awaited}"));
     }
     if let Some(until) = rotation.job_wait_until {
-        line.push_str(&format!(", until {} at the latest", when::seconds(Time(until.0))));
+        line.push_str(&format!(", until {} at the latest", time_format::format_utc(Time(until.0))));
     }
     if let Some(by_hand) = &rotation.by_hand {
         line.push_str(&format!(", waiting for {by_hand}"));
@@ -57,7 +60,7 @@ pub fn standing(rotation: &Rotation) -> String {
 }
 
 /// Lists what a rotation is waiting for: consumers with their instances, jobs, or its window.
-fn awaited(rotation: &Rotation) -> String {
+fn waiting_for_text(rotation: &Rotation) -> String {
     let jobs = rotation.waiting_for_jobs.iter().map(|job| format!("job {} of {}", job.name, job.consumer));
     let consumers = rotation.waiting_for.iter().map(|consumer| {
         let prefix = format!("{consumer}/");
@@ -67,11 +70,11 @@ fn awaited(rotation: &Rotation) -> String {
     });
     let window = rotation
         .deferred_until
-        .map(|until| format!("its window or a freeze, until {}", when::seconds(Time(until.0))));
+        .map(|until| format!("its window or a freeze, until {}", time_format::format_utc(Time(until.0))));
     consumers.chain(jobs).chain(window).collect::<Vec<_>>().join(", ")
 }
 
-fn versions(rotation: &Rotation) -> String {
+fn versions_text(rotation: &Rotation) -> String {
     match (rotation.from_version, rotation.to_version) {
         (Some(from), 0) => format!("v{from}"),
         (Some(from), to) => format!("v{from}→v{to}"),
@@ -80,7 +83,7 @@ fn versions(rotation: &Rotation) -> String {
     }
 }
 
-fn tone(rotation: &Rotation) -> Tone {
+fn stage_tone(rotation: &Rotation) -> Tone {
     match rotation.stage.as_str() {
         "settled" => Tone::Good,
         "quarantined" | "aborted" => Tone::Bad,

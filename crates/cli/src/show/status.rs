@@ -3,14 +3,15 @@
 use api::document::{OddVersion, Status, UnconfirmedRestore};
 use model::time::Time;
 
-use super::check::by_cause;
-use crate::{
-    doctor,
-    output::{Output, Screen, Show, when},
-};
+use super::check::render_findings_by_cause;
+use crate::doctor;
+use crate::output::Output;
+use crate::output::TableRow;
+use crate::output::TextView;
+use crate::output::time_format;
 
-impl Screen for Status {
-    fn screen(&self, output: &Output) -> String {
+impl TextView for Status {
+    fn render_text(&self, output: &Output) -> String {
         let leader = self.leader.map_or_else(|| "NONE".to_owned(), |id| format!("node-{id}"));
         let mut text = format!(
             "cluster     leader {leader}, {} of {} voters reachable, feed at revision {}\n\
@@ -23,7 +24,7 @@ impl Screen for Status {
             self.credentials,
             self.schedules,
             self.open_rotations,
-            when::seconds(Time(self.now.0)),
+            time_format::format_utc(Time(self.now.0)),
         );
         if self.leader.is_none() {
             text.push_str(
@@ -32,14 +33,14 @@ impl Screen for Status {
             );
         }
         if let Some(observing) = &self.observing {
-            text.push_str(&of_observing(observing));
+            text.push_str(&render_unconfirmed_restore(observing));
         }
         if !self.has_all_findings {
-            lists_of_older_node(&mut text, output, self);
+            push_legacy_lists(&mut text, output, self);
         }
-        table(&mut text, output, "live grants", &self.live_grants);
-        text.push_str(&by_cause(
-            &self.findings.iter().map(doctor::to_entry).collect::<Vec<_>>(),
+        push_table(&mut text, output, "live grants", &self.live_grants);
+        text.push_str(&render_findings_by_cause(
+            &self.findings.iter().map(doctor::finding_to_diagnosis).collect::<Vec<_>>(),
             output.now(),
         ));
         if self.leader.is_some() && !self.needs_attention() {
@@ -49,22 +50,22 @@ impl Screen for Status {
     }
 }
 
-fn lists_of_older_node(text: &mut String, output: &Output, status: &Status) {
-    names(text, "secret not in the backup, rotate", &status.lost_secrets);
-    names(text, "do not log in", &status.refused_logins);
-    names(text, "stores not as they have to be", &status.outdated_stores);
-    names(text, "notifications do not arrive", &status.failing_notifications);
-    names(text, "overdue schedules", &status.overdue_schedules);
-    table(text, output, "failing", &status.failing);
-    table(text, output, "quarantined", &status.quarantined);
-    table(text, output, "waiting for a person", &status.by_hand);
-    table(text, output, "unacknowledged", &status.unacknowledged);
-    table(text, output, "grants to decide on", &status.waiting_grants);
-    table(text, output, "awaiting review", &status.awaiting_review);
-    names(text, "overdue reviews", &status.overdue_reviews);
+fn push_legacy_lists(text: &mut String, output: &Output, status: &Status) {
+    push_names(text, "secret not in the backup, rotate", &status.lost_secrets);
+    push_names(text, "do not log in", &status.refused_logins);
+    push_names(text, "stores not as they have to be", &status.outdated_stores);
+    push_names(text, "notifications do not arrive", &status.failing_notifications);
+    push_names(text, "overdue schedules", &status.overdue_schedules);
+    push_table(text, output, "failing", &status.failing);
+    push_table(text, output, "quarantined", &status.quarantined);
+    push_table(text, output, "waiting for a person", &status.by_hand);
+    push_table(text, output, "unacknowledged", &status.unacknowledged);
+    push_table(text, output, "grants to decide on", &status.waiting_grants);
+    push_table(text, output, "awaiting review", &status.awaiting_review);
+    push_names(text, "overdue reviews", &status.overdue_reviews);
 }
 
-fn of_observing(observing: &UnconfirmedRestore) -> String {
+fn render_unconfirmed_restore(observing: &UnconfirmedRestore) -> String {
     let loss = observing
         .accepted_loss
         .as_ref()
@@ -78,14 +79,14 @@ fn of_observing(observing: &UnconfirmedRestore) -> String {
     format!(
         "\nOBSERVING: put back at {} from a backup of {}, {entries}. NOTHING FIRES.{loss}\n\
          {}next: look at it, then: revolve cluster snapshot confirm --reason …\n",
-        when::seconds(Time(observing.at.0)),
-        when::seconds(Time(observing.backup_at.0)),
-        found(observing),
+        time_format::format_utc(Time(observing.at.0)),
+        time_format::format_utc(Time(observing.backup_at.0)),
+        render_probe_results(observing),
     )
 }
 
 /// Renders the results of probing the restored versions.
-fn found(observing: &UnconfirmedRestore) -> String {
+fn render_probe_results(observing: &UnconfirmedRestore) -> String {
     let probed = observing.log_in + observing.refused + observing.not_asked;
     let remaining = match observing.to_look_at.saturating_sub(probed) {
         0 => String::new(),
@@ -96,12 +97,12 @@ fn found(observing: &UnconfirmedRestore) -> String {
         observing.log_in, observing.to_look_at, observing.refused, observing.not_asked
     );
     for odd in &observing.odd {
-        text.push_str(&format!("  {}\n", of_odd(odd)));
+        text.push_str(&format!("  {}\n", render_unexpected_version(odd)));
     }
     text
 }
 
-fn of_odd(odd: &OddVersion) -> String {
+fn render_unexpected_version(odd: &OddVersion) -> String {
     let result = match odd.found.as_str() {
         "live" => "is over and still LOGS IN; it is ended once confirmed",
         "unknown" => "could not be asked",
@@ -111,14 +112,14 @@ fn of_odd(odd: &OddVersion) -> String {
     format!("{}@{} ({}) {result}{note}", odd.credential, odd.version, odd.state)
 }
 
-fn names(text: &mut String, heading: &str, names: &[String]) {
+fn push_names(text: &mut String, heading: &str, names: &[String]) {
     if !names.is_empty() {
         text.push_str(&format!("\n{heading}: {}\n", names.join(", ")));
     }
 }
 
-fn table<T: Show>(text: &mut String, output: &Output, heading: &str, items: &[T]) {
+fn push_table<T: TableRow>(text: &mut String, output: &Output, heading: &str, items: &[T]) {
     if !items.is_empty() {
-        text.push_str(&format!("\n{heading} ({})\n{}", items.len(), output.table(items)));
+        text.push_str(&format!("\n{heading} ({})\n{}", items.len(), output.render_table(items)));
     }
 }

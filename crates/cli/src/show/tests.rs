@@ -17,7 +17,7 @@ use serde::Serialize;
 use server::{backup::BackupInfo, restore::RestoreReport};
 
 use super::{backup, change, event, key, revocation};
-use crate::output::{Format, Output, Screen, Show, yaml};
+use crate::output::{Output, OutputFormat, TableRow, TextView, to_yaml};
 
 /// 2026-09-21T14:13:20Z.
 const NOW: u64 = 1_790_000_000_000;
@@ -73,13 +73,13 @@ impl Book {
         writeln!(self.text, "---\n{screen}").unwrap();
     }
 
-    fn whole(&mut self, head: &str, value: &impl Screen) {
-        let screen = value.screen(&self.output);
+    fn whole(&mut self, head: &str, value: &impl TextView) {
+        let screen = value.render_text(&self.output);
         self.screen(head, value, &screen);
     }
 
-    fn row<T: Show>(&mut self, head: &str, value: &T) {
-        let table = self.output.table(std::slice::from_ref(value));
+    fn row<T: TableRow>(&mut self, head: &str, value: &T) {
+        let table = self.output.render_table(std::slice::from_ref(value));
         let named = format!("{table}{}", value.name());
         self.screen(head, value, &named);
     }
@@ -96,14 +96,14 @@ macro_rules! resources {
     ($book:ident $($kind:ident)*) => {$(
         let resource = Resource::of(&filled::<v1::$kind>().into()).unwrap();
         $book.row(stringify!($kind), &resource);
-        writeln!($book.text, "---\n{}", yaml(&resource).unwrap()).unwrap();
+        writeln!($book.text, "---\n{}", to_yaml(&resource).unwrap()).unwrap();
         $book.row(concat!(stringify!($kind), ", empty"), &Resource::of(&v1::$kind::default().into()).unwrap());
     )*};
 }
 
 #[test]
 fn every_view_matches_the_golden_file() {
-    let output = Output::new(Format::Wide, Time(NOW));
+    let output = Output::new(OutputFormat::Wide, Time(NOW));
     let mut book = Book { text: String::new(), output };
     resources!(book Identity Target Store Credential Schedule Consumer Notification LeaseTemplate Policy SignIn Freeze);
     both!(book.row Rotation(Rotation) Revocation(Revocation) Receipt(ReceiptStanding)
@@ -111,8 +111,9 @@ fn every_view_matches_the_golden_file() {
         AuditRecord(AuditRecord) Fire(FireTime) Lease(Lease) Task(Task) Finding(Finding));
     for message in [filled(), v1::GetRevocationResponse::default()] {
         let status = RevocationStatus::from(&message);
-        let (standing, unproven) = (revocation::standing(&status), revocation::unproven(&status));
-        let lines = format!("{}\n{standing}\n{unproven}", status.screen(&book.output));
+        let (standing, unproven) =
+            (revocation::summarize_acknowledgements(&status), revocation::summarize_unproven(&status));
+        let lines = format!("{}\n{standing}\n{unproven}", status.render_text(&book.output));
         book.screen("RevocationStatus", &status, &lines);
     }
     both!(book.whole Cluster(GetClusterResponse) Status(GetStatusResponse));
@@ -133,8 +134,12 @@ fn changes(book: &mut Book) {
     for (action, before) in [(1, None), (2, resource("before")), (3, resource("after"))] {
         let message = v1::ResourceChange { action, before, after: resource("after"), ..filled() };
         let change = Change::from(&message);
-        let remarks = change::remarks(&change).collect::<String>();
-        book.screen("Change", &change, &format!("{}{remarks}", change::diff(&change, Time(NOW)).unwrap()));
+        let remarks = change::prefixed_notes(&change).collect::<String>();
+        book.screen(
+            "Change",
+            &change,
+            &format!("{}{remarks}", change::render_diff(&change, Time(NOW)).unwrap()),
+        );
         book.row("Change", &change);
     }
 }
@@ -155,7 +160,7 @@ fn feed(book: &mut Book) {
         client::Update::Snapshot(filled()),
         client::Update::CaughtUp { revision: 4, at_ms: NOW },
     ] {
-        let message = event::message(&update);
+        let message = event::to_feed_message(&update);
         let cells: Vec<_> = message.cells(Time(NOW)).iter().map(|cell| cell.text().to_owned()).collect();
         book.screen("FeedMessage", &message, &cells.join("  "));
     }
@@ -198,10 +203,10 @@ fn backups(book: &mut Book) {
         records: 11,
     };
     for opened in [true, false] {
-        book.whole("Backup", &backup::describe(Path::new("b.bak"), &about, opened));
+        book.whole("Backup", &backup::describe_backup(Path::new("b.bak"), &about, opened));
     }
     let version = || vec![("orders-db".parse().unwrap(), 3)];
-    let summary = model::Summary {
+    let summary = model::ReplaySummary {
         entries: 1,
         from_consumers: 2,
         lost: version(),
@@ -209,7 +214,12 @@ fn backups(book: &mut Book) {
         unproven: version(),
         temporary_users: vec!["bg_7".into()],
     };
-    let done =
-        RestoreReport { about, ledger: Some("ledger".into()), summary, loss_accepted: true, revision: 9 };
+    let done = RestoreReport {
+        backup_info: about,
+        ledger: Some("ledger".into()),
+        summary,
+        loss_accepted: true,
+        revision: 9,
+    };
     book.whole("Restored", &backup::describe_restore(&done, Path::new("data")));
 }

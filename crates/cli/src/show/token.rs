@@ -4,21 +4,26 @@ use api::document::{IssuedToken, JoinToken, Token, TokenRenewed};
 use model::time::Time;
 use secrecy::ExposeSecret as _;
 
-use crate::output::{Cell, Output, Screen, Show, Tone, when};
+use crate::output::Output;
+use crate::output::TableCell;
+use crate::output::TableRow;
+use crate::output::TextView;
+use crate::output::Tone;
+use crate::output::time_format;
 
-impl Show for Token {
-    const HEADS: &'static [&'static str] = &["name", "principal", "role", "consumer", "state", "expires"];
-    const WIDE: &'static [&'static str] = &["issued", "by", "for", "revoked", "limited to"];
+impl TableRow for Token {
+    const HEADERS: &'static [&'static str] = &["name", "principal", "role", "consumer", "state", "expires"];
+    const WIDE_HEADERS: &'static [&'static str] = &["issued", "by", "for", "revoked", "limited to"];
 
     fn name(&self) -> String {
         self.name.clone()
     }
 
-    fn cells(&self, now: Time) -> Vec<Cell> {
+    fn cells(&self, now: Time) -> Vec<TableCell> {
         let state = match (self.revoked.0, self.expires.0) {
-            (0, end) if end > 0 && end <= now.0 => Cell::toned("expired", Tone::Warn),
-            (0, _) => Cell::toned("live", Tone::Good),
-            (_, _) => Cell::toned("revoked", Tone::Plain),
+            (0, end) if end > 0 && end <= now.0 => TableCell::with_tone("expired", Tone::Warn),
+            (0, _) => TableCell::with_tone("live", Tone::Good),
+            (_, _) => TableCell::with_tone("revoked", Tone::Plain),
         };
         vec![
             self.name.clone().into(),
@@ -26,73 +31,76 @@ impl Show for Token {
             self.role.clone().into(),
             self.consumer.clone().unwrap_or_default().into(),
             state,
-            when::cell(self.expires.0, now).into(),
+            time_format::format_with_relative(self.expires.0, now).into(),
         ]
     }
 
-    fn wide(&self, now: Time) -> Vec<Cell> {
+    fn wide_cells(&self, now: Time) -> Vec<TableCell> {
         vec![
-            when::cell(self.issued.0, now).into(),
+            time_format::format_with_relative(self.issued.0, now).into(),
             self.issued_by.clone().unwrap_or_default().into(),
             self.reason.clone().unwrap_or_default().into(),
-            when::cell(self.revoked.0, now).into(),
-            limits(&self.environments, &self.owners).into(),
+            time_format::format_with_relative(self.revoked.0, now).into(),
+            limits_text(&self.environments, &self.owners).into(),
         ]
     }
 }
 
-fn limits(environments: &[String], owners: &[String]) -> String {
+fn limits_text(environments: &[String], owners: &[String]) -> String {
     let limits = [("environment", environments), ("owner", owners)];
     let limits = limits.into_iter().filter(|(_, list)| !list.is_empty());
     limits.map(|(label, list)| format!("{label} {}", list.join(", "))).collect::<Vec<_>>().join("; ")
 }
 
-impl Show for JoinToken {
-    const HEADS: &'static [&'static str] = &["name", "by", "state", "expires", "let in"];
-    const WIDE: &'static [&'static str] = &["issued", "revoked"];
+impl TableRow for JoinToken {
+    const HEADERS: &'static [&'static str] = &["name", "by", "state", "expires", "let in"];
+    const WIDE_HEADERS: &'static [&'static str] = &["issued", "revoked"];
 
     fn name(&self) -> String {
         self.name.clone()
     }
 
-    fn cells(&self, now: Time) -> Vec<Cell> {
+    fn cells(&self, now: Time) -> Vec<TableCell> {
         let state = if self.used_by.is_some() {
-            Cell::toned("used", Tone::Plain)
+            TableCell::with_tone("used", Tone::Plain)
         } else if self.revoked.0 > 0 {
-            Cell::toned("revoked", Tone::Plain)
+            TableCell::with_tone("revoked", Tone::Plain)
         } else if self.expires.0 <= now.0 {
-            Cell::toned("expired", Tone::Warn)
+            TableCell::with_tone("expired", Tone::Warn)
         } else {
-            Cell::toned("open", Tone::Good)
+            TableCell::with_tone("open", Tone::Good)
         };
         vec![
             self.name.clone().into(),
             self.issued_by.clone().into(),
             state,
-            when::cell(self.expires.0, now).into(),
+            time_format::format_with_relative(self.expires.0, now).into(),
             self.used_by.clone().unwrap_or_default().into(),
         ]
     }
 
-    fn wide(&self, now: Time) -> Vec<Cell> {
-        vec![when::cell(self.issued.0, now).into(), when::cell(self.revoked.0, now).into()]
+    fn wide_cells(&self, now: Time) -> Vec<TableCell> {
+        vec![
+            time_format::format_with_relative(self.issued.0, now).into(),
+            time_format::format_with_relative(self.revoked.0, now).into(),
+        ]
     }
 }
 
-impl Screen for IssuedToken {
-    fn screen(&self, _output: &Output) -> String {
+impl TextView for IssuedToken {
+    fn render_text(&self, _output: &Output) -> String {
         format!("{}\n", self.token.expose_secret())
     }
 }
 
-impl Screen for TokenRenewed {
-    fn screen(&self, output: &Output) -> String {
+impl TextView for TokenRenewed {
+    fn render_text(&self, output: &Output) -> String {
         match self.expires.0 {
             0 => "the token does not end by itself\n".to_owned(),
             end => format!(
                 "the token works until {}, {}\n",
-                when::seconds(Time(end)),
-                when::distance(Time(end), output.now())
+                time_format::format_utc(Time(end)),
+                time_format::format_relative(Time(end), output.now())
             ),
         }
     }

@@ -17,37 +17,38 @@ use tokio::{
 };
 use tokio_stream::StreamExt as _;
 use workers::{
-    Tools,
-    remote::{QUEUE, SILENCE, ToNode, ToWorker, serve_node},
+    StepTools,
+    remote::{QUEUE_CAPACITY, SILENCE_TIMEOUT, ToNode, ToWorker, serve_node},
 };
 
 use crate::{app::App, exit::CommandError};
 
-const FIRST_PAUSE: Duration = Duration::from_millis(250);
-const LONGEST_PAUSE: Duration = Duration::from_secs(4);
+const MIN_REDIAL_DELAY: Duration = Duration::from_millis(250);
+const MAX_REDIAL_DELAY: Duration = Duration::from_secs(4);
 
-struct Connections<'a> {
+struct NodeConnections<'a> {
     app: &'a App,
-    tools: Arc<dyn Tools>,
+    tools: Arc<dyn StepTools>,
     /// The address that each node advertises.
     nodes: RefCell<BTreeMap<u64, String>>,
     connected: RefCell<BTreeSet<u64>>,
 }
 
 /// Returns when the cluster refuses the worker's token, because it has expired or was revoked or replaced.
-pub(super) async fn keep(app: &App, tools: Arc<dyn Tools>) -> client::Refused {
-    let connections = Connections { app, tools, nodes: RefCell::default(), connected: RefCell::default() };
+pub(super) async fn maintain_connections(app: &App, tools: Arc<dyn StepTools>) -> client::Refused {
+    let connections =
+        NodeConnections { app, tools, nodes: RefCell::default(), connected: RefCell::default() };
     let (mut dialled, mut failures) = (FuturesUnordered::new(), BTreeMap::new());
-    let (mut next, mut pause) = (Instant::now(), FIRST_PAUSE);
+    let (mut next, mut pause) = (Instant::now(), MIN_REDIAL_DELAY);
     loop {
         tokio::select! {
             () = sleep_until(next) => {
-                if connections.are_complete() {
-                    pause = FIRST_PAUSE;
+                if connections.all_connected() {
+                    pause = MIN_REDIAL_DELAY;
                     failures.clear();
                 } else {
-                    pause = (pause * 2).min(LONGEST_PAUSE);
-                    for address in connections.addresses() {
+                    pause = (pause * 2).min(MAX_REDIAL_DELAY);
+                    for address in connections.addresses_to_dial() {
                         let connections = &connections;
                         dialled.push(async move { (connections.serve(&address).await, address) });
                     }
@@ -68,14 +69,14 @@ pub(super) async fn keep(app: &App, tools: Arc<dyn Tools>) -> client::Refused {
     }
 }
 
-impl Connections<'_> {
-    fn are_complete(&self) -> bool {
+impl NodeConnections<'_> {
+    fn all_connected(&self) -> bool {
         let connected = self.connected.borrow();
         !connected.is_empty() && self.nodes.borrow().keys().all(|node| connected.contains(node))
     }
 
     /// Returns the configured addresses, and those of the nodes that are not connected.
-    fn addresses(&self) -> BTreeSet<String> {
+    fn addresses_to_dial(&self) -> BTreeSet<String> {
         let configured = &self.app.settings.addresses;
         let scheme =
             if configured.iter().all(|address| address.starts_with("http://")) { "http" } else { "https" };
@@ -89,10 +90,10 @@ impl Connections<'_> {
 
     /// Serves the node at `address` until the connection closes. Returns at once if that node is already connected.
     async fn serve(&self, address: &str) -> Result<(), CommandError> {
-        let client = Client::connect(self.app.options(&[address.to_owned()])?)?;
+        let client = Client::connect(self.app.client_options(&[address.to_owned()])?)?;
         let (sender, mut messages) = client.attach_worker().await?;
         let Ok(Ok(Some(v1::NodeMessage { message: Some(FromNode::Greeting(greeting)) }))) =
-            timeout(SILENCE, messages.message()).await
+            timeout(SILENCE_TIMEOUT, messages.message()).await
         else {
             return Err(CommandError::failed("the node did not send its greeting", ""));
         };
@@ -106,24 +107,24 @@ impl Connections<'_> {
             .map_while(|message| {
                 message.inspect_err(|status| tracing::info!(node, "{}", status.message())).ok()
             })
-            .filter_map(|message| self.read(message));
-        let (outgoing, queue) = mpsc::channel(QUEUE);
+            .filter_map(|message| self.handle_message(message));
+        let (outgoing, queue) = mpsc::channel(QUEUE_CAPACITY);
         tokio::select! {
             () = serve_node(Arc::clone(&self.tools), incoming, outgoing) => {}
-            () = send(queue, sender) => {}
+            () = forward_to_node(queue, sender) => {}
         }
         self.connected.borrow_mut().remove(&node);
         tracing::warn!(node, address, "disconnected");
         Ok(())
     }
 
-    fn read(&self, message: v1::NodeMessage) -> Option<ToWorker> {
+    fn handle_message(&self, message: v1::NodeMessage) -> Option<ToWorker> {
         match message.message? {
             FromNode::Greeting(greeting) => {
                 self.nodes.replace(greeting.nodes);
                 None
             }
-            FromNode::HeardMs(clock_ms) => Some(ToWorker::Heard { clock_ms }),
+            FromNode::HeardMs(clock_ms) => Some(ToWorker::HeartbeatAck { clock_ms }),
             FromNode::Call(v1::WorkerCall { id, deadline_ms, payload }) => {
                 Some(ToWorker::Call { id, deadline_ms, payload: payload.into() })
             }
@@ -131,11 +132,11 @@ impl Connections<'_> {
     }
 }
 
-async fn send(mut queue: mpsc::Receiver<ToNode>, sender: mpsc::Sender<v1::WorkerMessage>) {
+async fn forward_to_node(mut queue: mpsc::Receiver<ToNode>, sender: mpsc::Sender<v1::WorkerMessage>) {
     while let Some(message) = queue.recv().await {
         let message = match message {
             ToNode::Heartbeat { clock_ms } => FromWorker::ClockMs(clock_ms),
-            ToNode::Answer { id, payload } => {
+            ToNode::Response { id, payload } => {
                 FromWorker::Answer(v1::WorkerAnswer { id, payload: payload.into() })
             }
         };

@@ -2,7 +2,7 @@
 
 use std::{fs::DirBuilder, os::unix::fs::DirBuilderExt as _, path::Path};
 
-use agent::write;
+use agent::secret_file;
 use anyhow::Context as _;
 use api::v1::EnrollWorkerRequest;
 use client::{CertificateProblem, Client, ClientCertificate, Options};
@@ -10,20 +10,20 @@ use model::refusal::Code;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    invitation::{Invitation, PRIVATE, json, new_key, read},
+    invitation::{OWNER_ONLY, WorkerInvitationFile, generate_key_and_csr, read_secret_json, to_secret_json},
     proxy::ProxyFlags,
 };
 use crate::{
-    exit::{CommandError, Exit},
-    settings::Flags,
+    exit::{CommandError, ExitKind},
+    settings::GlobalFlags,
 };
 
 /// The files in a worker's directory. The first is written last.
-const ENROLLMENT: &str = "worker.json";
-const TOKEN: &str = "token";
-const CA: &str = "ca.pem";
-const CERTIFICATE: &str = "worker.pem";
-const KEY: &str = "worker.key";
+const ENROLLMENT_FILE: &str = "worker.json";
+const TOKEN_FILE: &str = "token";
+const CA_FILE: &str = "ca.pem";
+const CERTIFICATE_FILE: &str = "worker.pem";
+const KEY_FILE: &str = "worker.key";
 
 #[derive(Serialize, Deserialize)]
 pub(super) struct Enrollment {
@@ -37,24 +37,24 @@ pub(super) struct Enrollment {
 
 impl Enrollment {
     pub fn load(dir: &Path) -> Result<Option<Self>, CommandError> {
-        read(&dir.join(ENROLLMENT))
+        read_secret_json(&dir.join(ENROLLMENT_FILE))
     }
 
     /// Enrolls, and replaces any previous enrollment in `dir`.
     pub async fn create(
-        flags: &Flags,
+        flags: &GlobalFlags,
         proxy: &ProxyFlags,
         dir: &Path,
-        invitation: Invitation,
+        invitation: WorkerInvitationFile,
     ) -> Result<Self, CommandError> {
         let fingerprint = invitation.fingerprint();
-        let Invitation { worker, token, ca, certificate, reusable } = invitation;
+        let WorkerInvitationFile { worker, token, ca, certificate, reusable } = invitation;
         let addresses = if flags.addr.is_empty() { &worker.addresses } else { &flags.addr };
         proxy.check_addresses(addresses)?;
         let created = DirBuilder::new().recursive(true).mode(0o700).create(dir);
         created.with_context(|| format!("failed to create `{}`", dir.display()))?;
-        write::check(&dir.join(TOKEN))?;
-        let (request_pem, key) = certificate.as_ref().map(|_| new_key()).transpose()?.unzip();
+        secret_file::check_writable(&dir.join(TOKEN_FILE))?;
+        let (request_pem, key) = certificate.as_ref().map(|_| generate_key_and_csr()).transpose()?.unzip();
         let options = Options {
             token: Some(token.into()),
             ca: ca.clone(),
@@ -68,19 +68,19 @@ impl Enrollment {
         let response = response.map_err(|error| worker.enrollment_error(error, reusable))?;
         let certificate = key.as_ref().map(|_| &response.certificate_pem);
         let files = [
-            (TOKEN, Some(&response.token)),
-            (CA, ca.as_ref()),
-            (CERTIFICATE, certificate),
-            (KEY, key.as_deref()),
+            (TOKEN_FILE, Some(&response.token)),
+            (CA_FILE, ca.as_ref()),
+            (CERTIFICATE_FILE, certificate),
+            (KEY_FILE, key.as_deref()),
         ];
         for (name, text) in files {
             match text {
-                Some(text) => write::put(&dir.join(name), text, PRIVATE)?,
-                None => write::remove(&dir.join(name))?,
+                Some(text) => secret_file::write_if_changed(&dir.join(name), text, OWNER_ONLY)?,
+                None => secret_file::remove(&dir.join(name))?,
             };
         }
         let worker = Self { invitation: Some(fingerprint), ..worker };
-        write::put(&dir.join(ENROLLMENT), &json(&worker)?, PRIVATE)?;
+        secret_file::write_if_changed(&dir.join(ENROLLMENT_FILE), &to_secret_json(&worker)?, OWNER_ONLY)?;
         if reusable {
             tracing::info!(worker = response.name, "enrolled");
         } else {
@@ -89,7 +89,7 @@ impl Enrollment {
         Ok(worker)
     }
 
-    pub fn came_from(&self, invitation: &Invitation) -> bool {
+    pub fn came_from(&self, invitation: &WorkerInvitationFile) -> bool {
         match &self.invitation {
             Some(fingerprint) => *fingerprint == invitation.fingerprint(),
             None => self.name == invitation.worker.name,
@@ -97,27 +97,28 @@ impl Enrollment {
     }
 
     /// Whether this enrollment is known to have used up the invitation.
-    pub fn has_spent(&self, invitation: &Invitation) -> bool {
+    pub fn has_used_up(&self, invitation: &WorkerInvitationFile) -> bool {
         !invitation.reusable && self.invitation == Some(invitation.fingerprint())
     }
 
     /// The flags with which the worker reaches the cluster.
-    pub fn flags(&self, base: &Flags, dir: &Path) -> Flags {
+    pub fn connection_flags(&self, base: &GlobalFlags, dir: &Path) -> GlobalFlags {
         let existing = |name: &str| Some(dir.join(name)).filter(|path| path.exists());
         let mut flags = base.clone();
         if flags.addr.is_empty() {
             flags.addr.clone_from(&self.addresses);
         }
-        flags.token_file = Some(dir.join(TOKEN));
-        flags.cacert = flags.cacert.take().or_else(|| existing(CA));
-        flags.client_cert = flags.client_cert.take().or_else(|| existing(CERTIFICATE));
-        flags.client_key = flags.client_key.take().or_else(|| existing(KEY));
+        flags.token_file = Some(dir.join(TOKEN_FILE));
+        flags.cacert = flags.cacert.take().or_else(|| existing(CA_FILE));
+        flags.client_cert = flags.client_cert.take().or_else(|| existing(CERTIFICATE_FILE));
+        flags.client_key = flags.client_key.take().or_else(|| existing(KEY_FILE));
         flags
     }
 
     /// The error with which a worker exits when its token no longer works.
-    pub fn refused(&self, refusal: client::Refused) -> CommandError {
-        client::Error::Unauthenticated(client::Refused { remedy: self.invite_again(false), ..refusal }).into()
+    pub fn token_refused_error(&self, refusal: client::Refused) -> CommandError {
+        client::Error::Unauthenticated(client::Refused { remedy: self.new_invitation_hint(false), ..refusal })
+            .into()
     }
 
     fn enrollment_error(&self, error: client::Error, reusable: bool) -> CommandError {
@@ -126,21 +127,25 @@ impl Enrollment {
         {
             let verb = if reusable { "replaced" } else { "used" };
             let message = format!("the invitation of `{}` was {verb} or revoked, or has expired", self.name);
-            return CommandError::Said { exit: Exit::Denied, message, next: self.invite_again(reusable) };
+            return CommandError::Local {
+                exit: ExitKind::Denied,
+                message,
+                next: self.new_invitation_hint(reusable),
+            };
         }
         if let client::Error::Unreachable { .. } = error {
             let next = "check the cluster's address (--addr) and the proxy (--proxy, HTTPS_PROXY, NO_PROXY)";
-            return CommandError::Said {
-                exit: Exit::Unreachable,
+            return CommandError::Local {
+                exit: ExitKind::Unreachable,
                 message: error.to_string(),
                 next: next.to_owned(),
             };
         }
         let next = "stop another worker, or ask an admin for an invitation with a higher --max-workers";
-        CommandError::advising(error, Code::InUse, next)
+        CommandError::with_remedy(error, Code::InUse, next)
     }
 
-    fn invite_again(&self, reusable: bool) -> String {
+    fn new_invitation_hint(&self, reusable: bool) -> String {
         let flag = if reusable { " --reusable" } else { "" };
         format!("ask an admin for a new invitation: `revolve worker invite {}{flag}`", self.name)
     }

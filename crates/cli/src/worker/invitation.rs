@@ -5,7 +5,8 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use agent::write::{self, Access};
+use agent::secret_file;
+use agent::secret_file::FileAccess;
 use anyhow::Context as _;
 use api::{
     document::Span,
@@ -25,17 +26,17 @@ use sha2::{Digest as _, Sha256};
 use zeroize::Zeroizing;
 
 use super::enrollment::Enrollment;
-use crate::{
-    app::App,
-    exit::{CommandError, Exit, Outcome},
-    output::when,
-    settings::read_secret,
-};
+use crate::app::App;
+use crate::exit::CommandError;
+use crate::exit::CommandResult;
+use crate::exit::ExitKind;
+use crate::output::time_format;
+use crate::settings::read_secret;
 
-pub(super) const PRIVATE: Access = Access { mode: 0o600, owner: None, group: None };
+pub(super) const OWNER_ONLY: FileAccess = FileAccess { mode: 0o600, owner: None, group: None };
 
 #[derive(Debug, clap::Args)]
-pub struct Invite {
+pub struct InviteWorkerArgs {
     /// Name of the worker, and of its token; an earlier worker of this name is revoked
     #[arg(value_parser = NonEmptyStringValueParser::new())]
     name: String,
@@ -67,7 +68,7 @@ pub struct Invite {
 }
 
 #[derive(Serialize, Deserialize)]
-pub(super) struct Invitation {
+pub(super) struct WorkerInvitationFile {
     pub worker: Enrollment,
     pub token: String,
     pub ca: Option<String>,
@@ -77,15 +78,15 @@ pub(super) struct Invitation {
     pub reusable: bool,
 }
 
-impl Invitation {
+impl WorkerInvitationFile {
     /// Distinguishes invitations with the same name, without revealing their tokens.
     pub fn fingerprint(&self) -> String {
         hex::encode(&Sha256::digest(&self.token)[..8])
     }
 }
 
-pub(super) async fn write(app: &App, invite: Invite) -> Outcome {
-    let Invite { name, network, out, via, ttl, reusable, max_workers, replace, reason } = invite;
+pub(super) async fn create_invitation(app: &App, invite: InviteWorkerArgs) -> CommandResult {
+    let InviteWorkerArgs { name, network, out, via, ttl, reusable, max_workers, replace, reason } = invite;
     if out.exists() {
         let message = format!("`{}` exists", out.display());
         return Err(CommandError::usage(
@@ -93,10 +94,10 @@ pub(super) async fn write(app: &App, invite: Invite) -> Outcome {
             "choose a new file name; existing files are never overwritten",
         ));
     }
-    write::check(&out)?;
+    secret_file::check_writable(&out)?;
     let addresses = if via.is_empty() { app.settings.addresses.clone() } else { via };
     // Reject addresses that the worker could not use, before its name is reserved.
-    Client::connect(app.options(&addresses)?)?;
+    Client::connect(app.client_options(&addresses)?)?;
     let client = app.client()?;
     if reusable {
         check_reusable_supported(&client).await?;
@@ -108,22 +109,23 @@ pub(super) async fn write(app: &App, invite: Invite) -> Outcome {
     let invited = client.invite_worker(request).await?;
     let mut certificate = None;
     if app.settings.client_certificate_file().is_some() {
-        let (request_pem, key) = new_key()?;
+        let (request_pem, key) = generate_key_and_csr()?;
         let request = IssueCertificateRequest { name: name.clone(), request_pem, ttl_ms };
         certificate = Some((client.issue_certificate(request).await?.certificate_pem, key.to_string()));
     }
-    let (worker, ca) = (Enrollment { name, addresses, invitation: None }, app.settings.ca()?);
-    write::put(
+    let (worker, ca) = (Enrollment { name, addresses, invitation: None }, app.settings.read_ca()?);
+    secret_file::write_if_changed(
         &out,
-        &json(&Invitation { worker, token: invited.token, ca, certificate, reusable })?,
-        PRIVATE,
+        &to_secret_json(&WorkerInvitationFile { worker, token: invited.token, ca, certificate, reusable })?,
+        OWNER_ONLY,
     )?;
-    let until = when::seconds(Time(invited.expires_ms));
+    let until = time_format::format_utc(Time(invited.expires_ms));
     let admits =
         if reusable { format!("up to {max_workers} workers at a time") } else { "one worker".to_owned() };
-    app.output.note(&format!("`{}` admits {admits} until {until}; copy it there, and run:", out.display()));
-    app.output.note("revolve worker --invitation FILE --dir DIR");
-    Ok(Exit::Done)
+    app.output
+        .print_note(&format!("`{}` admits {admits} until {until}; copy it there, and run:", out.display()));
+    app.output.print_note("revolve worker --invitation FILE --dir DIR");
+    Ok(ExitKind::Done)
 }
 
 /// An older node would ignore `max_workers`, and issue an invitation for one worker.
@@ -146,7 +148,9 @@ async fn check_reusable_supported(client: &Client) -> Result<(), CommandError> {
 }
 
 /// Returns `None` if the file is missing or empty, as a used invitation may be.
-pub(super) fn read<T: serde::de::DeserializeOwned>(path: &Path) -> Result<Option<T>, CommandError> {
+pub(super) fn read_secret_json<T: serde::de::DeserializeOwned>(
+    path: &Path,
+) -> Result<Option<T>, CommandError> {
     let is_blank = fs::metadata(path)
         .map_or_else(|error| error.kind() == std::io::ErrorKind::NotFound, |metadata| metadata.len() <= 1);
     if is_blank {
@@ -160,12 +164,12 @@ pub(super) fn read<T: serde::de::DeserializeOwned>(path: &Path) -> Result<Option
     serde_json::from_str(read_secret(path)?.expose_secret()).map(Some).map_err(unreadable)
 }
 
-pub(super) fn json(value: &impl Serialize) -> anyhow::Result<Zeroizing<String>> {
+pub(super) fn to_secret_json(value: &impl Serialize) -> anyhow::Result<Zeroizing<String>> {
     Ok(Zeroizing::new(serde_json::to_string_pretty(value)? + "\n"))
 }
 
 /// A certificate signing request and its key.
-pub(super) fn new_key() -> anyhow::Result<(String, Zeroizing<String>)> {
+pub(super) fn generate_key_and_csr() -> anyhow::Result<(String, Zeroizing<String>)> {
     let key = KeyPair::generate().context("failed to generate a key")?;
     let request = CertificateParams::default().serialize_request(&key)?.pem()?;
     Ok((request, Zeroizing::new(key.serialize_pem())))

@@ -4,14 +4,16 @@ use api::document::Timestamp;
 use model::{name::NodeId, time::Time};
 use serde::Serialize;
 
-use crate::{
-    app::App,
-    exit::{Exit, Outcome},
-    output::{Cell, Show, Tone, when},
-};
+use crate::app::App;
+use crate::exit::CommandResult;
+use crate::exit::ExitKind;
+use crate::output::TableCell;
+use crate::output::TableRow;
+use crate::output::Tone;
+use crate::output::time_format;
 
 #[derive(Serialize)]
-struct Worker {
+struct WorkerRow {
     name: String,
     network: String,
     /// `invited`, `reusable`, `connected` or `away`.
@@ -26,8 +28,8 @@ struct Worker {
     max_workers: Option<u32>,
 }
 
-pub(super) async fn run(app: &App) -> Outcome {
-    let workers = app.client()?.workers().await?.into_iter().map(|wire| Worker {
+pub(super) async fn run(app: &App) -> CommandResult {
+    let workers = app.client()?.workers().await?.into_iter().map(|wire| WorkerRow {
         state: match (wire.enrolled, wire.nodes.is_empty()) {
             (false, _) if wire.max_workers > 0 => "reusable",
             (false, _) => "invited",
@@ -41,25 +43,25 @@ pub(super) async fn run(app: &App) -> Outcome {
         invitation: wire.invitation,
         max_workers: Some(wire.max_workers).filter(|max| *max > 0),
     });
-    app.output.list(&workers.collect::<Vec<_>>())?;
-    Ok(Exit::Done)
+    app.output.print_list(&workers.collect::<Vec<_>>())?;
+    Ok(ExitKind::Done)
 }
 
-impl Show for Worker {
-    const HEADS: &'static [&'static str] = &["name", "network", "state", "nodes", "expires"];
+impl TableRow for WorkerRow {
+    const HEADERS: &'static [&'static str] = &["name", "network", "state", "nodes", "expires"];
 
     fn name(&self) -> String {
         self.name.clone()
     }
 
-    fn cells(&self, now: Time) -> Vec<Cell> {
+    fn cells(&self, now: Time) -> Vec<TableCell> {
         let is_missing = self.nodes.is_empty() && self.max_workers.is_none();
         vec![
             self.name.clone().into(),
             self.network.clone().into(),
-            Cell::toned(self.state, if is_missing { Tone::Warn } else { Tone::Good }),
+            TableCell::with_tone(self.state, if is_missing { Tone::Warn } else { Tone::Good }),
             self.nodes.join(", ").into(),
-            when::cell(self.expires.0, now).into(),
+            time_format::format_with_relative(self.expires.0, now).into(),
         ]
     }
 }

@@ -23,23 +23,23 @@ use tokio::{
 };
 use workers::RealTools;
 
-use self::{enrollment::Enrollment, invitation::Invitation};
+use self::{enrollment::Enrollment, invitation::WorkerInvitationFile};
 use crate::{
     app::{self, App},
-    exit::{CommandError, Exit, Outcome},
+    exit::{CommandError, CommandResult, ExitKind},
     output::Output,
-    settings::{Flags, Settings},
+    settings::{GlobalFlags, Settings},
     systemd,
 };
 
 /// Minimum time between enrollments, in case the cluster keeps refusing the new tokens.
-const ENROLLMENT_PAUSE: Duration = Duration::from_secs(5);
+const MIN_ENROLLMENT_INTERVAL: Duration = Duration::from_secs(5);
 
 #[derive(Debug, clap::Args)]
 #[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
-pub struct Args {
+pub struct WorkerArgs {
     #[command(subcommand)]
-    verb: Option<Verb>,
+    verb: Option<WorkerCommand>,
     /// Directory for the worker's token and certificate; created if missing
     #[arg(long, value_name = "DIR", required = true)]
     dir: Option<PathBuf>,
@@ -54,23 +54,25 @@ pub struct Args {
 }
 
 #[derive(Debug, Subcommand)]
-enum Verb {
+enum WorkerCommand {
     /// Write an invitation for one worker, or a reusable one for many
-    Invite(invitation::Invite),
+    Invite(invitation::InviteWorkerArgs),
     /// List workers, and the nodes that they are connected to
     List,
 }
 
-impl Args {
+impl WorkerArgs {
     pub const fn wants_log(&self) -> bool {
         self.verb.is_none()
     }
 }
 
-pub async fn run(flags: &Flags, mut args: Args) -> Outcome {
+pub async fn run(flags: &GlobalFlags, mut args: WorkerArgs) -> CommandResult {
     let dir = match (args.verb.take(), args.dir.take()) {
-        (Some(Verb::Invite(invite)), _) => return invitation::write(&app_of(flags)?, invite).await,
-        (Some(Verb::List), _) => return list::run(&app_of(flags)?).await,
+        (Some(WorkerCommand::Invite(invite)), _) => {
+            return invitation::create_invitation(&build_app(flags)?, invite).await;
+        }
+        (Some(WorkerCommand::List), _) => return list::run(&build_app(flags)?).await,
         (None, Some(dir)) => dir,
         (None, None) => unreachable!("clap requires --dir without a subcommand"),
     };
@@ -78,7 +80,8 @@ pub async fn run(flags: &Flags, mut args: Args) -> Outcome {
     let mut terminate = signal(SignalKind::terminate()).context("cannot wait for SIGTERM")?;
     let mut interrupt = signal(SignalKind::interrupt()).context("cannot wait for SIGINT")?;
     args.proxy.install()?;
-    let read_invitation = || args.invitation.as_deref().map_or(Ok(None), invitation::read::<Invitation>);
+    let read_invitation =
+        || args.invitation.as_deref().map_or(Ok(None), invitation::read_secret_json::<WorkerInvitationFile>);
     let mut worker = match (Enrollment::load(&dir)?, read_invitation()?) {
         (Some(worker), None) => worker,
         (Some(worker), Some(invitation)) if worker.came_from(&invitation) => worker,
@@ -93,14 +96,14 @@ pub async fn run(flags: &Flags, mut args: Args) -> Outcome {
         }
     };
     loop {
-        let next_enrollment = Instant::now() + ENROLLMENT_PAUSE;
+        let next_enrollment = Instant::now() + MIN_ENROLLMENT_INTERVAL;
         let refusal = tokio::select! {
-            refusal = serve(worker.flags(flags, &dir), &args, &dir) => refusal?,
-            _ = terminate.recv() => return Ok(Exit::Done),
-            _ = interrupt.recv() => return Ok(Exit::Done),
+            refusal = serve(worker.connection_flags(flags, &dir), &args, &dir) => refusal?,
+            _ = terminate.recv() => return Ok(ExitKind::Done),
+            _ = interrupt.recv() => return Ok(ExitKind::Done),
         };
-        let Some(invitation) = read_invitation()?.filter(|invitation| !worker.has_spent(invitation)) else {
-            return Err(worker.refused(refusal));
+        let Some(invitation) = read_invitation()?.filter(|invitation| !worker.has_used_up(invitation)) else {
+            return Err(worker.token_refused_error(refusal));
         };
         tracing::warn!("enrolling again: {}", refusal.message);
         sleep_until(next_enrollment).await;
@@ -109,19 +112,19 @@ pub async fn run(flags: &Flags, mut args: Args) -> Outcome {
 }
 
 /// Runs until the cluster refuses the worker's token, and returns that refusal.
-async fn serve(flags: Flags, args: &Args, dir: &Path) -> Result<client::Refused, CommandError> {
-    let mut app = app_of(&flags)?;
-    app.settings.replacements = Some(dir.to_owned());
+async fn serve(flags: GlobalFlags, args: &WorkerArgs, dir: &Path) -> Result<client::Refused, CommandError> {
+    let mut app = build_app(&flags)?;
+    app.settings.renewal_dir = Some(dir.to_owned());
     args.proxy.check_addresses(&app.settings.addresses)?;
     let node = NodeSettings { exec_folder: args.exec_folder.clone(), ..NodeSettings::default() };
-    systemd::ready("running");
+    systemd::notify_ready("running");
     tokio::select! {
-        refusal = connections::keep(&app, Arc::new(RealTools { node })) => Ok(refusal),
-        () = certificates::keep_current(&app, dir) => unreachable!("`keep_current` never returns"),
+        refusal = connections::maintain_connections(&app, Arc::new(RealTools { node })) => Ok(refusal),
+        () = certificates::run_renewal_loop(&app, dir) => unreachable!("`keep_current` never returns"),
     }
 }
 
-fn app_of(flags: &Flags) -> Result<App, CommandError> {
-    let settings = Settings::gather(flags)?;
+fn build_app(flags: &GlobalFlags) -> Result<App, CommandError> {
+    let settings = Settings::resolve(flags)?;
     Ok(App { output: Output::new(settings.format, app::now()), settings })
 }

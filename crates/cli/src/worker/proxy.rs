@@ -4,7 +4,7 @@ use std::{io, path::PathBuf, sync::Arc};
 
 use client::Options;
 use futures::FutureExt as _;
-use provider_sdk::http::proxy::Proxy;
+use provider_sdk::http::proxy::OutboundProxy;
 
 use crate::exit::CommandError;
 
@@ -24,13 +24,13 @@ pub struct ProxyFlags {
 impl ProxyFlags {
     /// Applies to every connection to the cluster that this process opens.
     pub(super) fn install(&self) -> Result<(), CommandError> {
-        let proxy = Arc::new(self.read()?);
+        let proxy = Arc::new(self.build_proxy()?);
         Options::install_proxy(move |host, port, limit| {
             let (proxy, host) = (Arc::clone(&proxy), host.to_owned());
-            proxy.carries(&host).then(|| {
+            proxy.handles(&host).then(|| {
                 async move {
                     proxy
-                        .tunnel(&host, port, None, limit)
+                        .open_tunnel(&host, port, None, limit)
                         .await
                         .map_err(|fault| io::Error::other(fault.message))
                 }
@@ -51,10 +51,10 @@ impl ProxyFlags {
         }
     }
 
-    fn read(&self) -> Result<Proxy, CommandError> {
+    fn build_proxy(&self) -> Result<OutboundProxy, CommandError> {
         let mut proxy = match &self.proxy {
-            None => Proxy::from_environment(),
-            Some(url) => Proxy::with_no_proxy_variable(url).map_err(|_| {
+            None => OutboundProxy::from_environment(),
+            Some(url) => OutboundProxy::with_no_proxy_variable(url).map_err(|_| {
                 CommandError::usage(
                     "--proxy must have the form http://HOST:PORT",
                     "pass credentials with --proxy-user and --proxy-password-file, or set the whole URL in HTTPS_PROXY",

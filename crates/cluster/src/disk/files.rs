@@ -7,15 +7,15 @@ use std::{
 };
 
 /// Creates a directory and syncs its parents, so that it survives a power loss.
-pub(crate) fn create_folder(dir: &Path) -> io::Result<()> {
+pub(crate) fn create_dir_durably(dir: &Path) -> io::Result<()> {
     let missing = dir.ancestors().take_while(|level| !level.as_os_str().is_empty() && !level.exists());
     let missing: Vec<_> = missing.collect();
     fs::create_dir_all(dir)?;
-    missing.into_iter().chain([dir]).filter_map(Path::parent).try_for_each(sync_folder)
+    missing.into_iter().chain([dir]).filter_map(Path::parent).try_for_each(sync_dir)
 }
 
 /// Makes the entries of a directory durable.
-pub(crate) fn sync_folder(dir: &Path) -> io::Result<()> {
+pub(crate) fn sync_dir(dir: &Path) -> io::Result<()> {
     let dir = if dir.as_os_str().is_empty() { Path::new(".") } else { dir };
     File::open(dir)?.sync_all()
 }
@@ -27,7 +27,7 @@ pub(crate) fn write_durably(path: &Path, bytes: &[u8]) -> io::Result<()> {
     file.write_all(bytes)?;
     file.sync_all()?;
     fs::rename(&temporary, path)?;
-    path.parent().map_or(Ok(()), sync_folder)
+    path.parent().map_or(Ok(()), sync_dir)
 }
 
 pub(crate) fn remove_if_exists(path: &Path) -> io::Result<()> {

@@ -20,21 +20,21 @@ use nix::sys::statvfs::statvfs;
 use tokio_util::sync::CancellationToken;
 
 use super::{FileLength, preallocate, remove_if_exists};
-use crate::{background::blocking, sync::lock};
+use crate::{background::run_blocking, sync::lock};
 
 const RESERVE_BYTES: u64 = 16 * 1024 * 1024;
 /// Below this much free space, including the reserve, the node rejects proposals.
 const LOW_BYTES: u64 = 32 * 1024 * 1024;
 /// Below this, the node also rejects commands from the leader. All in-flight entries fit between the two limits, so
 /// none of them can prevent a new leader from committing the first entry of its term.
-const SCARCE_BYTES: u64 = 12 * 1024 * 1024;
+const CRITICAL_BYTES: u64 = 12 * 1024 * 1024;
 /// Below this much free space, excluding the reserve, the reserve is deleted.
-const EMPTY_BYTES: u64 = 4 * 1024 * 1024;
-/// A measurement of at least this much is cached for [`VALID_FOR`], because far less can be written in that time.
+const FREE_RESERVE_BELOW_BYTES: u64 = 4 * 1024 * 1024;
+/// A measurement of at least this much is cached for [`MEASUREMENT_TTL`], because far less can be written in that time.
 const AMPLE_BYTES: u64 = 256 * 1024 * 1024;
-const VALID_FOR: Duration = Duration::from_millis(20);
+const MEASUREMENT_TTL: Duration = Duration::from_millis(20);
 /// Interval between measurements while nothing is written.
-const MEASURE_EVERY: Duration = Duration::from_millis(250);
+const MEASURE_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Tracks this node's free disk space and whether its peers' disks are full.
 #[derive(Debug)]
@@ -77,12 +77,12 @@ impl FreeSpace {
 
     /// Whether this node refuses proposals.
     pub(crate) fn is_low(&self) -> bool {
-        self.bytes() < LOW_BYTES
+        self.free_bytes() < LOW_BYTES
     }
 
     /// Whether this node refuses commands from the leader.
-    pub(crate) fn is_scarce(&self) -> bool {
-        self.bytes() < SCARCE_BYTES
+    pub(crate) fn is_critical(&self) -> bool {
+        self.free_bytes() < CRITICAL_BYTES
     }
 
     pub(crate) fn store_bytes(&self) -> u64 {
@@ -102,7 +102,7 @@ impl FreeSpace {
     }
 
     /// Returns a `StorageFull` error as soon as space is low enough for proposals to be rejected.
-    pub(crate) fn check(&self) -> io::Result<()> {
+    pub(crate) fn ensure_space(&self) -> io::Result<()> {
         if self.is_low() { Err(io::ErrorKind::StorageFull.into()) } else { Ok(()) }
     }
 
@@ -111,18 +111,18 @@ impl FreeSpace {
         if self.is_ample() {
             return;
         }
-        let freed = self
-            .available()
-            .and_then(|available| if available < EMPTY_BYTES { self.free_reserve() } else { Ok(()) });
+        let freed = self.available_bytes().and_then(|available| {
+            if available < FREE_RESERVE_BELOW_BYTES { self.free_reserve() } else { Ok(()) }
+        });
         if let Err(error) = freed {
             tracing::warn!(%error, "failed to delete the disk space reserve");
         }
     }
 
     /// Blocks until there is enough space and returns true. Returns false as soon as `is_abandoned` returns true.
-    pub(crate) fn wait_blocking(&self, is_abandoned: impl Fn() -> bool) -> bool {
+    pub(crate) fn wait_for_space_blocking(&self, is_abandoned: impl Fn() -> bool) -> bool {
         loop {
-            thread::sleep(MEASURE_EVERY);
+            thread::sleep(MEASURE_INTERVAL);
             if !self.is_low() {
                 return true;
             }
@@ -132,11 +132,11 @@ impl FreeSpace {
         }
     }
 
-    pub(crate) async fn wait(self: &Arc<Self>) {
+    pub(crate) async fn wait_for_space(self: &Arc<Self>) {
         loop {
-            tokio::time::sleep(MEASURE_EVERY).await;
+            tokio::time::sleep(MEASURE_INTERVAL).await;
             let space = Arc::clone(self);
-            if !blocking(move || Ok(space.is_low())).await.unwrap_or(true) {
+            if !run_blocking(move || Ok(space.is_low())).await.unwrap_or(true) {
                 return;
             }
         }
@@ -147,10 +147,10 @@ impl FreeSpace {
         loop {
             tokio::select! {
                 () = shutdown.cancelled() => return,
-                () = tokio::time::sleep(MEASURE_EVERY) => {}
+                () = tokio::time::sleep(MEASURE_INTERVAL) => {}
             }
             let space = Arc::clone(&self);
-            let measured = blocking(move || space.measure()).await;
+            let measured = run_blocking(move || space.measure()).await;
             if let Err(error) = measured {
                 tracing::warn!(%error, "failed to measure free disk space");
             }
@@ -165,7 +165,7 @@ impl FreeSpace {
     }
 
     /// Returns the free bytes. If measuring fails, returns the last measurement; a later write will surface the error.
-    pub(crate) fn bytes(&self) -> u64 {
+    pub(crate) fn free_bytes(&self) -> u64 {
         if self.is_ample() {
             return self.free.load(Ordering::Relaxed);
         }
@@ -177,7 +177,7 @@ impl FreeSpace {
 
     fn is_ample(&self) -> bool {
         let age = self.elapsed_us().saturating_sub(self.measured_at_us.load(Ordering::Acquire));
-        age < micros(VALID_FOR) && self.free.load(Ordering::Relaxed) >= AMPLE_BYTES
+        age < micros(MEASUREMENT_TTL) && self.free.load(Ordering::Relaxed) >= AMPLE_BYTES
     }
 
     fn elapsed_us(&self) -> u64 {
@@ -186,7 +186,7 @@ impl FreeSpace {
 
     /// Counts the reserve as free space. Otherwise deleting it would look like new space for proposals.
     fn measure(&self) -> io::Result<u64> {
-        let available = self.available()?;
+        let available = self.available_bytes()?;
         let reserved = match fs::metadata(&self.reserve) {
             Ok(file) => file.len(),
             Err(error) if error.kind() == io::ErrorKind::NotFound => 0,
@@ -202,7 +202,7 @@ impl FreeSpace {
                 tracing::info!(room = free_bytes, folder = %self.dir.display(), "disk space is available again");
             }
         }
-        if available < EMPTY_BYTES {
+        if available < FREE_RESERVE_BELOW_BYTES {
             self.free_reserve()?;
         } else if free_bytes >= LOW_BYTES && reserved == 0 {
             self.create_reserve()?;
@@ -212,7 +212,7 @@ impl FreeSpace {
 
     /// Free bytes without the reserve.
     #[allow(clippy::useless_conversion, reason = "the block count has 32 bits on macOS")]
-    fn available(&self) -> io::Result<u64> {
+    fn available_bytes(&self) -> io::Result<u64> {
         let stat = statvfs(&self.dir).map_err(io::Error::from)?;
         Ok(u64::from(stat.blocks_available()) * stat.fragment_size())
     }
@@ -244,15 +244,15 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let mut space = Arc::into_inner(FreeSpace::open(dir.path().to_path_buf()).unwrap()).unwrap();
         let now = space.elapsed_us();
-        space.measured_at_us.store(now + micros(VALID_FOR), Ordering::Release);
+        space.measured_at_us.store(now + micros(MEASUREMENT_TTL), Ordering::Release);
         space.free.store(AMPLE_BYTES, Ordering::Relaxed);
-        assert_eq!(space.bytes(), AMPLE_BYTES, "nothing is measured");
+        assert_eq!(space.free_bytes(), AMPLE_BYTES, "nothing is measured");
         space.free.store(AMPLE_BYTES - 1, Ordering::Relaxed);
-        assert_ne!(space.bytes(), AMPLE_BYTES - 1, "it is measured");
+        assert_ne!(space.free_bytes(), AMPLE_BYTES - 1, "it is measured");
         space.free.store(AMPLE_BYTES + 1, Ordering::Relaxed);
-        space.opened -= 2 * VALID_FOR;
+        space.opened -= 2 * MEASUREMENT_TTL;
         space.measured_at_us.store(0, Ordering::Release);
-        assert_ne!(space.bytes(), AMPLE_BYTES + 1, "the cached measurement has expired");
+        assert_ne!(space.free_bytes(), AMPLE_BYTES + 1, "the cached measurement has expired");
     }
 
     #[test]

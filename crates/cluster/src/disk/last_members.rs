@@ -14,20 +14,20 @@ use std::{
 use model::name::NodeId;
 
 use super::{remove_if_exists, write_durably};
-use crate::background::blocking;
+use crate::background::run_blocking;
 
 /// Returns the optional dedicated directory for the file. A service can often write only to its data directory, in
 /// which case systemd or a second volume provides this one.
-pub(crate) fn folder(data: &Path) -> PathBuf {
-    beside(data, "-members")
+pub(crate) fn dedicated_dir(data: &Path) -> PathBuf {
+    sibling_path(data, "-members")
 }
 
 /// Returns the possible locations of the file: in the dedicated directory, or next to the data directory.
-fn candidates(data: &Path) -> [PathBuf; 2] {
-    [folder(data).join("members"), beside(data, ".members")]
+fn candidate_paths(data: &Path) -> [PathBuf; 2] {
+    [dedicated_dir(data).join("members"), sibling_path(data, ".members")]
 }
 
-fn beside(data: &Path, suffix: &str) -> PathBuf {
+fn sibling_path(data: &Path, suffix: &str) -> PathBuf {
     let mut name = data.file_name().map_or_else(|| OsString::from("data"), OsString::from);
     name.push(suffix);
     data.with_file_name(name)
@@ -35,15 +35,15 @@ fn beside(data: &Path, suffix: &str) -> PathBuf {
 
 /// Returns the path to write to. The dedicated directory is preferred if it exists.
 pub(crate) fn path(data: &Path) -> PathBuf {
-    let [own, beside] = candidates(data);
-    if folder(data).is_dir() { own } else { beside }
+    let [own, beside] = candidate_paths(data);
+    if dedicated_dir(data).is_dir() { own } else { beside }
 }
 
 /// Reads the file from the dedicated directory, falling back to the one next to the data directory.
 pub(crate) fn read(data: &Path) -> BTreeMap<NodeId, String> {
-    for path in candidates(data) {
+    for path in candidate_paths(data) {
         match fs::read_to_string(&path) {
-            Ok(text) => return text.lines().filter_map(parse).collect(),
+            Ok(text) => return text.lines().filter_map(parse_line).collect(),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(error) => {
                 tracing::warn!(%error, path = %path.display(), "the members file cannot be read");
@@ -53,7 +53,7 @@ pub(crate) fn read(data: &Path) -> BTreeMap<NodeId, String> {
     BTreeMap::new()
 }
 
-fn parse(line: &str) -> Option<(NodeId, String)> {
+fn parse_line(line: &str) -> Option<(NodeId, String)> {
     let (node, address) = line.split_once(' ')?;
     Some((node.parse().ok()?, address.to_owned()))
 }
@@ -65,12 +65,12 @@ pub(crate) fn write(data: &Path, members: &BTreeMap<NodeId, String>) -> io::Resu
 
 /// Removes the file, for a host that becomes the first node of a new cluster.
 pub(crate) fn remove(data: &Path) -> io::Result<()> {
-    candidates(data).iter().try_for_each(|path| remove_if_exists(path))
+    candidate_paths(data).iter().try_for_each(|path| remove_if_exists(path))
 }
 
 /// Returns advice for when the file cannot be written.
 pub(crate) fn remedy(data: &Path) -> String {
-    let folder = folder(data);
+    let folder = dedicated_dir(data);
     let folder = folder.display();
     format!(
         "create the directory `{folder}` and make this process's user its owner: the systemd unit does this, and a \
@@ -99,7 +99,7 @@ impl LastMembers {
     /// logged.
     pub(crate) async fn write(&self, members: &BTreeMap<NodeId, String>) -> bool {
         let (data, members) = (self.data.clone(), members.clone());
-        let written = blocking(move || write(&data, &members)).await;
+        let written = run_blocking(move || write(&data, &members)).await;
         let failed_now = written.is_err();
         let failed_before = self.failed.swap(failed_now, Ordering::Relaxed);
         match written {
@@ -165,7 +165,7 @@ mod tests {
         let last_members = LastMembers::new(&data);
         assert!(last_members.is_writable());
         assert!(!last_members.write(&members()).await && !last_members.is_writable());
-        fs::create_dir(super::folder(&data)).unwrap();
+        fs::create_dir(super::dedicated_dir(&data)).unwrap();
         assert!(last_members.write(&members()).await && last_members.is_writable());
         assert_eq!(read(&data), members());
     }

@@ -8,16 +8,16 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use model::ledger::{BrokenLedger, LedgerEntry, LedgerHead};
+use model::ledger::{LedgerChainError, LedgerEntry, LedgerHead};
 
-use crate::disk::{create_folder, invalid_data, sync_folder};
+use crate::disk::{create_dir_durably, invalid_data, sync_dir};
 
 const MAGIC: &[u8; 8] = b"RVLEDG\0\x01";
-const ENDING: &str = ".ledger";
+const LEDGER_SUFFIX: &str = ".ledger";
 /// A file is closed when it has reached this many bytes.
 const FILE_BYTES: u64 = 8 * 1024 * 1024;
 /// A longer entry is treated as damaged. Valid entries are far smaller.
-const ENTRY_BYTES_MAX: usize = 8 * 1024 * 1024;
+const MAX_ENTRY_BYTES: usize = 8 * 1024 * 1024;
 
 pub(super) struct LedgerFiles {
     head: LedgerHead,
@@ -35,16 +35,16 @@ impl LedgerFiles {
     pub(super) fn open(dir: &Path, aside: &Path) -> io::Result<Self> {
         let mut head = LedgerHead::default();
         let mut last = None;
-        let mut paths = paths(dir)?.into_iter();
+        let mut paths = list_files(dir)?.into_iter();
         while let Some((_, path)) = paths.next() {
-            let (end, length, is_intact) = scan(&path, head)?;
+            let (end, length, is_intact) = scan_file(&path, head)?;
             head = end;
             last = Some((path.clone(), length));
             if !is_intact {
                 tracing::error!(path = %path.display(), entry = head.sequence, "the ledger is torn or damaged after this entry");
-                keep_aside(&path, aside)?;
+                copy_aside(&path, aside)?;
                 for (_, later) in paths.by_ref() {
-                    keep_aside(&later, aside)?;
+                    copy_aside(&later, aside)?;
                     fs::remove_file(later)?;
                 }
             }
@@ -62,17 +62,17 @@ impl LedgerFiles {
             }
             None => None,
         };
-        sync_folder(dir)?;
+        sync_dir(dir)?;
         Ok(Self { head, current, dirty: false })
     }
 
     /// Sets all files aside and begins an empty ledger.
     pub(super) fn set_aside(dir: &Path, aside: &Path) -> io::Result<Self> {
-        for (_, path) in paths(dir)? {
-            keep_aside(&path, aside)?;
+        for (_, path) in list_files(dir)? {
+            copy_aside(&path, aside)?;
             fs::remove_file(path)?;
         }
-        sync_folder(dir)?;
+        sync_dir(dir)?;
         Ok(Self { head: LedgerHead::default(), current: None, dirty: false })
     }
 
@@ -124,22 +124,22 @@ impl LedgerFiles {
 
 impl CurrentFile {
     fn create(dir: &Path, first: u64) -> io::Result<Self> {
-        let path = dir.join(format!("{first:020}{ENDING}"));
+        let path = dir.join(format!("{first:020}{LEDGER_SUFFIX}"));
         let mut file = OpenOptions::new().create(true).truncate(true).write(true).open(&path)?;
         file.write_all(MAGIC)?;
-        sync_folder(dir)?;
+        sync_dir(dir)?;
         let file = OpenOptions::new().append(true).open(&path)?;
         Ok(Self { file, length: MAGIC.len() as u64 })
     }
 }
 
 /// Returns the ledger files in order, each with the sequence number of its first entry.
-fn paths(dir: &Path) -> io::Result<Vec<(u64, PathBuf)>> {
+fn list_files(dir: &Path) -> io::Result<Vec<(u64, PathBuf)>> {
     let mut paths = Vec::new();
     for entry in fs::read_dir(dir)? {
         let path = entry?.path();
         let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
-        if let Some(first) = name.strip_suffix(ENDING).and_then(|name| name.parse().ok()) {
+        if let Some(first) = name.strip_suffix(LEDGER_SUFFIX).and_then(|name| name.parse().ok()) {
             paths.push((first, path));
         }
     }
@@ -149,9 +149,9 @@ fn paths(dir: &Path) -> io::Result<Vec<(u64, PathBuf)>> {
 
 /// Verifies a file's entries, which must follow `head`. Returns the last valid entry, its end offset, and whether the
 /// file ends there too.
-fn scan(path: &Path, mut head: LedgerHead) -> io::Result<(LedgerHead, u64, bool)> {
+fn scan_file(path: &Path, mut head: LedgerHead) -> io::Result<(LedgerHead, u64, bool)> {
     let size = fs::metadata(path)?.len();
-    let mut entries = match Entries::open(path) {
+    let mut entries = match LedgerEntryReader::open(path) {
         Ok(entries) => entries,
         Err(error) if is_damage(&error) => return Ok((head, 0, false)),
         Err(error) => return Err(error),
@@ -175,10 +175,14 @@ fn scan(path: &Path, mut head: LedgerHead) -> io::Result<(LedgerHead, u64, bool)
 
 /// Returns whether `entry` validly follows `head`. A file's first entry may follow a gap of entries that no node had.
 fn follows(entry: &LedgerEntry, head: LedgerHead, first: bool) -> bool {
-    match entry.check_behind(head) {
+    match entry.verify_after(head) {
         Ok(()) => true,
-        Err(BrokenLedger::Gap { expected, found }) => first && found > expected && entry.check().is_ok(),
-        Err(BrokenLedger::Changed(_) | BrokenLedger::Unlinked(_) | BrokenLedger::Undecodable(_)) => false,
+        Err(LedgerChainError::Gap { expected, found }) => {
+            first && found > expected && entry.verify_hash().is_ok()
+        }
+        Err(
+            LedgerChainError::Changed(_) | LedgerChainError::Unlinked(_) | LedgerChainError::Undecodable(_),
+        ) => false,
     }
 }
 
@@ -186,25 +190,25 @@ fn is_damage(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof)
 }
 
-fn keep_aside(path: &Path, aside: &Path) -> io::Result<()> {
+fn copy_aside(path: &Path, aside: &Path) -> io::Result<()> {
     let Some(name) = path.file_name() else { return Ok(()) };
-    create_folder(aside)?;
+    create_dir_durably(aside)?;
     fs::copy(path, aside.join(name).with_extension("ledger-damaged")).map(drop)
 }
 
 /// The entry with this number, if there is one.
-pub(super) fn entry(dir: &Path, sequence: u64) -> io::Result<Option<LedgerEntry>> {
+pub(super) fn read_entry(dir: &Path, sequence: u64) -> io::Result<Option<LedgerEntry>> {
     let Some(before) = sequence.checked_sub(1) else { return Ok(None) };
     Ok(read(dir, before, 1)?.into_iter().next().filter(|entry| entry.sequence == sequence))
 }
 
 /// Reads about `bytes` bytes of entries after sequence number `after`.
 pub(super) fn read(dir: &Path, after: u64, bytes: usize) -> io::Result<Vec<LedgerEntry>> {
-    let paths = paths(dir)?;
+    let paths = list_files(dir)?;
     let first_file = paths.partition_point(|(first, _)| *first <= after + 1).saturating_sub(1);
     let (mut found, mut size) = (Vec::new(), 0);
     for (_, path) in &paths[first_file..] {
-        for entry in Entries::open(path)? {
+        for entry in LedgerEntryReader::open(path)? {
             let entry = match entry {
                 Ok(entry) => entry,
                 // The entry is being written.
@@ -214,7 +218,7 @@ pub(super) fn read(dir: &Path, after: u64, bytes: usize) -> io::Result<Vec<Ledge
             if entry.sequence <= after {
                 continue;
             }
-            entry.check().map_err(invalid_data)?;
+            entry.verify_hash().map_err(invalid_data)?;
             size += entry.body.len() + 80;
             found.push(entry);
             if size >= bytes {
@@ -225,23 +229,25 @@ pub(super) fn read(dir: &Path, after: u64, bytes: usize) -> io::Result<Vec<Ledge
     Ok(found)
 }
 
-pub(super) fn entries(dir: &Path) -> io::Result<impl Iterator<Item = io::Result<LedgerEntry>> + use<>> {
-    let paths = paths(dir)?;
+pub(super) fn read_all_entries(
+    dir: &Path,
+) -> io::Result<impl Iterator<Item = io::Result<LedgerEntry>> + use<>> {
+    let paths = list_files(dir)?;
     Ok(paths.into_iter().flat_map(|(_, path)| -> Box<dyn Iterator<Item = io::Result<LedgerEntry>>> {
-        match Entries::open(&path) {
+        match LedgerEntryReader::open(&path) {
             Ok(entries) => Box::new(entries),
             Err(error) => Box::new(std::iter::once(Err(error))),
         }
     }))
 }
 
-struct Entries {
+struct LedgerEntryReader {
     reader: BufReader<File>,
     offset: u64,
     ended: bool,
 }
 
-impl Entries {
+impl LedgerEntryReader {
     fn open(path: &Path) -> io::Result<Self> {
         let mut reader = BufReader::new(File::open(path)?);
         let mut magic = [0; MAGIC.len()];
@@ -252,14 +258,14 @@ impl Entries {
         Ok(Self { reader, offset: MAGIC.len() as u64, ended: false })
     }
 
-    fn entry(&mut self) -> io::Result<Option<LedgerEntry>> {
+    fn read_next(&mut self) -> io::Result<Option<LedgerEntry>> {
         let mut length = [0; 4];
         match self.reader.read(&mut length)? {
             0 => return Ok(None),
             read => self.reader.read_exact(&mut length[read..])?,
         }
         let size = u32::from_le_bytes(length) as usize;
-        if size > ENTRY_BYTES_MAX {
+        if size > MAX_ENTRY_BYTES {
             return Err(io::Error::new(io::ErrorKind::InvalidData, "an entry of the ledger is too long"));
         }
         let mut body = vec![0; size];
@@ -276,14 +282,14 @@ impl Entries {
     }
 }
 
-impl Iterator for Entries {
+impl Iterator for LedgerEntryReader {
     type Item = io::Result<LedgerEntry>;
 
     fn next(&mut self) -> Option<Self::Item> {
         if self.ended {
             return None;
         }
-        let entry = self.entry().transpose();
+        let entry = self.read_next().transpose();
         self.ended = !matches!(entry, Some(Ok(_)));
         entry
     }

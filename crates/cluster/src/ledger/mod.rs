@@ -18,20 +18,20 @@ use model::ledger::{LedgerEntry, LedgerHead};
 
 use files::LedgerFiles;
 
-use crate::{disk::create_folder, sync::lock};
+use crate::{disk::create_dir_durably, sync::lock};
 
 /// Maximum number of entries waiting to be written. Further entries are dropped and fetched from another node later.
-const PENDING_MAX: usize = 200_000;
+const MAX_PENDING_ENTRIES: usize = 200_000;
 
 pub(crate) struct Ledger {
     dir: PathBuf,
     files: Mutex<LedgerFiles>,
-    memory: Mutex<Memory>,
+    memory: Mutex<PendingEntries>,
 }
 
 /// Entries that are not in the files yet.
 #[derive(Default)]
-struct Memory {
+struct PendingEntries {
     /// The last entry, in the files or here.
     head: LedgerHead,
     pending: VecDeque<LedgerEntry>,
@@ -41,9 +41,9 @@ impl Ledger {
     /// Opens the ledger in `dir`, moving damaged files to `aside`. All files are moved if they do not match `state`,
     /// the ledger head in the restored state.
     pub(crate) fn open(dir: PathBuf, aside: &Path, state: LedgerHead) -> io::Result<Self> {
-        create_folder(&dir)?;
+        create_dir_durably(&dir)?;
         let mut files = LedgerFiles::open(&dir, aside)?;
-        let stored = files::entry(&dir, state.sequence)?;
+        let stored = files::read_entry(&dir, state.sequence)?;
         if stored.is_some_and(|stored| stored.hash != state.hash) {
             tracing::error!(
                 sequence = state.sequence,
@@ -51,7 +51,7 @@ impl Ledger {
             );
             files = LedgerFiles::set_aside(&dir, aside)?;
         }
-        let memory = Memory { head: files.head(), pending: VecDeque::new() };
+        let memory = PendingEntries { head: files.head(), pending: VecDeque::new() };
         Ok(Self { dir, files: Mutex::new(files), memory: Mutex::new(memory) })
     }
 
@@ -60,7 +60,7 @@ impl Ledger {
     pub(crate) fn append(&self, entries: Vec<LedgerEntry>) {
         let mut memory = self.memory();
         for entry in entries {
-            if memory.pending.len() < PENDING_MAX && entry.check_behind(memory.head).is_ok() {
+            if memory.pending.len() < MAX_PENDING_ENTRIES && entry.verify_after(memory.head).is_ok() {
                 memory.head = entry.head();
                 memory.pending.push_back(entry);
             }
@@ -126,9 +126,9 @@ impl Ledger {
         let mut accepted = Vec::new();
         let mut head = memory.head;
         for entry in entries.into_iter().filter(|entry| entry.sequence > memory.head.sequence) {
-            let verified = match entry.check_behind(head) {
-                Err(model::ledger::BrokenLedger::Gap { .. }) if over_gap && accepted.is_empty() => {
-                    entry.check()
+            let verified = match entry.verify_after(head) {
+                Err(model::ledger::LedgerChainError::Gap { .. }) if over_gap && accepted.is_empty() => {
+                    entry.verify_hash()
                 }
                 checked => checked,
             };
@@ -152,7 +152,7 @@ impl Ledger {
         }
     }
 
-    fn memory(&self) -> MutexGuard<'_, Memory> {
+    fn memory(&self) -> MutexGuard<'_, PendingEntries> {
         lock(&self.memory)
     }
 }
@@ -162,7 +162,7 @@ pub(crate) fn write_new(
     dir: &Path,
     entries: impl Iterator<Item = io::Result<LedgerEntry>>,
 ) -> io::Result<()> {
-    create_folder(dir)?;
+    create_dir_durably(dir)?;
     let mut files = LedgerFiles::open(dir, dir)?;
     let mut chunk = Vec::new();
     for entry in entries {
@@ -177,6 +177,8 @@ pub(crate) fn write_new(
 }
 
 /// Reads a ledger directory without changing it.
-pub(crate) fn read_folder(dir: &Path) -> io::Result<impl Iterator<Item = io::Result<LedgerEntry>> + use<>> {
-    files::entries(dir)
+pub(crate) fn read_ledger_dir(
+    dir: &Path,
+) -> io::Result<impl Iterator<Item = io::Result<LedgerEntry>> + use<>> {
+    files::read_all_entries(dir)
 }

@@ -1,7 +1,7 @@
 use std::fs;
 
 use model::{
-    ledger::{LedgerFact, Statement},
+    ledger::{LedgerFact, LedgerStatement},
     time::Time,
 };
 use tempfile::TempDir;
@@ -14,8 +14,8 @@ fn chain(length: u64) -> Vec<LedgerEntry> {
         .map(|number| {
             let what = LedgerFact::TokenRevoked(format!("token-{number}").parse().unwrap());
             let (actor, action) = ("alice".to_owned(), "token.revoke".to_owned());
-            let statement = Statement { at: Time(number), actor, action, why: String::new(), what };
-            let entry = LedgerEntry::behind(head, &statement);
+            let statement = LedgerStatement { at: Time(number), actor, action, why: String::new(), what };
+            let entry = LedgerEntry::new_after(head, &statement);
             head = entry.head();
             entry
         })

@@ -46,11 +46,11 @@ impl AckedPositions {
     /// Records that `storage` of `node` voted in `term`, or acknowledged the entries up to `last` to that term's
     /// leader.
     pub(crate) fn record(&self, node: NodeId, storage: Uuid, term: u64, last: Option<LogId>) {
-        self.learn(storage, AckedPosition { node: node.0, term, last: last.map(term_and_index) });
+        self.merge(storage, AckedPosition { node: node.0, term, last: last.map(term_and_index) });
     }
 
     /// Updates the position of `storage` if `acked` is further than the known one.
-    pub(crate) fn learn(&self, storage: Uuid, acked: AckedPosition) {
+    pub(crate) fn merge(&self, storage: Uuid, acked: AckedPosition) {
         let mut by_storage = lock(&self.by_storage);
         let known = by_storage
             .entry(storage)

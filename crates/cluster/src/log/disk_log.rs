@@ -20,17 +20,17 @@ use raft_log::{Config, RaftLog, Segment, api::raft_log_writer::RaftLogWriter as 
 use tokio::sync::oneshot;
 
 use super::{
-    LogMonitor, READ_BYTES,
+    LogMonitor, MAX_READ_BYTES,
     codec::{LogTypes, StoredVote},
     durable_mark::DurableMark,
     flusher::{FlushWaiter, Flusher},
-    half_open,
+    half_open_bounds,
     preallocate::Preallocation,
     repair,
 };
 use crate::{
-    disk::{FreeSpace, create_folder, sync_folder},
-    raft::{EncodedPayload, Entry, LogId, LogPosition, TypeConfig, Vote, entry, log_id, term_and_index},
+    disk::{FreeSpace, create_dir_durably, sync_dir},
+    raft::{EncodedPayload, Entry, LogId, LogPosition, TypeConfig, Vote, log_id, new_entry, term_and_index},
     sync::lock,
     trace,
 };
@@ -50,7 +50,7 @@ pub(crate) struct DiskLog {
     flusher: Flusher,
     durable: Arc<Mutex<LogPosition>>,
     /// The position in the durable mark when the log was opened.
-    marked: Option<LogPosition>,
+    initial_mark: Option<LogPosition>,
     preallocation: Option<Arc<Preallocation>>,
 }
 
@@ -67,7 +67,7 @@ impl OpenLog {
 }
 
 /// The term of the last vote and the last entry.
-pub(super) fn end_of(log: &RaftLog<LogTypes>) -> LogPosition {
+pub(super) fn log_end(log: &RaftLog<LogTypes>) -> LogPosition {
     let state = log.log_state();
     LogPosition { term: state.vote().map_or(0, StoredVote::term), last: state.last().copied() }
 }
@@ -79,16 +79,16 @@ impl DiskLog {
     /// Fails if the directory cannot be used, another process has locked it, or a record is damaged. An incomplete
     /// record at the very end is truncated instead, because it was never acknowledged.
     pub(crate) fn open(dir: &Path) -> io::Result<Self> {
-        create_folder(dir)?;
-        let log = RaftLog::open(config(dir)?)?;
+        create_dir_durably(dir)?;
+        let log = RaftLog::open(log_config(dir)?)?;
         // A previous process may have left unsynced records. They were never acknowledged, but new records build on
         // them.
         sync_all(dir)?;
         let (mark, marked) = DurableMark::open(dir)?;
-        let durable = Arc::new(Mutex::new(end_of(&log)));
+        let durable = Arc::new(Mutex::new(log_end(&log)));
         let log = Arc::new(OpenLog { log: Mutex::new(log), open: Arc::new(()) });
         let flusher = Flusher::start(Arc::clone(&log), Arc::clone(&durable), mark)?;
-        Ok(Self { log, flusher, durable, marked, preallocation: None })
+        Ok(Self { log, flusher, durable, initial_mark: marked, preallocation: None })
     }
 
     /// Enables allocating disk space ahead of writes.
@@ -102,7 +102,7 @@ impl DiskLog {
     /// entries that are known to have been durable.
     pub(crate) fn repair(dir: &Path, aside: &Path, may_lose: bool) -> io::Result<Option<io::Error>> {
         let (_, marked) = DurableMark::open(dir)?;
-        repair::cut_damage(&config(dir)?, aside, if may_lose { None } else { marked })
+        repair::truncate_at_damage(&log_config(dir)?, aside, if may_lose { None } else { marked })
     }
 
     pub(crate) fn monitor(&self) -> LogMonitor {
@@ -115,29 +115,29 @@ impl DiskLog {
     }
 
     /// How far the log is known to be durable.
-    pub(crate) fn durable(&self) -> LogPosition {
+    pub(crate) fn durable_position(&self) -> LogPosition {
         *lock(&self.durable)
     }
 
     /// Returns the position in the durable mark when the log was opened, if the mark was readable.
-    pub(crate) const fn marked(&self) -> Option<LogPosition> {
-        self.marked
+    pub(crate) const fn initial_mark(&self) -> Option<LogPosition> {
+        self.initial_mark
     }
 
     /// Returns the position in the durable mark if the log now ends before it. This detects a damaged length field,
     /// which otherwise looks like a torn write.
-    pub(crate) fn lost(&self) -> Option<LogPosition> {
-        let now = self.durable();
-        self.marked.filter(|marked| (now.term, now.last) < (marked.term, marked.last))
+    pub(crate) fn lost_position(&self) -> Option<LogPosition> {
+        let now = self.durable_position();
+        self.initial_mark.filter(|marked| (now.term, now.last) < (marked.term, marked.last))
     }
 
-    pub(crate) fn purged(&self) -> Option<LogId> {
+    pub(crate) fn last_purged(&self) -> Option<LogId> {
         self.log.lock().log_state().purged().map(|(term, index)| log_id(*term, *index))
     }
 
     /// If the entry at the index of `applied` has a different term, removes it and all later entries, which were never
     /// committed. This happens when a node received a snapshot and stopped before it cleaned up its log.
-    pub(crate) fn remove_contradicting(&self, applied: LogId) -> io::Result<()> {
+    pub(crate) fn truncate_conflicting(&self, applied: LogId) -> io::Result<()> {
         let existing = self.log.lock().read(applied.index, applied.index + 1).next().transpose()?;
         if existing.is_some_and(|(id, _)| id != term_and_index(applied)) {
             self.write(|log| log.truncate(applied.index))?;
@@ -176,7 +176,7 @@ impl DiskLog {
             if bytes > budget && !entries.is_empty() {
                 break;
             }
-            entries.push(entry(log_id(term, index), payload.into_payload()?));
+            entries.push(new_entry(log_id(term, index), payload.into_payload()?));
         }
         Ok(entries)
     }
@@ -188,7 +188,7 @@ impl DiskLog {
     }
 }
 
-fn config(dir: &Path) -> io::Result<Arc<Config>> {
+fn log_config(dir: &Path) -> io::Result<Arc<Config>> {
     let dir = dir.to_str().ok_or_else(|| {
         io::Error::new(io::ErrorKind::InvalidInput, "the path of the log is not valid UTF-8")
     })?;
@@ -206,7 +206,7 @@ fn sync_all(dir: &Path) -> io::Result<()> {
     for entry in fs::read_dir(dir)? {
         File::open(entry?.path())?.sync_all()?;
     }
-    sync_folder(dir)
+    sync_dir(dir)
 }
 
 impl RaftLogReader<TypeConfig> for DiskLog {
@@ -214,12 +214,12 @@ impl RaftLogReader<TypeConfig> for DiskLog {
     where
         RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
     {
-        let (start, end) = half_open(&range);
+        let (start, end) = half_open_bounds(&range);
         let log = self.clone();
         let chunks = stream::try_unfold(start, move |start| {
             let log = log.clone();
             async move {
-                let entries = log.read(start, end, READ_BYTES)?;
+                let entries = log.read(start, end, MAX_READ_BYTES)?;
                 let next = entries.last().map(|last| last.log_id.index + 1);
                 Ok::<_, io::Error>(next.map(|next| (stream::iter(entries.into_iter().map(Ok)), next)))
             }
@@ -234,7 +234,7 @@ impl RaftLogReader<TypeConfig> for DiskLog {
     where
         RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
     {
-        let (start, end) = half_open(&range);
+        let (start, end) = half_open_bounds(&range);
         self.read(start, end, usize::MAX)
     }
 
@@ -243,7 +243,7 @@ impl RaftLogReader<TypeConfig> for DiskLog {
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
-        self.read(start, end, READ_BYTES)
+        self.read(start, end, MAX_READ_BYTES)
     }
 }
 
@@ -290,7 +290,7 @@ impl RaftLogStorage<TypeConfig> for DiskLog {
     {
         let mut spans = Vec::new();
         let encode = |entry: Entry| {
-            spans.extend(trace::append(&entry.payload, entry.log_id.index));
+            spans.extend(trace::append_span(&entry.payload, entry.log_id.index));
             (term_and_index(entry.log_id), EncodedPayload::new(&entry.payload))
         };
         let entries: Vec<_> = entries.into_iter().map(encode).collect();

@@ -12,7 +12,7 @@ use sha2::{Digest as _, Sha256};
 use crate::raft::LogPosition;
 
 const BODY_BYTES: usize = 32;
-pub(crate) const BYTES: usize = 2 * BODY_BYTES;
+pub(crate) const MARK_BYTES: usize = 2 * BODY_BYTES;
 
 pub(super) struct DurableMark(File);
 
@@ -23,7 +23,7 @@ impl DurableMark {
         let path = dir.with_extension("durable");
         let is_new = !path.try_exists()?;
         let file = File::options().read(true).write(true).create(true).truncate(false).open(path)?;
-        let mut bytes = [0; BYTES];
+        let mut bytes = [0; MARK_BYTES];
         let position = match file.read_exact_at(&mut bytes, 0) {
             Ok(()) => decode(&bytes),
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => None,
@@ -42,9 +42,9 @@ impl DurableMark {
     }
 }
 
-fn encode(position: LogPosition) -> [u8; BYTES] {
+fn encode(position: LogPosition) -> [u8; MARK_BYTES] {
     let (term, next) = position.last.map_or((0, 0), |(term, index)| (term, index + 1));
-    let mut bytes = [0; BYTES];
+    let mut bytes = [0; MARK_BYTES];
     let (body, checksum) = bytes.split_at_mut(BODY_BYTES);
     for (field, number) in body.chunks_exact_mut(8).zip([position.term, term, next]) {
         field.copy_from_slice(&number.to_le_bytes());
@@ -54,7 +54,7 @@ fn encode(position: LogPosition) -> [u8; BYTES] {
 }
 
 /// `None` when the checksum does not match.
-pub(crate) fn decode(bytes: &[u8; BYTES]) -> Option<LogPosition> {
+pub(crate) fn decode(bytes: &[u8; MARK_BYTES]) -> Option<LogPosition> {
     let (body, checksum) = bytes.split_at(BODY_BYTES);
     if Sha256::digest(body)[..] != *checksum {
         return None;
@@ -79,7 +79,7 @@ mod tests {
             assert_eq!(DurableMark::open(&log).unwrap().1, Some(position));
         }
         let whole = encode(LogPosition { term: 7, last: Some((7, 9)) });
-        for offset in 0..BYTES {
+        for offset in 0..MARK_BYTES {
             let mut damaged = whole;
             damaged[offset] ^= 1;
             assert_eq!(decode(&damaged), None);

@@ -14,7 +14,7 @@ use raft_log::{Callback, api::raft_log_writer::RaftLogWriter as _};
 use tokio::sync::oneshot;
 
 use super::{
-    disk_log::{OpenLog, end_of},
+    disk_log::{OpenLog, log_end},
     durable_mark::DurableMark,
 };
 use crate::{
@@ -46,13 +46,13 @@ impl FlushWaiter {
 
 /// Clones share one queue.
 #[derive(Clone)]
-pub(super) struct Flusher(Arc<Inner>);
+pub(super) struct Flusher(Arc<FlusherInner>);
 
 /// Does not keep the log open.
-pub(super) struct WeakFlusher(Weak<Inner>);
+pub(super) struct WeakFlusher(Weak<FlusherInner>);
 
-struct Inner {
-    queue: Mutex<Queue>,
+struct FlusherInner {
+    queue: Mutex<FlushQueue>,
     durable: Arc<Mutex<LogPosition>>,
     mark: DurableMark,
     /// Asks the thread for the next flush.
@@ -60,7 +60,7 @@ struct Inner {
 }
 
 #[derive(Default)]
-struct Queue {
+struct FlushQueue {
     waiters: Vec<FlushWaiter>,
     /// When the running flush was started.
     flushing_since: Option<Instant>,
@@ -86,7 +86,7 @@ impl Flusher {
         mark: DurableMark,
     ) -> io::Result<Self> {
         let (next, requests) = mpsc::channel();
-        let inner = Arc::new(Inner { queue: Mutex::default(), durable, mark, next });
+        let inner = Arc::new(FlusherInner { queue: Mutex::default(), durable, mark, next });
         let weak = Arc::downgrade(&inner);
         thread::Builder::new().name("raft-log-flush".into()).spawn(move || run(&log, &weak, &requests))?;
         Ok(Self(inner))
@@ -122,7 +122,7 @@ impl WeakFlusher {
     }
 }
 
-fn run(log: &OpenLog, inner: &Weak<Inner>, requests: &mpsc::Receiver<()>) {
+fn run(log: &OpenLog, inner: &Weak<FlusherInner>, requests: &mpsc::Receiver<()>) {
     while let Ok(()) = requests.recv()
         && let Some(inner) = inner.upgrade()
     {
@@ -130,13 +130,13 @@ fn run(log: &OpenLog, inner: &Weak<Inner>, requests: &mpsc::Receiver<()>) {
     }
 }
 
-impl Inner {
+impl FlusherInner {
     /// Hands everything written so far to the log's writer.
     fn start_flush(self: &Arc<Self>, log: &OpenLog) {
         let mut log = log.lock();
         // Every waiter writes before it queues, so this flush covers all waiters that are taken under the log's lock.
         let waiters = mem::take(&mut lock(&self.queue).waiters);
-        let callback = FlushCallback { inner: Arc::clone(self), covered: end_of(&log), waiters };
+        let callback = FlushCallback { inner: Arc::clone(self), covered: log_end(&log), waiters };
         if let Err(error) = log.flush(true, Some(callback)) {
             drop(log);
             // Its waiters were notified when the callback was dropped.
@@ -172,7 +172,7 @@ impl Inner {
 
 /// Called by raft-log's writer when a flush completes.
 pub(super) struct FlushCallback {
-    inner: Arc<Inner>,
+    inner: Arc<FlusherInner>,
     covered: LogPosition,
     waiters: Vec<FlushWaiter>,
 }

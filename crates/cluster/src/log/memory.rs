@@ -14,15 +14,17 @@ use openraft::{
     storage::{IOFlushed, RaftLogStorage},
 };
 
-use super::{READ_BYTES, half_open};
+use super::{MAX_READ_BYTES, half_open_bounds};
 use crate::{
-    raft::{EncodedPayload, Entry, LogId, SharedTypeConfig, TypeConfig, Vote, entry, log_id, term_and_index},
+    raft::{
+        EncodedPayload, Entry, LogId, SharedTypeConfig, TypeConfig, Vote, log_id, new_entry, term_and_index,
+    },
     sync::lock,
 };
 
 /// One copy of the log and the vote.
 #[derive(Clone, Default)]
-struct Image {
+struct LogImage {
     vote: Option<Vote>,
     committed: Option<LogId>,
     purged: Option<LogId>,
@@ -32,7 +34,7 @@ struct Image {
 
 /// A write to the volatile copy, which is replayed on the durable copy when it is flushed.
 #[derive(Clone)]
-enum Write {
+enum LogWrite {
     Vote(Vote),
     Committed(LogId),
     Append(LogId, EncodedPayload),
@@ -40,17 +42,17 @@ enum Write {
     Purge(LogId),
 }
 
-impl Image {
-    fn apply(&mut self, write: Write) {
+impl LogImage {
+    fn apply(&mut self, write: LogWrite) {
         match write {
-            Write::Vote(vote) => self.vote = Some(vote),
-            Write::Committed(id) => self.committed = Some(id),
-            Write::Append(id, payload) => {
+            LogWrite::Vote(vote) => self.vote = Some(vote),
+            LogWrite::Committed(id) => self.committed = Some(id),
+            LogWrite::Append(id, payload) => {
                 let (term, index) = term_and_index(id);
                 self.entries.insert(index, (term, payload));
             }
-            Write::TruncateFrom(index) => drop(self.entries.split_off(&index)),
-            Write::Purge(id) => {
+            LogWrite::TruncateFrom(index) => drop(self.entries.split_off(&index)),
+            LogWrite::Purge(id) => {
                 self.entries = self.entries.split_off(&(id.index + 1));
                 self.purged = self.purged.max(Some(id));
             }
@@ -62,17 +64,17 @@ impl Image {
     }
 }
 
-struct Halves<C: SharedTypeConfig> {
-    volatile: Image,
-    durable: Image,
-    unflushed: Vec<Write>,
+struct LogCopies<C: SharedTypeConfig> {
+    volatile: LogImage,
+    durable: LogImage,
+    unflushed: Vec<LogWrite>,
     waiting: Vec<IOFlushed<C>>,
     /// Whether appends wait for [`MemoryLog::flush`] instead of being flushed at once.
     manual_flush: bool,
 }
 
-impl<C: SharedTypeConfig> Halves<C> {
-    fn write(&mut self, write: Write) {
+impl<C: SharedTypeConfig> LogCopies<C> {
+    fn write(&mut self, write: LogWrite) {
         self.volatile.apply(write.clone());
         self.unflushed.push(write);
     }
@@ -88,7 +90,7 @@ impl<C: SharedTypeConfig> Halves<C> {
 }
 
 /// Clones share the log.
-pub(crate) struct MemoryLog<C: SharedTypeConfig = TypeConfig>(Arc<Mutex<Halves<C>>>);
+pub(crate) struct MemoryLog<C: SharedTypeConfig = TypeConfig>(Arc<Mutex<LogCopies<C>>>);
 
 impl<C: SharedTypeConfig> Clone for MemoryLog<C> {
     fn clone(&self) -> Self {
@@ -98,14 +100,14 @@ impl<C: SharedTypeConfig> Clone for MemoryLog<C> {
 
 impl<C: SharedTypeConfig> Default for MemoryLog<C> {
     fn default() -> Self {
-        Self::holding(Image::default(), Image::default())
+        Self::from_images(LogImage::default(), LogImage::default())
     }
 }
 
 impl<C: SharedTypeConfig> MemoryLog<C> {
-    fn holding(volatile: Image, durable: Image) -> Self {
+    fn from_images(volatile: LogImage, durable: LogImage) -> Self {
         let copies =
-            Halves { volatile, durable, unflushed: Vec::new(), waiting: Vec::new(), manual_flush: false };
+            LogCopies { volatile, durable, unflushed: Vec::new(), waiting: Vec::new(), manual_flush: false };
         Self(Arc::new(Mutex::new(copies)))
     }
 
@@ -120,7 +122,7 @@ impl<C: SharedTypeConfig> MemoryLog<C> {
 
     /// The number of writes that are not durable.
     #[cfg(feature = "sim")]
-    pub(crate) fn unflushed(&self) -> usize {
+    pub(crate) fn unflushed_count(&self) -> usize {
         self.lock().unflushed.len()
     }
 
@@ -137,15 +139,15 @@ impl<C: SharedTypeConfig> MemoryLog<C> {
         for write in copies.unflushed.iter().take(survivors) {
             durable.apply(write.clone());
         }
-        Self::holding(durable.clone(), durable)
+        Self::from_images(durable.clone(), durable)
     }
 
     #[cfg(feature = "sim")]
-    pub(crate) fn remove_contradicting(&self, applied: LogId) {
+    pub(crate) fn truncate_conflicting(&self, applied: LogId) {
         let mut copies = self.lock();
         let (term, index) = term_and_index(applied);
         if copies.volatile.entries.get(&index).is_some_and(|(existing, _)| *existing != term) {
-            copies.write(Write::TruncateFrom(index));
+            copies.write(LogWrite::TruncateFrom(index));
             copies.flush();
         }
     }
@@ -164,7 +166,7 @@ impl<C: SharedTypeConfig> MemoryLog<C> {
         self.read(from, to.saturating_add(1), usize::MAX)
     }
 
-    fn lock(&self) -> MutexGuard<'_, Halves<C>> {
+    fn lock(&self) -> MutexGuard<'_, LogCopies<C>> {
         lock(&self.0)
     }
 
@@ -177,7 +179,7 @@ impl<C: SharedTypeConfig> MemoryLog<C> {
             if bytes > budget && !entries.is_empty() {
                 break;
             }
-            entries.push(entry(log_id(*term, *index), payload.clone().into_payload()?));
+            entries.push(new_entry(log_id(*term, *index), payload.clone().into_payload()?));
         }
         Ok(entries)
     }
@@ -188,7 +190,7 @@ impl<C: SharedTypeConfig> RaftLogReader<C> for MemoryLog<C> {
     where
         RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
     {
-        let (start, end) = half_open(&range);
+        let (start, end) = half_open_bounds(&range);
         self.read(start, end, usize::MAX)
     }
 
@@ -197,7 +199,7 @@ impl<C: SharedTypeConfig> RaftLogReader<C> for MemoryLog<C> {
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
-        self.read(start, end, READ_BYTES)
+        self.read(start, end, MAX_READ_BYTES)
     }
 }
 
@@ -215,7 +217,7 @@ impl<C: SharedTypeConfig> RaftLogStorage<C> for MemoryLog<C> {
 
     async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
         let mut copies = self.lock();
-        copies.write(Write::Vote(*vote));
+        copies.write(LogWrite::Vote(*vote));
         if !is_mutated(Mutation::VoteUnflushed) {
             copies.flush();
         }
@@ -224,7 +226,7 @@ impl<C: SharedTypeConfig> RaftLogStorage<C> for MemoryLog<C> {
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
         if let Some(committed) = committed {
-            self.lock().write(Write::Committed(committed));
+            self.lock().write(LogWrite::Committed(committed));
         }
         Ok(())
     }
@@ -240,7 +242,7 @@ impl<C: SharedTypeConfig> RaftLogStorage<C> for MemoryLog<C> {
     {
         let mut copies = self.lock();
         for entry in entries {
-            copies.write(Write::Append(entry.log_id, EncodedPayload::new(&entry.payload)));
+            copies.write(LogWrite::Append(entry.log_id, EncodedPayload::new(&entry.payload)));
         }
         copies.waiting.push(callback);
         if is_mutated(Mutation::AckBeforeFlush) {
@@ -253,12 +255,12 @@ impl<C: SharedTypeConfig> RaftLogStorage<C> for MemoryLog<C> {
     }
 
     async fn truncate_after(&mut self, last: Option<LogId>) -> io::Result<()> {
-        self.lock().write(Write::TruncateFrom(last.map_or(0, |last| last.index + 1)));
+        self.lock().write(LogWrite::TruncateFrom(last.map_or(0, |last| last.index + 1)));
         Ok(())
     }
 
     async fn purge(&mut self, upto: LogId) -> io::Result<()> {
-        self.lock().write(Write::Purge(upto));
+        self.lock().write(LogWrite::Purge(upto));
         Ok(())
     }
 }

@@ -22,10 +22,10 @@ pub(crate) use memory::MemoryLog;
 pub(crate) use monitor::{LogChunk, LogMonitor};
 
 /// Maximum size of the entries in one replication read. tonic's default message limit is 4 MiB.
-const READ_BYTES: usize = 2 * 1024 * 1024;
+const MAX_READ_BYTES: usize = 2 * 1024 * 1024;
 
 /// Converts `range` to an inclusive start and an exclusive end.
-fn half_open(range: &impl RangeBounds<u64>) -> (u64, u64) {
+fn half_open_bounds(range: &impl RangeBounds<u64>) -> (u64, u64) {
     let start = match range.start_bound() {
         Bound::Included(start) => *start,
         Bound::Excluded(start) => start.saturating_add(1),

@@ -41,7 +41,7 @@ impl LogMonitor {
     }
 
     /// How far the log is known to be durable.
-    pub(crate) fn durable(&self) -> LogPosition {
+    pub(crate) fn durable_position(&self) -> LogPosition {
         *lock(&self.durable)
     }
 

@@ -34,7 +34,7 @@ struct OpenChunk {
 
 impl Preallocation {
     pub(super) fn new(log: &RaftLog<LogTypes>, space: Arc<FreeSpace>) -> Self {
-        Self { space, chunk: Mutex::new(OpenChunk::of(log)) }
+        Self { space, chunk: Mutex::new(OpenChunk::from_log(log)) }
     }
 
     /// Ensures that the open chunk has space for `records` records with a total of `payload` payload bytes.
@@ -72,13 +72,13 @@ impl Preallocation {
         let mut chunk = lock(&self.chunk);
         chunk.end = written.end().0;
         if chunk.end - chunk.start >= CHUNK_BYTES as u64 {
-            *chunk = OpenChunk::of(log);
+            *chunk = OpenChunk::from_log(log);
         }
     }
 }
 
 impl OpenChunk {
-    fn of(log: &RaftLog<LogTypes>) -> Self {
+    fn from_log(log: &RaftLog<LogTypes>) -> Self {
         let chunk = log.stat().open_chunk;
         Self { start: chunk.global_start, end: chunk.global_end, allocated: chunk.global_start }
     }

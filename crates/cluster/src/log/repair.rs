@@ -12,11 +12,11 @@ use raft_log::{ChunkId, Config, Dump, DumpApi as _, RaftLogAction, RaftLogRecord
 
 use super::codec::{LogTypes, StoredVote};
 use crate::{
-    disk::{create_folder, sync_folder},
+    disk::{create_dir_durably, sync_dir},
     raft::LogPosition,
 };
 
-struct Damage {
+struct LogDamage {
     chunk: ChunkId,
     /// Readable bytes at the beginning of the chunk.
     readable: u64,
@@ -29,22 +29,22 @@ struct Damage {
 ///
 /// Returns `None` if every record is readable, in which case the problem lies elsewhere, or if the truncated log would
 /// end before `keep`.
-pub(super) fn cut_damage(
+pub(super) fn truncate_at_damage(
     config: &Arc<Config>,
     aside: &Path,
     keep: Option<LogPosition>,
 ) -> io::Result<Option<io::Error>> {
-    let Some(Damage { chunk, readable, position, reason }) = find_damage(config)? else { return Ok(None) };
+    let Some(LogDamage { chunk, readable, position, reason }) = find_damage(config)? else { return Ok(None) };
     if keep.is_some_and(|keep| (position.term, position.last) < (keep.term, keep.last)) {
         return Ok(None);
     }
     let dir = PathBuf::from(&config.wal.dir);
-    create_folder(aside)?;
+    create_dir_durably(aside)?;
     for path in chunks_from(&dir, config.wal.chunk_path(chunk).as_ref())? {
         let name = path.file_name().ok_or_else(|| io::Error::from(io::ErrorKind::InvalidInput))?;
         fs::copy(&path, aside.join(name))?;
     }
-    sync_folder(aside)?;
+    sync_dir(aside)?;
     // Delete from the end, so that a crash partway leaves a log that still ends in the same damage.
     for path in chunks_from(&dir, config.wal.chunk_path(chunk).as_ref())?.into_iter().skip(1).rev() {
         fs::remove_file(path)?;
@@ -57,11 +57,11 @@ pub(super) fn cut_damage(
         file.set_len(readable)?;
         file.sync_all()?;
     }
-    sync_folder(&dir)?;
+    sync_dir(&dir)?;
     Ok(Some(reason))
 }
 
-fn find_damage(config: &Arc<Config>) -> io::Result<Option<Damage>> {
+fn find_damage(config: &Arc<Config>) -> io::Result<Option<LogDamage>> {
     let mut readable: Option<(ChunkId, u64)> = None;
     let mut position = LogPosition::default();
     let mut damage = None;
@@ -72,14 +72,14 @@ fn find_damage(config: &Arc<Config>) -> io::Result<Option<Damage>> {
         let reason = match record {
             Ok((segment, record)) if !gap => {
                 readable = Some((chunk, segment.end().0));
-                advance(&mut position, &record);
+                advance_position(&mut position, &record);
                 return Ok(());
             }
             Ok(_) => io::Error::new(io::ErrorKind::InvalidData, "the previous chunk is missing or too short"),
             Err(error) => error,
         };
         let readable = readable.filter(|(before, _)| *before == chunk && !gap).map_or(0, |(_, end)| end);
-        damage = Some(Damage { chunk, readable, position, reason });
+        damage = Some(LogDamage { chunk, readable, position, reason });
         Err(io::Error::other("stop"))
     });
     match (damage, read) {
@@ -90,7 +90,7 @@ fn find_damage(config: &Arc<Config>) -> io::Result<Option<Damage>> {
 }
 
 /// Moves `position` to where the log ends after `record`.
-fn advance(position: &mut LogPosition, record: &RaftLogRecord<LogTypes>) {
+fn advance_position(position: &mut LogPosition, record: &RaftLogRecord<LogTypes>) {
     match record {
         RaftLogRecord::Checkpoint(state) => {
             position.term = state.vote().map_or(0, StoredVote::term);

@@ -21,18 +21,18 @@ use crate::{
     disk::FreeSpace,
     fatal::FatalSignal,
     ledger::Ledger,
-    machine::{DiskStorage, SnapshotFolder, StateMachine, StateWriter, store::Store},
-    raft::{CommandBatch, Entry, LogId, Payload, TypeConfig, Vote, entry, log_id},
+    machine::{DiskStorage, SnapshotDir, StateMachine, StateWriter, store::ChangeStore},
+    raft::{CommandBatch, Entry, LogId, Payload, TypeConfig, Vote, log_id, new_entry},
 };
 
 fn machine(dir: &Path) -> StateMachine {
-    let (store, state, position) = Store::open(dir.join("state"), None).unwrap();
+    let (store, state, position) = ChangeStore::open(dir.join("state"), None).unwrap();
     let space = FreeSpace::open(dir.to_path_buf()).unwrap();
     let ledger = Ledger::open(dir.join("ledger"), &dir.join("damaged"), state.ledger_head());
     let ledger = Arc::new(ledger.unwrap());
     let (writer, _) =
         StateWriter::start(store, position.clone(), ledger, space, Arc::new(FatalSignal::new())).unwrap();
-    let snapshots = SnapshotFolder::open(dir.join("snapshots")).unwrap();
+    let snapshots = SnapshotDir::open(dir.join("snapshots")).unwrap();
     StateMachine::new(DiskStorage::new(writer, Arc::new(snapshots)), state, position).0
 }
 
@@ -93,7 +93,10 @@ fn with_large_stack<F: Future<Output = ()>>(test: impl FnOnce() -> F + Send + 's
 }
 
 fn commands(term: u64, index: u64) -> Entry {
-    entry(log_id(term, index), Payload::Normal(CommandBatch::from_bytes(format!("{term}/{index}").into())))
+    new_entry(
+        log_id(term, index),
+        Payload::Normal(CommandBatch::from_bytes(format!("{term}/{index}").into())),
+    )
 }
 
 /// Appends and waits until that is durable.
@@ -185,7 +188,7 @@ async fn many_chunks_survive_a_reopening_and_purged_ones_are_deleted() {
     let mut log = DiskLog::open(dir.path()).unwrap();
     let long = CommandBatch::from_bytes(vec![7; 1024 * 1024].into());
     for index in 0..100 {
-        append(&mut log, vec![entry(log_id(1, index), Payload::Normal(long.clone()))]).await;
+        append(&mut log, vec![new_entry(log_id(1, index), Payload::Normal(long.clone()))]).await;
     }
     let mut log = reopen(log, dir.path()).await;
     let some = log.limited_get_log_entries(10, 100).await.unwrap();
@@ -206,7 +209,7 @@ async fn space_for_a_whole_chunk_is_allocated_before_it_is_written() {
     let long = CommandBatch::from_bytes(vec![7; 300 * 1024].into());
     for index in 0..40 {
         let open = chunks(dir.path()).pop().unwrap();
-        append(&mut log, vec![entry(log_id(1, index), Payload::Normal(long.clone()))]).await;
+        append(&mut log, vec![new_entry(log_id(1, index), Payload::Normal(long.clone()))]).await;
         let allocated = fs::metadata(open).unwrap().blocks() * 512;
         assert!(allocated >= 4 * 1024 * 1024, "{allocated} bytes with entry {index}");
     }
@@ -233,10 +236,10 @@ async fn entries_that_contradict_the_applied_state_are_removed() {
     let dir = LogFolder::new();
     let mut log = DiskLog::open(dir.path()).unwrap();
     append(&mut log, (0..10).map(|index| commands(1, index)).collect()).await;
-    log.remove_contradicting(log_id(1, 5)).unwrap();
-    log.remove_contradicting(log_id(3, 40)).unwrap();
+    log.truncate_conflicting(log_id(1, 5)).unwrap();
+    log.truncate_conflicting(log_id(3, 40)).unwrap();
     assert_eq!(read(&mut log).await.last, Some(log_id(1, 9)));
-    log.remove_contradicting(log_id(2, 6)).unwrap();
+    log.truncate_conflicting(log_id(2, 6)).unwrap();
     assert_eq!(read(&mut log).await.last, Some(log_id(1, 5)));
 }
 
@@ -284,7 +287,7 @@ async fn a_flipped_bit_in_the_log_is_always_detected() {
     let whole = fs::read(&chunk).unwrap();
     let whole_content = read(&mut log).await;
     let log = reopen(log, dir.path()).await;
-    assert_eq!(log.lost(), None);
+    assert_eq!(log.lost_position(), None);
     drop(log);
     let mut refused = 0;
     for offset in 0..whole.len() {
@@ -297,7 +300,7 @@ async fn a_flipped_bit_in_the_log_is_always_detected() {
             Err(_) => refused += 1,
             Ok(mut log) => {
                 let content = read(&mut log).await;
-                assert!(log.lost().is_some(), "flipped at {offset}");
+                assert!(log.lost_position().is_some(), "flipped at {offset}");
                 assert!(whole_content.entries.starts_with(&content.entries), "flipped at {offset}");
                 assert!(content.vote.is_none() || content.vote == whole_content.vote, "flipped at {offset}");
             }
@@ -330,9 +333,9 @@ async fn nothing_is_acknowledged_before_it_is_durable() {
     let mut log = DiskLog::open(dir.path()).unwrap();
     for term in 1..20 {
         log.save_vote(&Vote::new(term, 1)).await.unwrap();
-        assert_eq!(log.durable().term, term);
+        assert_eq!(log.durable_position().term, term);
         append(&mut log, vec![commands(term, term - 1)]).await;
-        assert_eq!(log.durable().last, Some((term, term - 1)));
+        assert_eq!(log.durable_position().last, Some((term, term - 1)));
     }
 }
 

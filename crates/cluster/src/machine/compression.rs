@@ -8,35 +8,35 @@ use std::{
     iter::{self, Peekable},
 };
 
-use model::table::Record;
+use model::table::RowRecord;
 
-const MARK: u8 = 0;
+const LIST_MARKER: u8 = 0;
 /// Set in the length of every list.
-const ZSTANDARD: u32 = 1 << 31;
+const ZSTD_FLAG: u32 = 1 << 31;
 /// Maximum uncompressed size. Snapshot frames and change lists are far smaller.
-const CONTENT_BYTES_MAX: usize = 8 * 1024 * 1024;
+const MAX_CONTENT_BYTES: usize = 8 * 1024 * 1024;
 /// Higher levels take several times as long and save only a few percent.
-const LEVEL: i32 = 1;
+const COMPRESSION_LEVEL: i32 = 1;
 
 /// Divides records into lists of about `bytes` bytes, encodes and compresses them.
-pub(crate) struct RecordLists<I: Iterator<Item = Record>> {
+pub(crate) struct RecordLists<I: Iterator<Item = RowRecord>> {
     records: Peekable<I>,
     bytes: usize,
 }
 
-impl<I: Iterator<Item = Record>> RecordLists<I> {
-    pub(crate) fn of(records: I, bytes: usize) -> Self {
+impl<I: Iterator<Item = RowRecord>> RecordLists<I> {
+    pub(crate) fn new(records: I, bytes: usize) -> Self {
         Self { records: records.peekable(), bytes }
     }
 }
 
-impl<I: Iterator<Item = Record>> Iterator for RecordLists<I> {
+impl<I: Iterator<Item = RowRecord>> Iterator for RecordLists<I> {
     type Item = io::Result<Vec<u8>>;
 
     fn next(&mut self) -> Option<Self::Item> {
         self.records.peek()?;
         let mut bytes = 0;
-        let mut has_space = |record: &Record| {
+        let mut has_space = |record: &RowRecord| {
             let has_space = bytes < self.bytes;
             bytes += record.key.len() + record.value.as_ref().map_or(0, Vec::len);
             has_space
@@ -48,32 +48,32 @@ impl<I: Iterator<Item = Record>> Iterator for RecordLists<I> {
 }
 
 /// # Errors
-/// `bytes` is longer than [`CONTENT_BYTES_MAX`].
+/// `bytes` is longer than [`MAX_CONTENT_BYTES`].
 pub(crate) fn compress(bytes: &[u8]) -> io::Result<Vec<u8>> {
-    if bytes.len() > CONTENT_BYTES_MAX {
+    if bytes.len() > MAX_CONTENT_BYTES {
         return Err(io::Error::new(io::ErrorKind::InvalidInput, "record list is too large to compress"));
     }
     let length = u32::try_from(bytes.len()).map_err(io::Error::other)?;
-    let mut compressed = vec![MARK];
-    compressed.extend((length | ZSTANDARD).to_le_bytes());
-    compressed.extend(zstd::bulk::compress(bytes, LEVEL)?);
+    let mut compressed = vec![LIST_MARKER];
+    compressed.extend((length | ZSTD_FLAG).to_le_bytes());
+    compressed.extend(zstd::bulk::compress(bytes, COMPRESSION_LEVEL)?);
     Ok(compressed)
 }
 
 /// # Errors
-/// `bytes` is damaged, or its content is longer than [`CONTENT_BYTES_MAX`].
+/// `bytes` is damaged, or its content is longer than [`MAX_CONTENT_BYTES`].
 pub(crate) fn decompress(bytes: &[u8]) -> io::Result<Vec<u8>> {
     let damaged = |reason: &str| {
         io::Error::new(io::ErrorKind::InvalidData, format!("compressed record list is damaged: {reason}"))
     };
-    let rest = bytes.strip_prefix(&[MARK]).ok_or_else(|| damaged("invalid first byte"))?;
+    let rest = bytes.strip_prefix(&[LIST_MARKER]).ok_or_else(|| damaged("invalid first byte"))?;
     let (length, frame) = rest.split_first_chunk::<4>().ok_or_else(|| damaged("missing length"))?;
     let length = u32::from_le_bytes(*length);
-    if length & ZSTANDARD == 0 {
+    if length & ZSTD_FLAG == 0 {
         return Err(damaged("not a Zstandard frame"));
     }
-    let length = usize::try_from(length & !ZSTANDARD).map_err(|error| damaged(&error.to_string()))?;
-    if length > CONTENT_BYTES_MAX {
+    let length = usize::try_from(length & !ZSTD_FLAG).map_err(|error| damaged(&error.to_string()))?;
+    if length > MAX_CONTENT_BYTES {
         return Err(damaged("content is too long"));
     }
     let content = zstd::bulk::decompress(frame, length).map_err(|error| damaged(&error.to_string()))?;
@@ -86,12 +86,13 @@ mod tests {
 
     #[test]
     fn records_are_divided_into_lists_by_their_bytes() {
-        let record = |key: u8| Record { table: 3, key: vec![key], value: Some(vec![key; 9]) };
-        let lists: Vec<_> = RecordLists::of((0..7).map(record), 25).collect::<io::Result<_>>().unwrap();
-        let read = |list: &Vec<u8>| postcard::from_bytes::<Vec<Record>>(&decompress(list).unwrap()).unwrap();
+        let record = |key: u8| RowRecord { table: 3, key: vec![key], value: Some(vec![key; 9]) };
+        let lists: Vec<_> = RecordLists::new((0..7).map(record), 25).collect::<io::Result<_>>().unwrap();
+        let read =
+            |list: &Vec<u8>| postcard::from_bytes::<Vec<RowRecord>>(&decompress(list).unwrap()).unwrap();
         assert_eq!(lists.iter().map(|list| read(list).len()).collect::<Vec<_>>(), [3, 3, 1]);
         assert!(lists.iter().flat_map(read).eq((0..7).map(record)));
-        assert!(RecordLists::of(std::iter::empty(), 25).next().is_none());
+        assert!(RecordLists::new(std::iter::empty(), 25).next().is_none());
     }
 
     #[test]
@@ -112,9 +113,9 @@ mod tests {
         }
         for (length, expected) in [
             (u32::MAX, "too long"),
-            (5 | ZSTANDARD, ""),
+            (5 | ZSTD_FLAG, ""),
             (5, "not a Zstandard"),
-            (2_000_000 | ZSTANDARD, "truncated"),
+            (2_000_000 | ZSTD_FLAG, "truncated"),
         ] {
             let mut wrong = compressed.clone();
             wrong[1..5].copy_from_slice(&length.to_le_bytes());
@@ -124,6 +125,6 @@ mod tests {
 
     #[test]
     fn oversized_content_is_rejected() {
-        assert!(compress(&vec![0; CONTENT_BYTES_MAX + 1]).is_err());
+        assert!(compress(&vec![0; MAX_CONTENT_BYTES + 1]).is_err());
     }
 }

@@ -12,15 +12,15 @@ use std::{
 };
 
 use bytes::Bytes;
-use model::{Part, State, table::RecordRef};
+use model::{State, StatePart, table::RowRecordRef};
 
 use super::{RestoreError, compression, store::NewestLists};
 use crate::disk::invalid_data;
 
 /// Maximum number of decoder threads. Hosts with fewer cores use fewer.
-const DECODERS_MAX: usize = 4;
+const MAX_DECODERS: usize = 4;
 /// Capacity of each decoder's input and output queues.
-const WAITING: usize = 2;
+const QUEUE_CAPACITY: usize = 2;
 
 /// A compressed list of records.
 pub(crate) struct RecordList {
@@ -31,17 +31,17 @@ pub(crate) struct RecordList {
 
 impl RecordList {
     /// Wraps the body of a snapshot frame.
-    pub(crate) const fn of_snapshot(body: Bytes) -> Self {
+    pub(crate) const fn from_snapshot_frame(body: Bytes) -> Self {
         Self { number: 0, body }
     }
 
     /// Decodes the list, skipping records that a newer list replaces.
-    pub(crate) fn decode(&self, newest: &NewestLists) -> Result<Part, RestoreError> {
+    pub(crate) fn decode(&self, newest: &NewestLists) -> Result<StatePart, RestoreError> {
         let list = compression::decompress(&self.body)?;
-        let mut part = Part::default();
-        for record in postcard::from_bytes::<Vec<RecordRef<'_>>>(&list).map_err(invalid_data)? {
+        let mut part = StatePart::default();
+        for record in postcard::from_bytes::<Vec<RowRecordRef<'_>>>(&list).map_err(invalid_data)? {
             if newest.is_newest(self.number, record.table, record.key) {
-                part.add(record)?;
+                part.add_record(record)?;
             }
         }
         Ok(part)
@@ -64,11 +64,11 @@ impl StateLoader {
 
     pub(crate) fn start_with(newest: NewestLists) -> io::Result<Self> {
         let newest = Arc::new(newest);
-        let count = thread::available_parallelism().map_or(1, NonZero::get).min(DECODERS_MAX);
+        let count = thread::available_parallelism().map_or(1, NonZero::get).min(MAX_DECODERS);
         let (mut decoders, mut threads, mut decoded) = (Vec::new(), Vec::new(), Vec::new());
         for _ in 0..count {
-            let (lists, queued) = sync_channel::<RecordList>(WAITING);
-            let (parts, out) = sync_channel(WAITING);
+            let (lists, queued) = sync_channel::<RecordList>(QUEUE_CAPACITY);
+            let (parts, out) = sync_channel(QUEUE_CAPACITY);
             let newest = Arc::clone(&newest);
             let decode = move || {
                 for list in queued {
@@ -83,7 +83,7 @@ impl StateLoader {
             decoded.push(out);
         }
         let collector =
-            thread::Builder::new().name("state-loader".into()).spawn(move || collect(&decoded))?;
+            thread::Builder::new().name("state-loader".into()).spawn(move || collect_parts(&decoded))?;
         Ok(Self { decoders, threads, next: 0, collector })
     }
 
@@ -106,14 +106,16 @@ impl StateLoader {
 }
 
 /// Collects the results round-robin until it reaches a decoder that has finished.
-fn collect(decoded: &[Receiver<Result<Part, RestoreError>>]) -> Result<(State, u64), RestoreError> {
+fn collect_parts(
+    decoded: &[Receiver<Result<StatePart, RestoreError>>],
+) -> Result<(State, u64), RestoreError> {
     let mut loading = model::StateLoader::default();
     let mut records = 0;
     for decoder in decoded.iter().cycle() {
         let Ok(next) = decoder.recv() else { break };
         let part = next?;
         records += part.count_records();
-        loading.take(part);
+        loading.merge_part(part);
     }
     Ok((loading.finish(), records))
 }
@@ -122,13 +124,13 @@ fn collect(decoded: &[Receiver<Result<Part, RestoreError>>]) -> Result<(State, u
 mod tests {
     use model::{
         resource::identity::Identity,
-        table::{Record, Row as _},
+        table::{Row as _, RowRecord},
         time::Time,
     };
 
     use super::*;
 
-    fn row(number: u64) -> Record {
+    fn row(number: u64) -> RowRecord {
         let identity = Identity {
             name: format!("row-{number:05}").parse().unwrap(),
             owner: "team".into(),
@@ -145,11 +147,17 @@ mod tests {
         // Encode it as a table does, which omits trailing fields that have default values.
         let mut value = postcard::to_stdvec(&identity).unwrap();
         assert_eq!(value.split_off(value.len() - 3), [0, 0, 0]);
-        Record { table: Identity::TAG, key: postcard::to_stdvec(&identity.name).unwrap(), value: Some(value) }
+        RowRecord {
+            table: Identity::TAG,
+            key: postcard::to_stdvec(&identity.name).unwrap(),
+            value: Some(value),
+        }
     }
 
-    fn list(rows: &[Record]) -> RecordList {
-        RecordList::of_snapshot(compression::compress(&postcard::to_stdvec(rows).unwrap()).unwrap().into())
+    fn list(rows: &[RowRecord]) -> RecordList {
+        RecordList::from_snapshot_frame(
+            compression::compress(&postcard::to_stdvec(rows).unwrap()).unwrap().into(),
+        )
     }
 
     #[test]
@@ -176,7 +184,7 @@ mod tests {
     fn an_undecodable_list_stops_loading() {
         let mut loader = StateLoader::start().unwrap();
         loader.push(list(&[row(1)]));
-        loader.push(RecordList::of_snapshot(vec![9, 9, 9].into()));
+        loader.push(RecordList::from_snapshot_frame(vec![9, 9, 9].into()));
         while loader.push(list(&[row(2)])) {}
         assert!(matches!(loader.finish(), Err(RestoreError::Io(_))));
     }

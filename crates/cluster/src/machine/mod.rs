@@ -17,7 +17,7 @@ use model::{
     State,
     command::StampedCommand,
     mutations::{Mutation, is_mutated},
-    table::{Digest, LoadError},
+    table::{LoadError, StateDigest},
 };
 use openraft::{
     OptionalSend, RaftSnapshotBuilder,
@@ -27,18 +27,18 @@ use serde::{Deserialize, Serialize};
 use tokio::task::yield_now;
 
 use crate::raft::{
-    CommittedLeaderId, Entry, LogId, Member, Outcomes, Payload, SnapshotMeta, StoredMembership, TypeConfig,
-    log_id, term_and_index,
+    BatchOutcomes, CommittedLeaderId, Entry, LogId, Payload, RaftMember, SnapshotMeta, StoredMembership,
+    TypeConfig, log_id, term_and_index,
 };
 
 pub(crate) use loader::{RecordList, StateLoader};
-pub(crate) use snapshot::{Frame, SnapshotFile, SnapshotFolder};
+pub(crate) use snapshot::{SnapshotDir, SnapshotFile, SnapshotFrame};
 pub(crate) use state_writer::StateWriter;
 pub(crate) use storage::{DiskStorage, StateStorage};
-pub use view::Progress;
+pub use view::RaftProgress;
 pub(crate) use view::StateView;
 
-pub(crate) type Snapshot<Data = SnapshotFile> = openraft::Snapshot<CommittedLeaderId, u64, Member, Data>;
+pub(crate) type Snapshot<Data = SnapshotFile> = openraft::Snapshot<CommittedLeaderId, u64, RaftMember, Data>;
 pub(crate) type Raft = openraft::Raft<TypeConfig, StateMachine>;
 
 /// The log position that a state corresponds to.
@@ -48,7 +48,7 @@ pub(crate) struct StatePosition {
     pub(crate) applied: Option<(u64, u64)>,
     /// The membership in effect at that entry.
     pub(crate) membership: StoredMembership,
-    pub(crate) digest: Digest,
+    pub(crate) digest: StateDigest,
 }
 
 impl StatePosition {
@@ -88,7 +88,7 @@ pub(crate) enum RestoreError {
 
 impl RestoreError {
     /// Returns whether a newer version wrote the state. Such a state is intact and must not be modified.
-    pub(crate) const fn is_newer(&self) -> bool {
+    pub(crate) const fn is_from_newer_version(&self) -> bool {
         matches!(self, Self::Load(LoadError::NewerLevel(_)))
     }
 }
@@ -114,20 +114,20 @@ impl<S: StateStorage> StateMachine<S> {
     }
 
     /// Applies one entry completely, or not at all.
-    fn apply_entry(&mut self, entry: Entry) -> io::Result<Outcomes> {
+    fn apply_entry(&mut self, entry: Entry) -> io::Result<BatchOutcomes> {
         let outcomes = match entry.payload {
-            Payload::Blank => Outcomes::default(),
+            Payload::Blank => BatchOutcomes::default(),
             Payload::Normal(batch) => {
                 // An unknown command stops the node here; skipping it would make the replicas differ.
                 let is_applied =
                     |command: &Result<_, _>| command.is_ok() || !is_mutated(Mutation::UnknownSkipped);
                 let commands =
                     batch.commands().filter(is_applied).collect::<Result<Vec<StampedCommand>, _>>()?;
-                Outcomes(self.state.apply_all(&commands))
+                BatchOutcomes(self.state.apply_all(&commands))
             }
             Payload::Membership(membership) => {
                 self.position.membership = StoredMembership::new(Some(entry.log_id), membership);
-                Outcomes::default()
+                BatchOutcomes::default()
             }
         };
         self.position.applied = Some(term_and_index(entry.log_id));
@@ -160,7 +160,7 @@ impl<S: StateStorage> RaftStateMachine<S::Config> for StateMachine<S> {
             }
             let index = entry.log_id.index;
             let outcomes = self.apply_entry(entry)?;
-            self.view.keep_digest(index, &self.state);
+            self.view.record_digest(index, &self.state);
             responses.extend(responder.map(|responder| (responder, outcomes)));
         }
         self.storage.append_ledger(self.state.drain_ledger());
@@ -177,7 +177,7 @@ impl<S: StateStorage> RaftStateMachine<S::Config> for StateMachine<S> {
     async fn get_snapshot_builder(&mut self) -> Self::SnapshotBuilder {
         let begun = self.storage.begin_snapshot(self.position.clone()).await;
         SnapshotBuilder {
-            begun,
+            begin_result: begun,
             state: self.state.clone(),
             position: self.position.clone(),
             storage: self.storage.clone(),
@@ -204,14 +204,14 @@ pub(crate) struct SnapshotBuilder<S> {
     position: StatePosition,
     storage: S,
     /// The result of `begin_snapshot`, deferred because creating a builder cannot return an error.
-    begun: io::Result<()>,
+    begin_result: io::Result<()>,
 }
 
 impl<S: StateStorage> RaftSnapshotBuilder<S::Config> for SnapshotBuilder<S> {
     type SnapshotData = S::Snapshot;
 
     async fn build_snapshot(&mut self) -> io::Result<Snapshot<S::Snapshot>> {
-        std::mem::replace(&mut self.begun, Ok(()))?;
+        std::mem::replace(&mut self.begin_result, Ok(()))?;
         self.storage.build_snapshot(self.state.clone(), self.position.clone()).await
     }
 }

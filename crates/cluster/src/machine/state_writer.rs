@@ -9,36 +9,36 @@ use std::{
     time::{Duration, Instant},
 };
 
-use model::table::Record;
+use model::table::RowRecord;
 use tokio::sync::mpsc;
 
 use super::{
     StatePosition,
-    store::{ChangedRows, NextGeneration, Store},
+    store::{ChangeStore, ChangedRows, NextGeneration},
 };
 use crate::{
     background::lower_priority,
     disk::{FreeSpace, is_disk_full},
-    fatal::{DISK_ADVICE, FatalSignal},
+    fatal::{DISK_FAILURE_ADVICE, FatalSignal},
     ledger::Ledger,
 };
 
 /// Capacity of the job queue. `apply` blocks while the queue is full.
-const QUEUE: usize = 4_096;
+const QUEUE_CAPACITY: usize = 4_096;
 /// Maximum number of records in one write.
-const GATHERED_RECORDS: usize = 60_000;
+const MAX_BATCH_RECORDS: usize = 60_000;
 /// How long records are batched. If a row changes several times in that period, only its last value is written.
-const GATHER_FOR: Duration = Duration::from_secs(5);
-/// A batch of at least this many records is written and synced as soon as no job has arrived for [`QUIET`]. At startup,
+const BATCH_WINDOW: Duration = Duration::from_secs(5);
+/// A batch of at least this many records is written and synced as soon as no job has arrived for [`IDLE_THRESHOLD`]. At startup,
 /// anything that is not durable must be replayed from the log, which is slower.
-const MANY_RECORDS: usize = 1_000;
-const QUIET: Duration = Duration::from_millis(300);
-const GATHER_POLL: Duration = Duration::from_millis(10);
+const LARGE_BATCH_RECORDS: usize = 1_000;
+const IDLE_THRESHOLD: Duration = Duration::from_millis(300);
+const BATCH_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// Limits how much of the log is replayed after a crash.
-const CHECKPOINT_EVERY: Duration = Duration::from_secs(10);
+const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(10);
 
-enum Job {
-    Write(Vec<Record>, StatePosition),
+enum WriterJob {
+    Write(Vec<RowRecord>, StatePosition),
     /// A snapshot at this position has started. Later changes go to the next generation of the store.
     BeginSnapshot(StatePosition),
     /// That snapshot is durable.
@@ -50,7 +50,7 @@ enum Job {
 /// Sends jobs to the writer thread. When the last clone is dropped, the thread makes a final checkpoint and exits.
 #[derive(Clone)]
 pub(crate) struct StateWriter {
-    jobs: mpsc::Sender<Job>,
+    jobs: mpsc::Sender<WriterJob>,
     space: Arc<FreeSpace>,
     ledger: Arc<Ledger>,
 }
@@ -59,21 +59,21 @@ impl StateWriter {
     /// Starts the thread with a store that is current up to `position`. Write errors are fatal to the node, except for
     /// a full disk: in that case nothing is stored until the next snapshot, and the log is retained.
     pub(crate) fn start(
-        store: Store,
+        store: ChangeStore,
         position: StatePosition,
         ledger: Arc<Ledger>,
         space: Arc<FreeSpace>,
         fatal: Arc<FatalSignal>,
     ) -> io::Result<(Self, thread::JoinHandle<()>)> {
-        let (jobs, receiver) = mpsc::channel(QUEUE);
-        let dir = store.folder().to_path_buf();
-        space.set_store_bytes(store.bytes()?);
+        let (jobs, receiver) = mpsc::channel(QUEUE_CAPACITY);
+        let dir = store.dir().to_path_buf();
+        space.set_store_bytes(store.size_bytes()?);
         let mut writer = WriterThread {
             dir: dir.clone(),
             store: Some(store),
             next: None,
             position,
-            inbox: Inbox { receiver, next: None, gather_for: GATHER_FOR },
+            inbox: JobQueue { receiver, next: None, batch_window: BATCH_WINDOW },
             ledger: Arc::clone(&ledger),
             space: Arc::clone(&space),
         };
@@ -81,7 +81,7 @@ impl StateWriter {
             lower_priority();
             // Raise the error before the queue closes. Otherwise Raft would report the error from `apply` as the cause.
             if let Err(error) = catch_panic(|| writer.run()) {
-                fatal.raise(reason(&dir, &error));
+                fatal.raise(fatal_reason(&dir, &error));
             }
             drop(writer);
         };
@@ -93,44 +93,44 @@ impl StateWriter {
         &self.ledger
     }
 
-    pub(crate) async fn write(&self, records: Vec<Record>, position: StatePosition) -> io::Result<()> {
-        self.send(Job::Write(records, position)).await
+    pub(crate) async fn write(&self, records: Vec<RowRecord>, position: StatePosition) -> io::Result<()> {
+        self.send(WriterJob::Write(records, position)).await
     }
 
     pub(crate) async fn begin_snapshot(&self, position: StatePosition) -> io::Result<()> {
-        self.send(Job::BeginSnapshot(position)).await
+        self.send(WriterJob::BeginSnapshot(position)).await
     }
 
     pub(crate) async fn finish_snapshot(&self, position: StatePosition) -> io::Result<()> {
-        self.send(Job::FinishSnapshot(position)).await
+        self.send(WriterJob::FinishSnapshot(position)).await
     }
 
     pub(crate) async fn replace(&self, position: StatePosition) -> io::Result<()> {
-        self.send(Job::Replace(position)).await
+        self.send(WriterJob::Replace(position)).await
     }
 
-    async fn send(&self, job: Job) -> io::Result<()> {
+    async fn send(&self, job: WriterJob) -> io::Result<()> {
         self.jobs.send(job).await.map_err(|_| io::Error::other("the state writer has exited"))
     }
 
     pub(crate) async fn wait_for_space(&self) {
-        self.space.wait().await;
+        self.space.wait_for_space().await;
     }
 }
 
-fn reason(dir: &Path, error: &io::Error) -> String {
-    format!("the state under `{}` cannot be written: {error}; {DISK_ADVICE}", dir.display())
+fn fatal_reason(dir: &Path, error: &io::Error) -> String {
+    format!("the state under `{}` cannot be written: {error}; {DISK_FAILURE_ADVICE}", dir.display())
 }
 
 struct WriterThread {
     dir: PathBuf,
     /// `None` after the disk was full. A restart then loads the snapshot and replays the log after it.
-    store: Option<Store>,
+    store: Option<ChangeStore>,
     /// Receives the changes that follow the snapshot in progress.
     next: Option<NextGeneration>,
     /// The position of the latest state that the thread has received.
     position: StatePosition,
-    inbox: Inbox,
+    inbox: JobQueue,
     /// Always durable before the state that was applied with it.
     ledger: Arc<Ledger>,
     space: Arc<FreeSpace>,
@@ -141,25 +141,27 @@ impl WriterThread {
         let mut checkpointed = Instant::now();
         while let Some(job) = self.inbox.next() {
             match job {
-                Job::Write(records, position) => {
-                    let batch = self.inbox.gather(records, position)?;
+                WriterJob::Write(records, position) => {
+                    let batch = self.inbox.collect_batch(records, position)?;
                     self.position = batch.position;
                     if !self.flush_ledger()? {
                         return Ok(());
                     }
-                    self.attempt(|writer| writer.write(batch.rows))?;
-                    if batch.is_complete || checkpointed.elapsed() >= CHECKPOINT_EVERY {
-                        self.attempt(|writer| writer.checkpoint())?;
+                    self.with_disk_full_recovery(|writer| writer.write(batch.rows))?;
+                    if batch.is_complete || checkpointed.elapsed() >= CHECKPOINT_INTERVAL {
+                        self.with_disk_full_recovery(|writer| writer.checkpoint())?;
                         checkpointed = Instant::now();
                     }
                 }
-                Job::BeginSnapshot(position) => self.attempt(|writer| writer.begin_generation(&position))?,
-                Job::FinishSnapshot(position) => {
-                    self.attempt(|writer| writer.finish_generation(&position))?
+                WriterJob::BeginSnapshot(position) => {
+                    self.with_disk_full_recovery(|writer| writer.begin_generation(&position))?
                 }
-                Job::Replace(position) => {
+                WriterJob::FinishSnapshot(position) => {
+                    self.with_disk_full_recovery(|writer| writer.finish_generation(&position))?
+                }
+                WriterJob::Replace(position) => {
                     self.position = position.clone();
-                    self.attempt(|writer| {
+                    self.with_disk_full_recovery(|writer| {
                         writer.begin_generation(&position)?;
                         writer.finish_generation(&position)
                     })?;
@@ -167,9 +169,9 @@ impl WriterThread {
             }
         }
         if self.flush_ledger()? {
-            self.attempt(|writer| writer.checkpoint())?;
+            self.with_disk_full_recovery(|writer| writer.checkpoint())?;
         }
-        self.store.take().map_or(Ok(()), close)
+        self.store.take().map_or(Ok(()), close_store)
     }
 
     fn write(&mut self, rows: ChangedRows) -> io::Result<()> {
@@ -182,7 +184,7 @@ impl WriterThread {
     }
 
     fn checkpoint(&self) -> io::Result<()> {
-        self.store.as_ref().map_or(Ok(()), Store::checkpoint)
+        self.store.as_ref().map_or(Ok(()), ChangeStore::checkpoint)
     }
 
     /// Starts a new generation based on the snapshot at `position`. The current generation ends there.
@@ -197,7 +199,7 @@ impl WriterThread {
     /// Switches to the generation based on the snapshot at `position`, unless another snapshot has superseded it.
     fn finish_generation(&mut self, position: &StatePosition) -> io::Result<()> {
         if let Some(next) = self.next.take_if(|next| next.is_based_on(position)) {
-            self.store.take().map_or(Ok(()), close)?;
+            self.store.take().map_or(Ok(()), close_store)?;
             self.store = Some(next.finish(&self.position)?);
         }
         Ok(())
@@ -209,7 +211,7 @@ impl WriterThread {
             match self.ledger.flush() {
                 Err(error) if is_disk_full(&error) => {
                     tracing::error!(%error, "no disk space for the ledger; it will be written once space is freed");
-                    if !self.space.wait_blocking(|| self.inbox.receiver.is_closed()) {
+                    if !self.space.wait_for_space_blocking(|| self.inbox.receiver.is_closed()) {
                         return Ok(false);
                     }
                 }
@@ -220,26 +222,27 @@ impl WriterThread {
 
     /// Runs `work` on the store. If the disk is full, removes the partially written store. The next snapshot starts a
     /// new one, and the log is retained until then.
-    fn attempt(&mut self, work: impl FnOnce(&mut Self) -> io::Result<()>) -> io::Result<()> {
+    fn with_disk_full_recovery(&mut self, work: impl FnOnce(&mut Self) -> io::Result<()>) -> io::Result<()> {
         match catch_panic(|| work(self)) {
             Ok(()) => {
-                let next = self.next.as_ref().map_or(Ok(0), NextGeneration::bytes)?;
-                let store = self.store.as_ref().map_or(Ok(0), Store::bytes)?;
+                let next = self.next.as_ref().map_or(Ok(0), NextGeneration::size_bytes)?;
+                let store = self.store.as_ref().map_or(Ok(0), ChangeStore::size_bytes)?;
                 self.space.set_store_bytes(store + next);
                 Ok(())
             }
             // Sled may panic when the disk is full.
             Err(error) if is_disk_full(&error) || (error.kind() == PANICKED && self.space.is_low()) => {
                 tracing::error!(%error, "no disk space for the state; retaining the log until space is freed");
-                for closed in
-                    [self.store.take().map(close), self.next.take().map(close)].into_iter().flatten()
+                for closed in [self.store.take().map(close_store), self.next.take().map(close_store)]
+                    .into_iter()
+                    .flatten()
                 {
                     if let Err(later) = closed {
                         tracing::debug!(%later, "also failed to close the state store");
                     }
                 }
                 self.space.set_store_bytes(0);
-                Store::remove_all(&self.dir)
+                ChangeStore::remove_all(&self.dir)
             }
             Err(error) => Err(error),
         }
@@ -247,7 +250,7 @@ impl WriterThread {
 }
 
 /// Drops a store, which makes sled sync it once more.
-fn close<T>(store: T) -> io::Result<()> {
+fn close_store<T>(store: T) -> io::Result<()> {
     catch_panic(|| {
         drop(store);
         Ok(())
@@ -265,11 +268,11 @@ fn catch_panic<T>(work: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
     })
 }
 
-struct Inbox {
-    receiver: mpsc::Receiver<Job>,
+struct JobQueue {
+    receiver: mpsc::Receiver<WriterJob>,
     /// A job that was received while batching and has not been handled yet.
-    next: Option<Job>,
-    gather_for: Duration,
+    next: Option<WriterJob>,
+    batch_window: Duration,
 }
 
 /// Records that are written together.
@@ -280,20 +283,20 @@ struct WriteBatch {
     is_complete: bool,
 }
 
-impl Inbox {
-    fn next(&mut self) -> Option<Job> {
+impl JobQueue {
+    fn next(&mut self) -> Option<WriterJob> {
         self.next.take().or_else(|| self.receiver.blocking_recv())
     }
 
     /// Batches the following writes until the batch is full, the time is up, or a different kind of job arrives.
-    fn gather(&mut self, records: Vec<Record>, position: StatePosition) -> io::Result<WriteBatch> {
-        let deadline = Instant::now() + self.gather_for;
+    fn collect_batch(&mut self, records: Vec<RowRecord>, position: StatePosition) -> io::Result<WriteBatch> {
+        let deadline = Instant::now() + self.batch_window;
         let mut batch = WriteBatch { rows: ChangedRows::default(), position, is_complete: false };
         batch.rows.add(records)?;
         let mut last_received = Instant::now();
-        while batch.rows.len() < GATHERED_RECORDS {
+        while batch.rows.len() < MAX_BATCH_RECORDS {
             match self.receiver.try_recv() {
-                Ok(Job::Write(more, position)) => {
+                Ok(WriterJob::Write(more, position)) => {
                     batch.rows.add(more)?;
                     batch.position = position;
                     last_received = Instant::now();
@@ -304,11 +307,12 @@ impl Inbox {
                 }
                 Err(mpsc::error::TryRecvError::Disconnected) => break,
                 Err(mpsc::error::TryRecvError::Empty) => {
-                    batch.is_complete = batch.rows.len() >= MANY_RECORDS && last_received.elapsed() >= QUIET;
+                    batch.is_complete =
+                        batch.rows.len() >= LARGE_BATCH_RECORDS && last_received.elapsed() >= IDLE_THRESHOLD;
                     if batch.is_complete || Instant::now() >= deadline {
                         break;
                     }
-                    thread::sleep(GATHER_POLL);
+                    thread::sleep(BATCH_POLL_INTERVAL);
                 }
             }
         }
@@ -324,18 +328,18 @@ mod tests {
 
     #[test]
     fn many_records_are_written_as_soon_as_no_more_come() {
-        let record = |number: usize| Record {
+        let record = |number: usize| RowRecord {
             table: Consumer::TAG,
             key: number.to_be_bytes().into(),
             value: Some(vec![0]),
         };
-        let (jobs, receiver) = mpsc::channel(QUEUE);
-        let mut inbox = Inbox { receiver, next: None, gather_for: Duration::from_hours(1) };
-        for number in 1..MANY_RECORDS {
-            jobs.try_send(Job::Write(vec![record(number)], StatePosition::default())).ok().unwrap();
+        let (jobs, receiver) = mpsc::channel(QUEUE_CAPACITY);
+        let mut inbox = JobQueue { receiver, next: None, batch_window: Duration::from_hours(1) };
+        for number in 1..LARGE_BATCH_RECORDS {
+            jobs.try_send(WriterJob::Write(vec![record(number)], StatePosition::default())).ok().unwrap();
         }
-        let batch = inbox.gather(vec![record(0)], StatePosition::default()).unwrap();
+        let batch = inbox.collect_batch(vec![record(0)], StatePosition::default()).unwrap();
         assert!(batch.is_complete);
-        assert_eq!(batch.rows.len(), MANY_RECORDS);
+        assert_eq!(batch.rows.len(), LARGE_BATCH_RECORDS);
     }
 }

@@ -2,11 +2,11 @@
 
 use std::{io, sync::Arc};
 
-use model::{State, ledger::LedgerEntry, table::Record};
+use model::{State, ledger::LedgerEntry, table::RowRecord};
 
-use super::{Snapshot, SnapshotFile, SnapshotFolder, StatePosition, StateWriter};
+use super::{Snapshot, SnapshotDir, SnapshotFile, StatePosition, StateWriter};
 use crate::{
-    background::{blocking, in_background},
+    background::{run_blocking, run_in_background},
     disk::is_disk_full,
     raft::{SharedTypeConfig, TypeConfig},
 };
@@ -23,7 +23,7 @@ pub(crate) trait StateStorage: Clone + Send + Sync + 'static {
     /// Queues changed records. They become durable later.
     fn write(
         &self,
-        records: Vec<Record>,
+        records: Vec<RowRecord>,
         position: StatePosition,
     ) -> impl Future<Output = io::Result<()>> + Send;
 
@@ -50,11 +50,11 @@ pub(crate) trait StateStorage: Clone + Send + Sync + 'static {
 #[derive(Clone)]
 pub(crate) struct DiskStorage {
     writer: StateWriter,
-    snapshots: Arc<SnapshotFolder>,
+    snapshots: Arc<SnapshotDir>,
 }
 
 impl DiskStorage {
-    pub(crate) const fn new(writer: StateWriter, snapshots: Arc<SnapshotFolder>) -> Self {
+    pub(crate) const fn new(writer: StateWriter, snapshots: Arc<SnapshotDir>) -> Self {
         Self { writer, snapshots }
     }
 }
@@ -67,7 +67,7 @@ impl StateStorage for DiskStorage {
         self.writer.ledger().append(entries);
     }
 
-    async fn write(&self, records: Vec<Record>, position: StatePosition) -> io::Result<()> {
+    async fn write(&self, records: Vec<RowRecord>, position: StatePosition) -> io::Result<()> {
         self.writer.write(records, position).await
     }
 
@@ -84,7 +84,7 @@ impl StateStorage for DiskStorage {
                 ledger.flush()?;
                 dir.write(&state, position)
             };
-            match in_background("snapshot-writer", write).await {
+            match run_in_background("snapshot-writer", write).await {
                 // The log is not purged while this waits.
                 Err(error) if is_disk_full(&error) => {
                     tracing::warn!(%error, "no disk space to build a snapshot; retrying once space is freed");
@@ -97,7 +97,7 @@ impl StateStorage for DiskStorage {
                     ));
                 }
                 Ok(snapshot) => {
-                    self.writer.finish_snapshot(snapshot.head().position.clone()).await?;
+                    self.writer.finish_snapshot(snapshot.header().position.clone()).await?;
                     return Ok(Snapshot { meta: snapshot.meta(), snapshot });
                 }
             }
@@ -106,12 +106,12 @@ impl StateStorage for DiskStorage {
 
     async fn install_snapshot(&self, snapshot: SnapshotFile) -> io::Result<(State, StatePosition)> {
         let dir = Arc::clone(&self.snapshots);
-        let (snapshot, state) = blocking(move || {
+        let (snapshot, state) = run_blocking(move || {
             let state = snapshot.load()?;
             Ok((dir.adopt(snapshot.without_state())?, state))
         })
         .await?;
-        let position = snapshot.head().position.clone();
+        let position = snapshot.header().position.clone();
         self.writer.replace(position.clone()).await?;
         Ok((state, position))
     }

@@ -14,28 +14,28 @@ use openraft::{
 };
 
 use super::{
-    store::{NextGeneration, Store},
+    store::{ChangeStore, NextGeneration},
     *,
 };
 use crate::{
     disk::FreeSpace,
     fatal::FatalSignal,
     ledger::Ledger,
-    raft::{CommandBatch, TypeConfig, entry},
+    raft::{CommandBatch, TypeConfig, new_entry},
 };
 
 struct Fixture {
     machine: StateMachine,
     view: Arc<StateView>,
-    snapshots: Arc<SnapshotFolder>,
+    snapshots: Arc<SnapshotDir>,
     writer_thread: std::thread::JoinHandle<()>,
     fatal: Arc<FatalSignal>,
 }
 
 impl Fixture {
     fn open(dir: &Path) -> Self {
-        let snapshots = Arc::new(SnapshotFolder::open(dir.join("snapshots")).unwrap());
-        let opened = Store::open(dir.join("state"), snapshots.newest().as_ref());
+        let snapshots = Arc::new(SnapshotDir::open(dir.join("snapshots")).unwrap());
+        let opened = ChangeStore::open(dir.join("state"), snapshots.newest().as_ref());
         let (store, state, position) = opened.unwrap();
         let fatal = Arc::new(FatalSignal::new());
         let space = FreeSpace::open(dir.to_path_buf()).unwrap();
@@ -79,7 +79,7 @@ fn put(name: &str) -> StampedCommand {
 
 fn puts(index: u64, names: &[String]) -> Entry {
     let commands: Vec<_> = names.iter().map(|name| put(name).encode().into()).collect();
-    entry(log_id(1, index), Payload::Normal(CommandBatch::join(&commands)))
+    new_entry(log_id(1, index), Payload::Normal(CommandBatch::join(&commands)))
 }
 
 fn names(from: usize, to: usize) -> Vec<String> {
@@ -123,7 +123,7 @@ async fn an_unknown_command_stops_the_node_and_nothing_of_its_entry_is_applied()
     let mut unknown = put("unknown").encode();
     unknown[1..3].copy_from_slice(&u16::MAX.to_le_bytes());
     let batch = CommandBatch::join(&[put("beside").encode().into(), unknown.into()]);
-    let result = fixture.apply(vec![entry(log_id(1, 1), Payload::Normal(batch))]).await;
+    let result = fixture.apply(vec![new_entry(log_id(1, 1), Payload::Normal(batch))]).await;
     assert!(result.unwrap_err().to_string().contains("not known"));
     assert!(!has_all(&fixture.machine.state, &["beside".into()]));
     assert_eq!(fixture.machine.applied_state().await.unwrap().0, Some(log_id(1, 0)));
@@ -347,7 +347,7 @@ async fn a_damaged_snapshot_is_never_loaded() {
     let load = |bytes: &[u8]| {
         let other = tempfile::tempdir().unwrap();
         fs::write(other.path().join(path.file_name().unwrap()), bytes).unwrap();
-        let dir = SnapshotFolder::open(other.path().to_path_buf()).unwrap();
+        let dir = SnapshotDir::open(other.path().to_path_buf()).unwrap();
         dir.newest().is_some_and(|snapshot| snapshot.load().is_ok())
     };
     assert!(load(&whole));
@@ -373,14 +373,14 @@ async fn an_intact_snapshot_that_was_set_aside_is_used_again() {
     let path = fs::read_dir(&snapshots).unwrap().next().unwrap().unwrap().path();
     let (aside, mut bytes) = (path.with_extension("damaged"), fs::read(&path).unwrap());
     fs::rename(&path, &aside).unwrap();
-    let recovered = SnapshotFolder::open(snapshots.clone()).unwrap().newest().unwrap();
-    assert_eq!(recovered.load().unwrap().count_records(), recovered.head().records);
+    let recovered = SnapshotDir::open(snapshots.clone()).unwrap().newest().unwrap();
+    assert_eq!(recovered.load().unwrap().count_records(), recovered.header().records);
     assert!(path.exists() && !aside.exists());
     let last = bytes.len() - 1;
     bytes[last] ^= 1;
     fs::remove_file(&path).unwrap();
     fs::write(&aside, bytes).unwrap();
-    assert!(SnapshotFolder::open(snapshots).unwrap().newest().is_none(), "this one is damaged");
+    assert!(SnapshotDir::open(snapshots).unwrap().newest().is_none(), "this one is damaged");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -15,11 +15,11 @@ use crate::sync::lock;
 /// A digest is kept at every multiple of this index. All nodes must use the same value.
 const DIGEST_EVERY: u64 = 64;
 /// Number of digests kept. A node can be compared with a peer that lags by fewer digests than this.
-const DIGESTS: usize = 256;
+const MAX_DIGESTS: usize = 256;
 
 /// This node's applied index and current leader. It only serves to wake watchers, which read the data from the state.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Progress {
+pub struct RaftProgress {
     /// The index of the last applied entry.
     pub applied: Option<u64>,
     /// The leader, as far as this node knows.
@@ -28,12 +28,12 @@ pub struct Progress {
     pub is_leader: bool,
 }
 
-impl Progress {
+impl RaftProgress {
     /// Waits for a change, but at least for `min_wait`, so that a reader handles many entries in one pass.
     ///
     /// # Errors
     /// The node has stopped.
-    pub async fn next(
+    pub async fn wait_for_change(
         progress: &mut watch::Receiver<Self>,
         min_wait: Duration,
     ) -> Result<(), watch::error::RecvError> {
@@ -46,7 +46,7 @@ pub(crate) struct StateView {
     state: ArcSwap<State>,
     /// Digests of the state after some of the last entries, by index.
     digests: Mutex<BTreeMap<u64, [u8; 32]>>,
-    progress: watch::Sender<Progress>,
+    progress: watch::Sender<RaftProgress>,
 }
 
 impl StateView {
@@ -54,7 +54,7 @@ impl StateView {
         Self {
             state: ArcSwap::from_pointee(state),
             digests: Mutex::default(),
-            progress: watch::Sender::new(Progress { applied, ..Progress::default() }),
+            progress: watch::Sender::new(RaftProgress { applied, ..RaftProgress::default() }),
         }
     }
 
@@ -69,13 +69,13 @@ impl StateView {
         (self.state(), progress.applied)
     }
 
-    pub(crate) const fn progress(&self) -> &watch::Sender<Progress> {
+    pub(crate) const fn progress(&self) -> &watch::Sender<RaftProgress> {
         &self.progress
     }
 
     /// Waits until this node has applied the entry at `index`, or until `deadline`. A partitioned node catches up
     /// later.
-    pub(crate) async fn wait_for(&self, index: u64, deadline: Instant) {
+    pub(crate) async fn wait_until_applied(&self, index: u64, deadline: Instant) {
         if self.progress.borrow().applied >= Some(index) {
             return;
         }
@@ -90,13 +90,13 @@ impl StateView {
     }
 
     /// Records the digest of `state` after the entry at `index`, if that index is one that nodes compare.
-    pub(super) fn keep_digest(&self, index: u64, state: &State) {
+    pub(super) fn record_digest(&self, index: u64, state: &State) {
         if !index.is_multiple_of(DIGEST_EVERY) {
             return;
         }
         let mut digests = lock(&self.digests);
         digests.insert(index, state.digest().to_bytes());
-        while digests.len() > DIGESTS {
+        while digests.len() > MAX_DIGESTS {
             digests.pop_first();
         }
     }

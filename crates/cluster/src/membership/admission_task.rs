@@ -14,19 +14,19 @@ use model::{
 use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
-use super::verdict::{LocalNode, Verdict};
+use super::verdict::{AdmissionVerdict, LocalNode};
 use crate::{
     peer::{ExclusionReason, MembershipView, PeerAdmission, PeerInfo, RejoinResult},
     raft::{AckedPosition, LogPosition},
-    settings::{ELECTION_SLOTS, Rejoin},
+    settings::{ELECTION_SLOTS, RejoinPolicy},
 };
 
-const ASK_EVERY: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Time between the first campaigns of two nodes that were admitted at the same time.
 const CAMPAIGN_STAGGER: Duration = Duration::from_millis(25);
 /// How many times a starting node campaigns before it falls back to its election timeout, and the delay after each try.
-const FIRST_CAMPAIGNS: u32 = 5;
-const CAMPAIGN_AGAIN: Duration = Duration::from_secs(3);
+const STARTUP_CAMPAIGNS: u32 = 5;
+const CAMPAIGN_RETRY_DELAY: Duration = Duration::from_secs(3);
 
 /// The node operations that the admission task needs. The simulation has its own implementation.
 pub(crate) trait AdmissionEnvironment: Send + Sync {
@@ -39,7 +39,7 @@ pub(crate) trait AdmissionEnvironment: Send + Sync {
     /// Returns the other members, or the other configured nodes if there is no membership yet.
     fn members(&self) -> Vec<NodeId>;
     /// Polls every known node and returns the responses. Once `is_enough` is true, waits only briefly for the rest.
-    fn ask_peers(
+    fn poll_peers(
         &self,
         is_enough: impl Fn(&[PeerInfo]) -> bool + Send + Sync,
     ) -> impl Future<Output = Vec<PeerInfo>> + Send;
@@ -52,11 +52,11 @@ pub(crate) trait AdmissionEnvironment: Send + Sync {
 
 pub(crate) struct AdmissionTask<E> {
     pub(crate) node: NodeId,
-    pub(crate) rejoin: Rejoin,
+    pub(crate) rejoin: RejoinPolicy,
     /// Where this storage's log ended at startup.
     pub(crate) position: LogPosition,
     /// The position that this storage had acknowledged according to its durable mark.
-    pub(crate) marked: Option<AckedPosition>,
+    pub(crate) durable_mark: Option<AckedPosition>,
     pub(crate) admission: Arc<PeerAdmission>,
     pub(crate) environment: E,
 }
@@ -67,46 +67,52 @@ impl<E: AdmissionEnvironment> AdmissionTask<E> {
         tokio::select! {
             biased;
             () = shutdown.cancelled() => {}
-            () = self.take_part() => {}
+            () = self.maintain_admission() => {}
         }
     }
 
     /// Requests admission from the peers, and again whenever this node's membership is in doubt.
-    async fn take_part(&self) {
+    async fn maintain_admission(&self) {
         // Check the startup position only once: after admission, this node acknowledges entries beyond it.
         let mut position = Some(self.position);
         loop {
-            self.ask_for_admission(position.take()).await;
+            self.request_admission(position.take()).await;
             tokio::select! {
                 biased;
-                () = self.admission.in_doubt.notified() => {}
+                () = self.admission.recheck_requested.notified() => {}
                 () = self.campaign_as_voter() => {}
             }
             tracing::warn!("this node is missing from the latest membership; checking its admission again");
         }
     }
 
-    async fn ask_for_admission(&self, mut position: Option<LogPosition>) {
-        let marked = self.marked.filter(|_| position.is_some());
+    async fn request_admission(&self, mut position: Option<LogPosition>) {
+        let marked = self.durable_mark.filter(|_| position.is_some());
         loop {
             let own = self.environment.own_membership();
-            let local = LocalNode { node: self.node, storage: self.admission.storage(), position, marked };
+            let local = LocalNode {
+                node: self.node,
+                storage: self.admission.storage(),
+                position,
+                durable_mark: marked,
+            };
             let members = self.environment.members();
-            let is_enough = |infos: &[PeerInfo]| local.judge(&own, infos, &members) != Verdict::Wait;
-            let infos = self.environment.ask_peers(is_enough).await;
-            if let Some(reason) = infos.iter().find_map(|info| info.removed.as_deref()) {
+            let is_enough =
+                |infos: &[PeerInfo]| local.decide_admission(&own, infos, &members) != AdmissionVerdict::Wait;
+            let infos = self.environment.poll_peers(is_enough).await;
+            if let Some(reason) = infos.iter().find_map(|info| info.removal_reason.as_deref()) {
                 return self.stop_removed(reason).await;
             }
-            match local.judge(&own, &infos, &members) {
-                Verdict::Wait => {}
-                Verdict::NoCluster => {
+            match local.decide_admission(&own, &infos, &members) {
+                AdmissionVerdict::Wait => {}
+                AdmissionVerdict::NoCluster => {
                     position = None;
                     self.admission.admit();
                 }
-                Verdict::Admit => return self.admission.admit(),
-                Verdict::Exclude(exclusion) => return self.exclude(exclusion).await,
+                AdmissionVerdict::Admit => return self.admission.admit(),
+                AdmissionVerdict::Exclude(exclusion) => return self.exclude(exclusion).await,
             }
-            self.environment.sleep(ASK_EVERY).await;
+            self.environment.sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -116,20 +122,20 @@ impl<E: AdmissionEnvironment> AdmissionTask<E> {
         while !self.environment.own_membership().has_voter(self.node, self.admission.storage())
             && !is_mutated(Mutation::FormerMajority)
         {
-            self.environment.sleep(ASK_EVERY).await;
+            self.environment.sleep(POLL_INTERVAL).await;
         }
         self.environment.enable_elections(true);
         // After a full restart there is no leader, so campaign at once instead of waiting for an election timeout.
         // Pre-vote protects a live leader. The last node to be admitted finds the others ready to vote.
         let slot = u32::try_from(self.node.0 % ELECTION_SLOTS).unwrap_or_default();
         // On a busy host the stagger may be too short and the vote may split, so each round increases it.
-        for round in 1..=FIRST_CAMPAIGNS {
+        for round in 1..=STARTUP_CAMPAIGNS {
             self.environment.sleep(CAMPAIGN_STAGGER * slot * round * round).await;
             if self.admission.heartbeat.is_within(Duration::MAX) {
                 break;
             }
             self.environment.campaign().await;
-            self.environment.sleep(CAMPAIGN_AGAIN).await;
+            self.environment.sleep(CAMPAIGN_RETRY_DELAY).await;
         }
         future::pending().await
     }
@@ -148,25 +154,25 @@ impl<E: AdmissionEnvironment> AdmissionTask<E> {
 
     async fn exclude(&self, exclusion: ExclusionReason) {
         self.environment.enable_elections(false);
-        if exclusion == ExclusionReason::NoMember {
+        if exclusion == ExclusionReason::NotMember {
             tracing::info!(reason = %exclusion, "this node does not vote yet");
         } else {
             tracing::error!(reason = %exclusion, "this node does not vote");
         }
         self.admission.exclude(exclusion);
         // A node that is not a member yet has nothing to lose, so it needs no permission.
-        if self.rejoin == Rejoin::Manual && exclusion != ExclusionReason::NoMember {
+        if self.rejoin == RejoinPolicy::Manual && exclusion != ExclusionReason::NotMember {
             tracing::error!("start this node with `--rejoin` to let it rejoin as a learner");
             self.admission.rejoin_permitted.notified().await;
         }
         let storage = match exclusion {
             ExclusionReason::LostEntries => self.environment.renew_storage_id().await,
-            ExclusionReason::OtherStorage | ExclusionReason::NoMember | ExclusionReason::Removed => {
+            ExclusionReason::OtherStorage | ExclusionReason::NotMember | ExclusionReason::Removed => {
                 Ok(self.admission.storage())
             }
         };
         match storage {
-            Ok(storage) => self.admission.open_for(storage),
+            Ok(storage) => self.admission.accept_messages_for(storage),
             Err(error) => {
                 self.environment.stop_node(format!("the storage id cannot be written: {error}"));
                 return future::pending().await;
@@ -185,8 +191,8 @@ impl<E: AdmissionEnvironment> AdmissionTask<E> {
                 tracing::info!(%storage, "this node is a voter again");
                 return self.admission.admit();
             }
-            let infos = self.environment.ask_peers(|_| false).await;
-            if let Some(reason) = infos.into_iter().find_map(|info| info.removed) {
+            let infos = self.environment.poll_peers(|_| false).await;
+            if let Some(reason) = infos.into_iter().find_map(|info| info.removal_reason) {
                 return self.stop_removed(&reason).await;
             }
             let is_member = own.members.get(&self.node).is_some_and(|member| member.storage == storage);
@@ -201,7 +207,7 @@ impl<E: AdmissionEnvironment> AdmissionTask<E> {
                 }
                 result => tracing::debug!(?result, "this node is rejoining"),
             }
-            self.environment.sleep(ASK_EVERY).await;
+            self.environment.sleep(POLL_INTERVAL).await;
         }
     }
 }
@@ -246,7 +252,7 @@ mod tests {
             lock(self).answer.iter().map(|answer| answer.node).collect()
         }
 
-        async fn ask_peers(&self, _is_enough: impl Fn(&[PeerInfo]) -> bool + Send + Sync) -> Vec<PeerInfo> {
+        async fn poll_peers(&self, _is_enough: impl Fn(&[PeerInfo]) -> bool + Send + Sync) -> Vec<PeerInfo> {
             lock(self).answer.iter().cloned().collect()
         }
 
@@ -274,7 +280,7 @@ mod tests {
     }
 
     fn answer(membership: MembershipView) -> Option<PeerInfo> {
-        Some(PeerInfo::of(NodeId(2), OTHER, membership))
+        Some(PeerInfo::with_membership(NodeId(2), OTHER, membership))
     }
 
     /// Starts node 1 with its current storage.
@@ -282,9 +288,9 @@ mod tests {
         let fixture = Arc::new(Mutex::new(Fixture { own_membership, answer, ..Fixture::default() }));
         let task = AdmissionTask {
             node: NodeId(1),
-            rejoin: Rejoin::Automatic,
+            rejoin: RejoinPolicy::Automatic,
             position: LogPosition::default(),
-            marked: None,
+            durable_mark: None,
             admission: Arc::new(PeerAdmission::new(PRESENT)),
             environment: Arc::clone(&fixture),
         };
@@ -314,7 +320,7 @@ mod tests {
         for _ in 0..ROUNDS {
             tokio::task::yield_now().await;
         }
-        assert_eq!(lock(&fixture).campaigns, FIRST_CAMPAIGNS);
+        assert_eq!(lock(&fixture).campaigns, STARTUP_CAMPAIGNS);
     }
 
     #[tokio::test]

@@ -5,9 +5,12 @@ use std::{collections::BTreeMap, io, path::PathBuf, sync::Arc, time::Duration};
 use model::name::NodeId;
 use uuid::Uuid;
 
-use crate::{background::blocking, context::NodeContext, disk::last_members, peer::ask_all, raft::Member};
+use crate::{
+    background::run_blocking, context::NodeContext, disk::last_members, peer::poll_all_peers,
+    raft::RaftMember,
+};
 
-const ASK_EVERY: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 #[derive(Debug, thiserror::Error)]
 #[error(
@@ -36,7 +39,7 @@ pub(crate) async fn run(context: Arc<NodeContext>) {
     }
     let mut logged = false;
     while let Ok(false) = context.raft.is_initialized().await {
-        let infos = ask_all(&context.peers, context.peers.all(), &context.clock).await;
+        let infos = poll_all_peers(&context.peers, context.peers.known_nodes(), &context.clock).await;
         if let Some(member) = infos.iter().find(|info| info.initialised) {
             tracing::warn!(node = %member.node, "this node has no log, but a peer belongs to a cluster already");
             return;
@@ -59,7 +62,7 @@ pub(crate) async fn run(context: Arc<NodeContext>) {
             Some(node) if !logged => {
                 tracing::info!(
                     %node,
-                    members = %last_members::path(&context.settings.data).display(),
+                    members = %last_members::path(&context.settings.data_dir).display(),
                     "waiting for all nodes in the configuration and the members file before forming a cluster",
                 );
                 logged = true;
@@ -68,7 +71,7 @@ pub(crate) async fn run(context: Arc<NodeContext>) {
         }
         tokio::select! {
             () = context.shutdown.cancelled() => return,
-            () = tokio::time::sleep(ASK_EVERY) => {}
+            () = tokio::time::sleep(POLL_INTERVAL) => {}
         }
     }
 }
@@ -76,12 +79,12 @@ pub(crate) async fn run(context: Arc<NodeContext>) {
 /// A node without peers forms a cluster only if it can record its members for the next start. Otherwise a replaced disk
 /// would look like a first start, and the node would form an empty cluster next to the one that has grown since.
 async fn write_last_members(context: &NodeContext) -> Result<(), MembersFileError> {
-    if !context.peers.all().is_empty() {
+    if !context.peers.known_nodes().is_empty() {
         return Ok(());
     }
-    let (data, members) = (context.settings.data.clone(), context.settings.peers.clone());
-    let written = blocking(move || last_members::write(&data, &members)).await;
-    written.map_err(|source| MembersFileError { data_dir: context.settings.data.clone(), source })
+    let (data, members) = (context.settings.data_dir.clone(), context.settings.peers.clone());
+    let written = run_blocking(move || last_members::write(&data, &members)).await;
+    written.map_err(|source| MembersFileError { data_dir: context.settings.data_dir.clone(), source })
 }
 
 async fn initialise(
@@ -89,9 +92,9 @@ async fn initialise(
     storages: &BTreeMap<NodeId, Uuid>,
 ) -> Result<(), impl std::error::Error + use<>> {
     let member = |(node, address): (&NodeId, &String)| {
-        storages.get(node).map(|storage| (node.0, Member::new(address, *storage)))
+        storages.get(node).map(|storage| (node.0, RaftMember::new(address, *storage)))
     };
-    let members: BTreeMap<u64, Member> = context.settings.peers.iter().filter_map(member).collect();
+    let members: BTreeMap<u64, RaftMember> = context.settings.peers.iter().filter_map(member).collect();
     tracing::info!(nodes = members.len(), "forming a new cluster");
     context.raft.initialize(members).await
 }

@@ -16,13 +16,13 @@ use uuid::Uuid;
 use crate::{
     context::NodeContext,
     peer::{OperationError, RejoinResult},
-    raft::{Member, TypeConfig},
+    raft::{RaftMember, TypeConfig},
     replicate::leadership_transfer,
 };
 
 /// A learner may vote when it lags by at most this many entries.
-const CAUGHT_UP_ENTRIES: u64 = 256;
-const FINISH_EVERY: Duration = Duration::from_millis(500);
+const MAX_PROMOTION_LAG: u64 = 256;
+const RECONCILE_INTERVAL: Duration = Duration::from_millis(500);
 /// How long a leader that is being removed waits for another voter to take over.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -35,7 +35,7 @@ pub(crate) async fn run(context: Arc<NodeContext>) {
     loop {
         tokio::select! {
             () = context.shutdown.cancelled() => return,
-            () = tokio::time::sleep(FINISH_EVERY) => {}
+            () = tokio::time::sleep(RECONCILE_INTERVAL) => {}
         }
         if let Err(OperationError::Refused(reason)) = make_pending_changes(&context).await
             && logged.as_ref() != Some(&reason)
@@ -51,7 +51,7 @@ async fn make_pending_changes(context: &NodeContext) -> Result<(), OperationErro
     let membership = metrics.membership_config.membership();
     if membership.get_joint_config().len() > 1 {
         let _guard = context.membership_change.lock().await;
-        within_timeout(context, finish_joint(context, &metrics)).await?;
+        with_change_timeout(context, finish_joint_config(context, &metrics)).await?;
     }
     let state = context.view.state();
     let voters: BTreeSet<u64> = membership.voter_ids().collect();
@@ -62,7 +62,7 @@ async fn make_pending_changes(context: &NodeContext) -> Result<(), OperationErro
         } else if !voters.contains(id)
             && !state.admission_of(node).is_some_and(|admission| admission.learner)
             && is_reachable(context, node, &metrics)
-            && lag(node, &metrics).is_some_and(|lag| lag <= CAUGHT_UP_ENTRIES)
+            && replication_lag(node, &metrics).is_some_and(|lag| lag <= MAX_PROMOTION_LAG)
         {
             promote(context, node).await?;
         }
@@ -107,30 +107,30 @@ async fn rejoin_step(
     let Some(address) = address else {
         return Ok(RejoinResult::Refused(format!("`{node}` was never admitted")));
     };
-    let member = Member::new(address.as_str(), storage);
-    finish_joint(context, &metrics).await?;
+    let member = RaftMember::new(address.as_str(), storage);
+    finish_joint_config(context, &metrics).await?;
     let is_voter = membership.voter_ids().any(|id| id == node.0);
     match existing {
         Some(existing) if existing.storage == storage && is_voter => return Ok(RejoinResult::Voter),
         Some(existing) if existing.storage == storage => {
             if state.admission_of(node).is_some_and(|admission| admission.learner) {
-                let lag = lag(node, &metrics).unwrap_or_default();
+                let lag = replication_lag(node, &metrics).unwrap_or_default();
                 return Ok(RejoinResult::Learner { lag, stays: true });
             }
             return promote_caught_up(context, node, &metrics).await;
         }
         Some(_) if is_voter => {
-            if let Some(reason) = blocks_change_without(context, node, &metrics) {
+            if let Some(reason) = voter_change_blocker(context, node, &metrics) {
                 return Ok(RejoinResult::Refused(reason));
             }
             tracing::warn!(%node, "the node's storage has changed; removing it and adding it again as a learner");
-            change(context, ChangeMembers::RemoveVoters([node.0].into())).await?;
+            change_membership(context, ChangeMembers::RemoveVoters([node.0].into())).await?;
         }
-        Some(_) => change(context, ChangeMembers::RemoveNodes([node.0].into())).await?,
+        Some(_) => change_membership(context, ChangeMembers::RemoveNodes([node.0].into())).await?,
         None => {}
     }
     // This must be a separate change: Raft forgets the old storage's progress only once the node is removed.
-    change(context, ChangeMembers::AddNodes([(node.0, member)].into())).await?;
+    change_membership(context, ChangeMembers::AddNodes([(node.0, member)].into())).await?;
     tracing::info!(%node, "added the node as a learner");
     Ok(RejoinResult::Learner { lag: metrics.last_log_index.unwrap_or_default(), stays: false })
 }
@@ -140,15 +140,15 @@ async fn promote_caught_up(
     node: NodeId,
     metrics: &RaftMetrics<TypeConfig>,
 ) -> Result<RejoinResult, ChangeError> {
-    let lag = match lag(node, metrics) {
-        Some(lag) if lag <= CAUGHT_UP_ENTRIES => lag,
+    let lag = match replication_lag(node, metrics) {
+        Some(lag) if lag <= MAX_PROMOTION_LAG => lag,
         Some(lag) => return Ok(RejoinResult::Learner { lag, stays: false }),
         None => {
             let lag = metrics.last_log_index.map_or(0, |last| last + 1);
             return Ok(RejoinResult::Learner { lag, stays: false });
         }
     };
-    change(context, ChangeMembers::AddVoterIds([node.0].into())).await?;
+    change_membership(context, ChangeMembers::AddVoterIds([node.0].into())).await?;
     tracing::info!(%node, lag, "the learner has caught up and was promoted to voter");
     Ok(RejoinResult::Voter)
 }
@@ -169,7 +169,7 @@ pub(crate) async fn promote(context: &NodeContext, node: NodeId) -> Result<(), O
             "`{node}` does not respond: an unreachable voter makes it harder to reach a majority"
         )));
     }
-    match within_timeout(context, promote_caught_up(context, node, &metrics)).await? {
+    match with_change_timeout(context, promote_caught_up(context, node, &metrics)).await? {
         RejoinResult::Voter => Ok(()),
         RejoinResult::Learner { lag, .. } => Err(refused(format!(
             "`{node}` is {lag} entries behind; it is promoted automatically once it has caught up"
@@ -182,7 +182,7 @@ pub(crate) async fn promote(context: &NodeContext, node: NodeId) -> Result<(), O
 /// Checks that `node` can be removed now.
 pub(crate) fn check_removal(context: &NodeContext, node: NodeId) -> Result<(), OperationError> {
     let metrics = leader_metrics(context)?;
-    blocks_removal(context, node, &metrics).map_or(Ok(()), |reason| Err(refused(reason)))
+    removal_blocker(context, node, &metrics).map_or(Ok(()), |reason| Err(refused(reason)))
 }
 
 /// Removes `node` from the membership. If `node` is the leader, it transfers leadership and the next leader removes it.
@@ -193,7 +193,7 @@ pub(crate) async fn remove(context: &NodeContext, node: NodeId) -> Result<(), Op
     if membership.get_node(&node.0).is_none() {
         return Ok(());
     }
-    if let Some(reason) = blocks_removal(context, node, &metrics) {
+    if let Some(reason) = removal_blocker(context, node, &metrics) {
         return Err(refused(reason));
     }
     if node.0 == metrics.id {
@@ -206,9 +206,9 @@ pub(crate) async fn remove(context: &NodeContext, node: NodeId) -> Result<(), Op
     } else {
         ChangeMembers::RemoveNodes([node.0].into())
     };
-    within_timeout(context, async {
-        finish_joint(context, &metrics).await?;
-        change(context, removal).await
+    with_change_timeout(context, async {
+        finish_joint_config(context, &metrics).await?;
+        change_membership(context, removal).await
     })
     .await?;
     tracing::warn!(%node, "removed the node from the membership");
@@ -216,16 +216,19 @@ pub(crate) async fn remove(context: &NodeContext, node: NodeId) -> Result<(), Op
 }
 
 /// Leaves a joint configuration that a previous leader left unfinished.
-async fn finish_joint(context: &NodeContext, metrics: &RaftMetrics<TypeConfig>) -> Result<(), ChangeError> {
+async fn finish_joint_config(
+    context: &NodeContext,
+    metrics: &RaftMetrics<TypeConfig>,
+) -> Result<(), ChangeError> {
     if metrics.membership_config.membership().get_joint_config().len() > 1 {
-        change(context, ChangeMembers::AddVoterIds([].into())).await?;
+        change_membership(context, ChangeMembers::AddVoterIds([].into())).await?;
     }
     Ok(())
 }
 
 /// Returns the reason why `node` cannot be dropped as a voter now, if any. A change that cannot be committed would
 /// stall the cluster, so a majority must be reachable without `node`.
-fn blocks_change_without(
+fn voter_change_blocker(
     context: &NodeContext,
     node: NodeId,
     metrics: &RaftMetrics<TypeConfig>,
@@ -240,7 +243,7 @@ fn blocks_change_without(
 
 /// Returns the reason why `node` cannot be removed now, if any. A majority of the remaining voters must be reachable
 /// for the cluster to continue, and a majority of the current voters to commit the change.
-fn blocks_removal(context: &NodeContext, node: NodeId, metrics: &RaftMetrics<TypeConfig>) -> Option<String> {
+fn removal_blocker(context: &NodeContext, node: NodeId, metrics: &RaftMetrics<TypeConfig>) -> Option<String> {
     let voters: BTreeSet<NodeId> = metrics.membership_config.voter_ids().map(NodeId).collect();
     let reachable =
         |ids: &BTreeSet<NodeId>| ids.iter().filter(|id| is_reachable(context, **id, metrics)).count();
@@ -275,7 +278,7 @@ fn leader_metrics(context: &NodeContext) -> Result<RaftMetrics<TypeConfig>, Oper
     }
 }
 
-async fn within_timeout<T>(
+async fn with_change_timeout<T>(
     context: &NodeContext,
     change: impl Future<Output = Result<T, ChangeError>>,
 ) -> Result<T, OperationError> {
@@ -289,12 +292,15 @@ async fn within_timeout<T>(
     }
 }
 
-async fn change(context: &NodeContext, change: ChangeMembers<u64, Member>) -> Result<(), ChangeError> {
+async fn change_membership(
+    context: &NodeContext,
+    change: ChangeMembers<u64, RaftMember>,
+) -> Result<(), ChangeError> {
     context.raft.change_membership(change, false).await.map(drop)
 }
 
 /// Returns how many entries `node` is behind, if the leader knows.
-fn lag(node: NodeId, metrics: &RaftMetrics<TypeConfig>) -> Option<u64> {
+fn replication_lag(node: NodeId, metrics: &RaftMetrics<TypeConfig>) -> Option<u64> {
     let matched =
         metrics.replication.as_ref().and_then(|progress| progress.get(&node.0).copied().flatten())?;
     Some(metrics.last_log_index.map_or(0, |last| last.saturating_sub(matched.index)))

@@ -7,9 +7,9 @@ use uuid::Uuid;
 
 use super::AdmissionEnvironment;
 use crate::{
-    background::blocking,
+    background::run_blocking,
     context::NodeContext,
-    peer::{MembershipView, PeerInfo, RejoinResult, ask_until},
+    peer::{MembershipView, PeerInfo, RejoinResult, poll_peers_until},
 };
 
 /// Timeout for the leader to make one membership change.
@@ -38,12 +38,12 @@ impl AdmissionEnvironment for NodeEnvironment {
         self.0.peers.members()
     }
 
-    async fn ask_peers(&self, is_enough: impl Fn(&[PeerInfo]) -> bool + Send + Sync) -> Vec<PeerInfo> {
-        ask_until(&self.0.peers, self.0.peers.all(), &self.0.clock, is_enough).await
+    async fn poll_peers(&self, is_enough: impl Fn(&[PeerInfo]) -> bool + Send + Sync) -> Vec<PeerInfo> {
+        poll_peers_until(&self.0.peers, self.0.peers.known_nodes(), &self.0.clock, is_enough).await
     }
 
     async fn rejoin(&self, storage: Uuid) -> Option<RejoinResult> {
-        for peer in self.0.peers.all() {
+        for peer in self.0.peers.known_nodes() {
             match self.0.peers.rejoin(peer, self.0.node(), storage, REJOIN_TIMEOUT).await {
                 Ok(RejoinResult::NotLeader(_)) => {}
                 Ok(result) => return Some(result),
@@ -57,7 +57,7 @@ impl AdmissionEnvironment for NodeEnvironment {
 
     async fn renew_storage_id(&self) -> io::Result<Uuid> {
         let data = self.0.data.clone();
-        blocking(move || data.renew_storage_id()).await
+        run_blocking(move || data.renew_storage_id()).await
     }
 
     async fn sleep(&self, duration: Duration) {

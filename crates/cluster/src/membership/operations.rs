@@ -11,14 +11,14 @@ use super::changes;
 use crate::{
     context::NodeContext,
     error::NodeOperationError,
-    peer::{Admission, MembershipRequest, NodeRequest, OperationError},
+    peer::{AdmissionStatus, MembershipRequest, NodeRequest, OperationError},
     raft::TypeConfig,
 };
 
 /// Timeout for a membership change, including a change of leader.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(8);
 /// A new leader has heard from all reachable nodes after this time.
-const HEARD_WITHIN: Duration = Duration::from_secs(2);
+const NEW_LEADER_GRACE: Duration = Duration::from_secs(2);
 const RETRY_AFTER: Duration = Duration::from_millis(100);
 
 impl From<OperationError> for NodeOperationError {
@@ -36,7 +36,7 @@ pub(crate) async fn transfer_leadership(context: &NodeContext, to: NodeId) -> Re
     if leader == to {
         return Ok(());
     }
-    ask(context, leader, NodeRequest::TransferLeadership(to)).await??;
+    send_request(context, leader, NodeRequest::TransferLeadership(to)).await??;
     let is_leader = |metrics: &RaftMetrics<TypeConfig>| metrics.current_leader == Some(to.0);
     let waited = context.raft.wait(Some(context.settings.timeout)).metrics(is_leader, "the new leader").await;
     let timed_out = || format!("the transfer was requested, but `{to}` is not the leader yet");
@@ -45,14 +45,14 @@ pub(crate) async fn transfer_leadership(context: &NodeContext, to: NodeId) -> Re
 
 /// Permits `node`, which is excluded and waiting for an operator, to rejoin.
 pub(crate) async fn permit_rejoin(context: &NodeContext, node: NodeId) -> Result<(), NodeOperationError> {
-    Ok(ask(context, node, NodeRequest::PermitRejoin).await??)
+    Ok(send_request(context, node, NodeRequest::PermitRejoin).await??)
 }
 
 /// Promotes a learner to voter, waiting briefly for it to catch up.
 pub(crate) async fn promote(context: &NodeContext, node: NodeId) -> Result<(), NodeOperationError> {
     let deadline = Instant::now() + CHANGE_TIMEOUT;
     loop {
-        match ask_leader(context, MembershipRequest::Promote(node)).await {
+        match send_to_leader(context, MembershipRequest::Promote(node)).await {
             Err(NodeOperationError::Refused(_)) if Instant::now() < deadline => {
                 tokio::time::sleep(RETRY_AFTER).await;
             }
@@ -62,7 +62,7 @@ pub(crate) async fn promote(context: &NodeContext, node: NodeId) -> Result<(), N
 }
 
 /// Sends a request to the leader, and retries with the next leader if that one fails or is replaced.
-pub(crate) async fn ask_leader(
+pub(crate) async fn send_to_leader(
     context: &NodeContext,
     request: MembershipRequest,
 ) -> Result<(), NodeOperationError> {
@@ -75,11 +75,11 @@ pub(crate) async fn ask_leader(
     let mut last_error = NodeOperationError::NoLeader;
     while Instant::now() < deadline {
         if let Some(leader) = context.metrics().current_leader.map(NodeId) {
-            match ask(context, leader, NodeRequest::Membership(request)).await {
+            match send_request(context, leader, NodeRequest::Membership(request)).await {
                 Ok(Ok(())) => return Ok(()),
                 // A new leader may not have heard from all peers yet.
                 Ok(Err(OperationError::Refused(reason)))
-                    if is_removal && started.elapsed() < HEARD_WITHIN =>
+                    if is_removal && started.elapsed() < NEW_LEADER_GRACE =>
                 {
                     last_error = NodeOperationError::Refused(reason);
                 }
@@ -94,26 +94,29 @@ pub(crate) async fn ask_leader(
     Err(last_error)
 }
 
-async fn ask(
+async fn send_request(
     context: &NodeContext,
     node: NodeId,
     request: NodeRequest,
 ) -> Result<Result<(), OperationError>, NodeOperationError> {
     if node == context.node() {
-        return Ok(carry_out(context, request).await);
+        return Ok(execute_request(context, request).await);
     }
     context
         .peers
-        .request(node, request, CHANGE_TIMEOUT)
+        .send_node_request(node, request, CHANGE_TIMEOUT)
         .await
         .map_err(|_| NodeOperationError::Unreachable(node))
 }
 
 /// Executes a request on this node.
-pub(crate) async fn carry_out(context: &NodeContext, request: NodeRequest) -> Result<(), OperationError> {
+pub(crate) async fn execute_request(
+    context: &NodeContext,
+    request: NodeRequest,
+) -> Result<(), OperationError> {
     match request {
-        NodeRequest::TransferLeadership(to) => transfer_from_here(context, to).await,
-        NodeRequest::PermitRejoin => permit_rejoin_here(context),
+        NodeRequest::TransferLeadership(to) => transfer_leadership_locally(context, to).await,
+        NodeRequest::PermitRejoin => permit_rejoin_locally(context),
         NodeRequest::Membership(MembershipRequest::Promote(node)) => changes::promote(context, node).await,
         NodeRequest::Membership(MembershipRequest::CheckRemoval(node)) => {
             changes::check_removal(context, node)
@@ -122,7 +125,7 @@ pub(crate) async fn carry_out(context: &NodeContext, request: NodeRequest) -> Re
     }
 }
 
-async fn transfer_from_here(context: &NodeContext, to: NodeId) -> Result<(), OperationError> {
+async fn transfer_leadership_locally(context: &NodeContext, to: NodeId) -> Result<(), OperationError> {
     let metrics = context.metrics();
     if metrics.state != ServerState::Leader {
         return Err(OperationError::Refused(format!("`{}` is no longer the leader", context.node())));
@@ -134,15 +137,15 @@ async fn transfer_from_here(context: &NodeContext, to: NodeId) -> Result<(), Ope
     context.raft.trigger().transfer_leader(to.0).await.map_err(stopping)
 }
 
-fn permit_rejoin_here(context: &NodeContext) -> Result<(), OperationError> {
+fn permit_rejoin_locally(context: &NodeContext) -> Result<(), OperationError> {
     let node = context.node();
     match context.admission.status() {
-        Admission::Excluded(_) => {
+        AdmissionStatus::Excluded(_) => {
             context.admission.permit_rejoin();
             Ok(())
         }
-        Admission::Admitted => Err(OperationError::Refused(format!("`{node}` is already admitted"))),
-        Admission::Asking => {
+        AdmissionStatus::Admitted => Err(OperationError::Refused(format!("`{node}` is already admitted"))),
+        AdmissionStatus::Pending => {
             Err(OperationError::Refused(format!("`{node}` is still waiting for its peers to admit it")))
         }
     }

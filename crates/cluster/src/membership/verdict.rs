@@ -12,7 +12,7 @@ use crate::{
 };
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Verdict {
+pub(super) enum AdmissionVerdict {
     /// Too few nodes have responded.
     Wait,
     /// There is no cluster yet.
@@ -27,38 +27,43 @@ pub(super) struct LocalNode {
     pub(super) storage: Uuid,
     /// `None` once the storage is known to contain everything that it acknowledged.
     pub(super) position: Option<LogPosition>,
-    pub(super) marked: Option<AckedPosition>,
+    pub(super) durable_mark: Option<AckedPosition>,
 }
 
 impl LocalNode {
     /// `own` is the latest membership in this node's log. `members` lists the other members, or the other configured
     /// nodes if there is no cluster yet.
-    pub(super) fn judge(&self, own: &MembershipView, infos: &[PeerInfo], members: &[NodeId]) -> Verdict {
+    pub(super) fn decide_admission(
+        &self,
+        own: &MembershipView,
+        infos: &[PeerInfo],
+        members: &[NodeId],
+    ) -> AdmissionVerdict {
         let is_lost =
             |acked: &AckedPosition| self.position.is_some_and(|position| acked.is_lost_at(position));
         let reported = infos.iter().filter_map(|info| info.acked.get(&self.storage));
-        if reported.chain(&self.marked).any(is_lost) {
-            return Verdict::Exclude(ExclusionReason::LostEntries);
+        if reported.chain(&self.durable_mark).any(is_lost) {
+            return AdmissionVerdict::Exclude(ExclusionReason::LostEntries);
         }
         let memberships = infos.iter().map(|info| &info.membership).chain([own]);
         let Some(newest) = memberships.max_by_key(|membership| membership.log_id) else {
-            return Verdict::Wait;
+            return AdmissionVerdict::Wait;
         };
         let registered = newest.members.get(&self.node).map(|member| member.storage);
         match (newest.log_id, registered) {
-            (Some(_), None) => Verdict::Exclude(ExclusionReason::NoMember),
+            (Some(_), None) => AdmissionVerdict::Exclude(ExclusionReason::NotMember),
             (Some(_), Some(storage)) if storage != self.storage && !is_mutated(Mutation::WipedVotes) => {
-                Verdict::Exclude(ExclusionReason::OtherStorage)
+                AdmissionVerdict::Exclude(ExclusionReason::OtherStorage)
             }
-            _ if !self.is_majority(newest, infos, members) => Verdict::Wait,
-            (Some(_), Some(_)) => Verdict::Admit,
-            (None, _) => Verdict::NoCluster,
+            _ if !self.has_majority(newest, infos, members) => AdmissionVerdict::Wait,
+            (Some(_), Some(_)) => AdmissionVerdict::Admit,
+            (None, _) => AdmissionVerdict::NoCluster,
         }
     }
 
     /// Returns whether this node and the responding peers form a majority. A majority is enough, because nodes exchange
     /// the acknowledged positions of all storages once a second, so each node's knowledge is at most a second old.
-    fn is_majority(&self, newest: &MembershipView, infos: &[PeerInfo], members: &[NodeId]) -> bool {
+    fn has_majority(&self, newest: &MembershipView, infos: &[PeerInfo], members: &[NodeId]) -> bool {
         let voters = newest.members.iter().filter(|(_, member)| member.voter).map(|(node, _)| *node);
         let others: Vec<NodeId> = match newest.log_id {
             Some(_) => voters.filter(|node| *node != self.node).collect(),
@@ -87,23 +92,23 @@ mod tests {
     fn response(membership: MembershipView, acked: Option<AckedPosition>) -> PeerInfo {
         PeerInfo {
             acked: acked.map(|acked| (MINE, acked)).into_iter().collect(),
-            ..PeerInfo::of(NodeId(2), Uuid::from_u128(2), membership)
+            ..PeerInfo::with_membership(NodeId(2), Uuid::from_u128(2), membership)
         }
     }
 
-    fn judge(own: &MembershipView, infos: &[PeerInfo]) -> Verdict {
+    fn judge(own: &MembershipView, infos: &[PeerInfo]) -> AdmissionVerdict {
         let position = Some(LogPosition { term: 3, last: Some((3, 40)) });
-        let local = LocalNode { node: ME, storage: MINE, position, marked: None };
-        local.judge(own, infos, &[NodeId(2), NodeId(3)])
+        let local = LocalNode { node: ME, storage: MINE, position, durable_mark: None };
+        local.decide_admission(own, infos, &[NodeId(2), NodeId(3)])
     }
 
     #[test]
     fn a_node_waits_until_a_majority_responds() {
-        assert_eq!(judge(&membership(1, Some(MINE)), &[]), Verdict::Wait);
-        assert_eq!(judge(&MembershipView::default(), &[]), Verdict::Wait);
+        assert_eq!(judge(&membership(1, Some(MINE)), &[]), AdmissionVerdict::Wait);
+        assert_eq!(judge(&MembershipView::default(), &[]), AdmissionVerdict::Wait);
         assert_eq!(
             judge(&MembershipView::default(), &[response(MembershipView::default(), None)]),
-            Verdict::NoCluster
+            AdmissionVerdict::NoCluster
         );
     }
 
@@ -111,7 +116,7 @@ mod tests {
     fn a_known_storage_that_lost_nothing_is_admitted() {
         let acked = AckedPosition { node: 1, term: 3, last: Some((3, 40)) };
         let responses = [response(membership(1, Some(MINE)), Some(acked))];
-        assert_eq!(judge(&membership(1, Some(MINE)), &responses), Verdict::Admit);
+        assert_eq!(judge(&membership(1, Some(MINE)), &responses), AdmissionVerdict::Admit);
     }
 
     #[test]
@@ -123,26 +128,26 @@ mod tests {
             let responses = [response(membership(1, Some(MINE)), Some(acked))];
             assert_eq!(
                 judge(&membership(1, Some(MINE)), &responses),
-                Verdict::Exclude(ExclusionReason::LostEntries)
+                AdmissionVerdict::Exclude(ExclusionReason::LostEntries)
             );
         }
     }
 
     #[test]
     fn the_newest_membership_decides_about_the_storage() {
-        let excluded = Verdict::Exclude(ExclusionReason::OtherStorage);
+        let excluded = AdmissionVerdict::Exclude(ExclusionReason::OtherStorage);
         assert_eq!(
             judge(&MembershipView::default(), &[response(membership(5, Some(FORMER)), None)]),
             excluded
         );
         assert_eq!(
             judge(&membership(9, Some(MINE)), &[response(membership(5, Some(FORMER)), None)]),
-            Verdict::Admit
+            AdmissionVerdict::Admit
         );
         let responses =
             [response(membership(5, Some(FORMER)), None), response(membership(6, Some(MINE)), None)];
-        assert_eq!(judge(&MembershipView::default(), &responses), Verdict::Admit);
-        let removed = Verdict::Exclude(ExclusionReason::NoMember);
+        assert_eq!(judge(&MembershipView::default(), &responses), AdmissionVerdict::Admit);
+        let removed = AdmissionVerdict::Exclude(ExclusionReason::NotMember);
         assert_eq!(judge(&membership(1, Some(MINE)), &[response(membership(5, None), None)]), removed);
     }
 }

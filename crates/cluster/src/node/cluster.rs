@@ -10,7 +10,8 @@ use std::{
 
 use futures::future::BoxFuture;
 use model::{
-    State, command::Command, ledger::LedgerEntry, level::Level, name::NodeId, outcome::Outcome, time::Time,
+    State, command::Command, ledger::LedgerEntry, level::Level, name::NodeId, outcome::CommandOutcome,
+    time::Time,
 };
 use tokio::{
     net::TcpListener,
@@ -20,17 +21,17 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-use super::{start, status::Status};
+use super::{start, status::ClusterNodeStatus};
 use crate::{
-    background::blocking,
+    background::run_blocking,
     context::NodeContext,
-    disk::FolderLock,
+    disk::DataDirLock,
     error::{NodeOperationError, ProposeError, ReadError, StartError},
-    machine::{Progress, Raft},
+    machine::{Raft, RaftProgress},
     membership::operations,
     peer::{MembershipRequest, RefusedPeer},
-    replicate::{Proposer, Reader, leadership_transfer},
-    settings::Settings,
+    replicate::{LinearizableReader, Proposer, leadership_transfer},
+    settings::ClusterSettings,
     sync::lock,
 };
 
@@ -46,12 +47,12 @@ const LEVEL_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A running node. Clones are handles to the same node.
 #[derive(Clone)]
-pub struct Cluster(Arc<Inner>);
+pub struct Cluster(Arc<ClusterInner>);
 
-pub(super) struct Inner {
+pub(super) struct ClusterInner {
     pub(super) context: Arc<NodeContext>,
     pub(super) proposer: Proposer,
-    pub(super) reader: Reader,
+    pub(super) reader: LinearizableReader,
     /// `None` once the node was stopped.
     pub(super) running: Mutex<Option<BackgroundTasks>>,
 }
@@ -60,7 +61,7 @@ pub(super) struct Inner {
 pub(super) struct BackgroundTasks {
     pub(super) service: JoinHandle<Result<(), tonic::transport::Error>>,
     pub(super) state_writer: thread::JoinHandle<()>,
-    pub(super) lock: FolderLock,
+    pub(super) lock: DataDirLock,
 }
 
 impl Cluster {
@@ -74,7 +75,7 @@ impl Cluster {
     /// The settings are invalid, or the stored data cannot be used and could not be repaired.
     // Boxed so that the future is compiled here, and not in every binary and test that starts a node.
     pub fn start<'keys>(
-        settings: Settings,
+        settings: ClusterSettings,
         peer_listener: TcpListener,
         root_keys: &'keys [&'keys [u8; 32]],
         shutdown: CancellationToken,
@@ -86,16 +87,16 @@ impl Cluster {
     }
 
     /// Commits a command and returns its outcome. Any node accepts the command; the leader timestamps and commits it.
-    /// Afterwards [`Cluster::local`] reflects the command, unless this node was partitioned in the meantime.
+    /// Afterwards [`Cluster::local_state`] reflects the command, unless this node was partitioned in the meantime.
     ///
     /// # Errors
     /// With any error except [`ProposeError::Unknown`], the command was not committed.
-    pub async fn propose(&self, actor: String, command: Command) -> Result<Outcome, ProposeError> {
+    pub async fn propose(&self, actor: String, command: Command) -> Result<CommandOutcome, ProposeError> {
         let timeout = self.context().settings.timeout;
         let deadline = Instant::now() + timeout;
         self.wait_for_level(command.level(), deadline).await?;
         let (outcome, index) = self.0.proposer.propose(actor, command, timeout).await?;
-        self.context().view.wait_for(index, deadline).await;
+        self.context().view.wait_until_applied(index, deadline).await;
         Ok(outcome)
     }
 
@@ -131,13 +132,13 @@ impl Cluster {
 
     /// Returns the state that this node has applied so far. It may lag behind the cluster.
     #[must_use]
-    pub fn local(&self) -> Arc<State> {
+    pub fn local_state(&self) -> Arc<State> {
         self.context().view.state()
     }
 
     /// Returns a receiver that is notified when an entry is applied or the leader or term changes.
     #[must_use]
-    pub fn watch(&self) -> watch::Receiver<Progress> {
+    pub fn watch(&self) -> watch::Receiver<RaftProgress> {
         self.context().view.progress().subscribe()
     }
 
@@ -149,15 +150,15 @@ impl Cluster {
 
     /// Returns this node's view of itself and its cluster.
     #[must_use]
-    pub fn status(&self) -> Status {
-        Status::of(self.context())
+    pub fn status(&self) -> ClusterNodeStatus {
+        ClusterNodeStatus::from_context(self.context())
     }
 
     /// Returns about `bytes` bytes of ledger entries after sequence number `after`, in order. The result has gaps where
     /// no node has the entries.
-    pub async fn ledger(&self, after: u64, bytes: usize) -> io::Result<Vec<LedgerEntry>> {
+    pub async fn read_ledger(&self, after: u64, bytes: usize) -> io::Result<Vec<LedgerEntry>> {
         let ledger = Arc::clone(&self.context().ledger);
-        blocking(move || ledger.read(after, bytes)).await
+        run_blocking(move || ledger.read(after, bytes)).await
     }
 
     /// Issues a new certificate under the first root key, and from now on accepts certificates under any of the keys.
@@ -170,8 +171,8 @@ impl Cluster {
 
     /// Subscribes to connections and calls that are refused on the peer port from now on.
     #[must_use]
-    pub fn refusals(&self) -> broadcast::Receiver<RefusedPeer> {
-        self.context().tls.refusals()
+    pub fn subscribe_refusals(&self) -> broadcast::Receiver<RefusedPeer> {
+        self.context().tls.subscribe_refusals()
     }
 
     /// Returns the term and SHA-256 of each entry in this node's log, by index. Committed entries are the same on all
@@ -205,27 +206,27 @@ impl Cluster {
     ///
     /// # Errors
     /// See [`NodeOperationError`]. A refusal says what is missing.
-    pub async fn may_remove(&self, node: NodeId) -> Result<(), NodeOperationError> {
-        operations::ask_leader(self.context(), MembershipRequest::CheckRemoval(node)).await
+    pub async fn check_removal(&self, node: NodeId) -> Result<(), NodeOperationError> {
+        operations::send_to_leader(self.context(), MembershipRequest::CheckRemoval(node)).await
     }
 
     /// Removes `node` from the membership, and returns when the change is committed. If `node` is the leader, it
     /// transfers leadership first.
-    pub async fn remove(&self, node: NodeId) -> Result<(), NodeOperationError> {
-        operations::ask_leader(self.context(), MembershipRequest::Remove(node)).await
+    pub async fn remove_node(&self, node: NodeId) -> Result<(), NodeOperationError> {
+        operations::send_to_leader(self.context(), MembershipRequest::Remove(node)).await
     }
 
-    /// Triggers a snapshot. [`Status::snapshot`] shows when it is finished.
+    /// Triggers a snapshot. [`ClusterNodeStatus::snapshot`] shows when it is finished.
     ///
     /// # Errors
     /// The node is stopping.
-    pub async fn snapshot(&self) -> Result<(), ReadError> {
+    pub async fn trigger_snapshot(&self) -> Result<(), ReadError> {
         self.context().raft.trigger().snapshot().await.map_err(|_| ReadError::Stopped)
     }
 
     /// Waits for a fatal error, such as a disk failure or an unknown command, and returns the reason. The process must
     /// then exit, because nothing in its memory is guaranteed to become durable.
-    pub async fn fatal(&self) -> String {
+    pub async fn wait_for_fatal_error(&self) -> String {
         self.context().fatal.wait().await
     }
 

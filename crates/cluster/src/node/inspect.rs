@@ -6,22 +6,22 @@ use std::{fs, io, os::unix::fs::PermissionsExt as _, path::Path};
 use uuid::Uuid;
 
 use crate::{
-    disk::DataFolder,
+    disk::DataDir,
     log::DiskLog,
-    machine::{SnapshotFolder, store::Store},
+    machine::{SnapshotDir, store::ChangeStore},
     raft::{LogId, LogPosition},
 };
 
 /// Name or extension of damaged files that were set aside.
-const ASIDE: &str = "damaged";
+const DAMAGED_NAME: &str = "damaged";
 
 /// The inspection result for one component of a data directory.
 #[derive(Debug)]
-pub struct Part {
+pub struct ComponentReport {
     /// `folder`, `identity`, `quarantine`, `log`, `state` or `snapshot`.
     pub name: &'static str,
     /// A summary of the component's content, or the problem with it.
-    pub found: Result<String, InspectError>,
+    pub summary: Result<String, InspectError>,
 }
 
 /// A problem with one component of a data directory.
@@ -51,16 +51,16 @@ pub enum InspectError {
 ///
 /// # Errors
 /// Fails if the directory cannot be read or copied, or with [`io::ErrorKind::WouldBlock`] if a node is using it.
-pub fn examine(data: &Path) -> io::Result<Vec<Part>> {
+pub fn inspect_data_dir(data: &Path) -> io::Result<Vec<ComponentReport>> {
     let mode = fs::metadata(data)?.permissions().mode();
-    let dir = DataFolder::create(data.to_owned())?;
+    let dir = DataDir::create(data.to_owned())?;
     // A directory without a lock file has never been used.
     let _lock = if data.join("lock").exists() { Some(dir.lock()?) } else { None };
     // The files may be world-readable and protected only by their directory, so the copy must be private too.
     let private = fs::Permissions::from_mode(0o700);
     let copied = tempfile::Builder::new().permissions(private).tempdir()?;
-    copy(data, copied.path())?;
-    let copy = DataFolder::create(copied.path().to_owned())?;
+    copy_dir(data, copied.path())?;
+    let copy = DataDir::create(copied.path().to_owned())?;
     let mode = mode & 0o7777;
     let permissions = if mode & 0o022 == 0 {
         Ok(format!("mode {mode:04o}"))
@@ -72,73 +72,74 @@ pub fn examine(data: &Path) -> io::Result<Vec<Part>> {
         None => Ok("none".to_owned()),
     };
     Ok(vec![
-        Part { name: "folder", found: permissions },
-        Part { name: "identity", found: identity(data) },
-        Part { name: "quarantine", found: quarantine },
-        Part { name: "log", found: log(&copy.log()) },
-        Part { name: "state", found: state(&copy) },
-        Part { name: "snapshot", found: snapshot(&copy.snapshots()) },
+        ComponentReport { name: "folder", summary: permissions },
+        ComponentReport { name: "identity", summary: inspect_storage_id(data) },
+        ComponentReport { name: "quarantine", summary: quarantine },
+        ComponentReport { name: "log", summary: inspect_log(&copy.log_dir()) },
+        ComponentReport { name: "state", summary: inspect_state(&copy) },
+        ComponentReport { name: "snapshot", summary: inspect_snapshot(&copy.snapshots_dir()) },
     ])
 }
 
-fn identity(data: &Path) -> Result<String, InspectError> {
+fn inspect_storage_id(data: &Path) -> Result<String, InspectError> {
     let id = fs::read_to_string(data.join("identity"))?;
     Ok(id.trim().parse::<Uuid>()?.to_string())
 }
 
-fn log(dir: &Path) -> Result<String, InspectError> {
+fn inspect_log(dir: &Path) -> Result<String, InspectError> {
     if !dir.exists() {
         return Err(InspectError::LogMissing);
     }
     let log = DiskLog::open(dir)?;
-    let found = ends(log.durable());
-    match log.lost() {
-        Some(before) => Err(InspectError::LogTruncated { found, written: ends(before) }),
+    let found = describe_log_end(log.durable_position());
+    match log.lost_position() {
+        Some(before) => Err(InspectError::LogTruncated { found, written: describe_log_end(before) }),
         None => Ok(found),
     }
 }
 
-fn ends(position: LogPosition) -> String {
+fn describe_log_end(position: LogPosition) -> String {
     let last = position.last.map_or_else(|| "empty".to_owned(), |(_, index)| format!("up to entry {index}"));
     format!("{last}, term {}", position.term)
 }
 
-fn state(copy: &DataFolder) -> Result<String, InspectError> {
-    let dir = copy.state();
-    let newest = SnapshotFolder::open(copy.snapshots())?.newest();
-    let (store, state, position) = Store::open(dir.clone(), newest.as_ref())?;
+fn inspect_state(copy: &DataDir) -> Result<String, InspectError> {
+    let dir = copy.state_dir();
+    let newest = SnapshotDir::open(copy.snapshots_dir())?.newest();
+    let (store, state, position) = ChangeStore::open(dir.clone(), newest.as_ref())?;
     drop(store);
-    if dir.join(ASIDE).exists() {
+    if dir.join(DAMAGED_NAME).exists() {
         return Err(InspectError::StateDamaged);
     }
-    Ok(format!("{}, digest {}", up_to(position.applied()), state.digest()))
+    Ok(format!("{}, digest {}", describe_applied(position.applied()), state.digest()))
 }
 
-fn snapshot(dir: &Path) -> Result<String, InspectError> {
-    let snapshots = SnapshotFolder::open(dir.to_owned())?;
+fn inspect_snapshot(dir: &Path) -> Result<String, InspectError> {
+    let snapshots = SnapshotDir::open(dir.to_owned())?;
     let mut files = fs::read_dir(dir)?.flatten();
-    if files.any(|file| file.path().extension().is_some_and(|extension| extension == ASIDE)) {
+    if files.any(|file| file.path().extension().is_some_and(|extension| extension == DAMAGED_NAME)) {
         return Err(InspectError::SnapshotUnreadable);
     }
     let Some(newest) = snapshots.newest() else { return Ok("none yet".to_owned()) };
-    newest.check().map_err(|error| InspectError::SnapshotDamaged(error.into()))?;
-    Ok(up_to(newest.head().position.applied()))
+    newest.verify_frames().map_err(|error| InspectError::SnapshotDamaged(error.into()))?;
+    Ok(describe_applied(newest.header().position.applied()))
 }
 
-fn up_to(applied: Option<LogId>) -> String {
+fn describe_applied(applied: Option<LogId>) -> String {
     applied.map_or_else(|| "empty".to_owned(), |id| format!("up to entry {}", id.index))
 }
 /// Copies a directory recursively, skipping files that were set aside.
-fn copy(from: &Path, to: &Path) -> io::Result<()> {
+fn copy_dir(from: &Path, to: &Path) -> io::Result<()> {
     for entry in fs::read_dir(from)? {
         let entry = entry?;
         let (path, target) = (entry.path(), to.join(entry.file_name()));
-        if path.ends_with(ASIDE) || path.extension().is_some_and(|extension| extension == ASIDE) {
+        if path.ends_with(DAMAGED_NAME) || path.extension().is_some_and(|extension| extension == DAMAGED_NAME)
+        {
             continue;
         }
         if entry.file_type()?.is_dir() {
             fs::create_dir_all(&target)?;
-            copy(&path, &target)?;
+            copy_dir(&path, &target)?;
         } else if entry.file_type()?.is_file() {
             fs::copy(&path, &target)?;
         }

@@ -10,6 +10,6 @@ mod start;
 mod status;
 
 pub use cluster::Cluster;
-pub use inspect::{InspectError, Part, examine};
-pub use restored_node::{FoundingNode, found, read_ledger};
-pub use status::Status;
+pub use inspect::{ComponentReport, InspectError, inspect_data_dir};
+pub use restored_node::{RestoredNode, create_restored_node, read_ledger};
+pub use status::ClusterNodeStatus;

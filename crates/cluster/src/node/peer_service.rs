@@ -10,30 +10,30 @@ use futures::{Stream, StreamExt as _, future::join_all};
 use model::{level::Level, name::NodeId};
 use openraft::{RaftMetrics, ReadPolicy};
 use rustls_pki_types::CertificateDer;
-use tls::Refusal;
+use tls::HandshakeFailure;
 use tokio::{net::TcpListener, task::JoinHandle};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming, transport::Server};
 
 use crate::{
-    background::blocking,
+    background::run_blocking,
     context::NodeContext,
     disk::is_disk_full,
-    fatal::DISK_ADVICE,
+    fatal::DISK_FAILURE_ADVICE,
     machine::{RestoreError, Snapshot, SnapshotFile},
     membership::{changes, operations},
-    peer::{AdmissionError, MESSAGE_BYTES, PeerInfo, PeerTls, STORAGE_HEADER, read_ahead, wire},
+    peer::{AdmissionError, MAX_MESSAGE_BYTES, PeerInfo, PeerTls, STORAGE_HEADER, stream_snapshot, wire},
     raft::{Entry, Payload, TypeConfig},
     replicate::Proposer,
 };
 
 /// Approximate size of the ledger entries in one response.
-const LEDGER_BYTES: usize = 512 * 1024;
+const LEDGER_RESPONSE_BYTES: usize = 512 * 1024;
 /// Streams that one peer may have open at the same time.
-const STREAMS: u32 = 1_024;
+const MAX_STREAMS: u32 = 1_024;
 /// Streams that a peer may reset before this node has accepted them. A leader cancels late heartbeats ten times a
 /// second, and a node that stalls for a few seconds must not lose the connections that it needs to catch up.
-const RESET_STREAMS: usize = STREAMS as usize;
+const MAX_RESET_STREAMS: usize = MAX_STREAMS as usize;
 const STREAM_WINDOW_BYTES: u32 = 8 * 1024 * 1024;
 const CONNECTION_WINDOW_BYTES: u32 = 16 * 1024 * 1024;
 const KEEPALIVE: Duration = Duration::from_secs(5);
@@ -41,9 +41,9 @@ const KEEPALIVE: Duration = Duration::from_secs(5);
 const SHUTDOWN_GRACE: Duration = Duration::from_secs(2);
 
 /// Longer trace contexts are ignored.
-const TRACE_BYTES: usize = 64;
+const MAX_TRACE_BYTES: usize = 64;
 
-type Certificates = Option<Arc<Vec<CertificateDer<'static>>>>;
+type PeerCertificates = Option<Arc<Vec<CertificateDer<'static>>>>;
 
 struct PeerService {
     context: Arc<NodeContext>,
@@ -61,16 +61,16 @@ pub(super) fn serve(
     let connection_age = context.tls.connection_age();
     let incoming = context.tls.incoming(listener, shutdown.clone());
     let peer = PeerServer::new(PeerService { context, proposer })
-        .max_decoding_message_size(MESSAGE_BYTES)
-        .max_encoding_message_size(MESSAGE_BYTES);
+        .max_decoding_message_size(MAX_MESSAGE_BYTES)
+        .max_encoding_message_size(MAX_MESSAGE_BYTES);
     let router = Server::builder()
-        .max_concurrent_streams(STREAMS)
+        .max_concurrent_streams(MAX_STREAMS)
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
         .http2_keepalive_interval(Some(KEEPALIVE))
         .http2_keepalive_timeout(Some(KEEPALIVE))
         .max_connection_age(connection_age)
-        .http2_max_pending_accept_reset_streams(Some(RESET_STREAMS))
+        .http2_max_pending_accept_reset_streams(Some(MAX_RESET_STREAMS))
         .add_service(peer);
     tokio::spawn(async move {
         let cancelled = shutdown.clone().cancelled_owned();
@@ -90,15 +90,16 @@ impl PeerService {
     fn check_caller<T>(&self, request: &Request<T>, may_be_unknown: bool) -> Result<(), Status> {
         let context = &self.context;
         let certificates = request.peer_certs();
-        let caller = context.tls.caller(certificates.as_ref().map(|chain| chain.as_slice()));
+        let caller = context.tls.caller_id(certificates.as_ref().map(|chain| chain.as_slice()));
         let members = context.membership().members;
         let state = context.view.state();
         let refusal = match caller {
             // A node that is being removed participates until Raft has removed it.
             Some(node) if members.contains_key(&node) => return Ok(()),
-            Some(node) if state.removal_of(node).is_some() => {
-                Refusal { code: "node_removed", message: format!("`{node}` was removed from the cluster") }
-            }
+            Some(node) if state.removal_of(node).is_some() => HandshakeFailure {
+                code: "node_removed",
+                message: format!("`{node}` was removed from the cluster"),
+            },
             Some(node)
                 if may_be_unknown
                     || state.admission_of(node).is_some()
@@ -106,11 +107,11 @@ impl PeerService {
             {
                 return Ok(());
             }
-            Some(node) => Refusal {
+            Some(node) => HandshakeFailure {
                 code: "node_unknown",
                 message: format!("`{node}` was never admitted to the cluster"),
             },
-            None => Refusal {
+            None => HandshakeFailure {
                 code: "tls_wrong_name",
                 message: "the caller's certificate does not identify a node".to_owned(),
             },
@@ -130,13 +131,13 @@ impl PeerService {
         })
     }
 
-    fn info(&self, initialised: bool, caller: NodeId) -> PeerInfo {
+    fn peer_info(&self, initialised: bool, caller: NodeId) -> PeerInfo {
         let context = &self.context;
         let storage = context.admission.storage();
-        let mut acked = context.acked.all();
+        let mut acked = context.acked_positions.all();
         // Only a participating node acknowledges entries, and only durable ones.
         if context.admission.check(Some(storage)).is_ok() {
-            acked.insert(storage, context.log.durable().acked(context.node()));
+            acked.insert(storage, context.log.durable_position().to_acked(context.node()));
         }
         PeerInfo {
             node: context.node(),
@@ -148,7 +149,7 @@ impl PeerService {
             disk_full: context.space.is_low(),
             time: context.clock.now(),
             follows_wall_clock: context.clock.wall_offset_ms().is_none(),
-            removed: context.view.state().removal_of(caller).map(|removal| removal.reason.clone()),
+            removal_reason: context.view.state().removal_of(caller).map(|removal| removal.reason.clone()),
             peers: context.peer_statuses(&context.metrics()),
             level: Level::NEWEST,
         }
@@ -157,7 +158,7 @@ impl PeerService {
     /// Returns the newest snapshot if it includes the entry at `index`.
     fn snapshot_covering(&self, index: u64) -> Option<SnapshotFile> {
         let covers =
-            |file: &SnapshotFile| file.head().position.applied.is_some_and(|(_, last)| last >= index);
+            |file: &SnapshotFile| file.header().position.applied.is_some_and(|(_, last)| last >= index);
         self.context.snapshots.newest().filter(covers)
     }
 }
@@ -168,14 +169,14 @@ fn raise_disk_error(context: &NodeContext, error: &RestoreError) {
     // Another snapshot transfer has replaced this one.
     let is_gone = error.kind() == io::ErrorKind::NotFound;
     if error.raw_os_error().is_some() && !is_disk_full(error) && !is_gone {
-        context.fatal.raise(format!("a snapshot cannot be written: {error}; {DISK_ADVICE}"));
+        context.fatal.raise(format!("a snapshot cannot be written: {error}; {DISK_FAILURE_ADVICE}"));
     } else if is_disk_full(error) {
         tracing::warn!(%error, "no disk space to receive a snapshot; it will be received once space is freed");
     }
 }
 
 /// Checks that a message that claims to be from `node` was sent with that node's certificate.
-fn check_sender(tls: &PeerTls, certificates: &Certificates, node: u64) -> Result<(), Status> {
+fn check_sender(tls: &PeerTls, certificates: &PeerCertificates, node: u64) -> Result<(), Status> {
     if tls.is_from(certificates.as_ref().map(|chain| chain.as_slice()), NodeId(node)) {
         Ok(())
     } else {
@@ -183,15 +184,15 @@ fn check_sender(tls: &PeerTls, certificates: &Certificates, node: u64) -> Result
     }
 }
 
-fn malformed(error: io::Error) -> Status {
+fn malformed_status(error: io::Error) -> Status {
     Status::invalid_argument(error.to_string())
 }
 
-fn stopped(error: impl std::fmt::Display) -> Status {
+fn stopping_status(error: impl std::fmt::Display) -> Status {
     Status::aborted(format!("node is stopping: {error}"))
 }
 
-fn failed(error: io::Error) -> Status {
+fn data_loss_status(error: io::Error) -> Status {
     Status::data_loss(error.to_string())
 }
 
@@ -213,7 +214,7 @@ impl Peer for PeerService {
             let request = wire::read_append_request(request.ok()?).ok()?;
             // Reject only commands, because a new leader must be able to commit its initial entry.
             let has_commands = |entry: &Entry| matches!(entry.payload, Payload::Normal(_));
-            if request.entries.iter().any(has_commands) && context.space.is_scarce() {
+            if request.entries.iter().any(has_commands) && context.space.is_critical() {
                 return None;
             }
             let leader = request.vote.leader_id.voted_for;
@@ -229,7 +230,7 @@ impl Peer for PeerService {
             .context
             .raft
             .stream_append(requests)
-            .map(|result| result.map(wire::write_append_response).map_err(stopped));
+            .map(|result| result.map(wire::write_append_response).map_err(stopping_status));
         Ok(Response::new(Box::pin(results)))
     }
 
@@ -241,14 +242,14 @@ impl Peer for PeerService {
         let certificates = request.peer_certs();
         let message = request.into_inner();
         let pre_vote = message.pre_vote;
-        let vote = wire::read_vote_request(message).map_err(malformed)?;
+        let vote = wire::read_vote_request(message).map_err(malformed_status)?;
         check_sender(&self.context.tls, &certificates, vote.vote.leader_id.voted_for)?;
         let response = if pre_vote {
             self.context.raft.pre_vote(vote).await
         } else {
             self.context.raft.vote(vote).await
         };
-        Ok(Response::new(wire::write_vote_response(&response.map_err(stopped)?)))
+        Ok(Response::new(wire::write_vote_response(&response.map_err(stopping_status)?)))
     }
 
     async fn hold_snapshot(
@@ -258,7 +259,7 @@ impl Peer for PeerService {
         self.check_raft_message(&request)?;
         let head = request.into_inner().head;
         let snapshots = Arc::clone(&self.context.snapshots);
-        let partial = blocking(move || snapshots.partial()).await.map_err(failed)?;
+        let partial = run_blocking(move || snapshots.partial_snapshot()).await.map_err(data_loss_status)?;
         let frames = if partial.head == head { partial.frames } else { 0 };
         Ok(Response::new(v1::PeerHoldSnapshotResponse { frames }))
     }
@@ -271,31 +272,31 @@ impl Peer for PeerService {
         let certificates = request.peer_certs();
         let mut parts = request.into_inner();
         let first = parts.message().await?.ok_or_else(|| Status::invalid_argument("snapshot has no head"))?;
-        let head = wire::read_head(first).map_err(malformed)?;
-        let vote = wire::read_vote(head.ballot).map_err(malformed)?;
+        let head = wire::read_snapshot_header(first).map_err(malformed_status)?;
+        let vote = wire::read_vote(head.ballot).map_err(malformed_status)?;
         check_sender(&self.context.tls, &certificates, vote.leader_id.voted_for)?;
         let context = Arc::clone(&self.context);
         let on_error = move |error: &RestoreError| raise_disk_error(&context, error);
         let receiver = self.context.snapshots.receive(head.head, head.skip, on_error);
         let received = async {
             while let Some(part) = parts.message().await? {
-                if !receiver.push(wire::read_frame(part).map_err(malformed)?).await {
+                if !receiver.push(wire::read_frame(part).map_err(malformed_status)?).await {
                     break;
                 }
             }
             Ok::<_, Status>(())
         };
         if let Err(error) = received.await {
-            receiver.cancel().await.map_err(failed)?;
+            receiver.cancel().await.map_err(data_loss_status)?;
             return Err(error);
         }
         // Validate the whole snapshot before Raft sees it. If it is incomplete or damaged, the sender must repair it.
-        let snapshot = receiver.finish().await.map_err(failed)?;
+        let snapshot = receiver.finish().await.map_err(data_loss_status)?;
         let file = snapshot.clone();
         let snapshot = Snapshot { meta: snapshot.meta(), snapshot };
         let response = self.context.raft.install_full_snapshot(vote, snapshot).await;
         file.remove();
-        let response = response.map_err(stopped)?;
+        let response = response.map_err(stopping_status)?;
         Ok(Response::new(v1::PeerSnapshotResponse { ballot: Some(wire::write_vote(&response.vote)) }))
     }
 
@@ -305,9 +306,9 @@ impl Peer for PeerService {
     ) -> Result<Response<v1::PeerTransferLeaderResponse>, Status> {
         self.check_raft_message(&request)?;
         let certificates = request.peer_certs();
-        let transfer = wire::read_transfer_request(request.into_inner()).map_err(malformed)?;
+        let transfer = wire::read_transfer_request(request.into_inner()).map_err(malformed_status)?;
         check_sender(&self.context.tls, &certificates, transfer.from_leader().leader_id.voted_for)?;
-        let response = self.context.raft.handle_transfer_leader(transfer).await.map_err(stopped)?;
+        let response = self.context.raft.handle_transfer_leader(transfer).await.map_err(stopping_status)?;
         Ok(Response::new(wire::write_transfer_response(response)))
     }
 
@@ -320,7 +321,7 @@ impl Peer for PeerService {
         let timeout = self.context.settings.timeout.min(Duration::from_millis(message.timeout_ms));
         let mut traces = message.origins.into_iter();
         let results = message.proposals.iter().map(|command| {
-            let trace = traces.next().filter(|trace| trace.len() <= TRACE_BYTES).unwrap_or_default();
+            let trace = traces.next().filter(|trace| trace.len() <= MAX_TRACE_BYTES).unwrap_or_default();
             self.proposer.propose_forwarded(command, trace, timeout)
         });
         let results = join_all(results).await.into_iter().map(wire::write_proposal_result).collect();
@@ -334,7 +335,7 @@ impl Peer for PeerService {
         self.check_caller(&request, false)?;
         use v1::peer_read_index_response::Result as Message;
         let result = match self.context.raft.get_read_log_id(ReadPolicy::ReadIndex).await {
-            Ok((read, _)) => Message::Read(wire::write_id(*read.log_id())),
+            Ok((read, _)) => Message::Read(wire::write_log_id(*read.log_id())),
             Err(error) => Message::NotLeader(wire::write_not_leader(
                 error.forward_to_leader().and_then(|forward| forward.leader_id).map(NodeId),
             )),
@@ -346,9 +347,9 @@ impl Peer for PeerService {
         &self,
         request: Request<v1::PeerDescribeRequest>,
     ) -> Result<Response<v1::PeerDescribeResponse>, Status> {
-        let initialised = self.context.raft.is_initialized().await.map_err(stopped)?;
+        let initialised = self.context.raft.is_initialized().await.map_err(stopping_status)?;
         let caller = NodeId(request.into_inner().node);
-        Ok(Response::new(wire::write_peer_info(self.info(initialised, caller))))
+        Ok(Response::new(wire::write_peer_info(self.peer_info(initialised, caller))))
     }
 
     async fn rejoin(
@@ -359,7 +360,7 @@ impl Peer for PeerService {
         let certificates = request.peer_certs();
         let message = request.into_inner();
         check_sender(&self.context.tls, &certificates, message.node)?;
-        let storage = wire::read_storage(&message.storage).map_err(malformed)?;
+        let storage = wire::read_storage(&message.storage).map_err(malformed_status)?;
         let result = changes::rejoin(&self.context, NodeId(message.node), storage).await;
         Ok(Response::new(wire::write_rejoin_result(result)))
     }
@@ -369,8 +370,8 @@ impl Peer for PeerService {
         request: Request<v1::PeerSteerRequest>,
     ) -> Result<Response<v1::PeerSteerResponse>, Status> {
         self.check_caller(&request, false)?;
-        let request = wire::read_node_request(&request.into_inner()).map_err(malformed)?;
-        let result = operations::carry_out(&self.context, request).await;
+        let request = wire::read_node_request(&request.into_inner()).map_err(malformed_status)?;
+        let result = operations::execute_request(&self.context, request).await;
         Ok(Response::new(wire::write_operation_result(result)))
     }
 
@@ -381,7 +382,9 @@ impl Peer for PeerService {
         self.check_caller(&request, false)?;
         let after = request.into_inner().after;
         let ledger = Arc::clone(&self.context.ledger);
-        let entries = blocking(move || ledger.read(after, LEDGER_BYTES)).await.map_err(failed)?;
+        let entries = run_blocking(move || ledger.read(after, LEDGER_RESPONSE_BYTES))
+            .await
+            .map_err(data_loss_status)?;
         Ok(Response::new(v1::PeerFetchLedgerResponse { entries: wire::write_ledger(&entries) }))
     }
 
@@ -394,7 +397,7 @@ impl Peer for PeerService {
         let newest = match self.snapshot_covering(covers) {
             Some(newest) => Some(newest),
             None => {
-                self.context.raft.trigger().snapshot().await.map_err(stopped)?;
+                self.context.raft.trigger().snapshot().await.map_err(stopping_status)?;
                 let is_ready =
                     |metrics: &RaftMetrics<TypeConfig>| metrics.snapshot.is_some_and(|id| id.index >= covers);
                 // A timeout is reported by the error below.
@@ -410,8 +413,8 @@ impl Peer for PeerService {
         };
         let newest =
             newest.ok_or_else(|| Status::failed_precondition("no snapshot covers the requested entry"))?;
-        let can_resume = newest.head_bytes().map_err(failed)? == held_head;
-        let parts = read_ahead(newest, None, if can_resume { held_frames } else { 0 });
+        let can_resume = newest.header_bytes().map_err(data_loss_status)? == held_head;
+        let parts = stream_snapshot(newest, None, if can_resume { held_frames } else { 0 });
         Ok(Response::new(Box::pin(ReceiverStream::new(parts).map(Ok))))
     }
 }

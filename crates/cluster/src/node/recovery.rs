@@ -12,38 +12,38 @@ use std::{
 use model::{State, name::NodeId};
 
 use crate::{
-    background::blocking,
-    disk::{DataFolder, FreeSpace},
+    background::run_blocking,
+    disk::{DataDir, FreeSpace},
     error::StartError,
     log::DiskLog,
-    machine::{SnapshotFile, SnapshotFolder, StatePosition, store::Store},
-    peer::{CallError, Peers},
-    raft::{LogId, LogPosition, addresses, term_and_index},
-    settings::Rejoin,
+    machine::{SnapshotDir, SnapshotFile, StatePosition, store::ChangeStore},
+    peer::{CallError, PeerClients},
+    raft::{LogId, LogPosition, member_addresses, term_and_index},
+    settings::RejoinPolicy,
 };
 
 /// How long to keep asking peers for a snapshot that this node needs in order to start.
-const FETCH_WITHIN: Duration = Duration::from_secs(20);
+const SNAPSHOT_FETCH_TIMEOUT: Duration = Duration::from_secs(20);
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 
 pub(super) struct RecoveredData {
     pub(super) log: DiskLog,
-    pub(super) store: Store,
+    pub(super) store: ChangeStore,
     pub(super) state: State,
     pub(super) position: StatePosition,
-    pub(super) snapshots: Arc<SnapshotFolder>,
+    pub(super) snapshots: Arc<SnapshotDir>,
 }
 
 impl RecoveredData {
     pub(super) async fn open(
-        data: &DataFolder,
-        peers: &Peers,
-        rejoin: Rejoin,
+        data: &DataDir,
+        peers: &PeerClients,
+        rejoin: RejoinPolicy,
         space: &Arc<FreeSpace>,
     ) -> Result<Self, StartError> {
         // Without automatic repair, the data is left unchanged and the error is reported to the operator.
-        let may_repair = rejoin == Rejoin::Automatic && !peers.all().is_empty();
-        if let Some(reason) = data.quarantine_reason().map_err(in_folder(&data.log()))? {
+        let may_repair = rejoin == RejoinPolicy::Automatic && !peers.known_nodes().is_empty();
+        if let Some(reason) = data.quarantine_reason().map_err(data_dir_error(&data.log_dir()))? {
             if !may_repair {
                 return Err(StartError::Quarantined { reason });
             }
@@ -51,46 +51,47 @@ impl RecoveredData {
                 reason,
                 "this node was quarantined; discarding its data and rejoining as a learner"
             );
-            data.start_over().map_err(in_folder(&data.log()))?;
+            data.start_over().map_err(data_dir_error(&data.log_dir()))?;
         }
         let opening = data.clone();
-        let log = blocking(move || open_log(&opening, may_repair)).await.map_err(in_log(data))?;
+        let log = run_blocking(move || open_log(&opening, may_repair)).await.map_err(log_error(data))?;
         let log = log.with_preallocation(Arc::clone(space));
-        let folder = data.snapshots();
-        let snapshots =
-            blocking(move || SnapshotFolder::open(folder)).await.map_err(in_folder(&data.snapshots()))?;
+        let folder = data.snapshots_dir();
+        let snapshots = run_blocking(move || SnapshotDir::open(folder))
+            .await
+            .map_err(data_dir_error(&data.snapshots_dir()))?;
         let snapshots = Arc::new(snapshots.with_space(Arc::clone(space)));
-        let (folder, newest) = (data.state(), snapshots.newest());
-        let opened = blocking(move || Store::open(folder, newest.as_ref())).await;
-        let (store, state, position) = opened.map_err(in_folder(&data.state()))?;
-        peers.set_members(addresses(&position.membership));
+        let (folder, newest) = (data.state_dir(), snapshots.newest());
+        let opened = run_blocking(move || ChangeStore::open(folder, newest.as_ref())).await;
+        let (store, state, position) = opened.map_err(data_dir_error(&data.state_dir()))?;
+        peers.set_members(member_addresses(&position.membership));
 
         let recovered = Self { log, store, state, position, snapshots };
         recovered.check_snapshot(data).await?;
         recovered.fetch_missing_snapshot(data, peers).await?;
         let recovered = recovered.cover_log_gap(data).await?;
         if let Some(applied) = recovered.position.applied().max(recovered.snapshot_end()) {
-            recovered.log.remove_contradicting(applied).map_err(in_log(data))?;
+            recovered.log.truncate_conflicting(applied).map_err(log_error(data))?;
         }
         Ok(recovered)
     }
 
     /// Returns the furthest position in this storage. The snapshot and the state may be ahead of a purged log.
     pub(super) fn log_position(&self) -> LogPosition {
-        let LogPosition { term, last } = self.log.durable();
+        let LogPosition { term, last } = self.log.durable_position();
         let snapshot = self.snapshot_end().map(term_and_index);
         LogPosition { term, last: last.max(self.position.applied).max(snapshot) }
     }
 
     /// Returns the id of the last entry in the newest snapshot.
     fn snapshot_end(&self) -> Option<LogId> {
-        self.snapshots.newest().and_then(|snapshot| snapshot.head().position.applied())
+        self.snapshots.newest().and_then(|snapshot| snapshot.header().position.applied())
     }
 
     /// Verifies the newest snapshot, because Raft resumes from it if it is ahead of the state, and a peer may need it
     /// at any time. A damaged snapshot is set aside, and Raft builds a new one. If the store was loaded on top of the
     /// snapshot, the snapshot has been verified already.
-    async fn check_snapshot(&self, data: &DataFolder) -> Result<(), StartError> {
+    async fn check_snapshot(&self, data: &DataDir) -> Result<(), StartError> {
         if self.store.has_base() {
             return Ok(());
         }
@@ -100,33 +101,37 @@ impl RecoveredData {
             let checked = if is_ahead {
                 snapshots.load_newest()
             } else {
-                snapshots.newest().map_or(Ok(()), |newest| newest.check())
+                snapshots.newest().map_or(Ok(()), |newest| newest.verify_frames())
             };
             checked.or_else(|error| {
-                if error.is_newer() { Err(error.into()) } else { snapshots.discard_newest(&error) }
+                if error.is_from_newer_version() {
+                    Err(error.into())
+                } else {
+                    snapshots.discard_newest(&error)
+                }
             })
         };
-        blocking(check).await.map_err(in_folder(&data.snapshots()))
+        run_blocking(check).await.map_err(data_dir_error(&data.snapshots_dir()))
     }
 
     /// If the log starts after the end of both the state and the snapshot, fetches a snapshot that covers the gap.
     /// Retries for a while, because the peers may be starting too.
-    async fn fetch_missing_snapshot(&self, data: &DataFolder, peers: &Peers) -> Result<(), StartError> {
+    async fn fetch_missing_snapshot(&self, data: &DataDir, peers: &PeerClients) -> Result<(), StartError> {
         let end = self.position.applied().max(self.snapshot_end());
-        let Some(purged) = self.log.purged().filter(|purged| Some(*purged) > end) else { return Ok(()) };
+        let Some(purged) = self.log.last_purged().filter(|purged| Some(*purged) > end) else { return Ok(()) };
         tracing::error!(
             "the stored state cannot be used and the log does not reach back far enough; requesting a snapshot from peers"
         );
         let started = Instant::now();
-        while !peers.all().is_empty() {
+        while !peers.known_nodes().is_empty() {
             if let Some((peer, snapshot)) = self.fetch_from_any(data, peers, purged.index).await? {
                 let snapshots = Arc::clone(&self.snapshots);
-                let adopted = blocking(move || snapshots.adopt(snapshot));
-                adopted.await.map_err(in_folder(&data.snapshots()))?;
+                let adopted = run_blocking(move || snapshots.adopt(snapshot));
+                adopted.await.map_err(data_dir_error(&data.snapshots_dir()))?;
                 tracing::warn!(%peer, "replaced the damaged state with a peer's snapshot");
                 return Ok(());
             }
-            if started.elapsed() > FETCH_WITHIN {
+            if started.elapsed() > SNAPSHOT_FETCH_TIMEOUT {
                 break;
             }
             tokio::time::sleep(RETRY_AFTER).await;
@@ -136,14 +141,14 @@ impl RecoveredData {
 
     async fn fetch_from_any(
         &self,
-        data: &DataFolder,
-        peers: &Peers,
+        data: &DataDir,
+        peers: &PeerClients,
         covers: u64,
     ) -> Result<Option<(NodeId, SnapshotFile)>, StartError> {
-        for peer in peers.all() {
-            match self.fetch(peers, peer, covers).await {
+        for peer in peers.known_nodes() {
+            match self.fetch_from_peer(peers, peer, covers).await {
                 Ok(snapshot) => return Ok(Some((peer, snapshot))),
-                Err(CallError::Disk(error)) => return Err(in_folder(&data.snapshots())(error)),
+                Err(CallError::Disk(error)) => return Err(data_dir_error(&data.snapshots_dir())(error)),
                 Err(error) => {
                     tracing::warn!(error = &error as &dyn std::error::Error, %peer, "failed to fetch a snapshot from this peer");
                 }
@@ -153,12 +158,17 @@ impl RecoveredData {
     }
 
     /// Fetches a snapshot from `peer`, resuming after interruptions as long as each attempt makes progress.
-    async fn fetch(&self, peers: &Peers, peer: NodeId, covers: u64) -> Result<SnapshotFile, CallError> {
+    async fn fetch_from_peer(
+        &self,
+        peers: &PeerClients,
+        peer: NodeId,
+        covers: u64,
+    ) -> Result<SnapshotFile, CallError> {
         let received = || self.snapshots.frames_received();
         loop {
             let before = received();
             match peers.fetch_snapshot(peer, covers, &self.snapshots).await {
-                Err(CallError::NoAnswer(error)) if received() > before => {
+                Err(CallError::NoResponse(error)) if received() > before => {
                     tracing::warn!(error = &*error as &dyn std::error::Error, %peer, "snapshot transfer interrupted; resuming");
                 }
                 fetched => return fetched,
@@ -168,48 +178,48 @@ impl RecoveredData {
 
     /// Writes a snapshot if a truncated log ends before the state, because Raft expects a snapshot to cover the entries
     /// that are missing from the log.
-    async fn cover_log_gap(self, data: &DataFolder) -> Result<Self, StartError> {
+    async fn cover_log_gap(self, data: &DataDir) -> Result<Self, StartError> {
         let (applied, snapshot) = (self.position.applied(), self.snapshot_end());
-        if applied.map(term_and_index) <= self.log.durable().last || applied <= snapshot {
+        if applied.map(term_and_index) <= self.log.durable_position().last || applied <= snapshot {
             return Ok(self);
         }
         let cover = move || {
             self.snapshots.write(&self.state, self.position.clone())?;
             Ok(Self { store: self.store.start_over(&self.position)?, ..self })
         };
-        blocking(cover).await.map_err(in_folder(data.root()))
+        run_blocking(cover).await.map_err(data_dir_error(data.root()))
     }
 }
 
 /// Opens the log, truncating it if it is damaged. If the remainder is unusable too and `may_repair` is set, the node
 /// starts over with an empty log.
-fn open_log(data: &DataFolder, may_repair: bool) -> io::Result<DiskLog> {
-    let opened = DiskLog::open(&data.log());
+fn open_log(data: &DataDir, may_repair: bool) -> io::Result<DiskLog> {
+    let opened = DiskLog::open(&data.log_dir());
     let Err(error) = opened else { return opened };
-    let Some(damage) = DiskLog::repair(&data.log(), &data.damaged().join("log"), may_repair)? else {
+    let Some(damage) = DiskLog::repair(&data.log_dir(), &data.damaged_dir().join("log"), may_repair)? else {
         return Err(error);
     };
     tracing::error!(
         %damage,
-        aside = %data.damaged().display(),
+        aside = %data.damaged_dir().display(),
         "the log is damaged and was truncated before the damage; lost entries will be fetched from the other nodes",
     );
-    DiskLog::open(&data.log()).or_else(|error| {
+    DiskLog::open(&data.log_dir()).or_else(|error| {
         if !may_repair {
             return Err(error);
         }
         tracing::error!(%error, "the truncated log cannot be used; discarding this node's data and rejoining as a learner");
         data.start_over()?;
-        DiskLog::open(&data.log())
+        DiskLog::open(&data.log_dir())
     })
 }
 
-fn in_log(data: &DataFolder) -> impl FnOnce(io::Error) -> StartError + use<> {
-    let folder = data.log().display().to_string();
+fn log_error(data: &DataDir) -> impl FnOnce(io::Error) -> StartError + use<> {
+    let folder = data.log_dir().display().to_string();
     move |source| StartError::Log { folder, source }
 }
 
-pub(super) fn in_folder(folder: &Path) -> impl FnOnce(io::Error) -> StartError + use<> {
+pub(super) fn data_dir_error(folder: &Path) -> impl FnOnce(io::Error) -> StartError + use<> {
     let folder = folder.display().to_string();
     move |source| StartError::Data { folder, source }
 }

@@ -10,10 +10,10 @@ use std::{
 use model::{State, ledger::LedgerEntry, name::NodeId};
 
 use crate::{
-    disk::{DataFolder, invalid_data, last_members},
+    disk::{DataDir, invalid_data, last_members},
     ledger,
-    machine::{SnapshotFolder, StatePosition},
-    raft::{Member, Membership, StoredMembership, log_id},
+    machine::{SnapshotDir, StatePosition},
+    raft::{Membership, RaftMember, StoredMembership, log_id},
 };
 
 /// Term and index of the new cluster's first entry, which represents the whole restored state.
@@ -21,9 +21,9 @@ pub(crate) const FIRST_ENTRY: (u64, u64) = (1, 1);
 
 /// The first node of a new cluster.
 #[derive(Clone, Debug)]
-pub struct FoundingNode {
+pub struct RestoredNode {
     /// The data directory, which must be empty or not exist.
-    pub data: PathBuf,
+    pub data_dir: PathBuf,
     pub node: NodeId,
     /// The peer address, `host:port`.
     pub address: String,
@@ -34,18 +34,18 @@ pub struct FoundingNode {
 /// # Errors
 /// Fails if the directory is not empty or cannot be written. Partially written data is left in place: a node refuses to
 /// start from it, and the next restore replaces it.
-pub fn found(
-    first: &FoundingNode,
+pub fn create_restored_node(
+    first: &RestoredNode,
     state: &State,
     entries: impl Iterator<Item = io::Result<LedgerEntry>>,
 ) -> io::Result<()> {
-    let data = DataFolder::create(first.data.clone())?;
+    let data = DataDir::create(first.data_dir.clone())?;
     let _lock = data.begin_restore()?;
-    last_members::remove(&first.data)?;
+    last_members::remove(&first.data_dir)?;
     let storage = data.storage_id()?;
-    ledger::write_new(&data.ledger(), entries)?;
+    ledger::write_new(&data.ledger_dir(), entries)?;
     let node = first.node.0;
-    let members = BTreeMap::from([(node, Member::new(first.address.as_str(), storage))]);
+    let members = BTreeMap::from([(node, RaftMember::new(first.address.as_str(), storage))]);
     let membership = Membership::new(vec![BTreeSet::from([node])], members).map_err(invalid_data)?;
     let (term, index) = FIRST_ENTRY;
     let position = StatePosition {
@@ -54,7 +54,7 @@ pub fn found(
         digest: state.digest(),
     };
     // Write the snapshot last: without it, the directory looks like that of a node that never joined a cluster.
-    SnapshotFolder::open(data.snapshots())?.write(state, position)?;
+    SnapshotDir::open(data.snapshots_dir())?.write(state, position)?;
     data.finish_restore()
 }
 
@@ -62,5 +62,5 @@ pub fn found(
 /// directory inside one.
 pub fn read_ledger(dir: &Path) -> io::Result<impl Iterator<Item = io::Result<LedgerEntry>> + use<>> {
     let nested = dir.join("ledger");
-    ledger::read_folder(if nested.is_dir() { &nested } else { dir })
+    ledger::read_ledger_dir(if nested.is_dir() { &nested } else { dir })
 }

@@ -14,50 +14,53 @@ use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
 use super::{
-    cluster::{BackgroundTasks, Inner, shut_down},
+    cluster::{BackgroundTasks, ClusterInner, shut_down},
     peer_service, raft_events,
-    recovery::{RecoveredData, in_folder},
+    recovery::{RecoveredData, data_dir_error},
 };
 use crate::{
-    clock::Clock,
+    clock::TrustedClock,
     context::NodeContext,
     disk::{
-        DataFolder, FolderLock, FreeSpace,
+        DataDir, DataDirLock, FreeSpace,
         last_members::{self, LastMembers},
     },
     error::StartError,
     fatal::FatalSignal,
     ledger::Ledger,
     log::AckedPositions,
-    machine::{DiskStorage, Raft, StateMachine, StatePosition, StateWriter, store::Store},
+    machine::{DiskStorage, Raft, StateMachine, StatePosition, StateWriter, store::ChangeStore},
     membership::{AdmissionTask, NodeEnvironment, bootstrap, changes},
-    peer::{NetworkFactory, PeerAdmission, PeerReports, PeerTls, Peers},
-    replicate::{ProposalQueue, Proposer, Reader, leadership_transfer, ledger_catch_up, replica_check, trim},
-    settings::{Rejoin, Settings},
+    peer::{NetworkFactory, PeerAdmission, PeerClients, PeerReports, PeerTls},
+    replicate::{
+        LinearizableReader, ProposalQueue, Proposer, leadership_transfer, ledger_catch_up, replica_check,
+        trim,
+    },
+    settings::{ClusterSettings, RejoinPolicy},
 };
 
 pub(super) async fn start(
-    settings: Settings,
+    settings: ClusterSettings,
     peer_listener: TcpListener,
     root_keys: &[&[u8; 32]],
     shutdown: &CancellationToken,
-) -> Result<Inner, StartError> {
+) -> Result<ClusterInner, StartError> {
     let config = Arc::new(settings.raft_config()?);
-    let clock = Arc::new(Clock::system());
-    let tls = certificates(&settings, root_keys, Arc::clone(&clock))?;
-    let (data, lock) = lock_folder(&settings.data)?;
-    let space = FreeSpace::open(data.root().to_owned()).map_err(in_folder(&settings.data))?;
-    let peers = Peers::new(&settings, &tls)?;
-    peers.set_members(last_members::read(&settings.data));
+    let clock = Arc::new(TrustedClock::system());
+    let tls = create_peer_tls(&settings, root_keys, Arc::clone(&clock))?;
+    let (data, lock) = lock_data_dir(&settings.data_dir)?;
+    let space = FreeSpace::open(data.root().to_owned()).map_err(data_dir_error(&settings.data_dir))?;
+    let peers = PeerClients::new(&settings, &tls)?;
+    peers.set_members(last_members::read(&settings.data_dir));
     let recovered = RecoveredData::open(&data, &peers, settings.rejoin, &space).await?;
-    settings.check.pass(&recovered.state)?;
-    let may_renew = settings.rejoin == Rejoin::Automatic && !peers.all().is_empty();
-    let storage = storage_id(&data, may_renew).map_err(in_folder(&settings.data))?;
+    settings.state_check.run(&recovered.state)?;
+    let may_renew = settings.rejoin == RejoinPolicy::Automatic && !peers.known_nodes().is_empty();
+    let storage = load_storage_id(&data, may_renew).map_err(data_dir_error(&settings.data_dir))?;
 
     let position_at_start = recovered.log_position();
     let RecoveredData { log, store, state, position, snapshots } = recovered;
-    let (monitor, marked) = (log.monitor(), log.marked().map(|marked| marked.acked(settings.node)));
-    let acked = Arc::new(AckedPositions::open(data.acked_positions()));
+    let (monitor, marked) = (log.monitor(), log.initial_mark().map(|marked| marked.to_acked(settings.node)));
+    let acked = Arc::new(AckedPositions::open(data.acked_positions_path()));
     let fatal = Arc::new(FatalSignal::new());
     let (ledger, writer, state_writer) = start_writer(&data, store, (&state, &position), &space, &fatal)?;
     let (machine, view) =
@@ -75,9 +78,9 @@ pub(super) async fn start(
         peers,
         tls,
         admission: Arc::new(PeerAdmission::new(storage)),
-        acked,
-        reports: Arc::new(PeerReports::default()).into(),
-        last_members: LastMembers::new(&settings.data),
+        acked_positions: acked,
+        peer_reports: Arc::new(PeerReports::default()).into(),
+        last_members: LastMembers::new(&settings.data_dir),
         space,
         clock,
         membership_change: tokio::sync::Mutex::default(),
@@ -95,25 +98,25 @@ pub(super) async fn start(
         node: context.node(),
         rejoin: context.settings.rejoin,
         position: position_at_start,
-        marked,
+        durable_mark: marked,
         admission: Arc::clone(&context.admission),
         environment: NodeEnvironment(Arc::clone(&context)),
     };
     tokio::spawn(admission.run(context.shutdown.clone()));
     start_tasks(&context, queue);
-    let reader = Reader::start(Arc::clone(&context));
+    let reader = LinearizableReader::start(Arc::clone(&context));
     let running = Mutex::new(Some(BackgroundTasks { service, state_writer, lock }));
-    Ok(Inner { context, proposer, reader, running })
+    Ok(ClusterInner { context, proposer, reader, running })
 }
 
 /// Locks the data directory. Fails if it contains an unfinished restore.
-fn lock_folder(path: &Path) -> Result<(DataFolder, FolderLock), StartError> {
-    let data = DataFolder::create(path.to_owned()).map_err(in_folder(path))?;
-    let lock = data.lock().map_err(in_folder(path))?;
-    if data.is_unfinished() {
+fn lock_data_dir(path: &Path) -> Result<(DataDir, DataDirLock), StartError> {
+    let data = DataDir::create(path.to_owned()).map_err(data_dir_error(path))?;
+    let lock = data.lock().map_err(data_dir_error(path))?;
+    if data.has_unfinished_restore() {
         let folder = path.display();
         let message = format!("a restore into `{folder}` was interrupted: run it again, then start the node");
-        return Err(StartError::Unfit(message));
+        return Err(StartError::StateRejected(message));
     }
     Ok((data, lock))
 }
@@ -142,34 +145,34 @@ fn start_tasks(context: &Arc<NodeContext>, proposals: ProposalQueue) {
 }
 
 /// Sets up peer TLS. Certificates are issued and verified using the trusted time.
-fn certificates(
-    settings: &Settings,
+fn create_peer_tls(
+    settings: &ClusterSettings,
     root_keys: &[&[u8; 32]],
-    clock: Arc<Clock>,
+    clock: Arc<TrustedClock>,
 ) -> Result<PeerTls, StartError> {
-    let time = tls::Clock::new(move || Duration::from_millis(clock.now().0));
+    let time = tls::CertificateClock::new(move || Duration::from_millis(clock.now().0));
     PeerTls::new(settings.node, root_keys, settings.certificate_lifetime, time)
 }
 
 /// Opens the ledger and starts the thread that writes first the ledger and then the state.
 fn start_writer(
-    data: &DataFolder,
-    store: Store,
+    data: &DataDir,
+    store: ChangeStore,
     (state, position): (&State, &StatePosition),
     space: &Arc<FreeSpace>,
     fatal: &Arc<FatalSignal>,
 ) -> Result<(Arc<Ledger>, StateWriter, thread::JoinHandle<()>), StartError> {
-    let ledger = Ledger::open(data.ledger(), &data.damaged().join("ledger"), state.ledger_head());
-    let ledger = Arc::new(ledger.map_err(in_folder(&data.ledger()))?);
+    let ledger = Ledger::open(data.ledger_dir(), &data.damaged_dir().join("ledger"), state.ledger_head());
+    let ledger = Arc::new(ledger.map_err(data_dir_error(&data.ledger_dir()))?);
     let (space, fatal) = (Arc::clone(space), Arc::clone(fatal));
     let started = StateWriter::start(store, position.clone(), Arc::clone(&ledger), space, fatal);
-    let (writer, thread) = started.map_err(in_folder(data.root()))?;
+    let (writer, thread) = started.map_err(data_dir_error(data.root()))?;
     Ok((ledger, writer, thread))
 }
 
 /// Reads the storage UUID. A damaged UUID cannot identify the storage, so it is replaced if the node may rejoin
 /// automatically.
-fn storage_id(data: &DataFolder, may_renew: bool) -> io::Result<Uuid> {
+fn load_storage_id(data: &DataDir, may_renew: bool) -> io::Result<Uuid> {
     data.storage_id().or_else(|error| {
         if error.kind() != io::ErrorKind::InvalidData || !may_renew {
             return Err(error);

@@ -2,25 +2,25 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use model::{level::Level, name::NodeId, table::Digest, time::Time};
+use model::{level::Level, name::NodeId, table::StateDigest, time::Time};
 use openraft::ServerState;
 
 use crate::{
     context::NodeContext,
-    peer::{Admission, PeerStatus},
-    raft::{LogId, addresses},
+    peer::{AdmissionStatus, PeerStatus},
+    raft::{LogId, member_addresses},
 };
 
 /// The status stops reporting a leader that has been silent for this many maximum election timeouts.
-const SILENT_ELECTIONS: u32 = 3;
+const LEADER_SILENCE_TIMEOUTS: u32 = 3;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Status {
+pub struct ClusterNodeStatus {
     pub node: NodeId,
     /// The UUID of this node's storage.
     pub storage: String,
     /// Whether this node may participate with that storage.
-    pub admission: Admission,
+    pub admission: AdmissionStatus,
     /// The leader, if this node knows of one and has heard from it recently.
     pub leader: Option<NodeId>,
     pub is_leader: bool,
@@ -38,43 +38,43 @@ pub struct Status {
     /// The number of snapshot frames received from other nodes since startup.
     pub snapshot_frames: u64,
     /// The digest of the state after the entry at `applied`. For a given index it is the same on all nodes.
-    pub digest: Digest,
+    pub digest: StateDigest,
     /// The voters; during a change the old and the new ones.
     pub voters: BTreeSet<NodeId>,
     /// Whether the voters are changing, as far as this node knows. Commits then need a majority of both the old and the
     /// new voters.
-    pub changing: bool,
+    pub voters_changing: bool,
     /// The peer addresses of all members.
     pub members: BTreeMap<NodeId, String>,
     /// The storage UUID of each member.
     pub storages: BTreeMap<NodeId, String>,
-    /// The peer statuses that the leader last reported. Empty if this node is the leader; see [`Status::peers`].
-    pub leader_hears: BTreeMap<NodeId, PeerStatus>,
+    /// The peer statuses that the leader last reported. Empty if this node is the leader; see [`ClusterNodeStatus::peers`].
+    pub leader_peer_statuses: BTreeMap<NodeId, PeerStatus>,
     /// The highest feature level supported by this node and by each peer that responds.
-    pub levels: BTreeMap<NodeId, Level>,
+    pub feature_levels: BTreeMap<NodeId, Level>,
     /// The status of each peer. Empty unless this node is the leader.
     pub peers: BTreeMap<NodeId, PeerStatus>,
     /// Free disk space in bytes.
-    pub room: u64,
+    pub free_bytes: u64,
     /// Whether the disk is so full that proposals are rejected.
-    pub full: bool,
+    pub disk_full: bool,
     /// How far the wall clock is ahead of the trusted time, in milliseconds, if it is not followed.
-    pub clock_off: Option<i64>,
+    pub clock_offset_ms: Option<i64>,
     /// Whether the members file can be written outside the data directory. The node needs it to find its cluster if the
     /// data directory is lost.
-    pub members_kept: bool,
+    pub members_file_writable: bool,
     /// When the certificate for the peer port expires.
     pub certificate_expires: Time,
     /// The fatal error that requires this node to stop, if any.
-    pub fatal: Option<String>,
+    pub fatal_error: Option<String>,
 }
 
-impl Status {
-    pub(super) fn of(context: &NodeContext) -> Self {
+impl ClusterNodeStatus {
+    pub(super) fn from_context(context: &NodeContext) -> Self {
         let metrics = context.metrics();
         let index = |id: &Option<LogId>| id.map(|id| id.index);
         let (state, applied) = context.view.state_with_index();
-        let reports = context.reports.load();
+        let reports = context.peer_reports.load();
         let mut levels = reports.levels.clone();
         levels.insert(context.node(), Level::NEWEST);
         let membership = &metrics.membership_config;
@@ -82,7 +82,7 @@ impl Status {
             node: context.node(),
             storage: context.admission.storage().to_string(),
             admission: context.admission.status(),
-            leader: metrics.current_leader.map(NodeId).filter(|leader| is_heard(context, *leader)),
+            leader: metrics.current_leader.map(NodeId).filter(|leader| is_leader_alive(context, *leader)),
             is_leader: metrics.state == ServerState::Leader,
             term: metrics.current_term,
             last_log: metrics.last_log_index,
@@ -93,27 +93,27 @@ impl Status {
             snapshot_frames: context.snapshots.frames_received(),
             digest: state.digest(),
             voters: membership.voter_ids().map(NodeId).collect(),
-            changing: membership.membership().get_joint_config().len() > 1,
-            members: addresses(membership),
+            voters_changing: membership.membership().get_joint_config().len() > 1,
+            members: member_addresses(membership),
             storages: membership
                 .nodes()
                 .map(|(id, member)| (NodeId(*id), member.storage.to_string()))
                 .collect(),
-            leader_hears: reports.heard_by_leader.clone(),
-            levels,
+            leader_peer_statuses: reports.leader_peer_statuses.clone(),
+            feature_levels: levels,
             peers: context.peer_statuses(&metrics),
-            room: context.space.bytes(),
-            full: context.space.is_low(),
-            clock_off: context.clock.wall_offset_ms(),
-            members_kept: context.last_members.is_writable(),
-            certificate_expires: context.tls.expires(),
-            fatal: context.fatal.reason(),
+            free_bytes: context.space.free_bytes(),
+            disk_full: context.space.is_low(),
+            clock_offset_ms: context.clock.wall_offset_ms(),
+            members_file_writable: context.last_members.is_writable(),
+            certificate_expires: context.tls.expires_at(),
+            fatal_error: context.fatal.reason(),
         }
     }
 }
 
 /// Returns whether `leader` was heard from recently. Raft keeps reporting a failed leader until a new one is elected.
-fn is_heard(context: &NodeContext, leader: NodeId) -> bool {
-    let max_silence = context.settings.timing.election_max * SILENT_ELECTIONS;
+fn is_leader_alive(context: &NodeContext, leader: NodeId) -> bool {
+    let max_silence = context.settings.timing.election_max * LEADER_SILENCE_TIMEOUTS;
     leader == context.node() || context.admission.heartbeat.is_within(max_silence)
 }

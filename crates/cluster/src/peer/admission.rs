@@ -11,10 +11,10 @@ use crate::sync::lock;
 
 /// Whether this node may participate in its cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub enum Admission {
+pub enum AdmissionStatus {
     /// The node is still checking with its peers.
     #[default]
-    Asking,
+    Pending,
     /// The node acknowledges entries, and votes if the membership lists it as a voter.
     Admitted,
     /// The node must not participate until it has rejoined.
@@ -32,7 +32,7 @@ pub enum ExclusionReason {
     )]
     LostEntries,
     #[error("this node is not a member of the cluster")]
-    NoMember,
+    NotMember,
     /// An operator removed the node.
     #[error("this node was removed from the cluster permanently")]
     Removed,
@@ -43,16 +43,16 @@ pub(crate) struct PeerAdmission {
     /// Notified when an operator permits this node to rejoin.
     pub(crate) rejoin_permitted: Notify,
     /// Notified when the other nodes appear to no longer list this node as a member.
-    pub(crate) in_doubt: Notify,
+    pub(crate) recheck_requested: Notify,
     /// When a message from a leader was last accepted.
     pub(crate) heartbeat: LastHeartbeat,
 }
 
 struct AdmissionState {
     storage: Uuid,
-    admission: Admission,
+    admission: AdmissionStatus,
     /// Whether Raft messages are accepted. It is never set again for a storage that has lost acknowledged data.
-    open: bool,
+    accepts_messages: bool,
 }
 
 /// The reason why a Raft message is rejected.
@@ -67,9 +67,13 @@ pub(crate) enum AdmissionError {
 impl PeerAdmission {
     pub(crate) fn new(storage: Uuid) -> Self {
         Self {
-            state: Mutex::new(AdmissionState { storage, admission: Admission::Asking, open: false }),
+            state: Mutex::new(AdmissionState {
+                storage,
+                admission: AdmissionStatus::Pending,
+                accepts_messages: false,
+            }),
             rejoin_permitted: Notify::new(),
-            in_doubt: Notify::new(),
+            recheck_requested: Notify::new(),
             heartbeat: LastHeartbeat::default(),
         }
     }
@@ -79,7 +83,7 @@ impl PeerAdmission {
         lock(&self.state).storage
     }
 
-    pub(crate) fn status(&self) -> Admission {
+    pub(crate) fn status(&self) -> AdmissionStatus {
         lock(&self.state).admission.clone()
     }
 
@@ -88,7 +92,7 @@ impl PeerAdmission {
         let state = lock(&self.state);
         if storage != Some(state.storage) {
             Err(AdmissionError::OtherStorage)
-        } else if state.open {
+        } else if state.accepts_messages {
             Ok(())
         } else {
             Err(AdmissionError::NotAdmitted)
@@ -100,29 +104,29 @@ impl PeerAdmission {
     }
 
     /// Makes an admitted node check its admission with its peers again.
-    pub(crate) fn doubt(&self) {
-        if self.status() == Admission::Admitted {
-            self.in_doubt.notify_one();
+    pub(crate) fn request_recheck(&self) {
+        if self.status() == AdmissionStatus::Admitted {
+            self.recheck_requested.notify_one();
         }
     }
 
     pub(crate) fn admit(&self) {
         let mut state = lock(&self.state);
-        state.admission = Admission::Admitted;
-        state.open = true;
+        state.admission = AdmissionStatus::Admitted;
+        state.accepts_messages = true;
     }
 
     pub(crate) fn exclude(&self, exclusion: ExclusionReason) {
         let mut state = lock(&self.state);
-        state.admission = Admission::Excluded(exclusion);
-        state.open = false;
+        state.admission = AdmissionStatus::Excluded(exclusion);
+        state.accepts_messages = false;
     }
 
     /// Accepts messages for `storage` from now on, although the node is not admitted yet. This is safe because
     /// `storage` has never acknowledged anything that it could have lost.
-    pub(crate) fn open_for(&self, storage: Uuid) {
+    pub(crate) fn accept_messages_for(&self, storage: Uuid) {
         let mut state = lock(&self.state);
         state.storage = storage;
-        state.open = true;
+        state.accepts_messages = true;
     }
 }

@@ -18,14 +18,14 @@ use tonic::{
 use uuid::Uuid;
 
 use super::{
-    MESSAGE_BYTES, NodeRequest, OperationError, PeerInfo, PeerTls, ProposalResult, RejoinResult, wire,
+    MAX_MESSAGE_BYTES, NodeRequest, OperationError, PeerInfo, PeerTls, ProposalResult, RejoinResult, wire,
 };
 use crate::{
-    background::blocking,
+    background::run_blocking,
     error::StartError,
-    machine::{SnapshotFile, SnapshotFolder},
+    machine::{SnapshotDir, SnapshotFile},
     raft::LogId,
-    settings::Settings,
+    settings::ClusterSettings,
     sync::lock,
 };
 
@@ -45,7 +45,7 @@ pub(crate) enum CallError {
     NotSent(#[source] Box<dyn std::error::Error + Send + Sync>),
     /// The request may have been executed.
     #[error("peer did not respond")]
-    NoAnswer(#[source] Box<dyn std::error::Error + Send + Sync>),
+    NoResponse(#[source] Box<dyn std::error::Error + Send + Sync>),
     /// The response cannot be written to this node's disk.
     #[error("failed to write the peer's response to disk")]
     Disk(#[source] io::Error),
@@ -60,23 +60,23 @@ impl From<Status> for CallError {
             }
             source = error.source();
         }
-        Self::NoAnswer(status.into())
+        Self::NoResponse(status.into())
     }
 }
 
 impl From<io::Error> for CallError {
     fn from(error: io::Error) -> Self {
-        Self::NoAnswer(error.into())
+        Self::NoResponse(error.into())
     }
 }
 
 /// The clients for the other nodes: the members, or the configured nodes if there is no membership yet. Clones share
 /// the connections.
 #[derive(Clone)]
-pub(crate) struct Peers(Arc<Inner>);
+pub(crate) struct PeerClients(Arc<PeerClientsInner>);
 
-struct Inner {
-    settings: Settings,
+struct PeerClientsInner {
+    settings: ClusterSettings,
     tls: PeerTls,
     known: Mutex<KnownPeers>,
 }
@@ -85,25 +85,29 @@ struct Inner {
 struct KnownPeers {
     /// The members with their addresses; `None` before a membership was seen.
     members: Option<BTreeMap<NodeId, String>>,
-    connections: BTreeMap<NodeId, Connections>,
+    connections: BTreeMap<NodeId, PeerChannels>,
 }
 
 /// Two connections, so that votes, appends and heartbeats do not queue behind snapshots and proposals.
-struct Connections {
+struct PeerChannels {
     address: String,
     raft: Channel,
     bulk: Channel,
 }
 
-impl Peers {
+impl PeerClients {
     /// Validates the configured addresses without connecting.
-    pub(crate) fn new(settings: &Settings, tls: &PeerTls) -> Result<Self, StartError> {
+    pub(crate) fn new(settings: &ClusterSettings, tls: &PeerTls) -> Result<Self, StartError> {
         for (node, address) in &settings.peers {
-            endpoint(address).map_err(|error| {
+            build_endpoint(address).map_err(|error| {
                 StartError::Settings(format!("address `{address}` of `{node}` cannot be used: {error}"))
             })?;
         }
-        Ok(Self(Arc::new(Inner { settings: settings.clone(), tls: tls.clone(), known: Mutex::default() })))
+        Ok(Self(Arc::new(PeerClientsInner {
+            settings: settings.clone(),
+            tls: tls.clone(),
+            known: Mutex::default(),
+        })))
     }
 
     /// Returns the other members, or the other configured nodes if there is no membership yet.
@@ -115,7 +119,7 @@ impl Peers {
 
     /// Returns the other members and the configured nodes. A node that was down for a long time may know only members
     /// that have since left, and must still be able to find a current one.
-    pub(crate) fn all(&self) -> Vec<NodeId> {
+    pub(crate) fn known_nodes(&self) -> Vec<NodeId> {
         let mut nodes: BTreeSet<NodeId> = self.members().into_iter().collect();
         nodes.extend(self.0.settings.peers.keys().filter(|node| **node != self.0.settings.node));
         nodes.into_iter().collect()
@@ -131,7 +135,7 @@ impl Peers {
         known.members = Some(members);
     }
 
-    /// Adds a node that Raft is about to call, before [`Peers::set_members`] has registered it.
+    /// Adds a node that Raft is about to call, before [`PeerClients::set_members`] has registered it.
     pub(super) fn add_member(&self, node: NodeId, address: &str) {
         let mut known = lock(&self.0.known);
         if let Some(members) = &mut known.members {
@@ -144,16 +148,16 @@ impl Peers {
 
     /// For votes, appends and heartbeats.
     pub(super) fn raft_client(&self, node: NodeId) -> Result<PeerClient<Channel>, CallError> {
-        self.connect(node, |connections| client(&connections.raft))
+        self.with_channels(node, |connections| build_client(&connections.raft))
     }
 
     /// For snapshots, proposals and all other large or slow calls.
     pub(super) fn bulk_client(&self, node: NodeId) -> Result<PeerClient<Channel>, CallError> {
-        self.connect(node, |connections| client(&connections.bulk))
+        self.with_channels(node, |connections| build_client(&connections.bulk))
     }
 
-    fn connect<T>(&self, node: NodeId, with: impl FnOnce(&Connections) -> T) -> Result<T, CallError> {
-        let Inner { settings, tls, .. } = &*self.0;
+    fn with_channels<T>(&self, node: NodeId, with: impl FnOnce(&PeerChannels) -> T) -> Result<T, CallError> {
+        let PeerClientsInner { settings, tls, .. } = &*self.0;
         let mut known = lock(&self.0.known);
         let KnownPeers { members, connections } = &mut *known;
         // The local settings take precedence, because this node may reach a peer at a different address than others do.
@@ -162,12 +166,12 @@ impl Peers {
             .filter(|_| node != settings.node)
             .ok_or_else(|| CallError::NotSent(format!("`{node}` is not among the peers").into()))?;
         if connections.get(&node).is_none_or(|connected| connected.address != *address) {
-            let endpoint = endpoint(address).map_err(|error| CallError::NotSent(error.into()))?;
+            let endpoint = build_endpoint(address).map_err(|error| CallError::NotSent(error.into()))?;
             let connect = || {
                 let channel = tls.connect_lazy(&endpoint, node, settings.timing.election_min);
                 channel.map_err(|error| CallError::NotSent(error.into()))
             };
-            let connected = Connections { address: address.clone(), raft: connect()?, bulk: connect()? };
+            let connected = PeerChannels { address: address.clone(), raft: connect()?, bulk: connect()? };
             connections.insert(node, connected);
         }
         Ok(with(connections.get(&node).expect("it was connected above")))
@@ -187,7 +191,7 @@ impl Peers {
             timeout_ms: u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX),
             origins: traces,
         };
-        let response = within(timeout, client.propose(request)).await?;
+        let response = call_with_timeout(timeout, client.propose(request)).await?;
         Ok(response.results.into_iter().map(wire::read_proposal_result).collect())
     }
 
@@ -200,9 +204,9 @@ impl Peers {
     ) -> Result<Result<LogId, Option<NodeId>>, CallError> {
         use v1::peer_read_index_response::Result as Message;
         let mut client = self.raft_client(leader)?;
-        let response = within(timeout, client.read_index(v1::PeerReadIndexRequest {})).await?;
+        let response = call_with_timeout(timeout, client.read_index(v1::PeerReadIndexRequest {})).await?;
         Ok(match response.result {
-            Some(Message::Read(id)) => Ok(wire::read_id(id)),
+            Some(Message::Read(id)) => Ok(wire::read_log_id(id)),
             Some(Message::NotLeader(leader)) => Err(wire::read_not_leader(&leader)),
             None => Err(None),
         })
@@ -211,7 +215,7 @@ impl Peers {
     pub(crate) async fn describe(&self, node: NodeId, timeout: Duration) -> Result<PeerInfo, CallError> {
         let mut client = self.raft_client(node)?;
         let request = v1::PeerDescribeRequest { node: self.0.settings.node.0 };
-        Ok(wire::read_peer_info(within(timeout, client.describe(request)).await?)?)
+        Ok(wire::read_peer_info(call_with_timeout(timeout, client.describe(request)).await?)?)
     }
 
     /// Asks `leader` to add `node` again with a new storage.
@@ -224,17 +228,17 @@ impl Peers {
     ) -> Result<RejoinResult, CallError> {
         let mut client = self.bulk_client(leader)?;
         let request = v1::PeerRejoinRequest { node: node.0, storage: wire::write_storage(storage) };
-        Ok(wire::read_rejoin_result(within(timeout, client.rejoin(request)).await?)?)
+        Ok(wire::read_rejoin_result(call_with_timeout(timeout, client.rejoin(request)).await?)?)
     }
 
-    pub(crate) async fn request(
+    pub(crate) async fn send_node_request(
         &self,
         node: NodeId,
         request: NodeRequest,
         timeout: Duration,
     ) -> Result<Result<(), OperationError>, CallError> {
         let mut client = self.bulk_client(node)?;
-        let response = within(timeout, client.steer(wire::write_node_request(request))).await?;
+        let response = call_with_timeout(timeout, client.steer(wire::write_node_request(request))).await?;
         Ok(wire::read_operation_result(response))
     }
 
@@ -246,7 +250,8 @@ impl Peers {
         timeout: Duration,
     ) -> Result<Vec<LedgerEntry>, CallError> {
         let mut client = self.bulk_client(node)?;
-        let response = within(timeout, client.fetch_ledger(v1::PeerFetchLedgerRequest { after })).await?;
+        let response =
+            call_with_timeout(timeout, client.fetch_ledger(v1::PeerFetchLedgerRequest { after })).await?;
         Ok(wire::read_ledger(&response.entries)?)
     }
 
@@ -255,18 +260,19 @@ impl Peers {
         &self,
         node: NodeId,
         covers: u64,
-        dir: &Arc<SnapshotFolder>,
+        dir: &Arc<SnapshotDir>,
     ) -> Result<SnapshotFile, CallError> {
         let mut client = self.bulk_client(node)?;
         let fetch = async {
             let snapshots = Arc::clone(dir);
-            let partial = blocking(move || snapshots.partial()).await.map_err(CallError::Disk)?;
+            let partial =
+                run_blocking(move || snapshots.partial_snapshot()).await.map_err(CallError::Disk)?;
             let request =
                 v1::PeerFetchSnapshotRequest { covers, held_head: partial.head, held_frames: partial.frames };
             let mut parts = client.fetch_snapshot(request).await?.into_inner();
             let first =
                 parts.message().await?.ok_or_else(|| io::Error::from(io::ErrorKind::UnexpectedEof))?;
-            let head = wire::read_head(first)?;
+            let head = wire::read_snapshot_header(first)?;
             let receiver = dir.receive(head.head, head.skip, |_| {});
             let received = async {
                 while let Some(part) = parts.message().await? {
@@ -284,7 +290,7 @@ impl Peers {
         };
         tokio::time::timeout(FETCH_TIMEOUT, fetch)
             .await
-            .map_err(|elapsed| CallError::NoAnswer(elapsed.into()))?
+            .map_err(|elapsed| CallError::NoResponse(elapsed.into()))?
     }
 }
 
@@ -295,7 +301,7 @@ fn receive_error(error: io::Error) -> CallError {
 
 /// Uses the `http` scheme, because the connector handles TLS. The connector also enforces the connect timeout, because
 /// a tonic timeout would not show that the request was never sent.
-fn endpoint(address: &str) -> Result<Endpoint, tonic::transport::Error> {
+fn build_endpoint(address: &str) -> Result<Endpoint, tonic::transport::Error> {
     Ok(Endpoint::from_shared(format!("http://{address}"))?
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
@@ -304,14 +310,14 @@ fn endpoint(address: &str) -> Result<Endpoint, tonic::transport::Error> {
         .keep_alive_while_idle(true))
 }
 
-fn client(channel: &Channel) -> PeerClient<Channel> {
+fn build_client(channel: &Channel) -> PeerClient<Channel> {
     PeerClient::new(channel.clone())
-        .max_decoding_message_size(MESSAGE_BYTES)
-        .max_encoding_message_size(MESSAGE_BYTES)
+        .max_decoding_message_size(MAX_MESSAGE_BYTES)
+        .max_encoding_message_size(MAX_MESSAGE_BYTES)
 }
 
 /// Awaits `call` with a timeout. The request may still be executed after the timeout.
-pub(super) async fn within<T>(
+pub(super) async fn call_with_timeout<T>(
     timeout: Duration,
     call: impl Future<Output = Result<tonic::Response<T>, Status>>,
 ) -> Result<T, CallError> {

@@ -4,7 +4,7 @@ use api::v1;
 use prost::Message;
 
 use super::wire;
-use crate::machine::Frame;
+use crate::machine::SnapshotFrame;
 
 /// The first byte selects the message type.
 pub(crate) fn message(bytes: &[u8]) {
@@ -16,14 +16,16 @@ pub(crate) fn message(bytes: &[u8]) {
         3 => read(bytes, wire::read_vote_response),
         4 => read(bytes, wire::read_transfer_request),
         5 => read(bytes, wire::read_transfer_response),
-        6 => read(bytes, wire::read_head),
+        6 => read(bytes, wire::read_snapshot_header),
         7 => read(bytes, wire::read_frame),
         8 => read(bytes, wire::read_proposal_result),
         9 => read(bytes, wire::read_peer_info),
         10 => read(bytes, wire::read_rejoin_result),
         11 => read(bytes, |message: v1::PeerSteerRequest| wire::read_node_request(&message)),
         12 => read(bytes, |message: v1::PeerRejoinRequest| wire::read_storage(&message.storage)),
-        _ => read(bytes, |message: v1::PeerSnapshotFrame| Frame::check(message.body, &message.checksum)),
+        _ => read(bytes, |message: v1::PeerSnapshotFrame| {
+            SnapshotFrame::verify(message.body, &message.checksum)
+        }),
     }
 }
 

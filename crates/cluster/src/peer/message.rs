@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use model::{level::Level, name::NodeId, outcome::Outcome, time::Time};
+use model::{level::Level, name::NodeId, outcome::CommandOutcome, time::Time};
 use uuid::Uuid;
 
 use super::PeerStatus;
-use crate::raft::{AckedPosition, Member, StoredMembership, term_and_index};
+use crate::raft::{AckedPosition, RaftMember, StoredMembership, term_and_index};
 
 /// A node's report about itself and its peers.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -25,7 +25,7 @@ pub(crate) struct PeerInfo {
     pub(crate) time: Time,
     pub(crate) follows_wall_clock: bool,
     /// The reason why the calling node was removed from the cluster, if it was.
-    pub(crate) removed: Option<String>,
+    pub(crate) removal_reason: Option<String>,
     /// The status of each of the node's peers, if it is the leader.
     pub(crate) peers: BTreeMap<NodeId, PeerStatus>,
     /// The highest feature level that the node supports.
@@ -35,7 +35,7 @@ pub(crate) struct PeerInfo {
 impl PeerInfo {
     /// Creates a report that contains only a membership, with defaults for everything else.
     #[cfg(any(test, feature = "sim"))]
-    pub(crate) fn of(node: NodeId, storage: Uuid, membership: MembershipView) -> Self {
+    pub(crate) fn with_membership(node: NodeId, storage: Uuid, membership: MembershipView) -> Self {
         Self {
             node,
             initialised: membership.log_id.is_some(),
@@ -46,7 +46,7 @@ impl PeerInfo {
             disk_full: false,
             time: Time::default(),
             follows_wall_clock: true,
-            removed: None,
+            removal_reason: None,
             peers: BTreeMap::new(),
             level: Level::NEWEST,
         }
@@ -70,7 +70,7 @@ pub(crate) struct MemberView {
 impl From<&StoredMembership> for MembershipView {
     fn from(stored: &StoredMembership) -> Self {
         let voters: Vec<u64> = stored.voter_ids().collect();
-        let member = |(id, member): (&u64, &Member)| {
+        let member = |(id, member): (&u64, &RaftMember)| {
             (NodeId(*id), MemberView { storage: member.storage, voter: voters.contains(id) })
         };
         Self { log_id: stored.log_id().map(term_and_index), members: stored.nodes().map(member).collect() }
@@ -133,7 +133,7 @@ pub(crate) enum OperationError {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum ProposalResult {
     /// Committed in the entry at this index, and applied by the leader.
-    Committed(Outcome, u64),
+    Committed(CommandOutcome, u64),
     /// Not proposed, because this node is not the leader. Contains the leader, if it is known.
     NotLeader(Option<NodeId>),
     /// The command may have been committed.

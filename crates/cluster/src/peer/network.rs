@@ -27,24 +27,24 @@ use uuid::Uuid;
 
 use super::{
     STORAGE_HEADER,
-    client::{CallError, Peers, within},
+    client::{CallError, PeerClients, call_with_timeout},
     wire,
 };
 use crate::{
     log::AckedPositions,
     machine::{Snapshot, SnapshotFile},
-    raft::{LogId, Member, TypeConfig, Vote},
+    raft::{LogId, RaftMember, TypeConfig, Vote},
 };
 
 /// Timeout for a peer to verify the part of a snapshot that it received earlier.
-const PARTIAL_TIMEOUT: Duration = Duration::from_secs(30);
+const PARTIAL_CHECK_TIMEOUT: Duration = Duration::from_secs(30);
 /// Snapshot frames that are read ahead of the network.
 const FRAMES_AHEAD: usize = 2;
 
 #[derive(Clone)]
 pub(crate) struct NetworkFactory {
     node: NodeId,
-    peers: Peers,
+    peers: PeerClients,
     acked: Arc<AckedPositions>,
     append_timeout: Duration,
 }
@@ -53,7 +53,7 @@ impl NetworkFactory {
     /// A peer that does not respond to an append within `append_timeout` counts as unreachable.
     pub(crate) const fn new(
         node: NodeId,
-        peers: Peers,
+        peers: PeerClients,
         acked: Arc<AckedPositions>,
         append_timeout: Duration,
     ) -> Self {
@@ -64,7 +64,7 @@ impl NetworkFactory {
 impl RaftNetworkFactory<TypeConfig> for NetworkFactory {
     type Network = NetworkClient;
 
-    async fn new_client(&mut self, target: u64, member: &Member) -> NetworkClient {
+    async fn new_client(&mut self, target: u64, member: &RaftMember) -> NetworkClient {
         self.peers.add_member(NodeId(target), &member.address);
         NetworkClient { factory: self.clone(), target: NodeId(target), storage: member.storage }
     }
@@ -80,7 +80,7 @@ pub(crate) struct NetworkClient {
 
 impl NetworkClient {
     /// Builds a request with the target storage in its header.
-    fn addressed<T>(&self, message: T) -> tonic::Request<T> {
+    fn storage_request<T>(&self, message: T) -> tonic::Request<T> {
         let mut request = tonic::Request::new(message);
         let storage = self.storage.to_string();
         let storage = MetadataValue::try_from(storage).expect("a UUID is ASCII text");
@@ -96,7 +96,7 @@ impl NetworkClient {
         result: Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>,
     ) -> Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>> {
         match &result {
-            Ok(Ok(last @ Some(_))) => self.record(term, *last),
+            Ok(Ok(last @ Some(_))) => self.record_ack(term, *last),
             Ok(Err(StreamAppendError::Conflict(at)))
                 if self.factory.acked.covers(self.storage, term, at.index) =>
             {
@@ -108,33 +108,33 @@ impl NetworkClient {
         result
     }
 
-    fn record(&self, term: u64, last: Option<LogId>) {
+    fn record_ack(&self, term: u64, last: Option<LogId>) {
         self.factory.acked.record(self.target, self.storage, term, last);
     }
 
-    fn timeout(&self, action: RPCTypes, timeout: Duration) -> Timeout<TypeConfig> {
+    fn timeout_error(&self, action: RPCTypes, timeout: Duration) -> Timeout<TypeConfig> {
         Timeout { action, id: self.factory.node.0, target: self.target.0, timeout }
     }
 
-    async fn ask_for_vote(
+    async fn request_vote(
         &self,
         request: &VoteRequest<TypeConfig>,
         pre_vote: bool,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        let mut client = self.factory.peers.raft_client(self.target).map_err(unreachable)?;
-        let call = client.vote(self.addressed(wire::write_vote_request(request, pre_vote)));
-        let response = within(option.soft_ttl(), call).await.map_err(unreachable)?;
+        let mut client = self.factory.peers.raft_client(self.target).map_err(to_unreachable)?;
+        let call = client.vote(self.storage_request(wire::write_vote_request(request, pre_vote)));
+        let response = call_with_timeout(option.soft_ttl(), call).await.map_err(to_unreachable)?;
         let response = wire::read_vote_response(response).map_err(|error| Unreachable::new(&error))?;
         if response.vote_granted && !pre_vote {
-            self.record(request.vote.leader_id.term, None);
+            self.record_ack(request.vote.leader_id.term, None);
         }
         Ok(response)
     }
 }
 
 /// openraft backs off after `Unreachable`, whereas it would retry a `NetworkError` immediately.
-fn unreachable(error: CallError) -> Unreachable<TypeConfig> {
+fn to_unreachable(error: CallError) -> Unreachable<TypeConfig> {
     tracing::debug!(error = &error as &dyn std::error::Error, "peer is unreachable");
     Unreachable::new(&error)
 }
@@ -181,16 +181,17 @@ impl RaftNetworkV2<TypeConfig> for NetworkClient {
                 counter.fetch_add(1, Ordering::Relaxed);
                 wire::write_append_request(&request)
             });
-            let mut client = self.factory.peers.raft_client(self.target).map_err(unreachable)?;
-            let responses =
-                within(timeout, client.append(self.addressed(requests))).await.map_err(unreachable)?;
-            let timeout_error = self.timeout(RPCTypes::AppendEntries, timeout);
+            let mut client = self.factory.peers.raft_client(self.target).map_err(to_unreachable)?;
+            let responses = call_with_timeout(timeout, client.append(self.storage_request(requests)))
+                .await
+                .map_err(to_unreachable)?;
+            let timeout_error = self.timeout_error(RPCTypes::AppendEntries, timeout);
             let client = &*self;
             let results = stream::unfold(Some((responses, in_flight)), move |open| {
                 let timeout_error = timeout_error.clone();
                 async move {
                     let (mut responses, in_flight) = open?;
-                    let result = next_answer(&mut responses, &in_flight, timeout_error).await?;
+                    let result = next_append_response(&mut responses, &in_flight, timeout_error).await?;
                     let result = client.check_appended(term, result);
                     let continues = matches!(result, Ok(Ok(_)));
                     Some((result, continues.then_some((responses, in_flight))))
@@ -205,7 +206,7 @@ impl RaftNetworkV2<TypeConfig> for NetworkClient {
         request: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        self.ask_for_vote(&request, false, option).await
+        self.request_vote(&request, false, option).await
     }
 
     async fn pre_vote(
@@ -213,7 +214,7 @@ impl RaftNetworkV2<TypeConfig> for NetworkClient {
         request: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        self.ask_for_vote(&request, true, option).await
+        self.request_vote(&request, true, option).await
     }
 
     async fn full_snapshot(
@@ -223,16 +224,20 @@ impl RaftNetworkV2<TypeConfig> for NetworkClient {
         cancel: impl Future<Output = ReplicationClosed> + Send + 'static,
         option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
-        let mut client = self.factory.peers.bulk_client(self.target).map_err(unreachable)?;
-        let head = snapshot.snapshot.head_bytes().map_err(|error| Unreachable::new(&error))?;
-        let partial = client.hold_snapshot(self.addressed(api::v1::PeerHoldSnapshotRequest { head }));
-        let partial = within(option.hard_ttl().min(PARTIAL_TIMEOUT), partial).await.map_err(unreachable)?;
-        let parts = read_ahead(snapshot.snapshot, Some(vote), partial.frames);
-        let send =
-            within(option.hard_ttl(), client.install_snapshot(self.addressed(ReceiverStream::new(parts))));
+        let mut client = self.factory.peers.bulk_client(self.target).map_err(to_unreachable)?;
+        let head = snapshot.snapshot.header_bytes().map_err(|error| Unreachable::new(&error))?;
+        let partial = client.hold_snapshot(self.storage_request(api::v1::PeerHoldSnapshotRequest { head }));
+        let partial = call_with_timeout(option.hard_ttl().min(PARTIAL_CHECK_TIMEOUT), partial)
+            .await
+            .map_err(to_unreachable)?;
+        let parts = stream_snapshot(snapshot.snapshot, Some(vote), partial.frames);
+        let send = call_with_timeout(
+            option.hard_ttl(),
+            client.install_snapshot(self.storage_request(ReceiverStream::new(parts))),
+        );
         let response = tokio::select! {
             closed = cancel => return Err(closed.into()),
-            response = send => response.map_err(unreachable)?,
+            response = send => response.map_err(to_unreachable)?,
         };
         let vote = wire::read_vote(response.ballot).map_err(|error| Unreachable::new(&error))?;
         Ok(SnapshotResponse::new(vote))
@@ -243,16 +248,16 @@ impl RaftNetworkV2<TypeConfig> for NetworkClient {
         request: TransferLeaderRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<TransferLeaderResponse<TypeConfig>, RPCError<TypeConfig>> {
-        let mut client = self.factory.peers.raft_client(self.target).map_err(unreachable)?;
-        let call = client.transfer_leader(self.addressed(wire::write_transfer_request(&request)));
-        let response = within(option.soft_ttl(), call).await.map_err(unreachable)?;
+        let mut client = self.factory.peers.raft_client(self.target).map_err(to_unreachable)?;
+        let call = client.transfer_leader(self.storage_request(wire::write_transfer_request(&request)));
+        let response = call_with_timeout(option.soft_ttl(), call).await.map_err(to_unreachable)?;
         Ok(wire::read_transfer_response(response).map_err(|error| Unreachable::new(&error))?)
     }
 }
 
 /// Returns the follower's next response, or an error if a request has been pending for too long. A stream with no
 /// pending requests may stay silent indefinitely.
-async fn next_answer(
+async fn next_append_response(
     responses: &mut tonic::Streaming<api::v1::PeerAppendResponse>,
     in_flight: &AtomicU64,
     timeout_error: Timeout<TypeConfig>,
@@ -266,7 +271,7 @@ async fn next_answer(
                 return Some(result.map_err(|error| Unreachable::new(&error).into()));
             }
             Ok(Ok(None)) => return None,
-            Ok(Err(status)) => return Some(Err(unreachable(status.into()).into())),
+            Ok(Err(status)) => return Some(Err(to_unreachable(status.into()).into())),
             Err(_) if in_flight_before > 0 => return Some(Err(timeout_error.into())),
             Err(_) => in_flight_before = in_flight.load(Ordering::Relaxed),
         }
@@ -275,7 +280,7 @@ async fn next_answer(
 
 /// Reads a snapshot on a blocking thread, skipping the first `skip` frames, which the receiver already has. Stops at a
 /// damaged frame; the receiver then detects that the snapshot is incomplete.
-pub(crate) fn read_ahead(
+pub(crate) fn stream_snapshot(
     file: SnapshotFile,
     vote: Option<Vote>,
     skip: u64,
@@ -285,7 +290,7 @@ pub(crate) fn read_ahead(
         let read = || -> io::Result<()> {
             let mut frames = file.frames()?;
             let Some(head) = frames.next() else { return Ok(()) };
-            let mut part = wire::write_head(vote.as_ref(), head?.body, skip);
+            let mut part = wire::write_snapshot_header(vote.as_ref(), head?.body, skip);
             frames.skip_unchecked(skip)?;
             while sender.blocking_send(part).is_ok() {
                 let Some(frame) = frames.next() else { break };
@@ -308,15 +313,15 @@ mod tests {
     use openraft::network::RPCOption;
 
     use super::*;
-    use crate::{peer::tls::PeerTls, settings::Settings};
+    use crate::{peer::tls::PeerTls, settings::ClusterSettings};
 
     /// The peers of node 1, of which node 2 is at `address`.
-    fn peers(address: String) -> (Settings, Peers) {
+    fn peers(address: String) -> (ClusterSettings, PeerClients) {
         let peers = BTreeMap::from([(NodeId(1), "127.0.0.1:1".to_owned()), (NodeId(2), address)]);
-        let settings = Settings::new(NodeId(1), peers, "unused".into());
-        let clock = tls::Clock::new(|| std::time::Duration::from_secs(1_800_000_000));
+        let settings = ClusterSettings::new(NodeId(1), peers, "unused".into());
+        let clock = tls::CertificateClock::new(|| std::time::Duration::from_secs(1_800_000_000));
         let tls = PeerTls::new(NodeId(1), &[&[7; 32]], settings.certificate_lifetime, clock).unwrap();
-        let peers = Peers::new(&settings, &tls).unwrap();
+        let peers = PeerClients::new(&settings, &tls).unwrap();
         (settings, peers)
     }
 
@@ -340,7 +345,7 @@ mod tests {
         let (settings, peers) = peers(closed);
         let acked = Arc::new(AckedPositions::open("unused".into()));
         let mut factory = NetworkFactory::new(NodeId(1), peers, acked, settings.timing.election_max);
-        let mut client = factory.new_client(2, &Member::default()).await;
+        let mut client = factory.new_client(2, &RaftMember::default()).await;
 
         let polled = Arc::new(AtomicBool::new(false));
         let flag = Arc::clone(&polled);

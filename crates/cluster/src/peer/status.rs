@@ -25,7 +25,7 @@ pub struct PeerStatus {
 #[derive(Debug, Default)]
 pub(crate) struct PeerReports {
     /// The peer statuses that the leader reported. Empty if there is no leader or this node is the leader.
-    pub(crate) heard_by_leader: BTreeMap<NodeId, PeerStatus>,
+    pub(crate) leader_peer_statuses: BTreeMap<NodeId, PeerStatus>,
     /// The highest feature level that each peer supports.
     pub(crate) levels: BTreeMap<NodeId, Level>,
 }

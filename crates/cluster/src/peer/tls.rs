@@ -12,8 +12,9 @@ use model::{State, name::NodeId, time::Time};
 use rustls::{ClientConfig, ServerConfig, version::TLS13};
 use rustls_pki_types::{CertificateDer, ServerName};
 use tls::{
-    AcceptOptions, AcceptedConnection, Authority, Clock, Connections, Connector, Kind, Leaf, Own, Refusal,
-    Throttle, TlsError, Trust, accept, client_config, server_config,
+    AcceptOptions, AcceptedConnection, Authority, AuthorityKind, CertificateClock, CertificateResolver,
+    CertificateSpec, ConnectionTracker, HandshakeFailure, LogThrottle, TlsError, TrackedTlsConnector,
+    TrustStore, accept, client_config, server_config,
 };
 use tokio::{net::TcpListener, sync::broadcast};
 use tokio_stream::wrappers::ReceiverStream;
@@ -22,15 +23,15 @@ use tonic::transport::{Channel, Endpoint};
 
 use crate::{error::StartError, machine::StateView, sync::lock};
 
-const PROTOCOL: &str = "h2";
+const ALPN_PROTOCOL: &str = "h2";
 /// Appended to a node's name to form the host name in its certificate.
 const HOST_SUFFIX: &str = ".peer.revolve";
 /// Maximum interval between renewal checks. It is short because the trusted time may change.
-const CHECK_EVERY: Duration = Duration::from_secs(1);
+const RENEWAL_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Delay before retrying a failed renewal.
 const RETRY_AFTER: Duration = Duration::from_secs(5);
 /// Refusals that are buffered for a slow subscriber.
-const REFUSALS: usize = 64;
+const REFUSAL_BUFFER: usize = 64;
 
 /// A connection or a call that was refused on the peer port.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,20 +43,20 @@ pub struct RefusedPeer {
 
 /// Clones share the certificates.
 #[derive(Clone)]
-pub(crate) struct PeerTls(Arc<Inner>);
+pub(crate) struct PeerTls(Arc<PeerTlsInner>);
 
-struct Inner {
+struct PeerTlsInner {
     node: NodeId,
     lifetime: Duration,
-    clock: Clock,
+    clock: CertificateClock,
     issuer: Mutex<Authority>,
-    own: Own,
-    trust: Trust,
-    connections: Connections,
+    own: CertificateResolver,
+    trust: TrustStore,
+    connections: ConnectionTracker,
     client: Arc<ClientConfig>,
     server: Arc<ServerConfig>,
     refused: broadcast::Sender<RefusedPeer>,
-    throttle: Throttle,
+    throttle: LogThrottle,
 }
 
 impl PeerTls {
@@ -64,7 +65,7 @@ impl PeerTls {
         node: NodeId,
         root_keys: &[&[u8; 32]],
         lifetime: Duration,
-        clock: Clock,
+        clock: CertificateClock,
     ) -> Result<Self, StartError> {
         Self::try_new(node, root_keys, lifetime, clock).map_err(|error| StartError::Keys(error.into()))
     }
@@ -73,17 +74,19 @@ impl PeerTls {
         node: NodeId,
         root_keys: &[&[u8; 32]],
         lifetime: Duration,
-        clock: Clock,
+        clock: CertificateClock,
     ) -> Result<Self, TlsError> {
-        let mut authorities = derive(root_keys)?;
-        let connections = Connections::default();
-        let trust = Trust::new(&authorities, connections.revoked().clone())?;
+        let mut authorities = derive_authorities(root_keys)?;
+        let connections = ConnectionTracker::default();
+        let trust = TrustStore::new(&authorities, connections.revocation_list().clone())?;
         let issuer = authorities.swap_remove(0);
-        let own = Own::new(issuer.issue(&leaf(node, lifetime), &clock)?.certified()?)?;
+        let own = CertificateResolver::new(
+            issuer.issue(&leaf_for_node(node, lifetime), &clock)?.to_certified_key()?,
+        )?;
         // TLS 1.3 only: there are no older nodes.
-        let server = server_config(own.clone(), Some(trust.clone()), &clock, &[&TLS13], &[PROTOCOL])?;
-        let client = client_config(own.clone(), trust.clone(), &clock, &[&TLS13], &[PROTOCOL])?;
-        Ok(Self(Arc::new(Inner {
+        let server = server_config(own.clone(), Some(trust.clone()), &clock, &[&TLS13], &[ALPN_PROTOCOL])?;
+        let client = client_config(own.clone(), trust.clone(), &clock, &[&TLS13], &[ALPN_PROTOCOL])?;
+        Ok(Self(Arc::new(PeerTlsInner {
             node,
             lifetime,
             clock,
@@ -93,27 +96,27 @@ impl PeerTls {
             connections,
             client: Arc::new(client),
             server: Arc::new(server),
-            refused: broadcast::Sender::new(REFUSALS),
-            throttle: Throttle::default(),
+            refused: broadcast::Sender::new(REFUSAL_BUFFER),
+            throttle: LogThrottle::default(),
         })))
     }
 
     /// Replaces the root keys; see [`PeerTls::new`]. Open connections are not affected.
     pub(crate) fn set_root_keys(&self, root_keys: &[&[u8; 32]]) -> Result<(), TlsError> {
-        let mut authorities = derive(root_keys)?;
+        let mut authorities = derive_authorities(root_keys)?;
         self.0.trust.replace(&authorities)?;
         *self.issuer() = authorities.swap_remove(0);
         self.renew()
     }
 
     fn renew(&self) -> Result<(), TlsError> {
-        let issued = self.issuer().issue(&leaf(self.0.node, self.0.lifetime), &self.0.clock)?;
-        self.0.own.replace(issued.certified()?)
+        let issued = self.issuer().issue(&leaf_for_node(self.0.node, self.0.lifetime), &self.0.clock)?;
+        self.0.own.replace(issued.to_certified_key()?)
     }
 
     /// When the certificate of this node expires.
-    pub(crate) fn expires(&self) -> Time {
-        Time(u64::try_from(self.0.own.facts().not_after.as_millis()).unwrap_or(u64::MAX))
+    pub(crate) fn expires_at(&self) -> Time {
+        Time(u64::try_from(self.0.own.certificate_info().not_after.as_millis()).unwrap_or(u64::MAX))
     }
 
     /// Renews the certificate when a third of its lifetime is left, until `shutdown`.
@@ -124,16 +127,16 @@ impl PeerTls {
                 self.renew().map_or_else(
                     |error| {
                         let error = &error as &dyn std::error::Error;
-                        tracing::error!(error, expires = %self.expires(), "failed to renew the peer certificate");
+                        tracing::error!(error, expires = %self.expires_at(), "failed to renew the peer certificate");
                         RETRY_AFTER
                     },
                     |()| {
-                        tracing::info!(expires = %self.expires(), "the peer certificate was renewed");
+                        tracing::info!(expires = %self.expires_at(), "the peer certificate was renewed");
                         Duration::ZERO
                     },
                 )
             } else {
-                wait.min(CHECK_EVERY)
+                wait.min(RENEWAL_CHECK_INTERVAL)
             };
             tokio::select! {
                 () = shutdown.cancelled() => return,
@@ -162,7 +165,7 @@ impl PeerTls {
         let version = || view.state().revoked_nodes().digest();
         let apply = || self.apply_revocations(&view.state());
         let changes = view.progress().subscribe();
-        self.0.connections.keep_good(&self.0.clock, changes, version, apply, shutdown).await;
+        self.0.connections.enforce_validity(&self.0.clock, changes, version, apply, shutdown).await;
     }
 
     /// Returns the age at which a connection is closed gracefully, so that its replacement uses fresh certificates. A
@@ -181,7 +184,7 @@ impl PeerTls {
         let accepting = AcceptOptions {
             config: Arc::clone(&self.0.server),
             connections: self.0.connections.clone(),
-            refused: Arc::new(move |from, refusal| tls.report_refusal(Some(from), refusal)),
+            on_refused: Arc::new(move |from, refusal| tls.report_refusal(Some(from), refusal)),
             shutdown,
         };
         accept(listener, accepting)
@@ -196,11 +199,11 @@ impl PeerTls {
     ) -> Result<Channel, StartError> {
         let name = ServerName::try_from(host_name(node)).map_err(|error| StartError::Keys(error.into()))?;
         let (config, connections) = (Arc::clone(&self.0.client), self.0.connections.clone());
-        let connector = Connector::new(config, name, connections, timeout);
+        let connector = TrackedTlsConnector::new(config, name, connections, timeout);
         Ok(endpoint.connect_with_connector_lazy(connector))
     }
 
-    pub(crate) fn refusals(&self) -> broadcast::Receiver<RefusedPeer> {
+    pub(crate) fn subscribe_refusals(&self) -> broadcast::Receiver<RefusedPeer> {
         self.0.refused.subscribe()
     }
 
@@ -212,20 +215,20 @@ impl PeerTls {
         }
         let message =
             format!("a message that claims to be from `{node}` was sent with a different certificate");
-        self.report_refusal(None, &Refusal { code: "tls_wrong_name", message });
+        self.report_refusal(None, &HandshakeFailure { code: "tls_wrong_name", message });
         false
     }
 
     /// Returns the node that the certificate identifies.
-    pub(crate) fn caller(&self, certificates: Option<&[CertificateDer<'static>]>) -> Option<NodeId> {
-        let facts = tls::facts(certificates?.first()?).ok()?;
+    pub(crate) fn caller_id(&self, certificates: Option<&[CertificateDer<'static>]>) -> Option<NodeId> {
+        let facts = tls::parse_certificate(certificates?.first()?).ok()?;
         facts.hosts.iter().find_map(|host| host.strip_suffix(HOST_SUFFIX)?.parse().ok())
     }
 
     /// Logs a refusal and sends it to the subscribers. Identical refusals are reported at most once a minute.
-    pub(crate) fn report_refusal(&self, from: Option<SocketAddr>, refusal: &Refusal) {
+    pub(crate) fn report_refusal(&self, from: Option<SocketAddr>, refusal: &HandshakeFailure) {
         let address = from.map(|from| from.ip());
-        if !self.0.throttle.is_news(address, refusal.code) {
+        if !self.0.throttle.should_log(address, refusal.code) {
             return;
         }
         tracing::warn!(?address, code = refusal.code, "refused on the peer port: {}", refusal.message);
@@ -238,16 +241,16 @@ impl PeerTls {
     }
 }
 
-fn derive(root_keys: &[&[u8; 32]]) -> Result<Vec<Authority>, TlsError> {
+fn derive_authorities(root_keys: &[&[u8; 32]]) -> Result<Vec<Authority>, TlsError> {
     if root_keys.is_empty() {
         return Err(TlsError::NoAuthority);
     }
-    root_keys.iter().map(|key| Authority::derive(key, Kind::Peer)).collect()
+    root_keys.iter().map(|key| Authority::derive(key, AuthorityKind::Peer)).collect()
 }
 
-fn leaf(node: NodeId, lifetime: Duration) -> Leaf {
+fn leaf_for_node(node: NodeId, lifetime: Duration) -> CertificateSpec {
     let name = host_name(node);
-    Leaf { hosts: vec![name.clone()], name, serves: true, calls: true, lifetime }
+    CertificateSpec { hosts: vec![name.clone()], name, server_auth: true, client_auth: true, lifetime }
 }
 
 fn belongs_to(certificates: Option<&[CertificateDer<'static>]>, node: NodeId) -> bool {
@@ -268,12 +271,13 @@ mod tests {
     #[test]
     fn a_certificate_belongs_to_one_node() {
         let tls = PeerTls::new(NodeId(1), &[&[3; 32]], Duration::from_secs(60), clock()).unwrap();
-        let issued = tls.issuer().issue(&leaf(NodeId(1), Duration::from_secs(60)), &clock()).unwrap();
+        let issued =
+            tls.issuer().issue(&leaf_for_node(NodeId(1), Duration::from_secs(60)), &clock()).unwrap();
         let presented = [issued.certificate];
         assert!(tls.is_from(Some(&presented), NodeId(1)));
-        assert_eq!(tls.caller(Some(&presented)), Some(NodeId(1)));
-        assert_eq!((tls.caller(Some(&[])), tls.caller(None)), (None, None));
-        let mut refused = tls.refusals();
+        assert_eq!(tls.caller_id(Some(&presented)), Some(NodeId(1)));
+        assert_eq!((tls.caller_id(Some(&[])), tls.caller_id(None)), (None, None));
+        let mut refused = tls.subscribe_refusals();
         assert!(!tls.is_from(Some(&presented), NodeId(11)) && !tls.is_from(None, NodeId(1)));
         assert_eq!(refused.try_recv().unwrap().code, "tls_wrong_name");
     }
@@ -281,13 +285,13 @@ mod tests {
     #[test]
     fn changing_the_root_key_reissues_the_certificate_immediately() {
         let tls = PeerTls::new(NodeId(1), &[&[3; 32]], Duration::from_secs(60), clock()).unwrap();
-        let before = tls.0.own.facts().serial;
+        let before = tls.0.own.certificate_info().serial;
         tls.set_root_keys(&[&[4; 32], &[3; 32]]).unwrap();
-        assert_ne!(tls.0.own.facts().serial, before);
+        assert_ne!(tls.0.own.certificate_info().serial, before);
         assert!(tls.set_root_keys(&[]).is_err());
     }
 
-    fn clock() -> Clock {
-        Clock::new(|| Duration::from_secs(1_800_000_000))
+    fn clock() -> CertificateClock {
+        CertificateClock::new(|| Duration::from_secs(1_800_000_000))
     }
 }

@@ -4,7 +4,7 @@ use std::{io, time::Duration};
 
 use api::v1;
 use bytes::Bytes;
-use model::{ledger::LedgerEntry, level::Level, name::NodeId, outcome::Outcome, time::Time};
+use model::{ledger::LedgerEntry, level::Level, name::NodeId, outcome::CommandOutcome, time::Time};
 use openraft::raft::{
     AppendEntriesRequest, StreamAppendError, StreamAppendResult, TransferLeaderError, TransferLeaderRequest,
     TransferLeaderResponse, VoteRequest, VoteResponse,
@@ -18,20 +18,22 @@ use super::{
 };
 use crate::{
     disk::invalid_data,
-    machine::Frame,
-    raft::{AckedPosition, EncodedPayload, Entry, LogId, TypeConfig, Vote, entry, log_id, term_and_index},
+    machine::SnapshotFrame,
+    raft::{
+        AckedPosition, EncodedPayload, Entry, LogId, TypeConfig, Vote, log_id, new_entry, term_and_index,
+    },
 };
 
-fn missing(field: &str) -> io::Error {
+fn missing_field(field: &str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, format!("peer message is missing `{field}`"))
 }
 
-pub(crate) fn write_id(id: LogId) -> v1::PeerLogId {
+pub(crate) fn write_log_id(id: LogId) -> v1::PeerLogId {
     let (term, index) = term_and_index(id);
     v1::PeerLogId { term, index }
 }
 
-pub(crate) fn read_id(id: v1::PeerLogId) -> LogId {
+pub(crate) fn read_log_id(id: v1::PeerLogId) -> LogId {
     log_id(id.term, id.index)
 }
 
@@ -40,27 +42,27 @@ pub(crate) fn write_vote(vote: &Vote) -> v1::PeerBallot {
 }
 
 pub(crate) fn read_vote(vote: Option<v1::PeerBallot>) -> io::Result<Vote> {
-    let v1::PeerBallot { term, node, committed } = vote.ok_or_else(|| missing("ballot"))?;
+    let v1::PeerBallot { term, node, committed } = vote.ok_or_else(|| missing_field("ballot"))?;
     Ok(if committed { Vote::new_committed(term, node) } else { Vote::new(term, node) })
 }
 
 fn write_entry(entry: &Entry) -> v1::PeerEntry {
     let (tag, body) = EncodedPayload::new(&entry.payload).into_parts();
-    v1::PeerEntry { id: Some(write_id(entry.log_id)), tag: tag.into(), body }
+    v1::PeerEntry { id: Some(write_log_id(entry.log_id)), tag: tag.into(), body }
 }
 
 fn read_entry(message: v1::PeerEntry) -> io::Result<Entry> {
-    let id = read_id(message.id.ok_or_else(|| missing("id"))?);
+    let id = read_log_id(message.id.ok_or_else(|| missing_field("id"))?);
     let tag = u8::try_from(message.tag).map_err(invalid_data)?;
-    Ok(entry(id, EncodedPayload::from_parts(tag, message.body).into_payload()?))
+    Ok(new_entry(id, EncodedPayload::from_parts(tag, message.body).into_payload()?))
 }
 
 pub(crate) fn write_append_request(request: &AppendEntriesRequest<TypeConfig>) -> v1::PeerAppendRequest {
     v1::PeerAppendRequest {
         ballot: Some(write_vote(&request.vote)),
-        previous: request.prev_log_id.map(write_id),
+        previous: request.prev_log_id.map(write_log_id),
         entries: request.entries.iter().map(write_entry).collect(),
-        committed: request.leader_commit.map(write_id),
+        committed: request.leader_commit.map(write_log_id),
     }
 }
 
@@ -69,17 +71,17 @@ pub(crate) fn read_append_request(
 ) -> io::Result<AppendEntriesRequest<TypeConfig>> {
     Ok(AppendEntriesRequest {
         vote: read_vote(message.ballot)?,
-        prev_log_id: message.previous.map(read_id),
+        prev_log_id: message.previous.map(read_log_id),
         entries: message.entries.into_iter().map(read_entry).collect::<io::Result<_>>()?,
-        leader_commit: message.committed.map(read_id),
+        leader_commit: message.committed.map(read_log_id),
     })
 }
 
 pub(crate) fn write_append_response(result: StreamAppendResult<TypeConfig>) -> v1::PeerAppendResponse {
     use v1::peer_append_response::Result as Message;
     let result = match result {
-        Ok(last) => Message::Matched(v1::PeerAppendMatched { last: last.map(write_id) }),
-        Err(StreamAppendError::Conflict(id)) => Message::Conflict(write_id(id)),
+        Ok(last) => Message::Matched(v1::PeerAppendMatched { last: last.map(write_log_id) }),
+        Err(StreamAppendError::Conflict(id)) => Message::Conflict(write_log_id(id)),
         Err(StreamAppendError::HigherVote(vote)) => Message::Higher(write_vote(&vote)),
     };
     v1::PeerAppendResponse { result: Some(result) }
@@ -89,9 +91,9 @@ pub(crate) fn read_append_response(
     message: v1::PeerAppendResponse,
 ) -> io::Result<StreamAppendResult<TypeConfig>> {
     use v1::peer_append_response::Result as Message;
-    Ok(match message.result.ok_or_else(|| missing("result"))? {
-        Message::Matched(matched) => Ok(matched.last.map(read_id)),
-        Message::Conflict(id) => Err(StreamAppendError::Conflict(read_id(id))),
+    Ok(match message.result.ok_or_else(|| missing_field("result"))? {
+        Message::Matched(matched) => Ok(matched.last.map(read_log_id)),
+        Message::Conflict(id) => Err(StreamAppendError::Conflict(read_log_id(id))),
         Message::Higher(vote) => Err(StreamAppendError::HigherVote(read_vote(Some(vote))?)),
     })
 }
@@ -99,14 +101,14 @@ pub(crate) fn read_append_response(
 pub(crate) fn write_vote_request(request: &VoteRequest<TypeConfig>, pre_vote: bool) -> v1::PeerVoteRequest {
     v1::PeerVoteRequest {
         ballot: Some(write_vote(&request.vote)),
-        last: request.last_log_id.map(write_id),
+        last: request.last_log_id.map(write_log_id),
         leadership_transfer: request.leadership_transfer,
         pre_vote,
     }
 }
 
 pub(crate) fn read_vote_request(message: v1::PeerVoteRequest) -> io::Result<VoteRequest<TypeConfig>> {
-    let mut request = VoteRequest::new(read_vote(message.ballot)?, message.last.map(read_id));
+    let mut request = VoteRequest::new(read_vote(message.ballot)?, message.last.map(read_log_id));
     request.leadership_transfer = message.leadership_transfer;
     Ok(request)
 }
@@ -115,12 +117,12 @@ pub(crate) fn write_vote_response(response: &VoteResponse<TypeConfig>) -> v1::Pe
     v1::PeerVoteResponse {
         ballot: Some(write_vote(&response.vote)),
         granted: response.vote_granted,
-        last: response.last_log_id.map(write_id),
+        last: response.last_log_id.map(write_log_id),
     }
 }
 
 pub(crate) fn read_vote_response(message: v1::PeerVoteResponse) -> io::Result<VoteResponse<TypeConfig>> {
-    Ok(VoteResponse::new(read_vote(message.ballot)?, message.last.map(read_id), message.granted))
+    Ok(VoteResponse::new(read_vote(message.ballot)?, message.last.map(read_log_id), message.granted))
 }
 
 pub(crate) fn write_transfer_request(
@@ -129,14 +131,14 @@ pub(crate) fn write_transfer_request(
     v1::PeerTransferLeaderRequest {
         from: Some(write_vote(request.from_leader())),
         to: *request.to_node_id(),
-        last: request.last_log_id().copied().map(write_id),
+        last: request.last_log_id().copied().map(write_log_id),
     }
 }
 
 pub(crate) fn read_transfer_request(
     message: v1::PeerTransferLeaderRequest,
 ) -> io::Result<TransferLeaderRequest<TypeConfig>> {
-    Ok(TransferLeaderRequest::new(read_vote(message.from)?, message.to, message.last.map(read_id)))
+    Ok(TransferLeaderRequest::new(read_vote(message.from)?, message.to, message.last.map(read_log_id)))
 }
 
 pub(crate) fn write_transfer_response(
@@ -153,8 +155,8 @@ pub(crate) fn write_transfer_response(
         }
         Err(TransferLeaderError::LogNotFlushed { expected, actual }) => {
             Message::LogNotFlushed(v1::PeerTransferLogNotFlushed {
-                expected: expected.map(write_id),
-                actual: actual.map(write_id),
+                expected: expected.map(write_log_id),
+                actual: actual.map(write_log_id),
             })
         }
     };
@@ -165,40 +167,42 @@ pub(crate) fn read_transfer_response(
     message: v1::PeerTransferLeaderResponse,
 ) -> io::Result<TransferLeaderResponse<TypeConfig>> {
     use v1::peer_transfer_leader_response::Result as Message;
-    Ok(match message.result.ok_or_else(|| missing("result"))? {
+    Ok(match message.result.ok_or_else(|| missing_field("result"))? {
         Message::Accepted(_) => Ok(()),
         Message::VoteChanged(votes) => Err(TransferLeaderError::VoteChanged {
             expected: read_vote(votes.expected)?,
             actual: read_vote(votes.actual)?,
         }),
         Message::LogNotFlushed(ids) => Err(TransferLeaderError::LogNotFlushed {
-            expected: ids.expected.map(read_id),
-            actual: ids.actual.map(read_id),
+            expected: ids.expected.map(read_log_id),
+            actual: ids.actual.map(read_log_id),
         }),
     })
 }
 
-pub(crate) fn write_frame(frame: &Frame) -> v1::PeerSnapshotPart {
+pub(crate) fn write_frame(frame: &SnapshotFrame) -> v1::PeerSnapshotPart {
     let frame = v1::PeerSnapshotFrame { body: frame.body.clone(), checksum: frame.checksum.to_vec().into() };
     v1::PeerSnapshotPart { part: Some(v1::peer_snapshot_part::Part::Frame(frame)) }
 }
 
-pub(crate) fn write_head(vote: Option<&Vote>, head: Bytes, skip: u64) -> v1::PeerSnapshotPart {
+pub(crate) fn write_snapshot_header(vote: Option<&Vote>, head: Bytes, skip: u64) -> v1::PeerSnapshotPart {
     let head = v1::PeerSnapshotHead { ballot: vote.map(write_vote), head, skip };
     v1::PeerSnapshotPart { part: Some(v1::peer_snapshot_part::Part::Head(head)) }
 }
 
-pub(crate) fn read_head(message: v1::PeerSnapshotPart) -> io::Result<v1::PeerSnapshotHead> {
+pub(crate) fn read_snapshot_header(message: v1::PeerSnapshotPart) -> io::Result<v1::PeerSnapshotHead> {
     match message.part {
         Some(v1::peer_snapshot_part::Part::Head(head)) => Ok(head),
-        Some(v1::peer_snapshot_part::Part::Frame(_)) | None => Err(missing("head")),
+        Some(v1::peer_snapshot_part::Part::Frame(_)) | None => Err(missing_field("head")),
     }
 }
 
-pub(crate) fn read_frame(message: v1::PeerSnapshotPart) -> io::Result<Frame> {
+pub(crate) fn read_frame(message: v1::PeerSnapshotPart) -> io::Result<SnapshotFrame> {
     match message.part {
-        Some(v1::peer_snapshot_part::Part::Frame(frame)) => Frame::check(frame.body, &frame.checksum),
-        Some(v1::peer_snapshot_part::Part::Head(_)) | None => Err(missing("frame")),
+        Some(v1::peer_snapshot_part::Part::Frame(frame)) => {
+            SnapshotFrame::verify(frame.body, &frame.checksum)
+        }
+        Some(v1::peer_snapshot_part::Part::Head(_)) | None => Err(missing_field("frame")),
     }
 }
 
@@ -221,7 +225,7 @@ pub(crate) fn write_peer_info(info: PeerInfo) -> v1::PeerDescribeResponse {
         disk_full,
         time,
         follows_wall_clock,
-        removed,
+        removal_reason: removed,
         peers,
         level,
     } = info;
@@ -276,7 +280,7 @@ pub(crate) fn read_peer_info(message: v1::PeerDescribeResponse) -> io::Result<Pe
         Ok((read_storage(&promise.storage)?, acked))
     });
     let digests = message.digests.into_iter().map(|sample| {
-        let digest = <[u8; 32]>::try_from(sample.digest).map_err(|_| missing("digest"))?;
+        let digest = <[u8; 32]>::try_from(sample.digest).map_err(|_| missing_field("digest"))?;
         Ok((sample.index, digest))
     });
     Ok(PeerInfo {
@@ -292,7 +296,7 @@ pub(crate) fn read_peer_info(message: v1::PeerDescribeResponse) -> io::Result<Pe
         disk_full: message.full,
         time: Time(message.time_ms),
         follows_wall_clock: !message.clock_off,
-        removed: message.removed,
+        removal_reason: message.removed,
         peers: message.hears.into_iter().map(read_peer_status).collect(),
         // Versions that predate feature levels send 0.
         level: Level(message.feature_level).max(Level::FIRST),
@@ -314,7 +318,7 @@ pub(crate) fn write_node_request(request: NodeRequest) -> v1::PeerSteerRequest {
 pub(crate) fn read_node_request(message: &v1::PeerSteerRequest) -> io::Result<NodeRequest> {
     use v1::peer_steer_request::Order as Message;
     let membership = |request| Ok(NodeRequest::Membership(request));
-    match message.order.ok_or_else(|| missing("order"))? {
+    match message.order.ok_or_else(|| missing_field("order"))? {
         Message::TransferLeaderTo(to) => Ok(NodeRequest::TransferLeadership(NodeId(to))),
         Message::PermitRejoin(v1::PeerPermitRejoin {}) => Ok(NodeRequest::PermitRejoin),
         Message::Promote(node) => membership(MembershipRequest::Promote(NodeId(node))),
@@ -356,7 +360,7 @@ pub(crate) fn write_rejoin_result(result: RejoinResult) -> v1::PeerRejoinRespons
 
 pub(crate) fn read_rejoin_result(message: v1::PeerRejoinResponse) -> io::Result<RejoinResult> {
     use v1::peer_rejoin_response::Result as Message;
-    Ok(match message.result.ok_or_else(|| missing("result"))? {
+    Ok(match message.result.ok_or_else(|| missing_field("result"))? {
         Message::Voter(_) => RejoinResult::Voter,
         Message::Learner(learner) => RejoinResult::Learner { lag: learner.lag, stays: learner.stays },
         Message::NotLeader(leader) => RejoinResult::NotLeader(read_not_leader(&leader)),
@@ -401,7 +405,7 @@ pub(crate) fn read_proposal_result(message: v1::PeerProposeResult) -> ProposalRe
     }
 }
 
-fn read_outcome(bytes: &Bytes) -> io::Result<Outcome> {
+fn read_outcome(bytes: &Bytes) -> io::Result<CommandOutcome> {
     postcard::from_bytes(bytes).map_err(invalid_data)
 }
 

@@ -5,13 +5,13 @@ use std::{fmt, io};
 use bytes::{BufMut, Bytes, BytesMut};
 use model::{
     command::{DecodeError, StampedCommand},
-    outcome::Outcome,
+    outcome::CommandOutcome,
 };
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use tracing::Span;
 
 /// Maximum size of an encoded command.
-pub const COMMAND_BYTES: usize = 1024 * 1024;
+pub const MAX_COMMAND_BYTES: usize = 1024 * 1024;
 
 /// Commands in the order they are applied. Each is a 32-bit little-endian length followed by the encoded command.
 #[derive(Clone)]
@@ -37,12 +37,12 @@ impl Eq for CommandBatch {}
 
 /// The outcomes of the commands of a batch, in order.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Outcomes(pub(crate) Vec<Outcome>);
+pub(crate) struct BatchOutcomes(pub(crate) Vec<CommandOutcome>);
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum BatchError {
     #[error("command batch is truncated")]
-    CutShort,
+    Truncated,
     #[error(transparent)]
     Command(#[from] DecodeError),
 }
@@ -86,14 +86,14 @@ impl CommandBatch {
             if rest.is_empty() {
                 return None;
             }
-            let split = split_one(rest);
+            let split = split_first_command(rest);
             rest = split.map_or(&[], |(_, rest)| rest);
-            Some(split.ok_or(BatchError::CutShort).and_then(|(one, _)| Ok(StampedCommand::decode(one)?)))
+            Some(split.ok_or(BatchError::Truncated).and_then(|(one, _)| Ok(StampedCommand::decode(one)?)))
         })
     }
 }
 
-fn split_one(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
+fn split_first_command(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
     let (length, rest) = bytes.split_first_chunk::<4>()?;
     rest.split_at_checked(usize::try_from(u32::from_le_bytes(*length)).ok()?)
 }

@@ -12,8 +12,8 @@ use openraft::{RaftTypeConfig, entry::RaftEntry as _, impls::leader_id_std, vote
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-pub use batch::COMMAND_BYTES;
-pub(crate) use batch::{CommandBatch, Outcomes};
+pub use batch::MAX_COMMAND_BYTES;
+pub(crate) use batch::{BatchOutcomes, CommandBatch};
 pub(crate) use payload::EncodedPayload;
 pub(crate) use position::{AckedPosition, LogPosition};
 
@@ -21,9 +21,9 @@ openraft::declare_raft_types!(
     /// Standard Raft: at most one leader in a term, so a log id is a term and an index.
     pub(crate) TypeConfig:
         D = CommandBatch,
-        R = Outcomes,
+        R = BatchOutcomes,
         NodeId = u64,
-        Node = Member,
+        Node = RaftMember,
         LeaderId = leader_id_std::LeaderId<Self::Term, Self::NodeId>,
 );
 
@@ -32,9 +32,9 @@ openraft::declare_raft_types!(
 pub(crate) trait SharedTypeConfig:
     RaftTypeConfig<
         D = CommandBatch,
-        R = Outcomes,
+        R = BatchOutcomes,
         NodeId = u64,
-        Node = Member,
+        Node = RaftMember,
         Term = u64,
         LeaderId = LeaderId,
         Vote = Vote,
@@ -50,29 +50,29 @@ pub(crate) type LeaderId = leader_id_std::LeaderId<u64, u64>;
 pub(crate) type CommittedLeaderId = <LeaderId as RaftLeaderId>::Committed;
 pub(crate) type LogId = openraft::LogId<CommittedLeaderId>;
 pub(crate) type Vote = openraft::Vote<LeaderId>;
-pub(crate) type Payload = openraft::EntryPayload<CommandBatch, u64, Member>;
+pub(crate) type Payload = openraft::EntryPayload<CommandBatch, u64, RaftMember>;
 pub(crate) type Entry = openraft::Entry<CommittedLeaderId, Payload>;
-pub(crate) type Membership = openraft::Membership<u64, Member>;
-pub(crate) type StoredMembership = openraft::StoredMembership<CommittedLeaderId, u64, Member>;
-pub(crate) type SnapshotMeta = openraft::SnapshotMeta<CommittedLeaderId, u64, Member>;
+pub(crate) type Membership = openraft::Membership<u64, RaftMember>;
+pub(crate) type StoredMembership = openraft::StoredMembership<CommittedLeaderId, u64, RaftMember>;
+pub(crate) type SnapshotMeta = openraft::SnapshotMeta<CommittedLeaderId, u64, RaftMember>;
 
 /// A member in Raft's membership. Acknowledgements are tied to the member's storage: with a different storage, the node
 /// counts as having acknowledged nothing.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Member {
+pub(crate) struct RaftMember {
     /// The peer address, `host:port`.
     pub(crate) address: String,
     pub(crate) storage: Uuid,
 }
 
-impl Member {
+impl RaftMember {
     pub(crate) fn new(address: impl Into<String>, storage: Uuid) -> Self {
         Self { address: address.into(), storage }
     }
 }
 
 /// The peer addresses of all members.
-pub(crate) fn addresses(membership: &StoredMembership) -> BTreeMap<NodeId, String> {
+pub(crate) fn member_addresses(membership: &StoredMembership) -> BTreeMap<NodeId, String> {
     membership.nodes().map(|(id, member)| (NodeId(*id), member.address.clone())).collect()
 }
 
@@ -84,6 +84,6 @@ pub(crate) fn term_and_index(id: LogId) -> (u64, u64) {
     (id.leader_id.term, id.index)
 }
 
-pub(crate) fn entry(id: LogId, payload: Payload) -> Entry {
+pub(crate) fn new_entry(id: LogId, payload: Payload) -> Entry {
     Entry::new(id, payload)
 }

@@ -8,9 +8,9 @@ use serde::{Deserialize, Serialize};
 use super::{CommandBatch, Membership, Payload};
 use crate::disk::invalid_data;
 
-const BLANK: u8 = 0;
-const COMMANDS: u8 = 1;
-const MEMBERSHIP: u8 = 2;
+const TAG_BLANK: u8 = 0;
+const TAG_COMMANDS: u8 = 1;
+const TAG_MEMBERSHIP: u8 = 2;
 
 /// A tag byte, then the body. Tags are persisted and never reused: 0 blank, 1 commands, 2 membership.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -26,10 +26,10 @@ impl EncodedPayload {
     /// Commands are shared, not copied.
     pub(crate) fn new(payload: &Payload) -> Self {
         match payload {
-            Payload::Blank => Self { tag: BLANK, body: Bytes::new() },
-            Payload::Normal(batch) => Self { tag: COMMANDS, body: batch.bytes().clone() },
+            Payload::Blank => Self { tag: TAG_BLANK, body: Bytes::new() },
+            Payload::Normal(batch) => Self { tag: TAG_COMMANDS, body: batch.bytes().clone() },
             Payload::Membership(membership) => Self {
-                tag: MEMBERSHIP,
+                tag: TAG_MEMBERSHIP,
                 body: postcard::to_stdvec(&MembershipBody(membership.clone()))
                     .expect("plain data always encodes into memory")
                     .into(),
@@ -40,9 +40,9 @@ impl EncodedPayload {
     /// Commands are shared, not copied.
     pub(crate) fn into_payload(self) -> io::Result<Payload> {
         match self.tag {
-            BLANK => Ok(Payload::Blank),
-            COMMANDS => Ok(Payload::Normal(CommandBatch::from_bytes(self.body))),
-            MEMBERSHIP => {
+            TAG_BLANK => Ok(Payload::Blank),
+            TAG_COMMANDS => Ok(Payload::Normal(CommandBatch::from_bytes(self.body))),
+            TAG_MEMBERSHIP => {
                 let body: MembershipBody = postcard::from_bytes(&self.body).map_err(invalid_data)?;
                 Ok(Payload::Membership(body.0))
             }
@@ -87,13 +87,13 @@ mod tests {
     use uuid::Uuid;
 
     use super::*;
-    use crate::raft::Member;
+    use crate::raft::RaftMember;
 
     #[test]
     fn payloads_round_trip() {
         let nodes = BTreeMap::from([
-            (1, Member::new("a:1", Uuid::from_u128(1))),
-            (2, Member::new("b:2", Uuid::from_u128(2))),
+            (1, RaftMember::new("a:1", Uuid::from_u128(1))),
+            (2, RaftMember::new("b:2", Uuid::from_u128(2))),
         ]);
         let membership = Membership::new(vec![BTreeSet::from([1, 2])], nodes).unwrap();
         for payload in [

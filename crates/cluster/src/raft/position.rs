@@ -18,7 +18,7 @@ pub(crate) struct LogPosition {
 impl LogPosition {
     /// Returns the acknowledged position of a storage whose durable log ends here. Entries from earlier terms do not
     /// count, because the leader of this term may still remove them.
-    pub(crate) fn acked(self, node: NodeId) -> AckedPosition {
+    pub(crate) fn to_acked(self, node: NodeId) -> AckedPosition {
         let last = self.last.filter(|(term, _)| *term == self.term);
         AckedPosition { node: node.0, term: self.term, last }
     }
@@ -68,8 +68,8 @@ mod tests {
     #[test]
     fn entries_of_an_earlier_term_are_not_acknowledged() {
         let position = LogPosition { term: 3, last: Some((2, 50)) };
-        assert_eq!(position.acked(NodeId(1)).last, None);
+        assert_eq!(position.to_acked(NodeId(1)).last, None);
         let position = LogPosition { term: 3, last: Some((3, 51)) };
-        assert_eq!(position.acked(NodeId(1)).last, Some((3, 51)));
+        assert_eq!(position.to_acked(NodeId(1)).last, Some((3, 51)));
     }
 }

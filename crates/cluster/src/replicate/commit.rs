@@ -11,7 +11,7 @@ use openraft::{
 use tokio::time::Instant;
 use tracing::{Instrument as _, debug_span};
 
-use super::propose::{Batch, BatchSlot};
+use super::propose::{BatchSlot, ProposalBatch};
 use crate::{
     context::NodeContext,
     machine::Raft,
@@ -23,10 +23,10 @@ use crate::{
 /// Delay before trying the leader again, unless the leader changes first.
 const RETRY_AFTER: Duration = Duration::from_millis(25);
 /// How much longer than its callers this node waits for an entry.
-const GRACE: Duration = Duration::from_secs(10);
+const COMMIT_GRACE: Duration = Duration::from_secs(10);
 
 /// Retries until every proposal has a result or has been abandoned by its caller.
-pub(super) async fn commit_batch(context: &NodeContext, mut batch: Batch, mut slot: BatchSlot) {
+pub(super) async fn commit_batch(context: &NodeContext, mut batch: ProposalBatch, mut slot: BatchSlot) {
     let Some(deadline) = batch.iter().map(|(_, proposal)| proposal.deadline).max() else { return };
     let mut progress = context.view.progress().subscribe();
     loop {
@@ -34,15 +34,15 @@ pub(super) async fn commit_batch(context: &NodeContext, mut batch: Batch, mut sl
         let leader = progress.borrow_and_update().leader;
         let leader_hint = match leader {
             Some(leader) if leader == context.node() => {
-                commit_here(context, &mut batch, deadline, &mut slot).await
+                commit_locally(context, &mut batch, deadline, &mut slot).await
             }
             Some(leader) => {
-                return_forwarded(&mut batch, Some(leader));
-                forward(context, &mut batch, leader, deadline, &mut slot).await
+                reject_forwarded(&mut batch, Some(leader));
+                forward_to_leader(context, &mut batch, leader, deadline, &mut slot).await
             }
             None => None,
         };
-        return_forwarded(&mut batch, leader_hint);
+        reject_forwarded(&mut batch, leader_hint);
         batch.retain(|(_, proposal)| proposal.deadline > Instant::now() && !proposal.result.is_closed());
         if batch.is_empty() || context.shutdown.is_cancelled() {
             return;
@@ -57,9 +57,9 @@ pub(super) async fn commit_batch(context: &NodeContext, mut batch: Batch, mut sl
 
 /// Commits the proposals as one entry. Proposals that were not proposed stay in `batch`. Returns Raft's leader hint, if
 /// any.
-async fn commit_here(
+async fn commit_locally(
     context: &NodeContext,
-    batch: &mut Batch,
+    batch: &mut ProposalBatch,
     deadline: Instant,
     slot: &mut BatchSlot,
 ) -> Option<NodeId> {
@@ -72,11 +72,11 @@ async fn commit_here(
     if sent.is_empty() {
         return None;
     }
-    let entry = trace::entry(sent.iter().map(|(_, proposal)| &proposal.span));
+    let entry = trace::entry_span(sent.iter().map(|(_, proposal)| &proposal.span));
     let commands = CommandBatch::join(&sent.iter().map(|(bytes, _)| bytes.clone()).collect::<Vec<_>>())
         .with_span(entry.span());
-    let writing = tokio::time::timeout_at(deadline + GRACE, write(&context.raft, commands));
-    match while_leading(context, context.node(), writing, &mut sent, slot).await {
+    let writing = tokio::time::timeout_at(deadline + COMMIT_GRACE, write_entry(&context.raft, commands));
+    match await_leader_response(context, context.node(), writing, &mut sent, slot).await {
         Ok(Ok(response)) => {
             for ((_, proposal), outcome) in sent.drain(..).zip(response.data.0) {
                 proposal.finish(ProposalResult::Committed(outcome, response.log_id.index));
@@ -98,9 +98,9 @@ async fn commit_here(
 
 /// Forwards the proposals to the leader. Proposals that were not proposed stay in `batch`. Returns the remote node's
 /// leader hint, if any.
-async fn forward(
+async fn forward_to_leader(
     context: &NodeContext,
-    batch: &mut Batch,
+    batch: &mut ProposalBatch,
     leader: NodeId,
     deadline: Instant,
     slot: &mut BatchSlot,
@@ -111,10 +111,10 @@ async fn forward(
     }
     let commands = sent.iter().map(|(bytes, _)| bytes.clone()).collect();
     let timeout = deadline.saturating_duration_since(Instant::now());
-    let traces = traces(&sent);
-    let span = trace::forward(&sent[0].1.span, leader.0);
+    let traces = trace_contexts(&sent);
+    let span = trace::forward_span(&sent[0].1.span, leader.0);
     let call = context.peers.propose(leader, commands, traces, timeout).instrument(span.span());
-    match while_leading(context, leader, call, &mut sent, slot).await {
+    match await_leader_response(context, leader, call, &mut sent, slot).await {
         Ok(results) => {
             let mut leader_hint = None;
             for ((bytes, proposal), result) in sent.into_iter().zip(results) {
@@ -133,7 +133,7 @@ async fn forward(
             None
         }
         // The proposals are dropped without a result, so their callers see an unknown outcome.
-        Err(error @ (CallError::NoAnswer(_) | CallError::Disk(_))) => {
+        Err(error @ (CallError::NoResponse(_) | CallError::Disk(_))) => {
             tracing::debug!(error = &error as &dyn std::error::Error, %leader, "the leader did not respond");
             None
         }
@@ -142,11 +142,11 @@ async fn forward(
 
 /// Waits for the response from `leader`. If the leader changes, the proposals stop counting as in flight: a partitioned
 /// leader may never respond, and a restarted one may itself be waiting for a free slot on this node.
-async fn while_leading<T>(
+async fn await_leader_response<T>(
     context: &NodeContext,
     leader: NodeId,
     response: impl Future<Output = T>,
-    sent: &mut Batch,
+    sent: &mut ProposalBatch,
     slot: &mut BatchSlot,
 ) -> T {
     let mut response = pin!(response);
@@ -162,20 +162,20 @@ async fn while_leading<T>(
 
 /// Takes the proposals whose callers are still waiting and marks them as sent. Their outcome is unknown until a result
 /// arrives.
-fn take_waiting(batch: &mut Batch) -> Batch {
-    batch.drain(..).filter(|(_, proposal)| proposal.state.send()).collect()
+fn take_waiting(batch: &mut ProposalBatch) -> ProposalBatch {
+    batch.drain(..).filter(|(_, proposal)| proposal.state.mark_sent()).collect()
 }
 
 /// Puts proposals that were not proposed back into `batch`.
-fn put_back(returned: Batch, batch: &mut Batch) {
+fn put_back(returned: ProposalBatch, batch: &mut ProposalBatch) {
     for (bytes, proposal) in returned {
-        proposal.state.take_back();
+        proposal.state.mark_unsent();
         batch.push((bytes, proposal));
     }
 }
 
 /// Rejects forwarded proposals with `NotLeader`, so that their origin nodes look for the leader themselves.
-fn return_forwarded(batch: &mut Batch, leader: Option<NodeId>) {
+fn reject_forwarded(batch: &mut ProposalBatch, leader: Option<NodeId>) {
     let (forwarded, own) = batch.drain(..).partition::<Vec<_>, _>(|(_, proposal)| proposal.forwarded);
     *batch = own;
     for (_, proposal) in forwarded {
@@ -184,7 +184,7 @@ fn return_forwarded(batch: &mut Batch, leader: Option<NodeId>) {
 }
 
 /// Returns the trace context of each proposal, or an empty list if none has one.
-fn traces(batch: &Batch) -> Vec<String> {
+fn trace_contexts(batch: &ProposalBatch) -> Vec<String> {
     if batch.iter().all(|(_, proposal)| proposal.trace.is_empty()) {
         return Vec::new();
     }
@@ -192,7 +192,7 @@ fn traces(batch: &Batch) -> Vec<String> {
 }
 
 /// Commits an entry and waits until it is applied.
-async fn write(
+async fn write_entry(
     raft: &Raft,
     batch: CommandBatch,
 ) -> Result<ClientWriteResponse<TypeConfig>, RaftError<TypeConfig, ClientWriteError<TypeConfig>>> {

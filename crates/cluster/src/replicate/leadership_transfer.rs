@@ -8,7 +8,7 @@ use openraft::{RaftMetrics, ServerState};
 
 use crate::{context::NodeContext, raft::TypeConfig};
 
-const CHECK_EVERY: Duration = Duration::from_millis(250);
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// A disk counts as stalled when a flush takes longer than this.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 /// Delay before retrying a transfer that did not take effect.
@@ -16,15 +16,15 @@ const RETRY_AFTER: Duration = Duration::from_secs(5);
 
 /// Runs until the node stops.
 pub(crate) async fn run(context: Arc<NodeContext>) {
-    let mut wait = CHECK_EVERY;
+    let mut wait = CHECK_INTERVAL;
     loop {
         tokio::select! {
             () = context.shutdown.cancelled() => return,
             () = tokio::time::sleep(wait) => {}
         }
-        wait = CHECK_EVERY;
-        let Some(reason) = reason(&context) else { continue };
-        if let Some(successor) = successor(&context) {
+        wait = CHECK_INTERVAL;
+        let Some(reason) = transfer_reason(&context) else { continue };
+        if let Some(successor) = pick_successor(&context) {
             tracing::warn!(to = %successor, reason, "transferring leadership");
             if context.raft.trigger().transfer_leader(successor.0).await.is_err() {
                 return;
@@ -34,7 +34,7 @@ pub(crate) async fn run(context: Arc<NodeContext>) {
     }
 }
 
-fn reason(context: &NodeContext) -> Option<&'static str> {
+fn transfer_reason(context: &NodeContext) -> Option<&'static str> {
     if context.log.flushing_for().is_some_and(|time| time > FLUSH_TIMEOUT) {
         Some("the disk is not responding")
     } else if context.space.is_low() {
@@ -48,7 +48,7 @@ fn reason(context: &NodeContext) -> Option<&'static str> {
 
 /// Transfers leadership if this node is the leader and has a successor, and waits until it is no longer the leader.
 pub(crate) async fn step_down(context: &NodeContext, timeout: Duration) {
-    let Some(successor) = successor(context) else { return };
+    let Some(successor) = pick_successor(context) else { return };
     tracing::info!(to = %successor, "transferring leadership before this node stops");
     if context.raft.trigger().transfer_leader(successor.0).await.is_err() {
         return;
@@ -62,7 +62,7 @@ pub(crate) async fn step_down(context: &NodeContext, timeout: Duration) {
 /// Picks the reachable voter with the longest log among those with free disk space and a correct clock. Returns `None`
 /// if this node is not the leader, if all clocks are wrong, or if all disks are full, because a leader change needs
 /// space.
-fn successor(context: &NodeContext) -> Option<NodeId> {
+fn pick_successor(context: &NodeContext) -> Option<NodeId> {
     let metrics = context.metrics();
     if metrics.state != ServerState::Leader {
         return None;
@@ -70,7 +70,8 @@ fn successor(context: &NodeContext) -> Option<NodeId> {
     let voters: Vec<u64> = metrics.membership_config.voter_ids().collect();
     let peers = context.peer_statuses(&metrics);
     let reachable = peers.iter().filter(|(node, peer)| peer.reachable && voters.contains(&node.0));
-    let eligible = reachable
-        .filter(|(node, _)| !context.space.is_peer_full(**node) && !context.clock.is_wrong_at(**node));
+    let eligible = reachable.filter(|(node, _)| {
+        !context.space.is_peer_full(**node) && !context.clock.is_peer_clock_wrong(**node)
+    });
     eligible.max_by_key(|(_, peer)| peer.matched).map(|(node, _)| *node)
 }

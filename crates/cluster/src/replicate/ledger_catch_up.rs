@@ -5,11 +5,11 @@ use std::{io, sync::Arc, time::Duration};
 
 use model::ledger::LedgerEntry;
 
-use crate::{background::blocking, context::NodeContext, disk::is_disk_full, fatal::DISK_ADVICE};
+use crate::{background::run_blocking, context::NodeContext, disk::is_disk_full, fatal::DISK_FAILURE_ADVICE};
 
-const CHECK_EVERY: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Interval for writing new entries. They are synced later, but always before the state.
-const WRITE_EVERY: Duration = Duration::from_millis(50);
+const WRITE_INTERVAL: Duration = Duration::from_millis(50);
 const FETCH_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Fetches missing entries until the node stops.
@@ -32,7 +32,7 @@ pub(crate) async fn fetch_missing(context: Arc<NodeContext>) {
         if is_behind {
             tokio::select! {
                 () = context.shutdown.cancelled() => return,
-                progressed = fetch(&context) => fetched = progressed,
+                progressed = fetch_from_peers(&context) => fetched = progressed,
             }
         }
         if fetched {
@@ -40,7 +40,7 @@ pub(crate) async fn fetch_missing(context: Arc<NodeContext>) {
         }
         tokio::select! {
             () = context.shutdown.cancelled() => return,
-            () = tokio::time::sleep(CHECK_EVERY) => {}
+            () = tokio::time::sleep(CHECK_INTERVAL) => {}
         }
     }
 }
@@ -50,22 +50,22 @@ pub(crate) async fn write_pending(context: Arc<NodeContext>) {
     loop {
         tokio::select! {
             () = context.shutdown.cancelled() => return,
-            () = tokio::time::sleep(WRITE_EVERY) => {}
+            () = tokio::time::sleep(WRITE_INTERVAL) => {}
         }
         if !context.ledger.has_pending() {
             continue;
         }
         let ledger = Arc::clone(&context.ledger);
-        match blocking(move || ledger.write_pending()).await {
+        match run_blocking(move || ledger.write_pending()).await {
             // The entries stay in memory, and in the log.
-            Err(error) if !is_disk_full(&error) => return raise(&context, &error),
+            Err(error) if !is_disk_full(&error) => return raise_write_error(&context, &error),
             Ok(()) | Err(_) => {}
         }
     }
 }
 
 /// Fetches entries from one of the peers, and returns whether it received any.
-async fn fetch(context: &NodeContext) -> bool {
+async fn fetch_from_peers(context: &NodeContext) -> bool {
     let after = context.ledger.head();
     let mut all_responded = true;
     // The entries that start closest after a gap.
@@ -73,8 +73,8 @@ async fn fetch(context: &NodeContext) -> bool {
     for peer in context.peers.members() {
         match context.peers.fetch_ledger(peer, after.sequence, FETCH_TIMEOUT).await {
             Ok(entries) => match entries.first() {
-                Some(first) if first.check_behind(after).is_ok() => {
-                    return append(context, entries, false).await;
+                Some(first) if first.verify_after(after).is_ok() => {
+                    return append_fetched(context, entries, false).await;
                 }
                 Some(first) if first.sequence > after.sequence + 1 => {
                     let is_nearer = |others: &Vec<LedgerEntry>| others[0].sequence > first.sequence;
@@ -98,7 +98,7 @@ async fn fetch(context: &NodeContext) -> bool {
     };
     if let Some(entries) = after_gap {
         log_lost(entries[0].sequence - 1);
-        return append(context, entries, true).await;
+        return append_fetched(context, entries, true).await;
     }
     let head = context.view.state().ledger_head();
     if context.ledger.head() == after && head.sequence > after.sequence {
@@ -108,21 +108,21 @@ async fn fetch(context: &NodeContext) -> bool {
     false
 }
 
-async fn append(context: &NodeContext, entries: Vec<LedgerEntry>, over_gap: bool) -> bool {
+async fn append_fetched(context: &NodeContext, entries: Vec<LedgerEntry>, over_gap: bool) -> bool {
     let ledger = Arc::clone(&context.ledger);
-    match blocking(move || ledger.append_fetched(entries, over_gap)).await {
+    match run_blocking(move || ledger.append_fetched(entries, over_gap)).await {
         Ok(()) => true,
         Err(error) if is_disk_full(&error) => {
             tracing::warn!(%error, "no disk space for the ledger; it will be fetched once space is freed");
             false
         }
         Err(error) => {
-            raise(context, &error);
+            raise_write_error(context, &error);
             false
         }
     }
 }
 
-fn raise(context: &NodeContext, error: &io::Error) {
-    context.fatal.raise(format!("the ledger cannot be written: {error}; {DISK_ADVICE}"));
+fn raise_write_error(context: &NodeContext, error: &io::Error) {
+    context.fatal.raise(format!("the ledger cannot be written: {error}; {DISK_FAILURE_ADVICE}"));
 }

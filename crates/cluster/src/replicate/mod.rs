@@ -9,4 +9,4 @@ pub(crate) mod replica_check;
 pub(crate) mod trim;
 
 pub(crate) use propose::{ProposalQueue, Proposer};
-pub(crate) use read::Reader;
+pub(crate) use read::LinearizableReader;

@@ -11,7 +11,7 @@ use std::{
 use bytes::Bytes;
 use model::{
     command::{Command, StampedCommand},
-    outcome::Outcome,
+    outcome::CommandOutcome,
     time::Time,
 };
 use tokio::{
@@ -22,19 +22,21 @@ use tokio_util::sync::CancellationToken;
 use tracing::{Instrument as _, Span};
 
 use super::commit::commit_batch;
-use crate::{context::NodeContext, error::ProposeError, peer::ProposalResult, raft::COMMAND_BYTES, trace};
+use crate::{
+    context::NodeContext, error::ProposeError, peer::ProposalResult, raft::MAX_COMMAND_BYTES, trace,
+};
 
 /// Maximum number of proposals in flight; further ones wait. openraft stalls with many more. Proposals that were
-/// forwarded to a previous leader count neither here nor towards [`BATCHES_IN_FLIGHT`].
-const IN_FLIGHT: usize = 256;
+/// forwarded to a previous leader count neither here nor towards [`MAX_BATCHES_IN_FLIGHT`].
+const MAX_PROPOSALS_IN_FLIGHT: usize = 256;
 /// Maximum number of batches in flight. Meanwhile, proposals accumulate for the next batch. On three nodes, the
 /// overhead of an entry is about the cost of ten commands, so fewer and larger entries are more efficient.
-const BATCHES_IN_FLIGHT: usize = 1;
-const BATCH_COMMANDS: usize = 256;
+const MAX_BATCHES_IN_FLIGHT: usize = 1;
+const MAX_BATCH_COMMANDS: usize = 256;
 /// A batch is closed when its commands reach this many bytes.
 const BATCH_BYTES: usize = 512 * 1024;
 
-struct Origin {
+struct ProposalOrigin {
     /// Whether another node forwarded the proposal.
     forwarded: bool,
     trace: String,
@@ -51,21 +53,21 @@ const ABANDONED: u8 = 2;
 
 impl ProposalState {
     /// Marks the proposal as sent. Returns false if the caller has abandoned it.
-    pub(super) fn send(&self) -> bool {
-        self.change(WAITING, SENT)
+    pub(super) fn mark_sent(&self) -> bool {
+        self.transition(WAITING, SENT)
     }
 
-    /// Reverts [`Self::send`] when the command turns out not to have been proposed.
-    pub(super) fn take_back(&self) {
-        self.change(SENT, WAITING);
+    /// Reverts [`Self::mark_sent`] when the command turns out not to have been proposed.
+    pub(super) fn mark_unsent(&self) {
+        self.transition(SENT, WAITING);
     }
 
     /// Marks the proposal as abandoned. Returns false if it has already been sent.
     fn abandon(&self) -> bool {
-        self.change(WAITING, ABANDONED)
+        self.transition(WAITING, ABANDONED)
     }
 
-    fn change(&self, from: u8, to: u8) -> bool {
+    fn transition(&self, from: u8, to: u8) -> bool {
         self.0.compare_exchange(from, to, Ordering::AcqRel, Ordering::Acquire).is_ok()
     }
 }
@@ -79,7 +81,7 @@ pub(super) struct Proposal {
     pub(super) span: Span,
     pub(super) trace: String,
     pub(super) result: oneshot::Sender<ProposalResult>,
-    /// One of the [`IN_FLIGHT`] permits.
+    /// One of the [`MAX_PROPOSALS_IN_FLIGHT`] permits.
     pub(super) permit: Option<OwnedSemaphorePermit>,
 }
 
@@ -91,24 +93,27 @@ impl Proposal {
 }
 
 /// Proposals with their encoded commands.
-pub(super) type Batch = Vec<(Bytes, Proposal)>;
+pub(super) type ProposalBatch = Vec<(Bytes, Proposal)>;
 
 #[derive(Clone)]
 pub(crate) struct Proposer {
     queue: mpsc::Sender<Proposal>,
     /// Permits for the proposals of this node's callers.
-    own: Arc<Semaphore>,
+    local_permits: Arc<Semaphore>,
     /// Permits for proposals that other nodes forwarded.
-    forwarded: Arc<Semaphore>,
+    forwarded_permits: Arc<Semaphore>,
     shutdown: CancellationToken,
 }
 
 impl Proposer {
     /// The caller must spawn [`ProposalQueue::run`] to process the queue.
     pub(crate) fn new(shutdown: CancellationToken) -> (Self, ProposalQueue) {
-        let (queue, proposals) = mpsc::channel(2 * IN_FLIGHT);
-        let semaphore = || Arc::new(Semaphore::new(IN_FLIGHT));
-        (Self { queue, own: semaphore(), forwarded: semaphore(), shutdown }, ProposalQueue(proposals))
+        let (queue, proposals) = mpsc::channel(2 * MAX_PROPOSALS_IN_FLIGHT);
+        let semaphore = || Arc::new(Semaphore::new(MAX_PROPOSALS_IN_FLIGHT));
+        (
+            Self { queue, local_permits: semaphore(), forwarded_permits: semaphore(), shutdown },
+            ProposalQueue(proposals),
+        )
     }
 
     /// Proposes a command for a local caller. Returns the outcome and the index of the entry.
@@ -117,14 +122,14 @@ impl Proposer {
         actor: String,
         command: Command,
         timeout: Duration,
-    ) -> Result<(Outcome, u64), ProposeError> {
+    ) -> Result<(CommandOutcome, u64), ProposeError> {
         let command = StampedCommand { at: Time::default(), actor, command };
         let size = command.encode().len();
-        if size > COMMAND_BYTES {
+        if size > MAX_COMMAND_BYTES {
             return Err(ProposeError::TooLarge(size));
         }
-        let origin = Origin { forwarded: false, trace: trace::current_trace() };
-        match self.enqueue(&self.own, command, origin, timeout).await {
+        let origin = ProposalOrigin { forwarded: false, trace: trace::current_trace() };
+        match self.enqueue(&self.local_permits, command, origin, timeout).await {
             ProposalResult::Committed(outcome, index) => Ok((outcome, index)),
             ProposalResult::NotLeader(_) if self.shutdown.is_cancelled() => Err(ProposeError::Stopped),
             ProposalResult::NotLeader(_) => Err(ProposeError::NoLeader),
@@ -143,8 +148,8 @@ impl Proposer {
     ) -> ProposalResult {
         match StampedCommand::decode(command) {
             Ok(command) => {
-                let origin = Origin { forwarded: true, trace };
-                self.enqueue(&self.forwarded, command, origin, timeout).await
+                let origin = ProposalOrigin { forwarded: true, trace };
+                self.enqueue(&self.forwarded_permits, command, origin, timeout).await
             }
             Err(error) => ProposalResult::Unsupported(error.to_string()),
         }
@@ -154,11 +159,11 @@ impl Proposer {
         &self,
         permits: &Arc<Semaphore>,
         command: StampedCommand,
-        Origin { forwarded, trace }: Origin,
+        ProposalOrigin { forwarded, trace }: ProposalOrigin,
         timeout: Duration,
     ) -> ProposalResult {
         let deadline = Instant::now() + timeout;
-        let span = trace::propose(command.command.action(), forwarded, &trace);
+        let span = trace::propose_span(command.command.action(), forwarded, &trace);
         let caller_span = span.clone();
         let state = Arc::new(ProposalState::default());
         let (sender, mut result) = oneshot::channel();
@@ -184,7 +189,7 @@ pub(crate) struct ProposalQueue(mpsc::Receiver<Proposal>);
 impl ProposalQueue {
     /// Gathers proposals into batches and commits them, until the node stops.
     pub(crate) async fn run(mut self, context: Arc<NodeContext>) {
-        let slots = Arc::new(Semaphore::new(BATCHES_IN_FLIGHT));
+        let slots = Arc::new(Semaphore::new(MAX_BATCHES_IN_FLIGHT));
         // A leader's timestamps never decrease.
         let mut now = Time::default();
         loop {
@@ -202,7 +207,7 @@ impl ProposalQueue {
             };
             // Timestamps also never fall behind those of previous leaders.
             now = now.max(context.view.state().now()).max(context.clock.now());
-            let mut batch = GatheringBatch::default();
+            let mut batch = ProposalBatchBuilder::default();
             batch.add(first, now);
             while !batch.is_full()
                 && let Ok(more) = self.0.try_recv()
@@ -216,12 +221,12 @@ impl ProposalQueue {
 }
 
 #[derive(Default)]
-struct GatheringBatch {
-    proposals: Batch,
+struct ProposalBatchBuilder {
+    proposals: ProposalBatch,
     bytes: usize,
 }
 
-impl GatheringBatch {
+impl ProposalBatchBuilder {
     fn add(&mut self, mut proposal: Proposal, now: Time) {
         proposal.command.at = now;
         let bytes = Bytes::from(proposal.command.encode());
@@ -230,11 +235,11 @@ impl GatheringBatch {
     }
 
     fn is_full(&self) -> bool {
-        self.proposals.len() >= BATCH_COMMANDS || self.bytes >= BATCH_BYTES
+        self.proposals.len() >= MAX_BATCH_COMMANDS || self.bytes >= BATCH_BYTES
     }
 }
 
-/// One of the [`BATCHES_IN_FLIGHT`] slots.
+/// One of the [`MAX_BATCHES_IN_FLIGHT`] slots.
 pub(super) struct BatchSlot {
     slots: Arc<Semaphore>,
     permit: Option<OwnedSemaphorePermit>,

@@ -17,9 +17,9 @@ use tokio::{
 use crate::{context::NodeContext, error::ReadError};
 
 /// Reads that may wait for the next confirmation.
-const QUEUE: usize = 4_096;
+const QUEUE_CAPACITY: usize = 4_096;
 /// Confirmations that may run at the same time.
-const CONFIRMATIONS: usize = 4;
+const MAX_CONCURRENT_CONFIRMATIONS: usize = 4;
 /// Delay before asking the leader again, unless the leader changes first.
 const RETRY_AFTER: Duration = Duration::from_millis(25);
 
@@ -29,15 +29,15 @@ struct PendingRead {
     index: oneshot::Sender<u64>,
 }
 
-pub(crate) struct Reader {
+pub(crate) struct LinearizableReader {
     queue: mpsc::Sender<PendingRead>,
     context: Arc<NodeContext>,
 }
 
-impl Reader {
+impl LinearizableReader {
     /// Starts the task that asks for confirmations.
     pub(crate) fn start(context: Arc<NodeContext>) -> Self {
-        let (queue, reads) = mpsc::channel(QUEUE);
+        let (queue, reads) = mpsc::channel(QUEUE_CAPACITY);
         tokio::spawn(run(Arc::clone(&context), reads));
         Self { queue, context }
     }
@@ -65,7 +65,7 @@ impl Reader {
 }
 
 async fn run(context: Arc<NodeContext>, mut reads: mpsc::Receiver<PendingRead>) {
-    let slots = Arc::new(Semaphore::new(CONFIRMATIONS));
+    let slots = Arc::new(Semaphore::new(MAX_CONCURRENT_CONFIRMATIONS));
     loop {
         let next = async {
             let slot = Arc::clone(&slots).acquire_owned().await.ok()?;
@@ -84,16 +84,16 @@ async fn run(context: Arc<NodeContext>, mut reads: mpsc::Receiver<PendingRead>) 
         }
         let context = Arc::clone(&context);
         tokio::spawn(async move {
-            answer(&context, batch).await;
+            resolve_reads(&context, batch).await;
             drop(slot);
         });
     }
 }
 
-async fn answer(context: &NodeContext, reads: Vec<PendingRead>) {
+async fn resolve_reads(context: &NodeContext, reads: Vec<PendingRead>) {
     let Some(deadline) = reads.iter().map(|read| read.deadline).max() else { return };
     let confirmed = tokio::select! {
-        confirmed = tokio::time::timeout_at(deadline, confirm(context, deadline)) => confirmed.ok(),
+        confirmed = tokio::time::timeout_at(deadline, confirm_leadership(context, deadline)) => confirmed.ok(),
         () = context.shutdown.cancelled() => None,
     };
     let Some(index) = confirmed else { return };
@@ -105,7 +105,7 @@ async fn answer(context: &NodeContext, reads: Vec<PendingRead>) {
 
 /// Retries until a leader confirms, and returns the read index. If the leader changes, asks the new one without waiting
 /// for the old one.
-async fn confirm(context: &NodeContext, deadline: Instant) -> u64 {
+async fn confirm_leadership(context: &NodeContext, deadline: Instant) -> u64 {
     let mut progress = context.view.progress().subscribe();
     loop {
         let leader = progress.borrow_and_update().leader;

@@ -8,21 +8,21 @@ use model::name::NodeId;
 use openraft::async_runtime::WatchReceiver as _;
 
 use crate::{
-    background::blocking,
+    background::run_blocking,
     context::NodeContext,
     disk::is_disk_full,
-    fatal::DISK_ADVICE,
-    peer::{Admission, MembershipView, PeerInfo, PeerReports, ask_all},
+    fatal::DISK_FAILURE_ADVICE,
+    peer::{AdmissionStatus, MembershipView, PeerInfo, PeerReports, poll_all_peers},
 };
 
-const ASK_EVERY: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The result of comparing state digests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Comparison {
+enum DigestComparison {
     Equal,
     /// The replicas differ at this entry, and no majority agrees.
-    Unclear(u64),
+    NoMajority(u64),
     /// A majority agrees on a state at this entry that differs from this node's.
     Outvoted(u64),
 }
@@ -33,24 +33,24 @@ pub(crate) async fn run(context: Arc<NodeContext>) {
     loop {
         tokio::select! {
             () = context.shutdown.cancelled() => break,
-            () = tokio::time::sleep(ASK_EVERY) => {}
+            () = tokio::time::sleep(POLL_INTERVAL) => {}
         }
-        let infos = ask_all(&context.peers, context.peers.members(), &context.clock).await;
+        let infos = poll_all_peers(&context.peers, context.peers.members(), &context.clock).await;
         record_acked(&context, &infos);
         record_reports(&context, &infos);
         check_membership(&context, &infos);
         save_acked(&context).await;
-        match compare(&context.view.digests(), &infos, context.peers.members().len() + 1) {
-            Comparison::Equal => {}
-            Comparison::Unclear(index) if logged != Some(index) => {
+        match compare_digests(&context.view.digests(), &infos, context.peers.members().len() + 1) {
+            DigestComparison::Equal => {}
+            DigestComparison::NoMajority(index) if logged != Some(index) => {
                 tracing::error!(
                     index,
                     "the state replicas have diverged and no majority agrees on one state"
                 );
                 logged = Some(index);
             }
-            Comparison::Unclear(_) => {}
-            Comparison::Outvoted(index) => return quarantine(&context, index).await,
+            DigestComparison::NoMajority(_) => {}
+            DigestComparison::Outvoted(index) => return quarantine(&context, index).await,
         }
     }
     save_acked(&context).await;
@@ -58,23 +58,27 @@ pub(crate) async fn run(context: Arc<NodeContext>) {
 
 fn record_acked(context: &NodeContext, infos: &[PeerInfo]) {
     for (storage, acked) in infos.iter().flat_map(|info| &info.acked) {
-        context.acked.learn(*storage, *acked);
+        context.acked_positions.merge(*storage, *acked);
     }
-    if context.admission.status() == Admission::Admitted {
-        context.acked.learn(context.admission.storage(), context.log.durable().acked(context.node()));
+    if context.admission.status() == AdmissionStatus::Admitted {
+        context
+            .acked_positions
+            .merge(context.admission.storage(), context.log.durable_position().to_acked(context.node()));
     }
     let metrics = context.raft.metrics();
     let membership = Arc::clone(&metrics.borrow_watched().membership_config);
     if membership.log_id().is_some() {
-        context.acked.retain(|storage| membership.nodes().any(|(_, member)| member.storage == storage));
+        context
+            .acked_positions
+            .retain(|storage| membership.nodes().any(|(_, member)| member.storage == storage));
     }
 }
 
 fn record_reports(context: &NodeContext, infos: &[PeerInfo]) {
     let leader = context.metrics().current_leader.map(NodeId);
     let leader = infos.iter().find(|info| Some(info.node) == leader);
-    context.reports.store(Arc::new(PeerReports {
-        heard_by_leader: leader.map(|info| info.peers.clone()).unwrap_or_default(),
+    context.peer_reports.store(Arc::new(PeerReports {
+        leader_peer_statuses: leader.map(|info| info.peers.clone()).unwrap_or_default(),
         levels: infos.iter().map(|info| (info.node, info.level)).collect(),
     }));
     for info in infos {
@@ -86,21 +90,21 @@ fn record_reports(context: &NodeContext, infos: &[PeerInfo]) {
 fn check_membership(context: &NodeContext, infos: &[PeerInfo]) {
     let own = context.membership();
     if is_removed(context.node(), infos.iter().map(|info| &info.membership).chain([&own])) {
-        context.admission.doubt();
+        context.admission.request_recheck();
     }
 }
 
 async fn save_acked(context: &NodeContext) {
-    let acked = Arc::clone(&context.acked);
-    match blocking(move || acked.save()).await {
+    let acked = Arc::clone(&context.acked_positions);
+    match run_blocking(move || acked.save()).await {
         Ok(()) => {}
         // The other nodes have the same information, and the write is retried once there is space.
         Err(error) if is_disk_full(&error) => {
             tracing::warn!(%error, "failed to save the acknowledged log positions");
         }
         Err(error) => context.fatal.raise(format!(
-            "`{}` cannot be made durable: {error}; {DISK_ADVICE}",
-            context.data.acked_positions().display(),
+            "`{}` cannot be made durable: {error}; {DISK_FAILURE_ADVICE}",
+            context.data.acked_positions_path().display(),
         )),
     }
 }
@@ -111,7 +115,7 @@ async fn quarantine(context: &NodeContext, index: u64) {
          command was applied differently"
     );
     let (data, text) = (context.data.clone(), reason.clone());
-    match blocking(move || data.quarantine(&text)).await {
+    match run_blocking(move || data.quarantine(&text)).await {
         Ok(()) => context
             .fatal
             .raise(format!("{reason}; at its next start this node rebuilds its state from its peers")),
@@ -129,18 +133,18 @@ fn is_removed<'a>(node: NodeId, memberships: impl Iterator<Item = &'a Membership
 }
 
 /// Compares this node's digests with those of its peers, starting at the newest entry.
-fn compare(own: &BTreeMap<u64, [u8; 32]>, infos: &[PeerInfo], nodes: usize) -> Comparison {
-    let mut result = Comparison::Equal;
+fn compare_digests(own: &BTreeMap<u64, [u8; 32]>, infos: &[PeerInfo], nodes: usize) -> DigestComparison {
+    let mut result = DigestComparison::Equal;
     for (index, digest) in own.iter().rev() {
         let mut votes = BTreeMap::from([(*digest, 1)]);
         for theirs in infos.iter().filter_map(|info| info.digests.get(index)) {
             *votes.entry(*theirs).or_default() += 1;
         }
         if votes.len() > 1 && votes.iter().any(|(other, count)| other != digest && *count > nodes / 2) {
-            return Comparison::Outvoted(*index);
+            return DigestComparison::Outvoted(*index);
         }
         if votes.len() > 1 && votes[digest] <= nodes / 2 {
-            result = Comparison::Unclear(*index);
+            result = DigestComparison::NoMajority(*index);
         }
     }
     result
@@ -156,32 +160,35 @@ mod tests {
     fn info(digests: &[(u64, u8)]) -> PeerInfo {
         PeerInfo {
             digests: digests.iter().map(|(index, byte)| (*index, [*byte; 32])).collect(),
-            ..PeerInfo::of(NodeId(2), Uuid::nil(), MembershipView::default())
+            ..PeerInfo::with_membership(NodeId(2), Uuid::nil(), MembershipView::default())
         }
     }
 
-    fn comparison(own: &[(u64, u8)], others: &[&[(u64, u8)]]) -> Comparison {
+    fn comparison(own: &[(u64, u8)], others: &[&[(u64, u8)]]) -> DigestComparison {
         let infos: Vec<_> = others.iter().map(|digests| info(digests)).collect();
-        compare(&info(own).digests, &infos, 3)
+        compare_digests(&info(own).digests, &infos, 3)
     }
 
     #[test]
     fn only_digests_at_the_same_index_are_compared() {
-        assert_eq!(comparison(&[(64, 1), (128, 2)], &[&[(64, 1)], &[(192, 9)]]), Comparison::Equal);
-        assert_eq!(comparison(&[], &[&[(64, 1)], &[(64, 2)]]), Comparison::Equal);
+        assert_eq!(comparison(&[(64, 1), (128, 2)], &[&[(64, 1)], &[(192, 9)]]), DigestComparison::Equal);
+        assert_eq!(comparison(&[], &[&[(64, 1)], &[(64, 2)]]), DigestComparison::Equal);
     }
 
     #[test]
     fn a_replica_in_the_minority_detects_its_divergence() {
-        assert_eq!(comparison(&[(64, 1)], &[&[(64, 2)], &[(64, 2)]]), Comparison::Outvoted(64));
-        assert_eq!(comparison(&[(64, 1)], &[&[(64, 1)], &[(64, 2)]]), Comparison::Equal);
-        assert_eq!(comparison(&[(64, 1), (128, 5)], &[&[(64, 2)], &[(64, 2)]]), Comparison::Outvoted(64));
+        assert_eq!(comparison(&[(64, 1)], &[&[(64, 2)], &[(64, 2)]]), DigestComparison::Outvoted(64));
+        assert_eq!(comparison(&[(64, 1)], &[&[(64, 1)], &[(64, 2)]]), DigestComparison::Equal);
+        assert_eq!(
+            comparison(&[(64, 1), (128, 5)], &[&[(64, 2)], &[(64, 2)]]),
+            DigestComparison::Outvoted(64)
+        );
     }
 
     #[test]
     fn without_a_majority_no_replica_is_quarantined() {
-        assert_eq!(comparison(&[(64, 1)], &[&[(64, 2)]]), Comparison::Unclear(64));
-        assert_eq!(comparison(&[(64, 1)], &[&[(64, 2)], &[(64, 3)]]), Comparison::Unclear(64));
+        assert_eq!(comparison(&[(64, 1)], &[&[(64, 2)]]), DigestComparison::NoMajority(64));
+        assert_eq!(comparison(&[(64, 1)], &[&[(64, 2)], &[(64, 3)]]), DigestComparison::NoMajority(64));
     }
 
     #[test]

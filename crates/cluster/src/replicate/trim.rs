@@ -5,9 +5,9 @@ use std::{sync::Arc, time::Duration};
 
 use crate::{context::NodeContext, log::LogChunk};
 
-const CHECK_EVERY: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Initial delay: right after startup, this node and others on the same host need the CPU for more urgent work.
-const BEGIN_AFTER: Duration = Duration::from_secs(10);
+const STARTUP_DELAY: Duration = Duration::from_secs(10);
 /// While the node is idle, a snapshot is due when the log and store data since the last snapshot exceed both
 /// `kept_bytes * QUIET_KEPT` and that snapshot's size divided by `QUIET_FRACTION`.
 const QUIET_KEPT: u64 = 2;
@@ -28,18 +28,18 @@ struct TrimPlan {
 pub(crate) async fn run(context: Arc<NodeContext>) {
     let kept_bytes = context.settings.retention.kept_bytes;
     let (mut purged, mut log_bytes) = (None, 0);
-    let mut wait = BEGIN_AFTER;
+    let mut wait = STARTUP_DELAY;
     loop {
         tokio::select! {
             () = context.shutdown.cancelled() => return,
-            () = tokio::time::sleep(wait) => wait = CHECK_EVERY,
+            () = tokio::time::sleep(wait) => wait = CHECK_INTERVAL,
         }
         let snapshot = context.snapshots.newest();
-        let snapshot = snapshot.and_then(|file| Some((file.meta().last_log_id?.index, file.bytes())));
+        let snapshot = snapshot.and_then(|file| Some((file.meta().last_log_id?.index, file.size_bytes())));
         let chunks = context.log.chunks();
         let bytes = chunks.iter().map(|chunk| chunk.bytes).sum();
         let is_quiet = std::mem::replace(&mut log_bytes, bytes) == bytes;
-        let plan = due(&chunks, snapshot, context.space.store_bytes(), kept_bytes, is_quiet);
+        let plan = plan_trim(&chunks, snapshot, context.space.store_bytes(), kept_bytes, is_quiet);
         let trigger = context.raft.trigger();
         // An error means that Raft has stopped.
         if plan.snapshot && trigger.snapshot().await.is_err() {
@@ -57,7 +57,7 @@ pub(crate) async fn run(context: Arc<NodeContext>) {
 
 /// Decides whether to take a snapshot and how far to purge. `chunks` must be in order. `snapshot` is the last index and
 /// the size of the newest snapshot, and `store_bytes` is the size of the store with the changes since then.
-fn due(
+fn plan_trim(
     chunks: &[LogChunk],
     snapshot: Option<(u64, u64)>,
     store_bytes: u64,
@@ -93,30 +93,30 @@ mod tests {
     #[test]
     fn when_idle_a_snapshot_is_due_once_new_data_exceeds_both_thresholds() {
         let log = chunks(&[10, 20, 30]);
-        assert_eq!(due(&log, None, 0, 15, true), TrimPlan::default());
-        assert!(due(&log, None, 0, 14, true).snapshot);
-        assert!(due(&log, None, 1, 15, true).snapshot, "the store counts");
-        assert!(due(&log, Some((10, 39)), 0, 1, true).snapshot, "two chunks are not covered");
-        assert!(!due(&log, Some((10, 40)), 0, 1, true).snapshot, "the snapshot is large");
-        assert!(!due(&log, Some((20, 20)), 0, 1, true).snapshot, "one chunk is not covered");
-        assert!(due(&log, Some((20, 20)), 1, 1, true).snapshot);
-        assert!(!due(&[], None, 0, 0, true).snapshot);
+        assert_eq!(plan_trim(&log, None, 0, 15, true), TrimPlan::default());
+        assert!(plan_trim(&log, None, 0, 14, true).snapshot);
+        assert!(plan_trim(&log, None, 1, 15, true).snapshot, "the store counts");
+        assert!(plan_trim(&log, Some((10, 39)), 0, 1, true).snapshot, "two chunks are not covered");
+        assert!(!plan_trim(&log, Some((10, 40)), 0, 1, true).snapshot, "the snapshot is large");
+        assert!(!plan_trim(&log, Some((20, 20)), 0, 1, true).snapshot, "one chunk is not covered");
+        assert!(plan_trim(&log, Some((20, 20)), 1, 1, true).snapshot);
+        assert!(!plan_trim(&[], None, 0, 0, true).snapshot);
     }
 
     #[test]
     fn under_load_a_snapshot_is_due_later() {
         let log = chunks(&[10, 20, 30]);
-        assert!(due(&log, None, 0, 7, false).snapshot);
-        assert!(!due(&log, None, 100, 8, false).snapshot);
-        assert!(due(&log, Some((10, 9)), 0, 1, false).snapshot, "two chunks are not covered");
-        assert!(!due(&log, Some((10, 10)), 0, 1, false).snapshot, "the snapshot is large");
+        assert!(plan_trim(&log, None, 0, 7, false).snapshot);
+        assert!(!plan_trim(&log, None, 100, 8, false).snapshot);
+        assert!(plan_trim(&log, Some((10, 9)), 0, 1, false).snapshot, "two chunks are not covered");
+        assert!(!plan_trim(&log, Some((10, 10)), 0, 1, false).snapshot, "the snapshot is large");
     }
 
     #[test]
     fn only_covered_chunks_are_purged_and_the_newest_of_them_are_kept() {
         let log = chunks(&[10, 20, 30, 40]);
-        let purge = |reach, kept| due(&log, Some((reach, 1_000)), 0, kept, true).purge;
-        assert_eq!(due(&log, None, 0, 0, true).purge, None);
+        let purge = |reach, kept| plan_trim(&log, Some((reach, 1_000)), 0, kept, true).purge;
+        assert_eq!(plan_trim(&log, None, 0, 0, true).purge, None);
         assert_eq!(purge(9, 0), None);
         assert_eq!(purge(10, 0), Some(10));
         assert_eq!(purge(39, 0), Some(30), "the last chunk is not wholly covered");

@@ -7,39 +7,44 @@ use model::name::NodeId;
 use openraft::async_runtime::WatchReceiver as _;
 use uuid::Uuid;
 
-use super::{Disk, Network, node::Inner, time::sleep};
+use super::{SimDisk, SimNetwork, node::NodeInner, time::sleep};
 use crate::{
     membership::{AdmissionEnvironment, AdmissionTask},
     peer::{MembershipView, PeerInfo, RejoinResult},
     raft::LogPosition,
-    settings::Settings,
+    settings::ClusterSettings,
 };
 
-const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
+const RESPONSE_TIMEOUT: Duration = Duration::from_millis(500);
 /// Timeout for the leader to make one membership change.
 const REJOIN_TIMEOUT: Duration = Duration::from_secs(15);
 
 struct SimEnvironment {
-    node: Arc<Inner>,
-    disk: Disk,
-    network: Network,
+    node: Arc<NodeInner>,
+    disk: SimDisk,
+    network: SimNetwork,
     /// The other configured nodes.
     configured: BTreeSet<NodeId>,
 }
 
 /// Runs the admission task as long as the node lives. A simulated disk is never rolled back, so it has lost nothing.
-pub(super) async fn take_part(settings: Settings, node: Arc<Inner>, disk: Disk, network: Network) {
+pub(super) async fn run_admission(
+    settings: ClusterSettings,
+    node: Arc<NodeInner>,
+    disk: SimDisk,
+    network: SimNetwork,
+) {
     let configured = settings.peers.into_keys().filter(|id| *id != node.id).collect();
     let (admission, dead) = (Arc::clone(&node.admission), node.dead.clone());
     let (id, rejoin) = (node.id, settings.rejoin);
     let environment = SimEnvironment { node, disk, network, configured };
     let position = LogPosition::default();
-    AdmissionTask { node: id, rejoin, position, marked: None, admission, environment }.run(dead).await;
+    AdmissionTask { node: id, rejoin, position, durable_mark: None, admission, environment }.run(dead).await;
 }
 
 impl SimEnvironment {
     /// Returns the other members and the configured nodes.
-    fn all(&self) -> BTreeSet<NodeId> {
+    fn known_nodes(&self) -> BTreeSet<NodeId> {
         let mut nodes: BTreeSet<NodeId> = self.members().into_iter().collect();
         nodes.extend(&self.configured);
         nodes
@@ -72,21 +77,21 @@ impl AdmissionEnvironment for SimEnvironment {
         own.members.into_keys().filter(|id| *id != self.node.id).collect()
     }
 
-    async fn ask_peers(&self, _is_enough: impl Fn(&[PeerInfo]) -> bool + Send + Sync) -> Vec<PeerInfo> {
-        let info = |node: Arc<Inner>, caller: NodeId| -> BoxFuture<'static, _> {
-            Box::pin(async move { Some(node.info(caller)) })
+    async fn poll_peers(&self, _is_enough: impl Fn(&[PeerInfo]) -> bool + Send + Sync) -> Vec<PeerInfo> {
+        let info = |node: Arc<NodeInner>, caller: NodeId| -> BoxFuture<'static, _> {
+            Box::pin(async move { Some(node.peer_info(caller)) })
         };
-        let responses = self.all().into_iter().map(async |peer| {
-            self.network.call(&self.node, peer, ANSWER_TIMEOUT, self.node.id, info).await.ok()
+        let responses = self.known_nodes().into_iter().map(async |peer| {
+            self.network.call(&self.node, peer, RESPONSE_TIMEOUT, self.node.id, info).await.ok()
         });
         join_all(responses).await.into_iter().flatten().collect()
     }
 
     async fn rejoin(&self, storage: Uuid) -> Option<RejoinResult> {
-        let rejoin = |node: Arc<Inner>, (id, storage)| -> BoxFuture<'static, _> {
+        let rejoin = |node: Arc<NodeInner>, (id, storage)| -> BoxFuture<'static, _> {
             Box::pin(async move { node.rejoin(id, storage).await })
         };
-        for peer in self.all() {
+        for peer in self.known_nodes() {
             let request = (self.node.id, storage);
             match self.network.call(&self.node, peer, REJOIN_TIMEOUT, request, rejoin).await {
                 Ok(RejoinResult::NotLeader(_)) | Err(_) => {}
@@ -108,17 +113,17 @@ impl AdmissionEnvironment for SimEnvironment {
     fn stop_node(&self, _reason: String) {}
 }
 
-impl Inner {
+impl NodeInner {
     fn membership_view(&self) -> MembershipView {
         self.raft()
             .map(|raft| MembershipView::from(&*raft.metrics().borrow_watched().membership_config))
             .unwrap_or_default()
     }
 
-    fn info(&self, caller: NodeId) -> PeerInfo {
+    fn peer_info(&self, caller: NodeId) -> PeerInfo {
         PeerInfo {
-            removed: self.view.state().removal_of(caller).map(|removal| removal.reason.clone()),
-            ..PeerInfo::of(self.id, self.admission.storage(), self.membership_view())
+            removal_reason: self.view.state().removal_of(caller).map(|removal| removal.reason.clone()),
+            ..PeerInfo::with_membership(self.id, self.admission.storage(), self.membership_view())
         }
     }
 }

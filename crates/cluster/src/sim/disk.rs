@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use model::{State, name::NodeId, table::Record};
+use model::{State, name::NodeId, table::RowRecord};
 use rand::{RngExt as _, SeedableRng as _, rngs::SmallRng};
 use uuid::Uuid;
 
@@ -21,7 +21,7 @@ use crate::{
 
 /// Which unflushed writes a crash loses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Loss {
+pub enum CrashLoss {
     /// Only the process ended: the page cache keeps everything.
     Nothing,
     /// The power failed: a random prefix of the unflushed writes has reached the disk.
@@ -33,7 +33,7 @@ pub enum Loss {
 pub(super) struct StoredState {
     rows: BTreeMap<(u8, Vec<u8>), Vec<u8>>,
     position: StatePosition,
-    unflushed: Vec<Write>,
+    unflushed: Vec<StateWrite>,
     pub(super) snapshot: Option<MemorySnapshot>,
 }
 
@@ -41,22 +41,22 @@ pub(super) struct StoredState {
 #[derive(Clone, Debug)]
 pub(crate) struct MemorySnapshot {
     pub(super) position: StatePosition,
-    pub(super) records: Arc<Vec<Record>>,
+    pub(super) records: Arc<Vec<RowRecord>>,
 }
 
 #[derive(Clone)]
-enum Write {
-    Batch(Vec<Record>, StatePosition),
+enum StateWrite {
+    Batch(Vec<RowRecord>, StatePosition),
     /// Replaces everything. The snapshot itself is already durable.
     Replace(MemorySnapshot),
 }
 
 impl StoredState {
-    pub(super) fn write(&mut self, records: Vec<Record>, position: StatePosition) {
-        self.unflushed.push(Write::Batch(records, position));
+    pub(super) fn write(&mut self, records: Vec<RowRecord>, position: StatePosition) {
+        self.unflushed.push(StateWrite::Batch(records, position));
     }
 
-    pub(super) fn unflushed(&self) -> usize {
+    pub(super) fn unflushed_count(&self) -> usize {
         self.unflushed.len()
     }
 
@@ -67,8 +67,8 @@ impl StoredState {
     fn flush_first(&mut self, count: usize) {
         for write in self.unflushed.drain(..count) {
             match write {
-                Write::Batch(records, position) => {
-                    for Record { table, key, value } in records {
+                StateWrite::Batch(records, position) => {
+                    for RowRecord { table, key, value } in records {
                         match value {
                             Some(value) => drop(self.rows.insert((table, key), value)),
                             None => drop(self.rows.remove(&(table, key))),
@@ -76,7 +76,7 @@ impl StoredState {
                     }
                     self.position = position;
                 }
-                Write::Replace(MemorySnapshot { position, records }) => {
+                StateWrite::Replace(MemorySnapshot { position, records }) => {
                     let rows = records.iter().cloned();
                     self.rows = rows.filter_map(|row| Some(((row.table, row.key), row.value?))).collect();
                     self.position = position;
@@ -88,7 +88,7 @@ impl StoredState {
     /// Replaces the whole state. The snapshot, which a restart starts from, is stored immediately, and the rows with
     /// the next flush.
     pub(super) fn replace(&mut self, snapshot: MemorySnapshot) {
-        self.unflushed.push(Write::Replace(snapshot.clone()));
+        self.unflushed.push(StateWrite::Replace(snapshot.clone()));
         self.snapshot = Some(snapshot);
     }
 
@@ -96,7 +96,7 @@ impl StoredState {
     fn load(&mut self) -> Result<(State, StatePosition), RestoreError> {
         self.flush();
         let records = self.rows.iter().map(|((table, key), value)| {
-            Ok::<_, RestoreError>(Record { table: *table, key: key.clone(), value: Some(value.clone()) })
+            Ok::<_, RestoreError>(RowRecord { table: *table, key: key.clone(), value: Some(value.clone()) })
         });
         let state = State::load(records)?;
         if state.digest() == self.position.digest {
@@ -107,7 +107,7 @@ impl StoredState {
     }
 }
 
-struct Content {
+struct DiskContent {
     log: MemoryLog<SimTypeConfig>,
     stored: Arc<Mutex<StoredState>>,
     storage: Uuid,
@@ -117,14 +117,14 @@ struct Content {
 
 /// A node's disk, which outlives the node. Clones share the disk.
 #[derive(Clone)]
-pub struct Disk(Arc<Mutex<Content>>);
+pub struct SimDisk(Arc<Mutex<DiskContent>>);
 
-impl Disk {
+impl SimDisk {
     /// An empty disk. `seed` determines its latencies and losses.
     #[must_use]
     pub fn new(seed: u64) -> Self {
         let mut rng = SmallRng::seed_from_u64(seed);
-        let content = Content {
+        let content = DiskContent {
             log: MemoryLog::default(),
             stored: Arc::default(),
             storage: new_storage(&mut rng),
@@ -155,7 +155,7 @@ impl Disk {
 
     /// Prepares the disk for `node` as the first node of a restored cluster. Returns the state and the index of the
     /// entry that represents it.
-    pub fn found(&self, node: NodeId) -> (State, u64) {
+    pub fn init_restored_node(&self, node: NodeId) -> (State, u64) {
         let (term, index) = FIRST_ENTRY;
         let member = Member { address: format!("{node}:1"), storage: self.storage() };
         let membership = Membership::new(vec![BTreeSet::from([node.0])], BTreeMap::from([(node.0, member)]));
@@ -172,23 +172,23 @@ impl Disk {
     }
 
     /// Makes flushes take between `min` and `max` from now on.
-    pub fn be_slow(&self, min: Duration, max: Duration) {
+    pub fn set_latency(&self, min: Duration, max: Duration) {
         self.lock().latency = (min, max);
     }
 
     /// Simulates a crash of the node that uses the disk, and discards any later writes from it. Returns the number of
     /// log writes that were lost.
-    pub fn crash(&self, loss: Loss) -> usize {
+    pub fn crash(&self, loss: CrashLoss) -> usize {
         let mut content = self.lock();
         let mut stored = lock(&content.stored).clone();
-        let unflushed = content.log.unflushed();
+        let unflushed = content.log.unflushed_count();
         let survivors = match loss {
-            Loss::Nothing => unflushed,
-            Loss::Unflushed => content.rng.random_range(0..=unflushed),
+            CrashLoss::Nothing => unflushed,
+            CrashLoss::Unflushed => content.rng.random_range(0..=unflushed),
         };
         content.log = content.log.crash_keeping(survivors);
-        if loss == Loss::Unflushed {
-            let survivors = content.rng.random_range(0..=stored.unflushed());
+        if loss == CrashLoss::Unflushed {
+            let survivors = content.rng.random_range(0..=stored.unflushed_count());
             stored.flush_first(survivors);
             stored.unflushed.clear();
         }
@@ -208,12 +208,12 @@ impl Disk {
         let snapshot =
             lock(&content.stored).snapshot.as_ref().and_then(|snapshot| snapshot.position.applied());
         if let Some(applied) = position.applied().max(snapshot) {
-            content.log.remove_contradicting(applied);
+            content.log.truncate_conflicting(applied);
         }
         Ok(OpenedDisk { log: content.log.clone(), stored: Arc::clone(&content.stored), state, position })
     }
 
-    fn lock(&self) -> MutexGuard<'_, Content> {
+    fn lock(&self) -> MutexGuard<'_, DiskContent> {
         lock(&self.0)
     }
 }

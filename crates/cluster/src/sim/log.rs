@@ -10,23 +10,25 @@ use openraft::{
 use sha2::{Digest as _, Sha256};
 use tokio::sync::Notify;
 
-use super::{AppendedEntry, CommittedEntry, Disk, Membership, Observer, time::sleep, types::SimTypeConfig};
+use super::{
+    AppendedEntry, CommittedEntry, NodeObserver, SimDisk, SimMembership, time::sleep, types::SimTypeConfig,
+};
 use crate::{
     log::MemoryLog,
     raft::{EncodedPayload, Entry, LogId, Payload, Vote, term_and_index},
 };
 
 /// Maximum entries in one append to a follower. It is small so that faults can hit a follower while it catches up.
-const READ_ENTRIES: u64 = 8;
+const MAX_APPEND_ENTRIES: u64 = 8;
 
 #[derive(Clone)]
 pub(super) struct SimLog {
     pub(super) node: NodeId,
     pub(super) log: MemoryLog<SimTypeConfig>,
-    pub(super) disk: Disk,
+    pub(super) disk: SimDisk,
     /// Notified when there is something to flush.
     pub(super) written: Arc<Notify>,
-    pub(super) observer: Arc<dyn Observer>,
+    pub(super) observer: Arc<dyn NodeObserver>,
 }
 
 impl RaftLogReader<SimTypeConfig> for SimLog {
@@ -42,7 +44,7 @@ impl RaftLogReader<SimTypeConfig> for SimLog {
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
-        self.log.limited_get_log_entries(start, end.min(start.saturating_add(READ_ENTRIES))).await
+        self.log.limited_get_log_entries(start, end.min(start.saturating_add(MAX_APPEND_ENTRIES))).await
     }
 }
 
@@ -60,7 +62,7 @@ impl RaftLogStorage<SimTypeConfig> for SimLog {
     async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
         sleep(self.disk.latency()).await;
         self.log.save_vote(vote).await?;
-        self.observer.voted(self.node, vote.leader_id.term, NodeId(vote.leader_id.voted_for));
+        self.observer.on_voted(self.node, vote.leader_id.term, NodeId(vote.leader_id.voted_for));
         Ok(())
     }
 
@@ -86,7 +88,7 @@ impl RaftLogStorage<SimTypeConfig> for SimLog {
                 AppendedEntry {
                     index,
                     term,
-                    before: None,
+                    previous_term: None,
                     checksum,
                     begins_change: begins_change(&entry.payload),
                 }
@@ -94,8 +96,8 @@ impl RaftLogStorage<SimTypeConfig> for SimLog {
             .collect();
         self.log.append(entries, callback).await?;
         for entry in &mut appended {
-            entry.before = entry.index.checked_sub(1).and_then(|before| self.log.term_of(before));
-            self.observer.appended(self.node, *entry);
+            entry.previous_term = entry.index.checked_sub(1).and_then(|before| self.log.term_of(before));
+            self.observer.on_appended(self.node, *entry);
         }
         self.written.notify_one();
         Ok(())
@@ -111,7 +113,7 @@ impl RaftLogStorage<SimTypeConfig> for SimLog {
 }
 
 /// Returns the unpurged entries in `from..=to`.
-pub(super) fn committed(log: &MemoryLog<SimTypeConfig>, from: u64, to: u64) -> Vec<CommittedEntry> {
+pub(super) fn committed_entries(log: &MemoryLog<SimTypeConfig>, from: u64, to: u64) -> Vec<CommittedEntry> {
     let entries = log.entries(from, to).unwrap_or_default();
     let read = |entry: Entry| {
         let (term, index) = term_and_index(entry.log_id);
@@ -120,12 +122,12 @@ pub(super) fn committed(log: &MemoryLog<SimTypeConfig>, from: u64, to: u64) -> V
             Payload::Membership(membership) => (Vec::new(), Some(membership)),
             Payload::Blank => (Vec::new(), None),
         };
-        CommittedEntry { index, term, commands, membership: membership.as_ref().map(Membership::from) }
+        CommittedEntry { index, term, commands, membership: membership.as_ref().map(SimMembership::from) }
     };
     entries.into_iter().map(read).collect()
 }
 
-impl From<&crate::raft::Membership> for Membership {
+impl From<&crate::raft::Membership> for SimMembership {
     fn from(membership: &crate::raft::Membership) -> Self {
         let ids = |voters: &BTreeSet<u64>| voters.iter().copied().map(NodeId).collect();
         Self {

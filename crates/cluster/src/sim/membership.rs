@@ -9,7 +9,7 @@ use model::name::NodeId;
 use openraft::{ChangeMembers, async_runtime::WatchReceiver as _};
 use uuid::Uuid;
 
-use super::{Membership, Node, node::Inner, time::within, types::Member};
+use super::{SimMembership, SimNode, node::NodeInner, time::with_timeout, types::Member};
 use crate::peer::RejoinResult;
 
 /// Timeout for one change.
@@ -20,12 +20,12 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 #[error("the membership was not changed: {0}")]
 pub struct MembershipError(String);
 
-impl Node {
+impl SimNode {
     /// Forms a cluster of these voters with their storages. To be called once, on one node.
     ///
     /// # Errors
     /// There is a cluster already.
-    pub async fn form(&self, voters: &BTreeMap<NodeId, Uuid>) -> Result<(), MembershipError> {
+    pub async fn form_cluster(&self, voters: &BTreeMap<NodeId, Uuid>) -> Result<(), MembershipError> {
         let members: BTreeMap<u64, Member> =
             voters.iter().map(|(id, storage)| (id.0, member(*id, *storage))).collect();
         let raft = self.inner.raft().ok_or_else(not_running)?;
@@ -40,7 +40,7 @@ impl Node {
 
     /// The membership as this node knows it.
     #[must_use]
-    pub fn membership(&self) -> Membership {
+    pub fn membership(&self) -> SimMembership {
         self.inner.membership()
     }
 
@@ -61,7 +61,7 @@ impl Node {
     /// Promotes a learner to voter. Must be called on the leader.
     ///
     /// # Errors
-    /// As [`Node::change_voters`].
+    /// As [`SimNode::change_voters`].
     pub async fn promote(&self, id: NodeId) -> Result<(), MembershipError> {
         self.change(ChangeMembers::AddVoterIds([id.0].into()), false).await
     }
@@ -69,8 +69,8 @@ impl Node {
     /// Removes a member. Must be called on the leader.
     ///
     /// # Errors
-    /// As [`Node::change_voters`].
-    pub async fn take_out(&self, id: NodeId) -> Result<(), MembershipError> {
+    /// As [`SimNode::change_voters`].
+    pub async fn remove_member(&self, id: NodeId) -> Result<(), MembershipError> {
         let is_voter = self.voters().contains(&id);
         let ids = [id.0].into();
         let change =
@@ -81,7 +81,7 @@ impl Node {
     /// Completes a voter change that a previous leader started. Must be called on the leader.
     ///
     /// # Errors
-    /// As [`Node::change_voters`].
+    /// As [`SimNode::change_voters`].
     pub async fn finish_change(&self) -> Result<(), MembershipError> {
         self.change(ChangeMembers::AddVoterIds([].into()), false).await
     }
@@ -89,7 +89,7 @@ impl Node {
     /// Adds a node with this storage as a learner. Must be called on the leader.
     ///
     /// # Errors
-    /// As [`Node::change_voters`].
+    /// As [`SimNode::change_voters`].
     pub async fn add_learner(&self, id: NodeId, storage: Uuid) -> Result<(), MembershipError> {
         self.change(ChangeMembers::AddNodes([(id.0, member(id, storage))].into()), false).await
     }
@@ -99,16 +99,16 @@ impl Node {
     }
 }
 
-impl Inner {
+impl NodeInner {
     pub(super) fn voters(&self) -> BTreeSet<NodeId> {
         self.raft().map(|raft| raft.voter_ids().map(NodeId).collect()).unwrap_or_default()
     }
 
-    fn membership(&self) -> Membership {
-        let Some(raft) = self.raft() else { return Membership::default() };
+    fn membership(&self) -> SimMembership {
+        let Some(raft) = self.raft() else { return SimMembership::default() };
         let metrics = raft.metrics();
         let metrics = metrics.borrow_watched();
-        Membership::from(metrics.membership_config.membership())
+        SimMembership::from(metrics.membership_config.membership())
     }
 
     fn lag(&self, id: NodeId) -> Option<u64> {
@@ -121,7 +121,7 @@ impl Inner {
 
     async fn change(&self, change: ChangeMembers<u64, Member>, retain: bool) -> Result<(), MembershipError> {
         let raft = self.raft().ok_or_else(not_running)?;
-        match within(TIMEOUT, raft.change_membership(change, retain)).await {
+        match with_timeout(TIMEOUT, raft.change_membership(change, retain)).await {
             Some(Ok(_)) => Ok(()),
             Some(Err(error)) => Err(MembershipError(error.to_string())),
             None => Err(MembershipError("not committed in time".into())),
@@ -144,7 +144,7 @@ impl Inner {
                 return Some(RejoinResult::Learner { lag, stays: false });
             }
             Some(_) if is_voter => {
-                let reachable = self.heard();
+                let reachable = self.reachable_peers();
                 let others = voters.iter().filter(|voter| **voter != id);
                 let responding =
                     others.filter(|voter| **voter == self.id || reachable.contains(voter)).count();

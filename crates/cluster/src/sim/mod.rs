@@ -11,15 +11,15 @@ mod storage;
 pub mod time;
 mod types;
 
-pub use disk::{Disk, Loss};
+pub use disk::{CrashLoss, SimDisk};
 pub use membership::MembershipError;
-pub use network::{Link, Network, Traffic};
-pub use node::{Clock, Node};
+pub use network::{LinkQuality, SimNetwork, TrafficStats};
+pub use node::{SimClock, SimNode};
 pub use uuid::Uuid as Storage;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use model::{command::StampedCommand, name::NodeId, table::Digest};
+use model::{command::StampedCommand, name::NodeId, table::StateDigest};
 
 #[derive(Clone, Debug)]
 pub struct CommittedEntry {
@@ -28,11 +28,11 @@ pub struct CommittedEntry {
     /// Empty for a blank entry or a change of the membership.
     pub commands: Vec<StampedCommand>,
     /// The new membership, if the entry changes it.
-    pub membership: Option<Membership>,
+    pub membership: Option<SimMembership>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Membership {
+pub struct SimMembership {
     /// The voters; during a change the old and the new ones, and a majority of each must agree.
     pub voters: Vec<BTreeSet<NodeId>>,
     /// The voters and the learners.
@@ -46,7 +46,7 @@ pub struct AppendedEntry {
     pub index: u64,
     pub term: u64,
     /// The term of the previous entry, or `None` if there is none or it was purged.
-    pub before: Option<u64>,
+    pub previous_term: Option<u64>,
     /// Checksum of its payload.
     pub checksum: u64,
     /// Whether it begins a change of the voters.
@@ -60,7 +60,7 @@ pub struct StateChange {
     pub index: u64,
     pub term: u64,
     /// The digest of the state after it.
-    pub digest: Digest,
+    pub digest: StateDigest,
     /// Whether the state was installed from another node's snapshot.
     pub installed: bool,
 }
@@ -68,23 +68,28 @@ pub struct StateChange {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RaftStatus {
     pub term: u64,
-    pub leads: bool,
+    pub is_leader: bool,
 }
 
 /// Is notified synchronously of everything that a node does. It must not affect the simulation.
-pub trait Observer: Send + Sync + 'static {
+pub trait NodeObserver: Send + Sync + 'static {
     /// An entry was written to the log. It may not be durable yet.
-    fn appended(&self, node: NodeId, entry: AppendedEntry);
+    fn on_appended(&self, node: NodeId, entry: AppendedEntry);
 
     /// Entries were applied. `entries` reads the unpurged committed entries from this node's log.
-    fn applied(&self, node: NodeId, applied: StateChange, entries: &dyn Fn(u64, u64) -> Vec<CommittedEntry>);
+    fn on_applied(
+        &self,
+        node: NodeId,
+        applied: StateChange,
+        entries: &dyn Fn(u64, u64) -> Vec<CommittedEntry>,
+    );
 
     /// A node has voted for `candidate` in `term`, or acknowledges it as the leader.
-    fn voted(&self, node: NodeId, term: u64, candidate: NodeId);
+    fn on_voted(&self, node: NodeId, term: u64, candidate: NodeId);
 
     /// The term or the leadership has changed.
-    fn stands(&self, node: NodeId, status: RaftStatus);
+    fn on_status_changed(&self, node: NodeId, status: RaftStatus);
 
     /// The node stopped on its own, which is always a bug.
-    fn stopped(&self, node: NodeId, reason: &str);
+    fn on_stopped(&self, node: NodeId, reason: &str);
 }

@@ -24,57 +24,57 @@ use uuid::Uuid;
 
 use super::{
     disk::MemorySnapshot,
-    node::Inner,
-    time::{sleep, spawn, within},
+    node::NodeInner,
+    time::{sleep, spawn, with_timeout},
     types::{Member, SimTypeConfig},
 };
 use crate::{machine::Snapshot, raft::Vote, sync::lock};
 
 /// The quality of the one-way link from one node to another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Link {
+pub struct LinkQuality {
     pub cut: bool,
     /// Lost messages per thousand.
-    pub lost: u32,
+    pub loss_per_mille: u32,
     /// Requests per thousand that arrive twice.
-    pub repeated: u32,
+    pub duplicates_per_mille: u32,
     /// Minimum latency of a message.
-    pub least: Duration,
+    pub min_latency: Duration,
     /// Maximum latency of a message.
-    pub most: Duration,
+    pub max_latency: Duration,
 }
 
-impl Default for Link {
+impl Default for LinkQuality {
     /// A healthy local network.
     fn default() -> Self {
         let (least, most) = (Duration::from_micros(200), Duration::from_millis(2));
-        Self { cut: false, lost: 0, repeated: 0, least, most }
+        Self { cut: false, loss_per_mille: 0, duplicates_per_mille: 0, min_latency: least, max_latency: most }
     }
 }
 
 /// Message counters for the whole network.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Traffic {
+pub struct TrafficStats {
     pub sent: u64,
     pub lost: u64,
     /// Lost because the link was cut.
     pub cut: u64,
     /// Delivered a second time.
-    pub repeated: u64,
+    pub duplicated: u64,
 }
 
-struct Switch {
+struct NetworkState {
     rng: SmallRng,
-    nodes: BTreeMap<NodeId, Arc<Inner>>,
-    links: BTreeMap<(NodeId, NodeId), Link>,
-    traffic: Traffic,
+    nodes: BTreeMap<NodeId, Arc<NodeInner>>,
+    links: BTreeMap<(NodeId, NodeId), LinkQuality>,
+    traffic: TrafficStats,
 }
 
 /// Clones are the same network.
 #[derive(Clone)]
-pub struct Network(Arc<Mutex<Switch>>);
+pub struct SimNetwork(Arc<Mutex<NetworkState>>);
 
-enum Fate {
+enum MessageFate {
     Lost,
     Arrives(Duration),
 }
@@ -85,24 +85,24 @@ pub(super) enum CallError {
     /// The request did not arrive.
     NotSent,
     /// It may have arrived.
-    NoAnswer,
+    NoResponse,
 }
 
-impl Network {
+impl SimNetwork {
     /// A healthy network. `seed` determines delays and losses.
     #[must_use]
     pub fn new(seed: u64) -> Self {
         let rng = SmallRng::seed_from_u64(seed);
         let (nodes, links) = (BTreeMap::new(), BTreeMap::new());
-        Self(Arc::new(Mutex::new(Switch { rng, nodes, links, traffic: Traffic::default() })))
+        Self(Arc::new(Mutex::new(NetworkState { rng, nodes, links, traffic: TrafficStats::default() })))
     }
 
-    pub fn set(&self, from: NodeId, to: NodeId, link: Link) {
+    pub fn set_link(&self, from: NodeId, to: NodeId, link: LinkQuality) {
         lock(&self.0).links.insert((from, to), link);
     }
 
     #[must_use]
-    pub fn link(&self, from: NodeId, to: NodeId) -> Link {
+    pub fn link(&self, from: NodeId, to: NodeId) -> LinkQuality {
         lock(&self.0).links.get(&(from, to)).copied().unwrap_or_default()
     }
 
@@ -112,72 +112,74 @@ impl Network {
     }
 
     #[must_use]
-    pub fn traffic(&self) -> Traffic {
+    pub fn traffic(&self) -> TrafficStats {
         lock(&self.0).traffic
     }
 
-    pub(super) fn attach(&self, node: &Arc<Inner>) {
+    pub(super) fn attach(&self, node: &Arc<NodeInner>) {
         lock(&self.0).nodes.insert(node.id, Arc::clone(node));
     }
 
     /// Disconnects this run of the node.
-    pub(super) fn detach(&self, node: &Inner) {
+    pub(super) fn detach(&self, node: &NodeInner) {
         let mut switch = lock(&self.0);
         if switch.nodes.get(&node.id).is_some_and(|attached| std::ptr::eq(&**attached, node)) {
             switch.nodes.remove(&node.id);
         }
     }
 
-    fn node(&self, id: NodeId) -> Option<Arc<Inner>> {
+    fn node(&self, id: NodeId) -> Option<Arc<NodeInner>> {
         lock(&self.0).nodes.get(&id).map(Arc::clone)
     }
 
-    fn fate(&self, from: NodeId, to: NodeId) -> Fate {
+    fn decide_fate(&self, from: NodeId, to: NodeId) -> MessageFate {
         let mut switch = lock(&self.0);
         let link = switch.links.get(&(from, to)).copied().unwrap_or_default();
         switch.traffic.sent += 1;
         if link.cut {
             switch.traffic.cut += 1;
-            return Fate::Lost;
+            return MessageFate::Lost;
         }
-        if switch.rng.random_range(0..1_000) < link.lost {
+        if switch.rng.random_range(0..1_000) < link.loss_per_mille {
             switch.traffic.lost += 1;
-            return Fate::Lost;
+            return MessageFate::Lost;
         }
-        Fate::Arrives(switch.rng.random_range(link.least..=link.most))
+        MessageFate::Arrives(switch.rng.random_range(link.min_latency..=link.max_latency))
     }
 
-    fn repeats(&self, from: NodeId, to: NodeId) -> Option<Duration> {
+    fn duplicate_delay(&self, from: NodeId, to: NodeId) -> Option<Duration> {
         let mut switch = lock(&self.0);
         let link = switch.links.get(&(from, to)).copied().unwrap_or_default();
-        if link.repeated == 0 || switch.rng.random_range(0..1_000) >= link.repeated {
+        if link.duplicates_per_mille == 0 || switch.rng.random_range(0..1_000) >= link.duplicates_per_mille {
             return None;
         }
-        switch.traffic.repeated += 1;
+        switch.traffic.duplicated += 1;
         // A copy may arrive long after the original.
         let factor = switch.rng.random_range(1..=20);
-        Some(link.most * factor)
+        Some(link.max_latency * factor)
     }
 
     /// Sends a request of the Raft core, which may arrive twice.
     async fn send<Q, A>(
         &self,
-        from: &Inner,
+        from: &NodeInner,
         to: NodeId,
         timeout: Duration,
         request: Q,
-        handle: Handler<Q, A>,
+        handle: RequestHandler<Q, A>,
     ) -> Result<A, CallError>
     where
         Q: Clone + Send + 'static,
         A: Send + 'static,
     {
         let sender = from.id;
-        if let Some(delay) = self.repeats(sender, to).filter(|_| !from.is_dead()) {
+        if let Some(delay) = self.duplicate_delay(sender, to).filter(|_| !from.is_dead()) {
             let (network, request) = (self.clone(), request.clone());
             spawn(async move {
                 sleep(delay).await;
-                if let (Some(node), Fate::Arrives(_)) = (network.node(to), network.fate(sender, to)) {
+                if let (Some(node), MessageFate::Arrives(_)) =
+                    (network.node(to), network.decide_fate(sender, to))
+                {
                     drop(handle(node, request).await);
                 }
             });
@@ -188,11 +190,11 @@ impl Network {
     /// Sends a request and returns the response. The request is handled at most once, even if the caller has gone away.
     pub(super) async fn call<Q, A>(
         &self,
-        from: &Inner,
+        from: &NodeInner,
         to: NodeId,
         timeout: Duration,
         request: Q,
-        handle: Handler<Q, A>,
+        handle: RequestHandler<Q, A>,
     ) -> Result<A, CallError>
     where
         Q: Send + 'static,
@@ -205,35 +207,35 @@ impl Network {
         let sender = from.id;
         let (reply, receiver) = oneshot::channel();
         spawn(async move {
-            let Fate::Arrives(delay) = network.fate(sender, to) else {
+            let MessageFate::Arrives(delay) = network.decide_fate(sender, to) else {
                 sleep(timeout).await;
-                return drop(reply.send(Err(CallError::NoAnswer)));
+                return drop(reply.send(Err(CallError::NoResponse)));
             };
             sleep(delay).await;
             let Some(node) = network.node(to) else {
                 return drop(reply.send(Err(CallError::NotSent)));
             };
             let Some(response) = handle(node, request).await else {
-                return drop(reply.send(Err(CallError::NoAnswer)));
+                return drop(reply.send(Err(CallError::NoResponse)));
             };
-            let Fate::Arrives(delay) = network.fate(to, sender) else {
+            let MessageFate::Arrives(delay) = network.decide_fate(to, sender) else {
                 sleep(timeout).await;
-                return drop(reply.send(Err(CallError::NoAnswer)));
+                return drop(reply.send(Err(CallError::NoResponse)));
             };
             sleep(delay).await;
             drop(reply.send(Ok(response)));
         });
-        match within(timeout, receiver).await {
+        match with_timeout(timeout, receiver).await {
             Some(Ok(response)) => response,
-            Some(Err(_)) | None => Err(CallError::NoAnswer),
+            Some(Err(_)) | None => Err(CallError::NoResponse),
         }
     }
 }
 
 /// The Raft network of one node.
 pub(super) struct NetworkFactory {
-    pub(super) network: Network,
-    pub(super) node: Arc<std::sync::OnceLock<Arc<Inner>>>,
+    pub(super) network: SimNetwork,
+    pub(super) node: Arc<std::sync::OnceLock<Arc<NodeInner>>>,
 }
 
 impl RaftNetworkFactory<SimTypeConfig> for NetworkFactory {
@@ -250,12 +252,12 @@ impl RaftNetworkFactory<SimTypeConfig> for NetworkFactory {
 }
 
 /// Handles a request on the receiving node. Returns `None` if the node does not respond.
-type Handler<Q, A> = fn(Arc<Inner>, Q) -> BoxFuture<'static, Option<A>>;
+type RequestHandler<Q, A> = fn(Arc<NodeInner>, Q) -> BoxFuture<'static, Option<A>>;
 
 /// The Raft client for one peer.
 pub(super) struct NetworkClient {
-    network: Network,
-    node: Arc<std::sync::OnceLock<Arc<Inner>>>,
+    network: SimNetwork,
+    node: Arc<std::sync::OnceLock<Arc<NodeInner>>>,
     target: NodeId,
     /// The storage that the messages are addressed to.
     storage: Uuid,
@@ -267,7 +269,7 @@ impl NetworkClient {
         action: RPCTypes,
         timeout: Duration,
         request: Q,
-        handle: Handler<(Uuid, Q), A>,
+        handle: RequestHandler<(Uuid, Q), A>,
     ) -> Result<A, RPCError<SimTypeConfig>>
     where
         Q: Clone + Send + 'static,
@@ -279,7 +281,7 @@ impl NetworkClient {
         match self.network.send(node, self.target, timeout, (self.storage, request), handle).await {
             Ok(response) => Ok(response),
             Err(CallError::NotSent) => Err(Unreachable::from_string("the node is not running").into()),
-            Err(CallError::NoAnswer) => {
+            Err(CallError::NoResponse) => {
                 Err(Timeout { action, id: node.id.0, target: self.target.0, timeout }.into())
             }
         }
@@ -296,7 +298,7 @@ impl RaftNetworkV2<SimTypeConfig> for NetworkClient {
     ) -> Result<AppendEntriesResponse<SimTypeConfig>, RPCError<SimTypeConfig>> {
         self.call(RPCTypes::AppendEntries, option.soft_ttl(), request, |node, (storage, request)| {
             Box::pin(async move {
-                let raft = node.raft_of(storage)?;
+                let raft = node.raft_for_storage(storage)?;
                 node.admission.heartbeat.record();
                 raft.append_entries(request).await.ok()
             })
@@ -310,7 +312,7 @@ impl RaftNetworkV2<SimTypeConfig> for NetworkClient {
         option: RPCOption,
     ) -> Result<VoteResponse<SimTypeConfig>, RPCError<SimTypeConfig>> {
         self.call(RPCTypes::Vote, option.soft_ttl(), request, |node, (storage, request)| {
-            Box::pin(async move { node.raft_of(storage)?.vote(request).await.ok() })
+            Box::pin(async move { node.raft_for_storage(storage)?.vote(request).await.ok() })
         })
         .await
     }
@@ -321,7 +323,7 @@ impl RaftNetworkV2<SimTypeConfig> for NetworkClient {
         option: RPCOption,
     ) -> Result<VoteResponse<SimTypeConfig>, RPCError<SimTypeConfig>> {
         self.call(RPCTypes::Vote, option.soft_ttl(), request, |node, (storage, request)| {
-            Box::pin(async move { node.raft_of(storage)?.pre_vote(request).await.ok() })
+            Box::pin(async move { node.raft_for_storage(storage)?.pre_vote(request).await.ok() })
         })
         .await
     }
@@ -338,9 +340,9 @@ impl RaftNetworkV2<SimTypeConfig> for NetworkClient {
             option.hard_ttl(),
             (vote, snapshot),
             |node, (storage, (vote, snapshot))| {
-                Box::pin(
-                    async move { node.raft_of(storage)?.install_full_snapshot(vote, snapshot).await.ok() },
-                )
+                Box::pin(async move {
+                    node.raft_for_storage(storage)?.install_full_snapshot(vote, snapshot).await.ok()
+                })
             },
         );
         tokio::select! {
@@ -356,7 +358,9 @@ impl RaftNetworkV2<SimTypeConfig> for NetworkClient {
         option: RPCOption,
     ) -> Result<TransferLeaderResponse<SimTypeConfig>, RPCError<SimTypeConfig>> {
         self.call(RPCTypes::TransferLeader, option.soft_ttl(), request, |node, (storage, request)| {
-            Box::pin(async move { node.raft_of(storage)?.handle_transfer_leader(request).await.ok() })
+            Box::pin(
+                async move { node.raft_for_storage(storage)?.handle_transfer_leader(request).await.ok() },
+            )
         })
         .await
     }

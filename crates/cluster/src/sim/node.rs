@@ -13,7 +13,7 @@ use model::{
     command::{Command, StampedCommand},
     mutations::{Mutation, is_mutated},
     name::NodeId,
-    outcome::Outcome,
+    outcome::CommandOutcome,
     time::Time,
 };
 use openraft::Instant as _;
@@ -27,21 +27,21 @@ use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
 use super::{
-    Disk, Network, Observer, RaftStatus,
-    admission::take_part,
+    NodeObserver, RaftStatus, SimDisk, SimNetwork,
+    admission::run_admission,
     disk::OpenedDisk,
     log::SimLog,
     network::{CallError, NetworkFactory},
     storage::MemoryStorage,
-    time::{elapsed, sleep, spawn, within},
+    time::{elapsed, sleep, spawn, with_timeout},
     types::Raft,
 };
 use crate::{
     error::{ProposeError, ReadError, StartError},
-    machine::{Progress, StateMachine, StateView},
+    machine::{RaftProgress, StateMachine, StateView},
     peer::PeerAdmission,
     raft::CommandBatch,
-    settings::Settings,
+    settings::ClusterSettings,
     sync::lock,
 };
 
@@ -49,58 +49,58 @@ use crate::{
 const TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_AFTER: Duration = Duration::from_millis(25);
 /// A peer is reachable if it has responded within this many heartbeats.
-const HEARD_HEARTBEATS: u32 = 10;
+const REACHABLE_HEARTBEATS: u32 = 10;
 
 /// The clock of a node, which may be wrong.
-pub type Clock = Arc<dyn Fn() -> Time + Send + Sync>;
+pub type SimClock = Arc<dyn Fn() -> Time + Send + Sync>;
 
-pub(super) struct Inner {
+pub(super) struct NodeInner {
     pub(super) id: NodeId,
     raft: OnceLock<Raft>,
     pub(super) admission: Arc<PeerAdmission>,
     pub(super) view: Arc<StateView>,
-    clock: Clock,
+    clock: SimClock,
     /// The last timestamp that this node assigned as the leader.
     last_stamp: Mutex<Time>,
     heartbeat: Duration,
     pub(super) dead: CancellationToken,
     /// One channel for each watcher, because one `watch` channel wakes its receivers in random order.
-    watchers: Mutex<Vec<watch::Sender<Progress>>>,
+    watchers: Mutex<Vec<watch::Sender<RaftProgress>>>,
 }
 
 /// One run of a node. Clones are handles to the same run.
 #[derive(Clone)]
-pub struct Node {
-    pub(super) inner: Arc<Inner>,
-    network: Network,
-    disk: Disk,
+pub struct SimNode {
+    pub(super) inner: Arc<NodeInner>,
+    network: SimNetwork,
+    disk: SimDisk,
 }
 
 #[derive(Clone, Debug)]
 enum ProposalResult {
-    Outcome(Outcome),
+    Outcome(CommandOutcome),
     NotProposed,
     Unknown,
 }
 
-impl Node {
+impl SimNode {
     // Boxed so that the future is compiled here, and not in every binary and test that starts a node.
     pub fn start<'parts>(
-        settings: &'parts Settings,
-        disk: &'parts Disk,
-        network: &'parts Network,
-        clock: Clock,
-        observer: Arc<dyn Observer>,
+        settings: &'parts ClusterSettings,
+        disk: &'parts SimDisk,
+        network: &'parts SimNetwork,
+        clock: SimClock,
+        observer: Arc<dyn NodeObserver>,
     ) -> BoxFuture<'parts, Result<Self, StartError>> {
-        Box::pin(Self::begin(settings, disk, network, clock, observer))
+        Box::pin(Self::start_inner(settings, disk, network, clock, observer))
     }
 
-    async fn begin(
-        settings: &Settings,
-        disk: &Disk,
-        network: &Network,
-        clock: Clock,
-        observer: Arc<dyn Observer>,
+    async fn start_inner(
+        settings: &ClusterSettings,
+        disk: &SimDisk,
+        network: &SimNetwork,
+        clock: SimClock,
+        observer: Arc<dyn NodeObserver>,
     ) -> Result<Self, StartError> {
         let mut config = settings.raft_config()?;
         config.enable_elect = false;
@@ -113,7 +113,7 @@ impl Node {
         let (flushed, due) = (log.clone(), Arc::clone(&written));
         log.flush_manually();
         let log = SimLog { node: id, log, disk: disk.clone(), written, observer: Arc::clone(&observer) };
-        let inner = Arc::new(Inner {
+        let inner = Arc::new(NodeInner {
             id,
             raft: OnceLock::new(),
             admission: Arc::new(PeerAdmission::new(disk.storage())),
@@ -146,9 +146,9 @@ impl Node {
             .map_err(|error| StartError::Raft(error.to_string()))?;
         drop(inner.raft.set(raft));
         network.attach(&inner);
-        spawn(follow_raft(Arc::clone(&inner), observer));
+        spawn(watch_raft_metrics(Arc::clone(&inner), observer));
         spawn(wake_watchers(Arc::clone(&inner)));
-        spawn(take_part(settings.clone(), Arc::clone(&inner), disk.clone(), network.clone()));
+        spawn(run_admission(settings.clone(), Arc::clone(&inner), disk.clone(), network.clone()));
         Ok(Self { inner, network: network.clone(), disk: disk.clone() })
     }
 
@@ -159,7 +159,7 @@ impl Node {
 
     /// Crashes the node: it is disconnected, and its disk keeps or loses unflushed writes according to `loss`. Returns
     /// the number of log writes that were lost.
-    pub fn crash(&self, loss: super::Loss) -> usize {
+    pub fn crash(&self, loss: super::CrashLoss) -> usize {
         self.inner.dead.cancel();
         self.network.detach(&self.inner);
         let lost = self.disk.crash(loss);
@@ -180,7 +180,7 @@ impl Node {
     ///
     /// # Errors
     /// With any error except [`ProposeError::Unknown`], the command was not committed.
-    pub async fn propose(&self, actor: String, command: Command) -> Result<Outcome, ProposeError> {
+    pub async fn propose(&self, actor: String, command: Command) -> Result<CommandOutcome, ProposeError> {
         let stamped = StampedCommand { at: Time::default(), actor, command };
         let deadline = elapsed() + TIMEOUT;
         while elapsed() < deadline {
@@ -191,13 +191,13 @@ impl Node {
                 Some(leader) if leader == self.id() => self.inner.commit(stamped.clone()).await,
                 Some(leader) => {
                     let remaining = deadline.saturating_sub(elapsed());
-                    let handle = |node: Arc<Inner>, stamped| -> futures::future::BoxFuture<'static, _> {
+                    let handle = |node: Arc<NodeInner>, stamped| -> futures::future::BoxFuture<'static, _> {
                         Box::pin(async move { Some(node.commit(stamped).await) })
                     };
                     match self.network.call(&self.inner, leader, remaining, stamped.clone(), handle).await {
                         Ok(result) => result,
                         Err(CallError::NotSent) => ProposalResult::NotProposed,
-                        Err(CallError::NoAnswer) => ProposalResult::Unknown,
+                        Err(CallError::NoResponse) => ProposalResult::Unknown,
                     }
                 }
                 None => ProposalResult::NotProposed,
@@ -229,10 +229,10 @@ impl Node {
             }
             let confirmed = match self.leader() {
                 Some(leader) if leader == self.id() => {
-                    within(remaining, self.inner.read_index()).await.flatten()
+                    with_timeout(remaining, self.inner.read_index()).await.flatten()
                 }
                 Some(leader) => {
-                    let handle = |node: Arc<Inner>, ()| -> futures::future::BoxFuture<'static, _> {
+                    let handle = |node: Arc<NodeInner>, ()| -> futures::future::BoxFuture<'static, _> {
                         Box::pin(async move { node.read_index().await })
                     };
                     self.network.call(&self.inner, leader, remaining, (), handle).await.ok()
@@ -246,8 +246,8 @@ impl Node {
             let mut progress = self.watch();
             let applied = progress.wait_for(|progress| progress.applied >= Some(index));
             let remaining = deadline.saturating_sub(elapsed());
-            return match within(remaining, applied).await {
-                Some(Ok(_)) => Ok(self.local()),
+            return match with_timeout(remaining, applied).await {
+                Some(Ok(_)) => Ok(self.local_state()),
                 Some(Err(_)) => Err(ReadError::Stopped),
                 None => Err(ReadError::NoLeader),
             };
@@ -255,18 +255,18 @@ impl Node {
     }
 
     #[must_use]
-    pub fn local(&self) -> Arc<State> {
+    pub fn local_state(&self) -> Arc<State> {
         self.inner.view.state()
     }
 
     #[must_use]
-    pub fn progress(&self) -> Progress {
+    pub fn progress(&self) -> RaftProgress {
         self.inner.progress()
     }
 
     /// Changes whenever an entry was applied, or the leader or the term has changed.
     #[must_use]
-    pub fn watch(&self) -> watch::Receiver<Progress> {
+    pub fn watch(&self) -> watch::Receiver<RaftProgress> {
         let (sender, receiver) = watch::channel(self.inner.progress());
         if !self.is_dead() {
             lock(&self.inner.watchers).push(sender);
@@ -276,12 +276,12 @@ impl Node {
 
     /// Returns the reachable peers, if this node is the leader.
     #[must_use]
-    pub fn heard(&self) -> BTreeSet<NodeId> {
-        self.inner.heard()
+    pub fn reachable_peers(&self) -> BTreeSet<NodeId> {
+        self.inner.reachable_peers()
     }
 
     /// Transfers leadership to another node.
-    pub async fn hand_over(&self, to: NodeId) {
+    pub async fn transfer_leadership(&self, to: NodeId) {
         if let Some(raft) = self.inner.raft() {
             // An error means that this node is stopping, so another node will become the leader anyway.
             drop(raft.trigger().transfer_leader(to.0).await);
@@ -293,7 +293,7 @@ impl Node {
     }
 }
 
-impl Inner {
+impl NodeInner {
     pub(super) fn is_dead(&self) -> bool {
         self.dead.is_cancelled()
     }
@@ -305,18 +305,18 @@ impl Inner {
 
     /// Returns the Raft core for a message that is addressed to `storage`, or `None` if this node must reject the
     /// message.
-    pub(super) fn raft_of(&self, storage: Uuid) -> Option<Raft> {
+    pub(super) fn raft_for_storage(&self, storage: Uuid) -> Option<Raft> {
         self.admission.check(Some(storage)).ok()?;
         self.raft()
     }
 
-    pub(super) fn progress(&self) -> Progress {
+    pub(super) fn progress(&self) -> RaftProgress {
         *self.view.progress().borrow()
     }
 
-    pub(super) fn heard(&self) -> BTreeSet<NodeId> {
+    pub(super) fn reachable_peers(&self) -> BTreeSet<NodeId> {
         let Some(raft) = self.raft() else { return BTreeSet::new() };
-        let timeout = self.heartbeat * HEARD_HEARTBEATS;
+        let timeout = self.heartbeat * REACHABLE_HEARTBEATS;
         let metrics = raft.metrics();
         let metrics = metrics.borrow_watched();
         let last_responses = metrics.heartbeat.iter().flatten();
@@ -335,7 +335,7 @@ impl Inner {
             stamped.at = *last;
         }
         let batch = CommandBatch::join(&[Bytes::from(stamped.encode())]);
-        match within(TIMEOUT, raft.client_write(batch)).await {
+        match with_timeout(TIMEOUT, raft.client_write(batch)).await {
             Some(Ok(mut response)) => {
                 response.data.0.pop().map_or(ProposalResult::Unknown, ProposalResult::Outcome)
             }
@@ -352,20 +352,20 @@ impl Inner {
         if is_mutated(Mutation::StaleRead) {
             return Some(0);
         }
-        let read = within(TIMEOUT, raft.get_read_log_id(ReadPolicy::ReadIndex)).await?;
+        let read = with_timeout(TIMEOUT, raft.get_read_log_id(ReadPolicy::ReadIndex)).await?;
         read.ok().map(|(read, _)| read.log_id().index)
     }
 }
 
 /// Watches Raft's metrics and reports changes to the observer and the state view.
-async fn follow_raft(node: Arc<Inner>, observer: Arc<dyn Observer>) {
+async fn watch_raft_metrics(node: Arc<NodeInner>, observer: Arc<dyn NodeObserver>) {
     let Some(raft) = node.raft() else { return };
     let mut metrics = raft.metrics();
     let mut before = None;
     loop {
         let (running, current) = {
             let metrics = metrics.borrow_and_update();
-            let current = Progress {
+            let current = RaftProgress {
                 applied: None,
                 leader: metrics.current_leader.map(NodeId),
                 term: metrics.current_term,
@@ -376,19 +376,19 @@ async fn follow_raft(node: Arc<Inner>, observer: Arc<dyn Observer>) {
         if node.is_dead() {
             return;
         }
-        let status = RaftStatus { term: current.term, leads: current.is_leader };
+        let status = RaftStatus { term: current.term, is_leader: current.is_leader };
         if before != Some(status) {
-            observer.stands(node.id, status);
+            observer.on_status_changed(node.id, status);
             before = Some(status);
         }
         node.view.progress().send_if_modified(|progress| {
-            let new = Progress { applied: progress.applied, ..current };
+            let new = RaftProgress { applied: progress.applied, ..current };
             let changed = *progress != new;
             *progress = new;
             changed
         });
         if let Err(error) = running {
-            return observer.stopped(node.id, &error.to_string());
+            return observer.on_stopped(node.id, &error.to_string());
         }
         let stopped = tokio::select! {
             biased;
@@ -397,7 +397,7 @@ async fn follow_raft(node: Arc<Inner>, observer: Arc<dyn Observer>) {
         };
         if stopped {
             if !node.is_dead() {
-                observer.stopped(node.id, "raft has stopped");
+                observer.on_stopped(node.id, "raft has stopped");
             }
             return;
         }
@@ -405,7 +405,7 @@ async fn follow_raft(node: Arc<Inner>, observer: Arc<dyn Observer>) {
 }
 
 /// Wakes the watchers in the order in which they subscribed.
-async fn wake_watchers(node: Arc<Inner>) {
+async fn wake_watchers(node: Arc<NodeInner>) {
     let mut progress = node.view.progress().subscribe();
     loop {
         tokio::select! {

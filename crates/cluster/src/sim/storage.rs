@@ -5,12 +5,12 @@ use std::{
     sync::{Arc, Mutex},
 };
 
-use model::{State, ledger::LedgerEntry, name::NodeId, table::Record};
+use model::{State, ledger::LedgerEntry, name::NodeId, table::RowRecord};
 
 use super::{
-    Observer, StateChange,
+    NodeObserver, StateChange,
     disk::{MemorySnapshot, StoredState},
-    log::committed,
+    log::committed_entries,
     types::SimTypeConfig,
 };
 use crate::{
@@ -28,14 +28,14 @@ pub(crate) struct MemoryStorage {
     pub(super) node: NodeId,
     pub(super) stored: Arc<Mutex<StoredState>>,
     pub(super) log: MemoryLog<SimTypeConfig>,
-    pub(super) observer: Arc<dyn Observer>,
+    pub(super) observer: Arc<dyn NodeObserver>,
 }
 
 impl MemoryStorage {
     fn report(&self, position: &StatePosition, installed: bool) {
         let Some((term, index)) = position.applied else { return };
         let applied = StateChange { index, term, digest: position.digest, installed };
-        self.observer.applied(self.node, applied, &|from, to| committed(&self.log, from, to));
+        self.observer.on_applied(self.node, applied, &|from, to| committed_entries(&self.log, from, to));
     }
 }
 
@@ -48,11 +48,11 @@ impl StateStorage for MemoryStorage {
         drop(entries);
     }
 
-    async fn write(&self, records: Vec<Record>, position: StatePosition) -> io::Result<()> {
+    async fn write(&self, records: Vec<RowRecord>, position: StatePosition) -> io::Result<()> {
         self.report(&position, false);
         let mut stored = lock(&self.stored);
         stored.write(records, position);
-        if stored.unflushed() >= CHECKPOINT_BATCHES {
+        if stored.unflushed_count() >= CHECKPOINT_BATCHES {
             stored.flush();
         }
         Ok(())

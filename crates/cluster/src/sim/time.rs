@@ -25,6 +25,6 @@ pub fn spawn(task: impl Future<Output = ()> + Send + 'static) {
 }
 
 /// Waits for `future`, and returns `None` after `timeout`.
-pub async fn within<T>(timeout: Duration, future: impl Future<Output = T> + Send) -> Option<T> {
+pub async fn with_timeout<T>(timeout: Duration, future: impl Future<Output = T> + Send) -> Option<T> {
     SimRuntime::timeout(timeout, future).await.ok()
 }

@@ -6,14 +6,14 @@ use openraft_rt_sim::SimRuntime;
 use super::storage::MemoryStorage;
 use crate::{
     machine::StateMachine,
-    raft::{CommandBatch, Outcomes, SharedTypeConfig, TypeConfig},
+    raft::{BatchOutcomes, CommandBatch, SharedTypeConfig, TypeConfig},
 };
 
 openraft::declare_raft_types!(
     /// [`TypeConfig`] with the simulated runtime.
     pub(crate) SimTypeConfig:
         D = CommandBatch,
-        R = Outcomes,
+        R = BatchOutcomes,
         NodeId = u64,
         Node = Member,
         LeaderId = leader_id_std::LeaderId<Self::Term, Self::NodeId>,

@@ -3,7 +3,7 @@
 use std::fs;
 
 use crate::nodes::{Nodes, PATIENCE, ROOT_KEY, commit, has, put, read};
-use cluster::{ProposeError, Retention, StartError};
+use cluster::{LogRetention, ProposeError, StartError};
 use model::name::NodeId;
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
@@ -30,7 +30,7 @@ async fn a_node_with_another_root_key_is_refused() {
     nodes.try_start(NodeId(3), &[7; 32]).await.unwrap();
     commit(nodes.node(NodeId(1)), "without-three").await;
     assert!(nodes.node(NodeId(3)).read().await.is_err());
-    assert!(!has(&nodes.node(NodeId(3)).local(), "without-three"));
+    assert!(!has(&nodes.node(NodeId(3)).local_state(), "without-three"));
     nodes.stop_all().await;
 }
 
@@ -76,7 +76,7 @@ async fn a_wiped_node_does_not_form_a_second_cluster() {
 /// Three nodes that have purged their logs.
 async fn purged() -> Nodes {
     let mut nodes = Nodes::prepare(3).await;
-    nodes.retention = Retention { snapshot_every: 20, kept_entries: 5, ..Retention::default() };
+    nodes.retention = LogRetention { snapshot_every: 20, kept_entries: 5, ..LogRetention::default() };
     for node in (1..=3).map(NodeId) {
         nodes.start(node).await;
     }
@@ -104,7 +104,7 @@ async fn a_node_without_its_state_builds_it_from_snapshot_and_log() {
     nodes.stop(NodeId(2)).await;
     fs::remove_dir_all(nodes.data(NodeId(2)).join("state")).unwrap();
     nodes.start(NodeId(2)).await;
-    assert!(has(&nodes.node(NodeId(2)).local(), "name-0"));
+    assert!(has(&nodes.node(NodeId(2)).local_state(), "name-0"));
     nodes.settled().await;
     assert_eq!(nodes.node(NodeId(1)).status().digest, nodes.node(NodeId(2)).status().digest);
     nodes.stop_all().await;
@@ -117,7 +117,7 @@ async fn a_node_without_state_and_snapshot_is_given_them_by_a_peer() {
     fs::remove_dir_all(nodes.data(NodeId(2)).join("state")).unwrap();
     fs::remove_dir_all(nodes.data(NodeId(2)).join("snapshots")).unwrap();
     nodes.start(NodeId(2)).await;
-    assert!(has(&nodes.node(NodeId(2)).local(), "name-0"));
+    assert!(has(&nodes.node(NodeId(2)).local_state(), "name-0"));
     nodes.settled().await;
     assert_eq!(nodes.node(NodeId(1)).status().digest, nodes.node(NodeId(2)).status().digest);
 

@@ -3,11 +3,11 @@
 
 use std::{fs, sync::Arc, time::Instant};
 
-use cluster::{Admission, Cluster};
+use cluster::{AdmissionStatus, Cluster};
 use model::{
     State,
     name::NodeId,
-    table::{Digest, LoadError},
+    table::{LoadError, StateDigest},
 };
 
 use crate::nodes::{Nodes, PATIENCE, commit};
@@ -34,7 +34,7 @@ async fn a_replica_that_differs_is_quarantined_alone_and_begins_anew() {
     nodes.settled().await;
     let leader = nodes.leader().await;
     let changed = NodeId(1 + leader.0 % 3);
-    let sound = nodes.node(changed).local();
+    let sound = nodes.node(changed).local_state();
     nodes.stop(changed).await;
     let digest = change(&nodes, changed, &sound);
     nodes.start(changed).await;
@@ -45,29 +45,33 @@ async fn a_replica_that_differs_is_quarantined_alone_and_begins_anew() {
     for number in 10..80 {
         commit(nodes.node(leader), &format!("name-{number}")).await;
     }
-    eventually("quarantined", &one, || one.status().fatal.is_some()).await;
-    let reason = one.status().fatal.unwrap();
+    eventually("quarantined", &one, || one.status().fatal_error.is_some()).await;
+    let reason = one.status().fatal_error.unwrap();
     assert!(reason.contains("is not the one that the majority of the nodes has"), "{reason}");
     assert!(nodes.data(changed).join("quarantined").exists(), "what it holds is not used again");
     for (node, other) in nodes.running.iter().filter(|(node, _)| **node != changed) {
-        assert_eq!(other.status().fatal, None, "`{node}` goes on");
-        assert_eq!(purposes(&other.local(), OTHER_PURPOSE), 0, "`{node}` was given what nobody proposed");
+        assert_eq!(other.status().fatal_error, None, "`{node}` goes on");
+        assert_eq!(
+            purposes(&other.local_state(), OTHER_PURPOSE),
+            0,
+            "`{node}` was given what nobody proposed"
+        );
     }
 
     let identity = fs::read(nodes.data(changed).join("identity")).unwrap();
     nodes.stop(changed).await;
     nodes.start(changed).await;
     let one = nodes.node(changed).clone();
-    eventually("voting", &one, || one.status().admission == Admission::Admitted).await;
+    eventually("voting", &one, || one.status().admission == AdmissionStatus::Admitted).await;
     nodes.settled().await;
     assert_ne!(fs::read(nodes.data(changed).join("identity")).unwrap(), identity);
-    assert_eq!(purposes(&one.local(), OTHER_PURPOSE), 0);
+    assert_eq!(purposes(&one.local_state(), OTHER_PURPOSE), 0);
     assert_eq!(one.status().digest, nodes.node(leader).status().digest);
     nodes.stop_all().await;
 }
 
 /// Changes a row in the store of a stopped node, and the stored digest, which is returned.
-fn change(nodes: &Nodes, node: NodeId, sound: &State) -> Digest {
+fn change(nodes: &Nodes, node: NodeId, sound: &State) -> StateDigest {
     let mut row = None;
     let records = sound.records().map(|mut record| {
         let value = record.value.as_mut().unwrap();

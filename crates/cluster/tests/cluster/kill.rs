@@ -9,7 +9,7 @@ use std::{
 };
 
 use crate::nodes::{ROOT_KEY, commit, has, read};
-use cluster::{Cluster, Retention, Settings, Timing};
+use cluster::{Cluster, ClusterSettings, LogRetention, RaftTiming};
 use futures::{StreamExt as _, stream};
 use model::name::NodeId;
 use tokio::net::TcpListener;
@@ -22,14 +22,14 @@ const ROUND: &str = "REVOLVE_TEST_KILLED_ROUND";
 async fn start(data: &Path) -> Cluster {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let peers = BTreeMap::from([(NodeId(1), listener.local_addr().unwrap().to_string())]);
-    let mut settings = Settings::new(NodeId(1), peers, data.to_path_buf());
-    settings.timing = Timing {
+    let mut settings = ClusterSettings::new(NodeId(1), peers, data.to_path_buf());
+    settings.timing = RaftTiming {
         heartbeat: Duration::from_millis(20),
         election_min: Duration::from_millis(60),
         election_max: Duration::from_millis(120),
     };
     // Some kills hit snapshots and purges.
-    settings.retention = Retention { snapshot_every: 40, kept_entries: 10, ..Retention::default() };
+    settings.retention = LogRetention { snapshot_every: 40, kept_entries: 10, ..LogRetention::default() };
     Cluster::start(settings, listener, &[&ROOT_KEY], CancellationToken::new()).await.unwrap()
 }
 

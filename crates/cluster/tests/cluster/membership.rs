@@ -40,9 +40,9 @@ async fn join(nodes: &mut Nodes, learner: bool) -> NodeId {
 }
 
 async fn remove(by: &Cluster, node: NodeId) -> Result<(), NodeOperationError> {
-    by.may_remove(node).await?;
+    by.check_removal(node).await?;
     propose(by, RemoveNode { node, reason: "a test".into(), highest: node }).await;
-    by.remove(node).await
+    by.remove_node(node).await
 }
 
 async fn voters(node: &Cluster, wanted: &[u64]) {
@@ -72,7 +72,8 @@ async fn a_cluster_of_one_grows_to_three_and_outlives_its_first_node() {
     let first = nodes.node(NodeId(1)).clone();
     remove(nodes.node(NodeId(3)), NodeId(1)).await.unwrap();
     voters(nodes.node(NodeId(3)), &[2, 3]).await;
-    let reason = tokio::time::timeout(PATIENCE, first.fatal()).await.expect("the removed node ends");
+    let reason =
+        tokio::time::timeout(PATIENCE, first.wait_for_fatal_error()).await.expect("the removed node ends");
     assert!(reason.contains("was removed from the cluster: a test"), "{reason}");
     nodes.stop(NodeId(1)).await;
     nodes.leader().await;
@@ -85,7 +86,7 @@ async fn a_cluster_of_one_grows_to_three_and_outlives_its_first_node() {
         }
         nodes.start(NodeId(1)).await;
         let again = nodes.node(NodeId(1)).clone();
-        let reason = tokio::time::timeout(PATIENCE, again.fatal()).await.expect("it ends");
+        let reason = tokio::time::timeout(PATIENCE, again.wait_for_fatal_error()).await.expect("it ends");
         assert!(reason.contains("was removed"), "{reason}");
         nodes.stop(NodeId(1)).await;
     }
@@ -122,7 +123,8 @@ async fn a_first_node_that_cannot_keep_its_members_forms_no_cluster_and_goes_on_
     fs::create_dir(data.with_file_name("node-1.members")).unwrap();
     let refused = async |nodes: &mut Nodes| {
         nodes.start(first).await;
-        let reason = tokio::time::timeout(PATIENCE, nodes.node(first).fatal()).await.expect("it ends");
+        let reason =
+            tokio::time::timeout(PATIENCE, nodes.node(first).wait_for_fatal_error()).await.expect("it ends");
         assert!(reason.contains(&format!("create the directory `{}`", own.display())), "{reason}");
         nodes.stop(first).await;
     };
@@ -131,14 +133,14 @@ async fn a_first_node_that_cannot_keep_its_members_forms_no_cluster_and_goes_on_
     fs::create_dir(&own).unwrap();
     nodes.start(first).await;
     commit(nodes.node(first), "before").await;
-    assert!(nodes.node(first).status().members_kept);
+    assert!(nodes.node(first).status().members_file_writable);
     nodes.stop(first).await;
 
     fs::remove_dir_all(&own).unwrap();
     nodes.start(first).await;
     assert!(has(&read(nodes.node(first)).await, "before"));
     let begun = Instant::now();
-    while nodes.node(first).status().members_kept {
+    while nodes.node(first).status().members_file_writable {
         assert!(begun.elapsed() < PATIENCE, "it says that they are not kept");
         tokio::time::sleep(crate::nodes::POLL_INTERVAL).await;
     }
@@ -163,7 +165,7 @@ async fn what_would_stop_the_cluster_is_refused() {
         assert!(begun.elapsed() < PATIENCE, "{:?}", by.status());
         tokio::time::sleep(crate::nodes::POLL_INTERVAL).await;
     }
-    let refused = by.may_remove(others[1]).await.unwrap_err().to_string();
+    let refused = by.check_removal(others[1]).await.unwrap_err().to_string();
     assert!(refused.contains("without"), "{refused}");
     let refused = by.promote(NodeId(9)).await.unwrap_err().to_string();
     assert!(refused.contains("is not a member yet"), "{refused}");
@@ -172,7 +174,7 @@ async fn what_would_stop_the_cluster_is_refused() {
     remove(&by, others[1]).await.unwrap();
     voters(&by, &[leader.0]).await;
     commit(&by, "alone").await;
-    let refused = by.may_remove(leader).await.unwrap_err().to_string();
+    let refused = by.check_removal(leader).await.unwrap_err().to_string();
     assert!(refused.contains("the last voter"), "{refused}");
     nodes.stop_all().await;
 }

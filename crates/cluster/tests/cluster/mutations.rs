@@ -3,7 +3,7 @@
 
 use std::process::Command;
 
-use model::mutations::{Mutation, VARIABLE};
+use model::mutations::{MUTATION_ENV_VAR, Mutation};
 
 #[test]
 fn a_read_without_asking_the_others_is_caught() {
@@ -14,8 +14,8 @@ fn a_read_without_asking_the_others_is_caught() {
 fn caught(bug: Mutation, test: &str) {
     for planted in [Some(bug), None] {
         let mut command = Command::new(std::env::current_exe().unwrap());
-        command.args([test, "--exact"]).env_remove(VARIABLE);
-        command.envs(planted.map(|bug| (VARIABLE, bug.name())));
+        command.args([test, "--exact"]).env_remove(MUTATION_ENV_VAR);
+        command.envs(planted.map(|bug| (MUTATION_ENV_VAR, bug.name())));
         let output = command.output().unwrap();
         let stdout = String::from_utf8_lossy(&output.stdout);
         let expected = if planted.is_some() { "0 passed; 1 failed" } else { "1 passed; 0 failed" };

@@ -10,7 +10,9 @@ use std::{
     time::{Duration, Instant},
 };
 
-use cluster::{Cluster, Progress, ProposeError, Rejoin, Retention, Settings, StartError, Timing};
+use cluster::{
+    Cluster, ClusterSettings, LogRetention, ProposeError, RaftProgress, RaftTiming, RejoinPolicy, StartError,
+};
 use model::{
     State,
     command::{Command, PutIdentity},
@@ -31,8 +33,8 @@ pub const POLL_INTERVAL: Duration = Duration::from_millis(2);
 const PORTS: std::ops::Range<u16> = 12_000..20_000;
 
 /// Long enough that a busy machine does not change the leader, short enough to wait for a new one.
-fn timing() -> Timing {
-    Timing {
+fn timing() -> RaftTiming {
+    RaftTiming {
         heartbeat: Duration::from_millis(100),
         election_min: Duration::from_millis(500),
         election_max: Duration::from_millis(1_000),
@@ -58,9 +60,9 @@ async fn listener() -> TcpListener {
 pub struct Nodes {
     pub folder: TempDir,
     pub addresses: BTreeMap<NodeId, String>,
-    pub retention: Retention,
-    pub timing: Timing,
-    pub rejoin: Rejoin,
+    pub retention: LogRetention,
+    pub timing: RaftTiming,
+    pub rejoin: RejoinPolicy,
     /// Longest time that a proposal or a read waits.
     pub timeout: Duration,
     pub running: BTreeMap<NodeId, Cluster>,
@@ -81,9 +83,9 @@ impl Nodes {
         let folder = tempfile::tempdir().unwrap();
         Self {
             folder,
-            retention: Retention::default(),
+            retention: LogRetention::default(),
             timing: timing(),
-            rejoin: Rejoin::default(),
+            rejoin: RejoinPolicy::default(),
             timeout: Duration::from_secs(5),
             running: BTreeMap::new(),
             configured: addresses.keys().map(|node| (*node, addresses.clone())).collect(),
@@ -113,8 +115,8 @@ impl Nodes {
         self.folder.path().join(node.to_string())
     }
 
-    pub fn settings(&self, node: NodeId) -> Settings {
-        let mut settings = Settings::new(node, self.configured[&node].clone(), self.data(node));
+    pub fn settings(&self, node: NodeId) -> ClusterSettings {
+        let mut settings = ClusterSettings::new(node, self.configured[&node].clone(), self.data(node));
         settings.timing = self.timing;
         settings.retention = self.retention;
         settings.rejoin = self.rejoin;
@@ -191,7 +193,7 @@ impl Nodes {
     }
 }
 
-pub async fn until(node: &Cluster, wanted: impl Fn(&Progress) -> bool) -> Progress {
+pub async fn until(node: &Cluster, wanted: impl Fn(&RaftProgress) -> bool) -> RaftProgress {
     let mut watch = node.watch();
     let seen = tokio::time::timeout(PATIENCE, watch.wait_for(|progress| wanted(progress))).await;
     *seen.unwrap_or_else(|_| panic!("never came: {:?}", node.status())).unwrap()

@@ -7,7 +7,7 @@ use std::{
 };
 
 use crate::nodes::{Nodes, PATIENCE, commit, has, read, until};
-use cluster::{Admission, Cluster, ExclusionReason, NodeOperationError, Rejoin};
+use cluster::{AdmissionStatus, Cluster, ExclusionReason, NodeOperationError, RejoinPolicy};
 use model::name::NodeId;
 
 /// Polls a condition for which there is nothing to wait on.
@@ -23,7 +23,7 @@ async fn votes(nodes: &Nodes, node: NodeId) {
     let (one, leader) = (nodes.node(node).clone(), nodes.leader().await);
     let leader = nodes.node(leader).clone();
     eventually("voting", &one, || {
-        one.status().admission == Admission::Admitted
+        one.status().admission == AdmissionStatus::Admitted
             && leader.status().voters.contains(&node)
             && one.status().voters.contains(&node)
     })
@@ -90,7 +90,7 @@ async fn a_wiped_node_does_not_help_one_that_lacks_what_was_committed() {
     nodes.start(wiped).await;
     let (node, alone) = (nodes.node(wiped).clone(), nodes.node(behind).clone());
     eventually("excluded", &node, || {
-        node.status().admission == Admission::Excluded(ExclusionReason::OtherStorage)
+        node.status().admission == AdmissionStatus::Excluded(ExclusionReason::OtherStorage)
     })
     .await;
     assert!(alone.read().await.is_err(), "{:?}", alone.status());
@@ -170,16 +170,16 @@ async fn a_node_that_may_not_repair_itself_waits_to_be_told() {
     let node = *nodes.running.keys().next_back().unwrap();
     nodes.stop(node).await;
     fs::remove_dir_all(nodes.data(node)).unwrap();
-    nodes.rejoin = Rejoin::Manual;
+    nodes.rejoin = RejoinPolicy::Manual;
     nodes.start(node).await;
     let one = nodes.node(node).clone();
     eventually("excluded", &one, || {
-        one.status().admission == Admission::Excluded(ExclusionReason::OtherStorage)
+        one.status().admission == AdmissionStatus::Excluded(ExclusionReason::OtherStorage)
     })
     .await;
     commit(nodes.any(), "meanwhile").await;
     assert!(nodes.any().status().voters.contains(&node), "the membership was not touched");
-    assert!(!has(&one.local(), "kept-0"));
+    assert!(!has(&one.local_state(), "kept-0"));
     // Any node takes the permission.
     nodes.any().permit_rejoin(node).await.unwrap();
     votes(&nodes, node).await;

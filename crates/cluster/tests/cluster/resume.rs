@@ -10,7 +10,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use cluster::{Cluster, Retention};
+use cluster::{Cluster, LogRetention};
 use futures::future::join_all;
 use model::{
     command::{Command, PutIdentity},
@@ -38,7 +38,7 @@ const MAGIC_BYTES: usize = 8;
 #[tokio::test(flavor = "multi_thread")]
 async fn a_transfer_goes_on_behind_the_frames_that_arrived_and_are_sound() {
     let mut nodes = Nodes::prepare(3).await;
-    nodes.retention = Retention { snapshot_every: 20, kept_entries: 2, ..Retention::default() };
+    nodes.retention = LogRetention { snapshot_every: 20, kept_entries: 2, ..LogRetention::default() };
     for node in (1..=3).map(NodeId) {
         nodes.start(node).await;
     }
@@ -86,7 +86,7 @@ async fn a_transfer_goes_on_behind_the_frames_that_arrived_and_are_sound() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_transfer_that_is_cut_in_its_midst_goes_on_where_it_was() {
     let mut nodes = Nodes::prepare(3).await;
-    nodes.retention = Retention { snapshot_every: 40, kept_entries: 2, ..Retention::default() };
+    nodes.retention = LogRetention { snapshot_every: 40, kept_entries: 2, ..LogRetention::default() };
     // The others reach the third node through a relay.
     let relay = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let behind = NodeId(3);
@@ -200,7 +200,7 @@ async fn new_snapshot(nodes: &Nodes, leader: NodeId, log_end: Option<u64>) -> Ve
     while node.status().snapshot != node.status().applied || node.status().purged <= log_end {
         assert!(begun.elapsed() < PATIENCE, "{:?}", node.status());
         // A snapshot that is already being made does not reach so far.
-        node.snapshot().await.unwrap();
+        node.trigger_snapshot().await.unwrap();
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
     let files = fs::read_dir(nodes.data(leader).join("snapshots")).unwrap();

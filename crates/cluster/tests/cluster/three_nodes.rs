@@ -1,7 +1,7 @@
 //! Three nodes over loopback: elect, propose and read anywhere, lose the leader, restart, catch up.
 
 use crate::nodes::{Nodes, PATIENCE, commit, has, put, read, until};
-use cluster::{Cluster, NodeOperationError, Retention};
+use cluster::{Cluster, LogRetention, NodeOperationError};
 use futures::future::join_all;
 use model::name::NodeId;
 
@@ -84,7 +84,7 @@ async fn nodes_that_all_start_wait_for_no_leader_to_be_missed() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_follower_behind_the_kept_log_is_given_a_snapshot() {
     let mut nodes = Nodes::prepare(3).await;
-    nodes.retention = Retention { snapshot_every: 20, kept_entries: 5, ..Retention::default() };
+    nodes.retention = LogRetention { snapshot_every: 20, kept_entries: 5, ..LogRetention::default() };
     for node in (1..=3).map(NodeId) {
         nodes.start(node).await;
     }
@@ -105,7 +105,7 @@ async fn a_follower_behind_the_kept_log_is_given_a_snapshot() {
     // The snapshot survives a restart.
     nodes.stop(lagging).await;
     nodes.start(lagging).await;
-    let restarted = nodes.node(lagging).local();
+    let restarted = nodes.node(lagging).local_state();
     assert!(names[..20].iter().all(|name| has(&restarted, name)));
     nodes.stop_all().await;
 }
@@ -154,7 +154,7 @@ async fn a_minority_neither_commits_nor_reads() {
     let alone = nodes.node(leader);
     let (proposed, read) = tokio::join!(alone.propose("test".into(), put("never")), alone.read());
     assert!(proposed.is_err() && read.is_err(), "{proposed:?}");
-    assert!(has(&alone.local(), "before"));
+    assert!(has(&alone.local_state(), "before"));
     nodes.stop_all().await;
 }
 

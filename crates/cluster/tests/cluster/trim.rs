@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use cluster::Retention;
+use cluster::LogRetention;
 use futures::future::join_all;
 use model::name::NodeId;
 
@@ -17,7 +17,8 @@ const ROWS: usize = 3_000;
 #[tokio::test(flavor = "multi_thread")]
 async fn a_log_of_large_entries_is_purged_by_bytes_and_who_is_behind_is_sent_a_snapshot() {
     let mut nodes = Nodes::prepare(3).await;
-    nodes.retention = Retention { snapshot_every: 1_000_000, kept_entries: 500_000, kept_bytes: 1_000_000 };
+    nodes.retention =
+        LogRetention { snapshot_every: 1_000_000, kept_entries: 500_000, kept_bytes: 1_000_000 };
     for node in (1..=3).map(NodeId) {
         nodes.start(node).await;
     }

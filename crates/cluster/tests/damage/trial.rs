@@ -7,8 +7,8 @@ use std::{
     time::{Duration, Instant},
 };
 
-use cluster::{Admission, Cluster, Retention};
-use model::{name::NodeId, table::Digest};
+use cluster::{AdmissionStatus, Cluster, LogRetention};
+use model::{name::NodeId, table::StateDigest};
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
@@ -53,7 +53,7 @@ pub struct DamageTrials {
 impl DamageTrials {
     pub async fn prepare() -> Self {
         let mut nodes = Nodes::prepare(3).await;
-        nodes.retention = Retention { snapshot_every: 20, kept_entries: 5, ..Retention::default() };
+        nodes.retention = LogRetention { snapshot_every: 20, kept_entries: 5, ..LogRetention::default() };
         for node in (1..=3).map(NodeId) {
             nodes.start(node).await;
         }
@@ -109,7 +109,7 @@ impl DamageTrials {
     /// was not in use.
     async fn is_complete_alone(&self, node: NodeId, aside: PathBuf, before: &NodeContent, what: &str) {
         let mut settings = self.nodes.settings(node);
-        settings.data = aside;
+        settings.data_dir = aside;
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         // The others refuse a node with another key.
         let alone = Cluster::start(settings, listener, &[&[7; 32]], CancellationToken::new()).await;
@@ -161,15 +161,15 @@ impl DamageTrials {
         eventually(&format!("voting after {what}"), &one, || {
             let status = one.status();
             let known = self.nodes.running.values().all(|other| other.status().voters.contains(&node));
-            known && status.admission == Admission::Admitted && status.leader.is_some()
+            known && status.admission == AdmissionStatus::Admitted && status.leader.is_some()
         })
         .await;
         self.nodes.settled().await;
         for other in self.nodes.running.values() {
-            let state = other.local();
+            let state = other.local_state();
             let lost = (0..self.names).find(|name| !has(&state, &format!("name-{name}")));
             assert_eq!(lost, None, "after {what} `{}` lacks it", other.status().node);
-            assert_eq!(other.status().fatal, None, "after {what}");
+            assert_eq!(other.status().fatal_error, None, "after {what}");
         }
         eventually(&format!("alike after {what}"), &one, || {
             let seen = self.nodes.running.values().map(|node| node.status());
@@ -199,7 +199,7 @@ struct NodeContent {
     log: BTreeMap<u64, (u64, [u8; 32])>,
     term: u64,
     applied: Option<u64>,
-    digest: Digest,
+    digest: StateDigest,
 }
 
 /// More often from the log, the state and the snapshots, which have nearly all data.

@@ -1,23 +1,23 @@
 //! The filters of the audit log page.
 
 use jiff::tz::TimeZone;
-use model::{State, audit::AuditRecord, command::who, time::Time};
+use model::{State, audit::AuditRecord, command::split_actor, time::Time};
 
-use super::period::{Period, PeriodError};
+use super::period::{PeriodError, TimePeriod};
 use crate::{
     history::{
-        index::{Among, AuditIndex, Found, Search},
-        record::{is_by_person, meaning, verb},
-        related::Related,
+        index::{AuditIndex, AuditSearch, AuditSearchResult, BlockFilter},
+        record::{action_phrase, describe_object, is_by_person},
+        related::RelatedRecords,
     },
     request::PageRequest,
 };
 
-const WORDS: usize = 16;
+const MAX_SEARCH_WORDS: usize = 16;
 const REFUSED: &str = "refused";
 
 /// Each kind of record: its query value, its label and the prefixes of its actions.
-pub(super) const KINDS: [(&str, &str, &[&str]); 9] = [
+pub(super) const RECORD_KINDS: [(&str, &str, &[&str]); 9] = [
     ("rotation", "Rotations and schedules", &["rotation.", "schedule.", "attempt."]),
     (
         "revocation",
@@ -35,7 +35,7 @@ pub(super) const KINDS: [(&str, &str, &[&str]); 9] = [
 
 #[derive(Debug, thiserror::Error)]
 pub(super) enum AuditFilterError {
-    #[error("the search has {count} words: use at most {max}", max = WORDS)]
+    #[error("the search has {count} words: use at most {max}", max = MAX_SEARCH_WORDS)]
     TooManyWords { count: usize },
     #[error("unknown record kind `{kind}`: choose one from the list")]
     UnknownKind { kind: String },
@@ -44,73 +44,89 @@ pub(super) enum AuditFilterError {
 }
 
 /// Empty fields match everything.
-pub(super) struct Filter {
-    pub(super) period: Period,
+pub(super) struct AuditFilter {
+    pub(super) period: TimePeriod,
     /// Lowercase, as is `person`. Each word must occur somewhere in a record.
     words: Vec<String>,
     person: String,
     kind: String,
     object: String,
-    with_nodes: bool,
+    include_machines: bool,
 }
 
-impl Filter {
-    pub(super) fn of(request: &PageRequest, zone: &TimeZone) -> Result<Self, AuditFilterError> {
-        let text = request.asked("q").to_lowercase();
+impl AuditFilter {
+    pub(super) fn from_request(request: &PageRequest, zone: &TimeZone) -> Result<Self, AuditFilterError> {
+        let text = request.param("q").to_lowercase();
         let mut words: Vec<String> = text.split_whitespace().map(str::to_owned).collect();
-        if words.len() > WORDS {
+        if words.len() > MAX_SEARCH_WORDS {
             return Err(AuditFilterError::TooManyWords { count: words.len() });
         }
-        let kind = request.asked("kind");
-        if !kind.is_empty() && !KINDS.iter().any(|(value, ..)| *value == kind) {
+        let kind = request.param("kind");
+        if !kind.is_empty() && !RECORD_KINDS.iter().any(|(value, ..)| *value == kind) {
             return Err(AuditFilterError::UnknownKind { kind: kind.to_owned() });
         }
-        let period = match request.asked("when") {
-            "" => take_period(&mut words, request.now, zone).unwrap_or(Period::ALWAYS),
-            text => Period::parse(text, request.now, zone)?,
+        let period = match request.param("when") {
+            "" => take_period(&mut words, request.now, zone).unwrap_or(TimePeriod::ALWAYS),
+            text => TimePeriod::parse(text, request.now, zone)?,
         };
         Ok(Self {
             period,
             words,
-            person: request.asked("person").to_lowercase(),
+            person: request.param("person").to_lowercase(),
             kind: kind.to_owned(),
-            object: request.asked("object").to_owned(),
-            with_nodes: !request.asked("nodes").is_empty(),
+            object: request.param("object").to_owned(),
+            include_machines: !request.param("nodes").is_empty(),
         })
     }
 
     /// Returns the newest matching records with a sequence number below `before`.
     /// `limits` holds the maximum numbers of records to return and to read.
-    pub(super) fn find(&self, state: &State, index: &AuditIndex, before: u64, limits: (usize, u64)) -> Found {
+    pub(super) fn find_records(
+        &self,
+        state: &State,
+        index: &AuditIndex,
+        before: u64,
+        limits: (usize, u64),
+    ) -> AuditSearchResult {
         let is_named = self.object.split_once('/').is_some_and(|(_, name)| !name.is_empty());
-        let related = is_named.then(|| Related::to(state, &self.object));
+        let related = is_named.then(|| RelatedRecords::for_object(state, &self.object));
         let among = match &related {
-            _ if self.with_nodes => Among::All,
-            Some(related) => related.among(),
-            None => Among::People,
+            _ if self.include_machines => BlockFilter::All,
+            Some(related) => related.block_filter(),
+            None => BlockFilter::People,
         };
-        let from = self.period.from.max(related.as_ref().map_or(Time(0), |it| it.began));
+        let from = self.period.from.max(related.as_ref().map_or(Time(0), |it| it.earliest));
         let (most_found, most_read) = limits;
-        let search = Search { among, from, until: self.period.until, before, most_found, most_read };
+        let search = AuditSearch {
+            block_filter: among,
+            from,
+            until: self.period.until,
+            before,
+            max_results: most_found,
+            max_records_read: most_read,
+        };
         let substring = self.object.to_lowercase();
         let matches_object = |record: &AuditRecord| match &related {
             Some(related) => related.contains(record),
-            None => substring.is_empty() || about(state, record).to_lowercase().contains(&substring),
+            None => {
+                substring.is_empty()
+                    || searchable_object_text(state, record).to_lowercase().contains(&substring)
+            }
         };
-        index.search(state, &search, |it| self.takes(state, it) && matches_object(it))
+        index.search(state, &search, |it| self.matches_record(state, it) && matches_object(it))
     }
 
-    fn takes(&self, state: &State, record: &AuditRecord) -> bool {
-        (self.with_nodes || is_by_person(state, record))
-            && (self.person.is_empty() || who(&record.actor).0.to_lowercase().contains(&self.person))
-            && self.is_of_kind(record)
-            && self.has_words(state, record)
+    fn matches_record(&self, state: &State, record: &AuditRecord) -> bool {
+        (self.include_machines || is_by_person(state, record))
+            && (self.person.is_empty() || split_actor(&record.actor).0.to_lowercase().contains(&self.person))
+            && self.matches_kind(record)
+            && self.matches_words(state, record)
     }
 
-    fn is_of_kind(&self, record: &AuditRecord) -> bool {
+    fn matches_kind(&self, record: &AuditRecord) -> bool {
         let action = record.action.as_str();
         let declares = matches!(action.rsplit_once('.'), Some((noun, "put" | "remove")) if noun != "node");
-        match KINDS.iter().find(|(kind, ..)| *kind == self.kind) {
+        match RECORD_KINDS.iter().find(|(kind, ..)| *kind == self.kind) {
             None => true,
             Some((REFUSED, ..)) => record.refused.is_some(),
             Some(("declaration", ..)) if declares => true,
@@ -118,28 +134,29 @@ impl Filter {
         }
     }
 
-    fn has_words(&self, state: &State, record: &AuditRecord) -> bool {
+    fn matches_words(&self, state: &State, record: &AuditRecord) -> bool {
         if self.words.is_empty() {
             return true;
         }
-        let (principal, token) = who(&record.actor);
+        let (principal, token) = split_actor(&record.actor);
         let (refused, code) = record.refused.as_deref().map_or(("", ""), |code| (REFUSED, code));
-        let (token, about) = (token.unwrap_or_default(), about(state, record));
-        let fields = [principal, token, &record.action, verb(record), &about, &record.detail, refused, code];
+        let (token, about) = (token.unwrap_or_default(), searchable_object_text(state, record));
+        let fields =
+            [principal, token, &record.action, action_phrase(record), &about, &record.detail, refused, code];
         let text = fields.join(" ").to_lowercase();
         self.words.iter().all(|word| text.contains(word))
     }
 }
 
-fn about(state: &State, record: &AuditRecord) -> String {
-    format!("{} {}", record.object, meaning(state, &record.object).unwrap_or_default())
+fn searchable_object_text(state: &State, record: &AuditRecord) -> String {
+    format!("{} {}", record.object, describe_object(state, &record.object).unwrap_or_default())
 }
 
 /// Removes the first date or named period, such as `last night`, from the search words and returns it.
-fn take_period(words: &mut Vec<String>, now: Time, zone: &TimeZone) -> Option<Period> {
+fn take_period(words: &mut Vec<String>, now: Time, zone: &TimeZone) -> Option<TimePeriod> {
     let ranges = (0..words.len()).flat_map(|at| [at..at + 2, at..at + 1]);
     let parse = |range: std::ops::Range<usize>| {
-        Some((Period::named(&words.get(range.clone())?.join(" "), now, zone)?, range))
+        Some((TimePeriod::parse_named(&words.get(range.clone())?.join(" "), now, zone)?, range))
     };
     let (period, range) = ranges.into_iter().find_map(parse)?;
     words.drain(range);

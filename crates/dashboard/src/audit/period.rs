@@ -5,8 +5,8 @@ use jiff::{Timestamp, civil, tz::TimeZone};
 use model::time::Time;
 
 /// The hours at which a night begins and ends.
-const EVENING: i8 = 18;
-const MORNING: i8 = 8;
+const NIGHT_START_HOUR: i8 = 18;
+const NIGHT_END_HOUR: i8 = 8;
 
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PeriodError {
@@ -20,20 +20,22 @@ pub enum PeriodError {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Period {
+pub(crate) struct TimePeriod {
     pub from: Time,
     /// Exclusive.
     pub until: Time,
 }
 
-impl Period {
+impl TimePeriod {
     pub(crate) const ALWAYS: Self = Self { from: Time(0), until: Time::MAX };
 
     /// Accepts `last night`, `3h`, `last 7 days`, a date, a date with a time, and `A to B`.
     pub fn parse(text: &str, now: Time, zone: &TimeZone) -> Result<Self, PeriodError> {
         let lower = text.trim().to_lowercase();
-        let parse_part =
-            |text: &str| Self::named(text.trim(), now, zone).or_else(|| Self::since(text.trim(), now, zone));
+        let parse_part = |text: &str| {
+            Self::parse_named(text.trim(), now, zone)
+                .or_else(|| Self::parse_open_ended(text.trim(), now, zone))
+        };
         let period = match lower.split_once(" to ") {
             // If `B` is a day, the period includes all of it. If `B` is an instant, the period ends there.
             Some((first, last)) => parse_part(first).zip(parse_part(last)).map(|(first, last)| Self {
@@ -53,13 +55,13 @@ impl Period {
     }
 
     /// Parses `today`, `yesterday`, `last night` or a date. `text` must be lowercase.
-    pub(crate) fn named(text: &str, now: Time, zone: &TimeZone) -> Option<Self> {
+    pub(crate) fn parse_named(text: &str, now: Time, zone: &TimeZone) -> Option<Self> {
         let today = zone.to_datetime(Timestamp::from_millisecond(now.0.try_into().ok()?).ok()?).date();
         let yesterday = today.yesterday().ok()?;
         let ((first, start_hour), (last, end_hour)) = match text {
             "today" => ((today, 0), (today.tomorrow().ok()?, 0)),
             "yesterday" => ((yesterday, 0), (today, 0)),
-            "last night" => ((yesterday, EVENING), (today, MORNING)),
+            "last night" => ((yesterday, NIGHT_START_HOUR), (today, NIGHT_END_HOUR)),
             _ if text.len() == "2027-01-31".len() && text.matches('-').count() == 2 => {
                 let day: civil::Date = text.parse().ok()?;
                 ((day, 0), (day.tomorrow().ok()?, 0))
@@ -67,13 +69,13 @@ impl Period {
             _ => return None,
         };
         Some(Self {
-            from: instant(first.at(start_hour, 0, 0, 0), zone)?,
-            until: instant(last.at(end_hour, 0, 0, 0), zone)?,
+            from: local_to_time(first.at(start_hour, 0, 0, 0), zone)?,
+            until: local_to_time(last.at(end_hour, 0, 0, 0), zone)?,
         })
     }
 
     /// Parses an instant or a duration before `now` into an open-ended period that starts there.
-    fn since(text: &str, now: Time, zone: &TimeZone) -> Option<Self> {
+    fn parse_open_ended(text: &str, now: Time, zone: &TimeZone) -> Option<Self> {
         let ago = text.strip_prefix("last ").or_else(|| text.strip_suffix(" ago")).unwrap_or(text);
         let count = if ago.starts_with(char::is_alphabetic) { "1" } else { "" };
         let span = Span::parse_nonzero(&format!("{count}{ago}")).ok();
@@ -82,13 +84,13 @@ impl Period {
             _ if text == "now" => now,
             (Some(span), _) => Time(now.0.saturating_sub(span.0)),
             (None, Ok(date)) => Time(date.0),
-            (None, Err(_)) => instant(upper.parse().ok()?, zone)?,
+            (None, Err(_)) => local_to_time(upper.parse().ok()?, zone)?,
         };
         Some(Self { from, until: Time::MAX })
     }
 }
 
-fn instant(local: civil::DateTime, zone: &TimeZone) -> Option<Time> {
+fn local_to_time(local: civil::DateTime, zone: &TimeZone) -> Option<Time> {
     zone.to_timestamp(local).ok()?.as_millisecond().try_into().ok().map(Time)
 }
 
@@ -101,7 +103,7 @@ mod tests {
         // The clocks went back during this night.
         let now = Time("2026-10-25T09:00:00Z".parse::<Date>().unwrap().0);
         let short = |at: Time| if at == Time::MAX { String::new() } else { at.to_string()[5..16].to_owned() };
-        Period::parse(text, now, &zone).map(|it| format!("{}..{}", short(it.from), short(it.until)))
+        TimePeriod::parse(text, now, &zone).map(|it| format!("{}..{}", short(it.from), short(it.until)))
     }
 
     #[test]

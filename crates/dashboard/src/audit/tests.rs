@@ -3,27 +3,27 @@
 use axum::http::StatusCode;
 use model::{
     access::token::Role,
-    command::{LockIdentity, PutConsumer, RecordRead, Revoke},
-    feed::event::{ReasonCode, Subject},
+    command::{CreateRevocation, LockIdentity, PutConsumer, RecordSecretRead},
+    feed::event::{ReasonCode, RevocationSubject},
     resource::consumer::{Channel, Subscription},
     time::Span,
 };
 use serde_json::Value;
 
-use crate::history::tests::{Site, text};
+use crate::history::tests::{DashboardFixture, text};
 
 /// It is 11:06 UTC. Olga paused at 23:06 last night, and an admin has just locked the identity.
-fn after_a_night() -> Site {
-    let site = Site::start();
+fn after_a_night() -> DashboardFixture {
+    let site = DashboardFixture::start();
     site.node.cluster.advance(Span::hours(16));
     site.pause("olga", "=1+1");
-    site.refuse("node-1", "credential/noise", 150);
+    site.record_refusals("node-1", "credential/noise", 150);
     site.node.cluster.advance(Span::hours(12));
-    site.act("admin", LockIdentity { name: "orders".parse().unwrap(), reason: "laptop stolen".into() });
+    site.apply_as("admin", LockIdentity { name: "orders".parse().unwrap(), reason: "laptop stolen".into() });
     site
 }
 
-async fn actions(site: &Site, query: &str) -> Vec<String> {
+async fn actions(site: &DashboardFixture, query: &str) -> Vec<String> {
     let file = site.read("auditor", &format!("/ui/audit?format=json&{query}")).await;
     let records: Vec<Value> = serde_json::from_str(&file).unwrap();
     records.iter().map(|it| it["action"].as_str().unwrap().to_owned()).collect()
@@ -51,16 +51,16 @@ async fn records_are_found_by_time_person_kind_object_and_words() {
     let page = site.read("auditor", "/ui/audit?when=last+night").await;
     assert!(page.contains("<strong>1 record</strong>") && page.contains("<strong>olga</strong>"), "{page}");
     // In Tokyo the pause was at 08:06, after the night.
-    let tokyo = text(site.ask("auditor", "/ui/audit?when=last+night", "revolve-zone=Asia/Tokyo").await).await;
+    let tokyo = text(site.get("auditor", "/ui/audit?when=last+night", "revolve-zone=Asia/Tokyo").await).await;
     assert!(tokyo.contains("No records") && tokyo.contains("Asia/Tokyo"), "{tokyo}");
-    let wrong = site.ask("auditor", "/ui/audit?when=soonish", "").await;
+    let wrong = site.get("auditor", "/ui/audit?when=soonish", "").await;
     assert_eq!(wrong.status(), StatusCode::BAD_REQUEST);
     assert!(text(wrong).await.contains(r#"value="soonish""#));
 }
 
 #[tokio::test]
 async fn records_of_machines_are_hidden_by_default() {
-    let site = Site::start();
+    let site = DashboardFixture::start();
     let gate = PutConsumer {
         name: "gate".parse().unwrap(),
         owner: "team-gate".into(),
@@ -72,12 +72,12 @@ async fn records_of_machines_are_hidden_by_default() {
         instances: 0,
         channel: Channel::default(),
     };
-    site.act("admin", gate);
-    site.node.issue("gate", Role::Consumer, Some("gate"), None);
+    site.apply_as("admin", gate);
+    site.node.issue_token("gate", Role::Consumer, Some("gate"), None);
     for reader in ["gate", "admin"] {
-        site.act(
+        site.apply_as(
             reader,
-            RecordRead {
+            RecordSecretRead {
                 credential: "orders-db".parse().unwrap(),
                 version: 1,
                 reader: None,
@@ -85,7 +85,7 @@ async fn records_of_machines_are_hidden_by_default() {
             },
         );
     }
-    site.refuse("node-1", "credential/noise", 150);
+    site.record_refusals("node-1", "credential/noise", 150);
     assert_eq!(actions(&site, "kind=secret").await.len(), 1);
     assert_eq!(actions(&site, "kind=secret&nodes=yes").await.len(), 2);
     assert!(!site.read("auditor", "/ui/audit").await.contains("credential/noise"));
@@ -99,25 +99,30 @@ async fn records_of_machines_are_hidden_by_default() {
 
 #[tokio::test]
 async fn audit_and_evidence_pages_require_the_audit_permission() {
-    let site = Site::start();
+    let site = DashboardFixture::start();
     for path in ["/ui/audit", "/ui/audit?format=csv", "/ui/evidence?identity=orders&format=json"] {
         for reader in ["operator", "approver"] {
-            assert_eq!(site.ask(reader, path, "").await.status(), StatusCode::FORBIDDEN, "{reader} {path}");
+            assert_eq!(site.get(reader, path, "").await.status(), StatusCode::FORBIDDEN, "{reader} {path}");
         }
     }
     assert!(!site.read("operator", "/ui/identities/orders").await.contains("/ui/evidence"));
     assert!(site.read("auditor", "/ui/identities/orders").await.contains("/ui/evidence?identity=orders"));
-    assert_eq!(site.ask("auditor", "/ui/evidence?identity=none", "").await.status(), StatusCode::NOT_FOUND);
+    assert_eq!(site.get("auditor", "/ui/evidence?identity=none", "").await.status(), StatusCode::NOT_FOUND);
 }
 
 #[tokio::test]
 async fn evidence_covers_an_identity_as_html_json_and_csv() {
-    let site = Site::start();
+    let site = DashboardFixture::start();
     site.pause("olga", "=1+1");
-    let subject = Subject::Version("other-db".parse().unwrap(), 1);
-    site.act(
+    let subject = RevocationSubject::Version("other-db".parse().unwrap(), 1);
+    site.apply_as(
         "olga",
-        Revoke { subject, code: ReasonCode::Hold, reason: "<i>odd</i>".into(), ack_within: Span::minutes(5) },
+        CreateRevocation {
+            subject,
+            code: ReasonCode::Hold,
+            reason: "<i>odd</i>".into(),
+            ack_within: Span::minutes(5),
+        },
     );
 
     let file = site.read("auditor", "/ui/evidence?identity=orders&format=json").await;
@@ -133,7 +138,7 @@ async fn evidence_covers_an_identity_as_html_json_and_csv() {
     let page = site.read("auditor", "/ui/evidence?identity=orders").await;
     assert!(page.contains("&lt;i&gt;odd") && page.contains("was changed, removed or reordered"), "{page}");
     for path in ["/ui/evidence?identity=orders&format=csv", "/ui/audit?person=olga&format=csv"] {
-        let response = site.ask("auditor", path, "").await;
+        let response = site.get("auditor", path, "").await;
         assert!(response.headers()["content-disposition"].to_str().unwrap().ends_with(".csv\""));
         let file = text(response).await;
         assert!(file.starts_with('\u{feff}') && file.contains(r#","'=1+1""#), "{file}");

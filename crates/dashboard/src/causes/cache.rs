@@ -7,135 +7,138 @@ use std::{
     time::{Duration, Instant},
 };
 
-use model::{State, resource::notification::Selector, time::Span};
-use node::service::admin::finding::silent;
+use model::{State, resource::notification::ResourceSelector, time::Span};
+use node::service::admin::finding::unreachable_nodes;
 use tokio::sync::{Semaphore, watch};
 
-use super::Survey;
+use super::FindingsSummary;
 use crate::{DashboardContext, request::PageRequest};
 
-const SELECTIONS: usize = 32;
+const MAX_CACHED_SELECTORS: usize = 32;
 /// Up to this many credentials, each page waits for a summary of the exact state that it shows.
 /// A consumer counts as [`CONSUMER_WEIGHT`] credentials.
-const SMALL: usize = 5_000;
+const SMALL_CLUSTER_SIZE: usize = 5_000;
 const CONSUMER_WEIGHT: usize = 10;
 /// A summary expires even if the state is unchanged, because deadlines pass.
-const FRESH_FOR: Span = Span::seconds(1);
+const SUMMARY_TTL: Span = Span::seconds(1);
 /// How long a page waits for a new summary on a large cluster.
-const PATIENCE: Duration = Duration::from_millis(40);
+const REFRESH_WAIT: Duration = Duration::from_millis(40);
 /// On a large cluster, a selector is not refreshed again for this multiple of the time that its last refresh took.
-const REST: u32 = 4;
-const AT_ONCE: usize = 2;
+const COOLDOWN_FACTOR: u32 = 4;
+const MAX_CONCURRENT_REFRESHES: usize = 2;
 
-pub(crate) struct SurveyCache {
+pub(crate) struct FindingsCache {
     /// Most recently used first.
-    slots: Mutex<VecDeque<Arc<Slot>>>,
-    running: Arc<Semaphore>,
+    slots: Mutex<VecDeque<Arc<SummarySlot>>>,
+    refresh_permits: Arc<Semaphore>,
 }
 
-struct Slot {
-    selector: Selector,
-    last: watch::Sender<Option<Arc<Survey>>>,
-    turn: Arc<Semaphore>,
+struct SummarySlot {
+    selector: ResourceSelector,
+    latest: watch::Sender<Option<Arc<FindingsSummary>>>,
+    refresh_permit: Arc<Semaphore>,
 }
 
-impl Default for SurveyCache {
+impl Default for FindingsCache {
     fn default() -> Self {
-        Self { slots: Mutex::default(), running: Arc::new(Semaphore::new(AT_ONCE)) }
+        Self { slots: Mutex::default(), refresh_permits: Arc::new(Semaphore::new(MAX_CONCURRENT_REFRESHES)) }
     }
 }
 
 /// Returns the summary of `state`. On a large cluster this may be an older summary, or `None` if there is none yet.
-pub(crate) async fn current(
+pub(crate) async fn current_summary(
     request: &PageRequest,
     state: &Arc<State>,
-    selector: &Selector,
-) -> Option<Arc<Survey>> {
-    let slot = request.context().surveys.slot(selector);
-    if let Some(fresh) = slot.fresh(request, state) {
+    selector: &ResourceSelector,
+) -> Option<Arc<FindingsSummary>> {
+    let slot = request.context().surveys.slot_for(selector);
+    if let Some(fresh) = slot.get_if_fresh(request, state) {
         return Some(fresh);
     }
-    if is_small(state) {
+    if is_small_cluster(state) {
         let (context, state) = (Arc::clone(request.context()), Arc::clone(state));
-        return slot.renew_aside(context, state).await;
+        return slot.refresh_on_blocking_pool(context, state).await;
     }
-    let mut updates = slot.last.subscribe();
-    if slot.renew_later(request.context(), state) {
+    let mut updates = slot.latest.subscribe();
+    if slot.try_start_refresh(request.context(), state) {
         // A timeout is not an error: the latest summary is returned either way.
-        let _ = tokio::time::timeout(PATIENCE, updates.changed()).await;
+        let _ = tokio::time::timeout(REFRESH_WAIT, updates.changed()).await;
     }
-    slot.last.borrow().clone()
+    slot.latest.borrow().clone()
 }
 
-/// Like [`current`], but uses this node's local state and does not wait on a large cluster.
-pub(crate) fn latest(request: &PageRequest, selector: &Selector) -> Option<Arc<Survey>> {
-    let (slot, state) = (request.context().surveys.slot(selector), request.local_state());
-    if let Some(fresh) = slot.fresh(request, &state) {
+/// Like [`current_summary`], but uses this node's local state and does not wait on a large cluster.
+pub(crate) fn local_summary(
+    request: &PageRequest,
+    selector: &ResourceSelector,
+) -> Option<Arc<FindingsSummary>> {
+    let (slot, state) = (request.context().surveys.slot_for(selector), request.local_state());
+    if let Some(fresh) = slot.get_if_fresh(request, &state) {
         return Some(fresh);
     }
-    if is_small(&state) {
-        return Some(slot.renew(request.context(), &state));
+    if is_small_cluster(&state) {
+        return Some(slot.refresh(request.context(), &state));
     }
-    slot.renew_later(request.context(), &state);
-    slot.last.borrow().clone()
+    slot.try_start_refresh(request.context(), &state);
+    slot.latest.borrow().clone()
 }
 
-fn is_small(state: &State) -> bool {
-    state.credentials().len() + CONSUMER_WEIGHT * state.consumers().len() <= SMALL
+fn is_small_cluster(state: &State) -> bool {
+    state.credentials().len() + CONSUMER_WEIGHT * state.consumers().len() <= SMALL_CLUSTER_SIZE
 }
 
-impl SurveyCache {
-    fn slot(&self, selector: &Selector) -> Arc<Slot> {
+impl FindingsCache {
+    fn slot_for(&self, selector: &ResourceSelector) -> Arc<SummarySlot> {
         let mut slots = self.slots.lock().unwrap_or_else(PoisonError::into_inner);
         let existing = slots.iter().position(|it| it.selector == *selector).and_then(|at| slots.remove(at));
         let slot = existing.unwrap_or_else(|| {
             let (last, turn) = (watch::Sender::new(None), Arc::new(Semaphore::new(1)));
-            Arc::new(Slot { selector: selector.clone(), last, turn })
+            Arc::new(SummarySlot { selector: selector.clone(), latest: last, refresh_permit: turn })
         });
         slots.push_front(Arc::clone(&slot));
-        slots.truncate(SELECTIONS);
+        slots.truncate(MAX_CACHED_SELECTORS);
         slot
     }
 }
 
-impl Slot {
-    fn fresh(&self, request: &PageRequest, state: &State) -> Option<Arc<Survey>> {
-        let last = self.last.borrow().clone();
-        last.filter(|it| it.digest == state.digest() && request.now.since(it.at) < FRESH_FOR)
+impl SummarySlot {
+    fn get_if_fresh(&self, request: &PageRequest, state: &State) -> Option<Arc<FindingsSummary>> {
+        let last = self.latest.borrow().clone();
+        last.filter(|it| it.state_digest == state.digest() && request.now.since(it.computed_at) < SUMMARY_TTL)
     }
 
-    fn renew(&self, context: &DashboardContext, state: &State) -> Arc<Survey> {
+    fn refresh(&self, context: &DashboardContext, state: &State) -> Arc<FindingsSummary> {
         let now = context.consensus.now();
-        let silent_nodes = silent(&context.consensus.view(), now);
-        let summary = Arc::new(Survey::take(state, &self.selector, now, &silent_nodes));
-        self.last.send_replace(Some(Arc::clone(&summary)));
+        let silent_nodes = unreachable_nodes(&context.consensus.view(), now);
+        let summary = Arc::new(FindingsSummary::compute(state, &self.selector, now, &silent_nodes));
+        self.latest.send_replace(Some(Arc::clone(&summary)));
         summary
     }
 
     /// Refreshes the summary on the blocking thread pool.
-    async fn renew_aside(
+    async fn refresh_on_blocking_pool(
         self: Arc<Self>,
         context: Arc<DashboardContext>,
         state: Arc<State>,
-    ) -> Option<Arc<Survey>> {
-        let result = tokio::task::spawn_blocking(move || self.renew(&context, &state)).await;
+    ) -> Option<Arc<FindingsSummary>> {
+        let result = tokio::task::spawn_blocking(move || self.refresh(&context, &state)).await;
         result
             .inspect_err(|error| tracing::error!("failed to compute findings for the dashboard: {error}"))
             .ok()
     }
 
     /// Starts a refresh in the background unless a limit prevents it. Returns whether one was started.
-    fn renew_later(self: &Arc<Self>, context: &Arc<DashboardContext>, state: &Arc<State>) -> bool {
-        let Ok(slot_permit) = Arc::clone(&self.turn).try_acquire_owned() else { return false };
-        let Ok(global_permit) = Arc::clone(&context.surveys.running).try_acquire_owned() else {
+    fn try_start_refresh(self: &Arc<Self>, context: &Arc<DashboardContext>, state: &Arc<State>) -> bool {
+        let Ok(slot_permit) = Arc::clone(&self.refresh_permit).try_acquire_owned() else { return false };
+        let Ok(global_permit) = Arc::clone(&context.surveys.refresh_permits).try_acquire_owned() else {
             return false;
         };
-        let refresh = Arc::clone(self).renew_aside(Arc::clone(context), Arc::clone(state));
+        let refresh = Arc::clone(self).refresh_on_blocking_pool(Arc::clone(context), Arc::clone(state));
         tokio::spawn(async move {
             let started = Instant::now();
             refresh.await;
             drop(global_permit);
-            tokio::time::sleep(started.elapsed() * REST).await;
+            tokio::time::sleep(started.elapsed() * COOLDOWN_FACTOR).await;
             drop(slot_permit);
         });
         true

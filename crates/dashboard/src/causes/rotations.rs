@@ -7,24 +7,27 @@ use model::{
     name::{RotationId, TargetName},
     process::{
         attempt::{FailureClass, Job},
-        rotation::{Rotation, Stage},
+        rotation::{Rotation, RotationStage},
     },
     time::{Span, Time},
 };
 
-use super::{Cause, Item, Key, Remedy, Search, Urgency, around, counted, selected};
-use crate::{changes::Change, rotations::progress::next_stage};
+use super::{
+    CauseItem, CauseKey, CauseUrgency, FindingCause, SuggestedChange, SummaryScope, credential_object_names,
+    matching_identity, pluralize,
+};
+use crate::{changes::Change, rotations::progress::effective_stage};
 
-const LATELY: Span = Span::days(1);
+const RECENT_PERIOD: Span = Span::days(1);
 
 /// A summary of the rotations that are neither stopped nor failing.
 #[derive(Default)]
-pub(crate) struct Activity {
+pub(crate) struct RotationActivity {
     /// Rotations that are running a step or waiting for a consumer, a job or a person, oldest first.
-    pub(crate) moving: Vec<RotationId>,
+    pub(crate) in_progress: Vec<RotationId>,
     /// The number of rotations that are only waiting for their overlap to end, and the earliest such end.
-    pub(crate) overlapping: usize,
-    pub(crate) next_end: Option<Time>,
+    pub(crate) in_overlap: usize,
+    pub(crate) next_overlap_end: Option<Time>,
     /// This count and the next cover the rotations that started in the last 24 hours.
     pub(crate) settled: usize,
     pub(crate) aborted: usize,
@@ -32,45 +35,54 @@ pub(crate) struct Activity {
 
 /// Why a rotation is stopped or failing.
 #[derive(Clone, Copy)]
-enum Trouble<'a> {
+enum RotationProblem<'a> {
     Target(&'a TargetName, FailureClass),
     Store(&'a TargetName),
-    Overlap,
+    OverlapExpired,
     OldLoginWorks(&'a TargetName),
 }
 
-pub(super) fn causes(scope: Search<'_>, awaited: &BTreeSet<u64>) -> (Vec<Cause>, Activity) {
-    let Search { state, selector, now } = scope;
-    let (mut causes, mut activity) = (BTreeMap::<Key, (Trouble<'_>, Cause)>::new(), Activity::default());
+pub(super) fn collect_causes(
+    scope: SummaryScope<'_>,
+    awaited: &BTreeSet<u64>,
+) -> (Vec<FindingCause>, RotationActivity) {
+    let SummaryScope { state, selector, now } = scope;
+    let (mut causes, mut activity) =
+        (BTreeMap::<CauseKey, (RotationProblem<'_>, FindingCause)>::new(), RotationActivity::default());
     for job in state.open_jobs() {
         let Job::Rotation(id) = job else { continue };
         let Some(row) = state.rotations().get(&id) else { continue };
-        let Some(identity) = selected(state, selector, &row.credential) else { continue };
+        let Some(identity) = matching_identity(state, selector, &row.credential) else { continue };
         let Some(credential) = state.credentials().get(&row.credential) else { continue };
-        let is_stopped = row.stage == Stage::Quarantined;
+        let is_stopped = row.stage == RotationStage::Quarantined;
         if !is_stopped && row.progress.retry.last.is_none() {
-            activity.add(row, awaited);
+            activity.add_rotation(row, awaited);
             continue;
         }
         let kind = if is_stopped { Kind::RotationQuarantined } else { Kind::RotationFailing };
-        let problem = Trouble::of(row, &credential.target);
-        let key = Key { severity: kind.severity(), urgency: Urgency::Other, kind, label: problem.label() };
-        let new = || (problem, Cause::new(key.clone(), problem.advice(is_stopped)));
+        let problem = RotationProblem::classify(row, &credential.target);
+        let key = CauseKey {
+            severity: kind.severity(),
+            urgency: CauseUrgency::Other,
+            kind,
+            label: problem.label(),
+        };
+        let new = || (problem, FindingCause::new(key.clone(), problem.advice(is_stopped)));
         let (_, cause) = causes.entry(key.clone()).or_insert_with(new);
-        cause.add(row.last_moved(), std::slice::from_ref(&identity.owner), || Item {
+        cause.add_item(row.stage_entered_at(), std::slice::from_ref(&identity.owner), || CauseItem {
             object: format!("rotation/{id}"),
-            related: around(state, &row.credential),
-            text: describe(row, credential.current.is_some()),
-            remedies: is_stopped.then(|| Remedy::new(Change::Retry, id)).into_iter().collect(),
-            ..Item::default()
+            related: credential_object_names(state, &row.credential),
+            text: describe_failure(row, credential.current.is_some()),
+            remedies: is_stopped.then(|| SuggestedChange::new(Change::Retry, id)).into_iter().collect(),
+            ..CauseItem::default()
         });
     }
-    let recent = state.rotations().values().rev().take_while(|row| now.since(row.started) <= LATELY);
-    for row in
-        recent.filter(|row| selector.is_empty() || selected(state, selector, &row.credential).is_some())
+    let recent = state.rotations().values().rev().take_while(|row| now.since(row.started) <= RECENT_PERIOD);
+    for row in recent
+        .filter(|row| selector.is_empty() || matching_identity(state, selector, &row.credential).is_some())
     {
-        activity.settled += usize::from(row.stage == Stage::Settled);
-        activity.aborted += usize::from(row.stage == Stage::Aborted);
+        activity.settled += usize::from(row.stage == RotationStage::Settled);
+        activity.aborted += usize::from(row.stage == RotationStage::Aborted);
     }
     let titled = causes.into_values().map(|(problem, cause)| {
         let status = match (cause.kind() == Kind::RotationQuarantined, cause.total) {
@@ -78,30 +90,33 @@ pub(super) fn causes(scope: Search<'_>, awaited: &BTreeSet<u64>) -> (Vec<Cause>,
             (false, 1) => "is failing",
             (false, _) => "are failing",
         };
-        let title = format!("{}: {} {status}", problem.title(), counted(cause.total, "rotation"));
-        Cause { title, target: problem.target().cloned(), ..cause }
+        let title = format!("{}: {} {status}", problem.title(), pluralize(cause.total, "rotation"));
+        FindingCause { title, target: problem.target().cloned(), ..cause }
     });
     (titled.collect(), activity)
 }
 
-impl Activity {
-    fn add(&mut self, row: &Rotation, awaited: &BTreeSet<u64>) {
+impl RotationActivity {
+    fn add_rotation(&mut self, row: &Rotation, awaited: &BTreeSet<u64>) {
         let is_awaited = row.published_revision.is_some_and(|revision| awaited.contains(&revision));
-        if row.stage == Stage::Drain && !is_awaited && row.job_wait_until.is_none() && row.used_by.is_empty()
+        if row.stage == RotationStage::Drain
+            && !is_awaited
+            && row.job_wait_until.is_none()
+            && row.used_by.is_empty()
         {
-            self.overlapping += 1;
-            self.next_end = self.next_end.into_iter().chain(row.drain_until).min();
+            self.in_overlap += 1;
+            self.next_overlap_end = self.next_overlap_end.into_iter().chain(row.drain_until).min();
         } else {
-            self.moving.push(row.id);
+            self.in_progress.push(row.id);
         }
     }
 }
 
-impl<'a> Trouble<'a> {
-    fn of(row: &Rotation, target: &'a TargetName) -> Self {
-        match (&row.progress.retry.last, next_stage(row)) {
-            (_, Stage::Drain) if row.stage == Stage::Quarantined => Self::Overlap,
-            (Some(_), Stage::Publish) => Self::Store(target),
+impl<'a> RotationProblem<'a> {
+    fn classify(row: &Rotation, target: &'a TargetName) -> Self {
+        match (&row.progress.retry.last, effective_stage(row)) {
+            (_, RotationStage::Drain) if row.stage == RotationStage::Quarantined => Self::OverlapExpired,
+            (Some(_), RotationStage::Publish) => Self::Store(target),
             (Some(failure), _) => Self::Target(target, failure.class),
             (None, _) => Self::OldLoginWorks(target),
         }
@@ -110,7 +125,7 @@ impl<'a> Trouble<'a> {
     const fn target(self) -> Option<&'a TargetName> {
         match self {
             Self::Target(name, _) | Self::OldLoginWorks(name) => Some(name),
-            Self::Store(_) | Self::Overlap => None,
+            Self::Store(_) | Self::OverlapExpired => None,
         }
     }
 
@@ -118,7 +133,7 @@ impl<'a> Trouble<'a> {
         match self {
             Self::Target(name, class) => format!("{name}-{}", class.as_str()),
             Self::Store(name) => format!("{name}-store"),
-            Self::Overlap => "overlap".to_owned(),
+            Self::OverlapExpired => "overlap".to_owned(),
             Self::OldLoginWorks(name) => format!("{name}-old-login"),
         }
     }
@@ -133,7 +148,7 @@ impl<'a> Trouble<'a> {
             Self::Target(name, FailureClass::Retryable) => format!("Attempts at `{name}` fail"),
             Self::Target(name, FailureClass::Permanent) => format!("The change cannot be made at `{name}`"),
             Self::Store(name) => format!("New logins of `{name}` cannot be written to their store"),
-            Self::Overlap => "The overlap ran out before all consumers had moved".to_owned(),
+            Self::OverlapExpired => "The overlap ran out before all consumers had moved".to_owned(),
             Self::OldLoginWorks(name) => format!("`{name}` still accepts old logins"),
         }
     }
@@ -148,18 +163,18 @@ impl<'a> Trouble<'a> {
             Self::Target(..) | Self::Store(_) | Self::OldLoginWorks(_) => {
                 "A stopped rotation waits for a person. Mend what the error names, then retry."
             }
-            Self::Overlap => {
+            Self::OverlapExpired => {
                 "The old version has not been ended. Get the consumers to answer, or waive their answers; a retry starts the overlap again."
             }
         }
     }
 }
 
-fn describe(row: &Rotation, has_login: bool) -> String {
+fn describe_failure(row: &Rotation, has_login: bool) -> String {
     let reason = match &row.progress.retry.last {
         Some(failure) => failure.message.as_str(),
         None => row.history.last().map_or("", |last| last.note.as_str()),
     };
     let login = if has_login { "" } else { ", which has no login meanwhile" };
-    format!("“{reason}” in `{}` of `{}`{login}.", next_stage(row).as_str(), row.credential)
+    format!("“{reason}” in `{}` of `{}`{login}.", effective_stage(row).as_str(), row.credential)
 }

@@ -15,63 +15,63 @@ use axum::{
     response::{IntoResponse as _, Redirect},
 };
 use futures::future::{BoxFuture, FutureExt as _, Shared, join_all};
-use http_api::problem::Problem;
+use http_api::problem::ProblemResponse;
 use maud::{Markup, html};
 use model::{State, name::TokenName};
 use node::auth::{authenticator::AUTHENTICATED, permission::check_role};
 use v1::admin_service_server::AdminService as _;
 
-use super::{Change, back, commit, offer, place, refusal, warning};
+use super::{Change, apply_change, object_url, offer, refusal, render_confirmation_fields, return_url};
 use crate::{
     HOME,
-    components::{badge, field, table},
-    layout::{Page, PageError, page},
-    request::{Form, PageRequest},
+    components::{badge, labelled_field, table},
+    layout::{PageError, PageResult, render_page},
+    request::{FormData, PageRequest},
 };
 
 /// Maximum number of objects in a bulk change. Their names must fit in one form.
-pub(crate) const MOST_AT_ONCE: usize = 400;
-const CONCURRENT: usize = 8;
+pub(crate) const MAX_BULK_SIZE: usize = 400;
+const MAX_CONCURRENT_CALLS: usize = 8;
 /// The number of batches whose results a node keeps.
-const KEPT: usize = 64;
+const MAX_STORED_BATCHES: usize = 64;
 
 /// Recent batches. A confirmation that is submitted twice finds its batch here and is not applied again.
-static BATCHES: Mutex<VecDeque<Batch>> = Mutex::new(VecDeque::new());
-static CONFIRMATIONS: AtomicU64 = AtomicU64::new(0);
+static BATCHES: Mutex<VecDeque<BulkBatch>> = Mutex::new(VecDeque::new());
+static CONFIRMATION_COUNTER: AtomicU64 = AtomicU64::new(0);
 
-struct Batch {
+struct BulkBatch {
     token: TokenName,
     id: String,
-    report: Shared<BoxFuture<'static, Option<Arc<Report>>>>,
+    report: Shared<BoxFuture<'static, Option<Arc<BulkReport>>>>,
 }
 
-struct Report {
+struct BulkReport {
     change: Change,
-    back: String,
+    return_url: String,
     /// Each name with the URL of its result page or its error. `None` if the change was not attempted.
-    results: Vec<(String, Option<Result<String, Problem>>)>,
+    results: Vec<(String, Option<Result<String, ProblemResponse>>)>,
 }
 
 /// Renders a button that opens one confirmation page for all of `names`.
-pub(crate) fn many(request: &PageRequest, change: Change, names: &[String], label: &str) -> Markup {
+pub(crate) fn bulk_button(request: &PageRequest, change: Change, names: &[String], label: &str) -> Markup {
     let state = request.local_state();
     let mut offered =
         names.iter().map(String::as_str).filter(|name| offer::is_offered(request, &state, change, name));
-    let first: Vec<&str> = offered.by_ref().take(MOST_AT_ONCE).collect();
+    let first: Vec<&str> = offered.by_ref().take(MAX_BULK_SIZE).collect();
     html! {
-        @if !first.is_empty() && change.is_for_many() {
+        @if !first.is_empty() && change.supports_bulk() {
             form.change method="post" action={ "/ui/do/" (change.path()) } {
                 (hidden_fields(request))
                 input type="hidden" name="name" value=(first.join(" "));
                 button { (label) }
-                @if offered.next().is_some() { small { "the first " (MOST_AT_ONCE) } }
+                @if offered.next().is_some() { small { "the first " (MAX_BULK_SIZE) } }
             }
         }
     }
 }
 
 /// Renders a form around `rows`, which contain checkboxes named `credential`, with a button for each change.
-pub(crate) fn for_ticked(
+pub(crate) fn bulk_selection_form(
     request: &PageRequest,
     changes: &[Change],
     select_all: &Markup,
@@ -82,7 +82,7 @@ pub(crate) fn for_ticked(
             (hidden_fields(request))
             div.for-ticked role="group" aria-label="Actions for the selected credentials" {
                 (select_all)
-                @for change in changes.iter().filter(|change| request.may(change.action())) {
+                @for change in changes.iter().filter(|change| request.is_allowed(change.action())) {
                     button formaction={ "/ui/do/" (change.path()) } { (change.label()) "…" }
                 }
             }
@@ -94,38 +94,45 @@ pub(crate) fn for_ticked(
 fn hidden_fields(request: &PageRequest) -> Markup {
     html! {
         input type="hidden" name="many" value="1";
-        input type="hidden" name="back" value=(crate::search::address_with(request, &[]));
+        input type="hidden" name="back" value=(crate::search::url_with_params(request, &[]));
     }
 }
 
-pub(super) async fn make(request: PageRequest, change: Change, form: Form) -> Page {
+pub(super) async fn submit_bulk_change(request: PageRequest, change: Change, form: FormData) -> PageResult {
     let bad_request = |message: String| PageError::new(StatusCode::BAD_REQUEST, message);
     check_role(request.caller.role, change.action())
         .map_err(|error| PageError::new(StatusCode::FORBIDDEN, error.to_string()))?;
-    if !change.is_for_many() {
+    if !change.supports_bulk() {
         return Err(bad_request(format!(
             "`{}` cannot be applied in bulk: do it for one object at a time",
             change.label()
         )));
     }
-    let (names, credentials) = (words(&form, "name"), words(&form, "credential"));
-    if names.len() + credentials.len() > MOST_AT_ONCE {
-        return Err(bad_request(format!("select at most {MOST_AT_ONCE}: nothing was changed")));
+    let (names, credentials) = (distinct_names(&form, "name"), distinct_names(&form, "credential"));
+    if names.len() + credentials.len() > MAX_BULK_SIZE {
+        return Err(bad_request(format!("select at most {MAX_BULK_SIZE}: nothing was changed")));
     }
     let id = form.get("confirmation").to_owned();
     if id.is_empty() {
         let state = request.state().await?;
-        let (eligible, skipped) = choose(&request, &state, change, names, credentials);
-        return confirm(&request, change, &form, &eligible, &skipped, "");
+        let (eligible, skipped) = partition_eligible(&request, &state, change, names, credentials);
+        return confirmation_page(&request, change, &form, &eligible, &skipped, "");
     }
     if names.is_empty() || id.len() > 64 || !id.bytes().all(|byte| byte.is_ascii_digit() || byte == b'-') {
         return Err(bad_request("this confirmation is not valid: select them again".to_owned()));
     }
     if change.asks().is_some() && form.get("text").is_empty() {
-        return confirm(&request, change, &form, &names, &[], "Give a reason: nothing was changed.");
+        return confirmation_page(
+            &request,
+            change,
+            &form,
+            &names,
+            &[],
+            "Give a reason: nothing was changed.",
+        );
     }
-    if change.is_guarded() && form.get("sure") != names.len().to_string() {
-        return confirm(
+    if change.needs_confirmation() && form.get("sure") != names.len().to_string() {
+        return confirmation_page(
             &request,
             change,
             &form,
@@ -135,19 +142,19 @@ pub(super) async fn make(request: PageRequest, change: Change, form: Form) -> Pa
         );
     }
     let report_url = format!("/ui/done/{id}");
-    start(request, change, form, names, id).await;
+    start_batch(request, change, form, names, id).await;
     Ok(Redirect::to(&report_url).into_response())
 }
 
 /// Returns the distinct names in a field. The field may be repeated, and each value may hold several names.
-fn words(form: &Form, field: &str) -> Vec<String> {
+fn distinct_names(form: &FormData, field: &str) -> Vec<String> {
     let mut seen = BTreeSet::new();
-    let all = form.all(field).into_iter().flat_map(str::split_whitespace);
+    let all = form.get_all(field).into_iter().flat_map(str::split_whitespace);
     all.filter(|name| seen.insert(*name)).map(str::to_owned).collect()
 }
 
 /// Splits the selection into the names that the change can be applied to, and the skipped names with a reason each.
-fn choose(
+fn partition_eligible(
     request: &PageRequest,
     state: &State,
     change: Change,
@@ -163,7 +170,7 @@ fn choose(
         }
     }
     for name in names {
-        match offer::obstacle(request, state, change, &name) {
+        match offer::refusal_reason(request, state, change, &name) {
             Some(reason) => skipped.push((name, reason)),
             None => eligible.push(name),
         }
@@ -171,29 +178,29 @@ fn choose(
     (eligible, skipped)
 }
 
-fn confirm(
+fn confirmation_page(
     request: &PageRequest,
     change: Change,
-    form: &Form,
+    form: &FormData,
     names: &[String],
     skipped: &[(String, String)],
     error: &str,
-) -> Page {
-    let (state, back) = (request.local_state(), back(form).unwrap_or(HOME));
-    let id = format!("{}-{}", request.now.0, CONFIRMATIONS.fetch_add(1, Ordering::Relaxed));
+) -> PageResult {
+    let (state, back) = (request.local_state(), return_url(form).unwrap_or(HOME));
+    let id = format!("{}-{}", request.now.0, CONFIRMATION_COUNTER.fetch_add(1, Ordering::Relaxed));
     let body = html! {
         @if !error.is_empty() { p role="alert" { (error) } }
         @if names.is_empty() && skipped.is_empty() { p { "Nothing is selected. Tick at least one row." } }
         @if !names.is_empty() {
-            ul.named { @for name in names { li { (named(&state, change, name)) } } }
+            ul.named { @for name in names { li { (render_object_name(&state, change, name)) } } }
             form.again method="post" action={ "/ui/do/" (change.path()) } {
                 input type="hidden" name="many" value="1";
                 input type="hidden" name="back" value=(back);
                 input type="hidden" name="name" value=(names.join(" "));
                 input type="hidden" name="confirmation" value=(id);
-                (warning(change, &names.len().to_string(), form.get("code")))
+                (render_confirmation_fields(change, &names.len().to_string(), form.get("code")))
                 @if let Some(label) = change.asks() {
-                    (field("text", label, &html! {
+                    (labelled_field("text", label, &html! {
                         input id="text" name="text" value=(form.get("text")) required maxlength="1000" autocomplete="off";
                     }))
                 }
@@ -202,11 +209,11 @@ fn confirm(
         }
         @if !skipped.is_empty() {
             h2 { "Left out" }
-            ul { @for (name, reason) in skipped { li { (name) ": " (refusal::linked(reason)) } } }
+            ul { @for (name, reason) in skipped { li { (name) ": " (refusal::link_ids(reason)) } } }
         }
         p { a href=(back) { "Cancel" } }
     };
-    let mut page = page(request, &format!("{}: {} selected", change.label(), names.len()), &body)?;
+    let mut page = render_page(request, &format!("{}: {} selected", change.label(), names.len()), &body)?;
     if !error.is_empty() {
         *page.status_mut() = StatusCode::BAD_REQUEST;
     }
@@ -214,7 +221,7 @@ fn confirm(
 }
 
 /// Renders a link to the object, followed by its credential if that has a different name.
-fn named(state: &State, change: Change, name: &str) -> Markup {
+fn render_object_name(state: &State, change: Change, name: &str) -> Markup {
     let credential = if [Change::Abort, Change::Retry].contains(&change) {
         name.parse().ok().and_then(|id| state.rotations().get(&id)).map(|row| &row.credential)
     } else if [Change::Trigger, Change::Pause, Change::Resume].contains(&change) {
@@ -223,47 +230,47 @@ fn named(state: &State, change: Change, name: &str) -> Markup {
         None
     };
     html! {
-        a href=(place(change, name)) { (name) }
+        a href=(object_url(change, name)) { (name) }
         @if let Some(credential) = credential.filter(|it| it.as_str() != name) { " of " (credential) }
     }
 }
 
 /// Starts the batch unless it already exists, and returns a future that resolves when it finishes.
 /// The batch keeps running if the browser disconnects.
-fn start(
+fn start_batch(
     request: PageRequest,
     change: Change,
-    form: Form,
+    form: FormData,
     names: Vec<String>,
     id: String,
 ) -> impl Future<Output = ()> {
-    let (mut batches, caller) = (batches(), request.caller.clone());
+    let (mut batches, caller) = (lock_batches(), request.caller.clone());
     let existing =
         batches.iter().find(|it| it.token == caller.token && it.id == id).map(|it| it.report.clone());
     let report = existing.unwrap_or_else(|| {
         let token = caller.token.clone();
-        let task = tokio::spawn(AUTHENTICATED.scope(Ok(caller), run(request, change, form, names)));
+        let task = tokio::spawn(AUTHENTICATED.scope(Ok(caller), run_batch(request, change, form, names)));
         let report = task.map(|result| result.ok().map(Arc::new)).boxed().shared();
-        batches.truncate(KEPT - 1);
-        batches.push_front(Batch { token, id, report: report.clone() });
+        batches.truncate(MAX_STORED_BATCHES - 1);
+        batches.push_front(BulkBatch { token, id, report: report.clone() });
         report
     });
     report.map(drop)
 }
 
-fn batches() -> MutexGuard<'static, VecDeque<Batch>> {
+fn lock_batches() -> MutexGuard<'static, VecDeque<BulkBatch>> {
     BATCHES.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-async fn run(request: PageRequest, change: Change, form: Form, names: Vec<String>) -> Report {
+async fn run_batch(request: PageRequest, change: Change, form: FormData, names: Vec<String>) -> BulkReport {
     let mut results = Vec::new();
     if change == Change::Revoke && names.len() > 1 {
         results = vec![revoke_together(&request, &form, &names).await; names.len()];
     } else {
-        for chunk in names.chunks(CONCURRENT) {
+        for chunk in names.chunks(MAX_CONCURRENT_CALLS) {
             let mut calls = Vec::new();
             for name in chunk {
-                calls.push(commit(&request, change, name, &form));
+                calls.push(apply_change(&request, change, name, &form));
             }
             let outcomes = join_all(calls).await;
             let is_down =
@@ -277,11 +284,15 @@ async fn run(request: PageRequest, change: Change, form: Form, names: Vec<String
     }
     let mut results = results.into_iter();
     let results = names.into_iter().map(|name| (name, results.next())).collect();
-    Report { change, back: back(&form).unwrap_or(HOME).to_owned(), results }
+    BulkReport { change, return_url: return_url(&form).unwrap_or(HOME).to_owned(), results }
 }
 
 /// Revokes all credentials in a single revocation, so that one page tracks the whole incident.
-async fn revoke_together(request: &PageRequest, form: &Form, names: &[String]) -> Result<String, Problem> {
+async fn revoke_together(
+    request: &PageRequest,
+    form: &FormData,
+    names: &[String],
+) -> Result<String, ProblemResponse> {
     let message = v1::RevokeCredentialsRequest {
         credentials: names.to_vec(),
         reason_code: form.get("code").to_owned(),
@@ -290,13 +301,13 @@ async fn revoke_together(request: &PageRequest, form: &Form, names: &[String]) -
     };
     Ok(format!(
         "/ui/revocations/{}",
-        request.service.revoke_credentials(request.with(message)).await?.into_inner().id
+        request.service.revoke_credentials(request.service_request(message)).await?.into_inner().id
     ))
 }
 
 /// Shows the result for each object, with the unsuccessful ones first.
-pub(crate) async fn report(request: PageRequest, Path(id): Path<String>) -> Page {
-    let existing = batches()
+pub(crate) async fn bulk_report_page(request: PageRequest, Path(id): Path<String>) -> PageResult {
+    let existing = lock_batches()
         .iter()
         .find(|it| it.token == request.caller.token && it.id == id)
         .map(|it| it.report.clone());
@@ -311,17 +322,17 @@ pub(crate) async fn report(request: PageRequest, Path(id): Path<String>) -> Page
     let rows = html! {
         @for (name, result) in others.iter().chain(&accepted) {
             tr {
-                th scope="row" { span { (named(&state, change, name)) } }
+                th scope="row" { span { (render_object_name(&state, change, name)) } }
                 td {
                     span {
                         @match result {
                             Some(Ok(url)) => {
                                 (badge(Tone::Good, "accepted"))
-                                @if *url != place(change, name) { " " a href=(url) { (url.rsplit('/').next().unwrap_or_default()) } }
+                                @if *url != object_url(change, name) { " " a href=(url) { (url.rsplit('/').next().unwrap_or_default()) } }
                             },
                             Some(Err(problem)) => {
                                 (badge(Tone::Bad, if problem.status().is_server_error() { "failed" } else { "refused" }))
-                                " " (refusal::reason(problem.clone()))
+                                " " (refusal::render_reason(problem.clone()))
                             },
                             None => { (badge(Tone::Warn, "not tried")) " the cluster did not answer for the others" },
                         }
@@ -330,8 +341,8 @@ pub(crate) async fn report(request: PageRequest, Path(id): Path<String>) -> Page
             }
         }
     };
-    let body = html! { (table("The result for each", &["Name", "Result"], &rows)) p { a href=(report.back) { "Back" } } };
-    page(
+    let body = html! { (table("The result for each", &["Name", "Result"], &rows)) p { a href=(report.return_url) { "Back" } } };
+    render_page(
         &request,
         &format!("{}: {} of {} accepted", change.label(), accepted.len(), report.results.len()),
         &body,

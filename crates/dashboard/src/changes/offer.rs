@@ -4,13 +4,13 @@ use maud::{Markup, html};
 use model::{
     State,
     command::{
-        ApproveGrant, CloseFinding, Command, EndLeases, LiftRevocation, LockIdentity, ReplayConsumer,
-        RetryRotation, Revoke, TriggerSchedule,
+        ApproveGrant, CloseFinding, Command, CreateRevocation, EndLeases, LiftRevocation, LockIdentity,
+        ReplayConsumer, RetryRotation, TriggerSchedule,
     },
-    feed::event::{ReasonCode, Subject},
+    feed::event::{ReasonCode, RevocationSubject},
     process::{
         attempt::{Job, Step},
-        rotation::{Event, Rotation, Stage, transition},
+        rotation::{Rotation, RotationEvent, RotationStage, transition},
     },
     resource::credential::Credential,
     time::Span,
@@ -20,13 +20,15 @@ use super::Change;
 use crate::request::PageRequest;
 
 pub(crate) fn is_offered(request: &PageRequest, state: &State, change: Change, name: &str) -> bool {
-    obstacle(request, state, change, name).is_none()
+    refusal_reason(request, state, change, name).is_none()
 }
 
 /// Whether the object belongs to the owners and environments that the user's token is limited to.
 pub(crate) fn is_within_limits(request: &PageRequest, state: &State, change: Change, name: &str) -> bool {
     let token = state.tokens().get(&request.caller.token).filter(|token| !token.is_unlimited());
-    token.is_none_or(|token| same_scope(change, name).is_none_or(|it| state.beyond(token, &it).is_none()))
+    token.is_none_or(|token| {
+        command_with_same_scope(change, name).is_none_or(|it| state.scope_violation(token, &it).is_none())
+    })
 }
 
 /// Returns the reason why the change would be refused, as far as the state shows one.
@@ -34,8 +36,13 @@ pub(crate) fn is_within_limits(request: &PageRequest, state: &State, change: Cha
     clippy::wildcard_enum_match_arm,
     reason = "pages offer the other changes based on the object's stage"
 )]
-pub(super) fn obstacle(request: &PageRequest, state: &State, change: Change, name: &str) -> Option<String> {
-    if !request.may(change.action()) {
+pub(super) fn refusal_reason(
+    request: &PageRequest,
+    state: &State,
+    change: Change,
+    name: &str,
+) -> Option<String> {
+    if !request.is_allowed(change.action()) {
         return Some("your role may not do this".to_owned());
     }
     if !is_within_limits(request, state, change, name) {
@@ -45,15 +52,18 @@ pub(super) fn obstacle(request: &PageRequest, state: &State, change: Change, nam
     let schedule = || state.schedules().get(&name.parse().ok()?);
     let (is_blocked, reason) = match change {
         Change::Trigger => {
-            return keeps_from_rotating(state, state.credentials().get(&schedule()?.credential)?);
+            return rotation_blocker(state, state.credentials().get(&schedule()?.credential)?);
         }
         Change::Pause => (schedule()?.paused.is_some(), "it is paused already"),
         Change::Resume => (schedule()?.paused.is_none(), "it is not paused"),
-        Change::Abort => {
-            (!allows(rotation(state, name)?, Event::AbortRequested), "it cannot go back any more")
+        Change::Abort => (
+            !allows(find_rotation(state, name)?, RotationEvent::AbortRequested),
+            "it cannot go back any more",
+        ),
+        Change::Retry => {
+            (find_rotation(state, name)?.stage != RotationStage::Quarantined, "it has not stopped")
         }
-        Change::Retry => (rotation(state, name)?.stage != Stage::Quarantined, "it has not stopped"),
-        Change::Confirm => (step_by_hand(state, name).is_none(), "it waits for no person"),
+        Change::Confirm => (pending_manual_step(state, name).is_none(), "it waits for no person"),
         Change::Revoke => {
             let row = state.credentials().get(&name.parse().ok()?)?;
             let is_dead = state.versions_of(&row.name).next().is_some()
@@ -69,8 +79,8 @@ pub(super) fn obstacle(request: &PageRequest, state: &State, change: Change, nam
 }
 
 /// Renders the CLI command for a rotation that is waiting for its new value. The dashboard never accepts secrets.
-pub(super) fn hand_over(state: &State, id: &str) -> Option<Markup> {
-    (step_by_hand(state, id) == Some(Step::Install)).then(|| {
+pub(super) fn render_secret_instructions(state: &State, id: &str) -> Option<Markup> {
+    (pending_manual_step(state, id) == Some(Step::Install)).then(|| {
         html! {
             p {
                 "It waits for the new value, which no page takes. Save the value in a file and run "
@@ -80,16 +90,16 @@ pub(super) fn hand_over(state: &State, id: &str) -> Option<Markup> {
     })
 }
 
-fn rotation<'a>(state: &'a State, id: &str) -> Option<&'a Rotation> {
+fn find_rotation<'a>(state: &'a State, id: &str) -> Option<&'a Rotation> {
     state.rotations().get(&id.parse().ok()?)
 }
 
-fn step_by_hand(state: &State, id: &str) -> Option<Step> {
-    state.waits_for_person(Job::Rotation(id.parse().ok()?))
+fn pending_manual_step(state: &State, id: &str) -> Option<Step> {
+    state.pending_manual_step(Job::Rotation(id.parse().ok()?))
 }
 
-fn keeps_from_rotating(state: &State, row: &Credential) -> Option<String> {
-    match state.rotation_in_the_way(&row.name) {
+fn rotation_blocker(state: &State, row: &Credential) -> Option<String> {
+    match state.blocking_rotation(&row.name) {
         Some(open) => Some(format!("it is being rotated by {open}")),
         None => (row.current.is_none() && state.is_locked(&row.identity))
             .then(|| "its identity is locked".to_owned()),
@@ -97,7 +107,7 @@ fn keeps_from_rotating(state: &State, row: &Credential) -> Option<String> {
 }
 
 /// Builds a command that affects the same object as the change, to check the token's limits. It is never applied.
-fn same_scope(change: Change, name: &str) -> Option<Command> {
+fn command_with_same_scope(change: Change, name: &str) -> Option<Command> {
     let reason = String::new();
     Some(match change {
         Change::Trigger | Change::Pause | Change::Resume => {
@@ -105,8 +115,8 @@ fn same_scope(change: Change, name: &str) -> Option<Command> {
         }
         Change::Abort | Change::Retry | Change::Confirm => RetryRotation { id: name.parse().ok()? }.into(),
         Change::Revoke => {
-            let subject = Subject::Credential(name.parse().ok()?);
-            Revoke { subject, code: ReasonCode::Unspecified, reason, ack_within: Span(0) }.into()
+            let subject = RevocationSubject::Credential(name.parse().ok()?);
+            CreateRevocation { subject, code: ReasonCode::Unspecified, reason, ack_within: Span(0) }.into()
         }
         Change::Lift => LiftRevocation { id: name.parse().ok()?, reason }.into(),
         Change::Waive | Change::Wake => ReplayConsumer { name: name.parse().ok()?, after: 0 }.into(),

@@ -2,56 +2,62 @@
 //! succeed.
 
 use axum::http::StatusCode;
-use http_api::problem::Problem;
+use http_api::problem::ProblemResponse;
 use maud::{Markup, html};
 use model::process::grant::GrantStage;
 
-use super::{Change, back, button, offer, place, warning};
+use super::{Change, change_button, object_url, offer, render_confirmation_fields, return_url};
 use crate::{
-    components::{field, prose, when},
-    layout::{Page, page},
-    request::{Form, PageRequest},
+    components::{labelled_field, render_message, render_time},
+    layout::{PageResult, render_page},
+    request::{FormData, PageRequest},
 };
 
 /// Marks the start of a CLI command in the text of a refusal.
-const COMMAND: &str = "`revolve ";
+const COMMAND_PREFIX: &str = "`revolve ";
 /// Maps ID prefixes to the path segment of their pages.
-const IDS: [(&str, &str); 4] =
+const ID_PAGES: [(&str, &str); 4] =
     [("rot-", "rotations"), ("rev-", "revocations"), ("bg-", "grants"), ("lease-", "leases")];
 
-pub(super) fn show(request: &PageRequest, change: Change, form: &Form, problem: Problem) -> Page {
+pub(super) fn refusal_page(
+    request: &PageRequest,
+    change: Change,
+    form: &FormData,
+    problem: ProblemResponse,
+) -> PageResult {
     let (status, name) = (problem.status(), form.get("name"));
-    let instructions = offer::hand_over(&request.local_state(), name).filter(|_| change == Change::Confirm);
+    let instructions =
+        offer::render_secret_instructions(&request.local_state(), name).filter(|_| change == Change::Confirm);
     let is_retryable =
         [StatusCode::BAD_REQUEST, StatusCode::TOO_MANY_REQUESTS, StatusCode::SERVICE_UNAVAILABLE]
             .contains(&status);
     let is_correctable = is_retryable && offer::is_offered(request, &request.local_state(), change, name);
-    let back_url = back(form).map_or_else(|| place(change, name), str::to_owned);
+    let back_url = return_url(form).map_or_else(|| object_url(change, name), str::to_owned);
     let body = html! {
-        p role="alert" { (reason(problem.clone())) }
-        (next_step(request, change, name, problem))
-        @if let Some(instructions) = instructions { (instructions) } @else if is_correctable { (again(change, form)) }
+        p role="alert" { (render_reason(problem.clone())) }
+        (render_next_step(request, change, name, problem))
+        @if let Some(instructions) = instructions { (instructions) } @else if is_correctable { (render_retry_form(change, form)) }
         p { a href=(back_url) { @if name.is_empty() { "Back" } @else { "Back to " (name) } } }
     };
-    let mut page = page(request, "That did not work", &body)?;
+    let mut page = render_page(request, "That did not work", &body)?;
     *page.status_mut() = status;
     Ok(page)
 }
 
 /// Renders the reason for a refusal. A trailing "see `revolve …`" hint is dropped because the links replace it.
-pub(super) fn reason(problem: Problem) -> Markup {
-    let detail = problem.document().detail;
-    linked(detail.split(": see `revolve ").next().unwrap_or_default())
+pub(super) fn render_reason(problem: ProblemResponse) -> Markup {
+    let detail = problem.into_document().detail;
+    link_ids(detail.split(": see `revolve ").next().unwrap_or_default())
 }
 
 /// Renders `text` with each ID linked to its page.
-pub(super) fn linked(text: &str) -> Markup {
+pub(super) fn link_ids(text: &str) -> Markup {
     html! {
         @for (at, part) in text.split('`').enumerate() {
             @if at % 2 == 1 { code { (part) } } @else {
                 @for word in part.split_inclusive([' ', ',', ':', ';']) {
                     @let id = word.trim_end_matches([' ', ',', ':', ';']);
-                    @match page_of(id) {
+                    @match page_for_id(id) {
                         Some(page) => { a href={ "/ui/" (page) "/" (id) } { (id) } (word[id.len()..]) },
                         None => (word),
                     }
@@ -61,22 +67,22 @@ pub(super) fn linked(text: &str) -> Markup {
     }
 }
 
-fn page_of(id: &str) -> Option<&'static str> {
+fn page_for_id(id: &str) -> Option<&'static str> {
     let has_prefix =
         |prefix: &str| id.strip_prefix(prefix).is_some_and(|number| number.parse::<u64>().is_ok());
-    IDS.into_iter().find(|(prefix, _)| has_prefix(prefix)).map(|(_, page)| page)
+    ID_PAGES.into_iter().find(|(prefix, _)| has_prefix(prefix)).map(|(_, page)| page)
 }
 
-fn next_step(request: &PageRequest, change: Change, name: &str, problem: Problem) -> Markup {
-    let (status, problem) = (problem.status(), problem.document());
+fn render_next_step(request: &PageRequest, change: Change, name: &str, problem: ProblemResponse) -> Markup {
+    let (status, problem) = (problem.status(), problem.into_document());
     let state = request.local_state();
     let is_decision = [Change::Approve, Change::Deny, Change::Withdraw].contains(&change);
     let grant = name.parse().ok().filter(|_| is_decision).and_then(|id| state.grants().get(&id));
     if let Some((row, (by, at))) = grant.and_then(|row| Some((row, row.decided.as_ref()?))) {
         let verb = if row.stage == GrantStage::Denied { "denied" } else { "approved" };
         return html! {
-            p { (by) " " (verb) " it: " (when(at.0, request.now)) }
-            @if row.stage == GrantStage::Active { (button(request, Change::End, name)) }
+            p { (by) " " (verb) " it: " (render_time(at.0, request.now)) }
+            @if row.stage == GrantStage::Active { (change_button(request, Change::End, name)) }
         };
     }
     let help_link = match problem.code.as_str() {
@@ -95,16 +101,20 @@ fn next_step(request: &PageRequest, change: Change, name: &str, problem: Problem
         @if let Some((url, text)) = help_link { p { a href=(url) { (text) } } }
         @else if problem.code == "rotation_in_flight" { p { "The page of that rotation shows what it waits for." } }
         // Resuming a restored cluster needs the CLI. Other suggested commands only show what the link below shows.
-        @else if problem.remedy.contains("snapshot confirm") || !problem.remedy.is_empty() && !problem.remedy.contains(COMMAND) {
-            p { "Next: " (prose(&problem.remedy)) }
+        @else if problem.remedy.contains("snapshot confirm") || !problem.remedy.is_empty() && !problem.remedy.contains(COMMAND_PREFIX) {
+            p { "Next: " (render_message(&problem.remedy)) }
         }
     }
 }
 
 /// Renders the form with the submitted values, except for a field into which the user may have pasted a secret.
-fn again(change: Change, form: &Form) -> Markup {
+fn render_retry_form(change: Change, form: &FormData) -> Markup {
     let text_input = |name: &str, label: &str, value: &str| {
-        field(name, label, &html! { input id=(name) name=(name) value=(value) required autocomplete="off"; })
+        labelled_field(
+            name,
+            label,
+            &html! { input id=(name) name=(name) value=(value) required autocomplete="off"; },
+        )
     };
     html! {
         form.again method="post" action={ "/ui/do/" (change.path()) } {
@@ -116,7 +126,7 @@ fn again(change: Change, form: &Form) -> Markup {
                     (text_input(name, label, form.get(name)))
                 }
             }
-            (warning(change, form.get("name"), form.get("code")))
+            (render_confirmation_fields(change, form.get("name"), form.get("code")))
             @if let Some(label) = change.asks() {
                 (text_input("text", label, if change == Change::Confirm { "" } else { form.get("text") }))
             }

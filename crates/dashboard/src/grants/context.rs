@@ -17,39 +17,39 @@ use model::{
 };
 
 use super::{
-    rights::{Answer, RoleRights},
-    standing,
+    rights::{RightsStatus, RoleRightsCache},
+    status_badge,
 };
 use crate::{
-    components::{badge, link, prose, table, when},
-    history::scan,
+    components::{badge, link, render_message, render_time, table},
+    history::scan_audit_log,
     layout::PageError,
     request::PageRequest,
 };
 
 /// Display limits for names in a list, rights of a role, and earlier grants.
-const NAMES: usize = 8;
-const RIGHTS: usize = 30;
-const EARLIER: usize = 5;
-const RECENT: Span = Span::days(30);
+const MAX_NAMES: usize = 8;
+const MAX_RIGHTS: usize = 30;
+const MAX_EARLIER_GRANTS: usize = 5;
+const RECENT_PERIOD: Span = Span::days(30);
 
 /// The environments and owners of the identities that have logins at a target.
 #[derive(Default)]
-pub(super) struct Tenants {
+pub(super) struct TargetTenants {
     pub(super) environments: BTreeSet<String>,
     owners: BTreeSet<String>,
 }
 
 /// Returns the tenants of each of `targets` that has credentials or lease templates.
-pub(super) async fn tenants(
+pub(super) async fn find_tenants(
     request: &PageRequest,
     state: &Arc<State>,
     targets: BTreeSet<TargetName>,
-) -> Result<BTreeMap<TargetName, Tenants>, PageError> {
+) -> Result<BTreeMap<TargetName, TargetTenants>, PageError> {
     if targets.is_empty() {
         return Ok(BTreeMap::new());
     }
-    scan(request, state, move |state, _| {
+    scan_audit_log(request, state, move |state, _| {
         let permanent = state.credentials().values().map(|row| (&row.target, &row.identity));
         let leased =
             state.templates().values().flat_map(|row| row.identities.iter().map(|it| (&row.target, it)));
@@ -61,29 +61,31 @@ pub(super) async fn tenants(
             owners.insert(&identity.owner);
         }
         let owned = |all: BTreeSet<&str>| all.into_iter().map(str::to_owned).collect();
-        let tenants =
-            |(environments, owners)| Tenants { environments: owned(environments), owners: owned(owners) };
+        let tenants = |(environments, owners)| TargetTenants {
+            environments: owned(environments),
+            owners: owned(owners),
+        };
         found.into_iter().map(|(target, it)| (target.clone(), tenants(it))).collect()
     })
     .await
 }
 
-pub(super) fn names(all: &BTreeSet<String>) -> Markup {
+pub(super) fn render_names(all: &BTreeSet<String>) -> Markup {
     html! {
         @if all.is_empty() { "unknown" }
-        (all.iter().take(NAMES).map(String::as_str).collect::<Vec<_>>().join(", "))
-        @if all.len() > NAMES { " and " (all.len() - NAMES) " more" }
+        (all.iter().take(MAX_NAMES).map(String::as_str).collect::<Vec<_>>().join(", "))
+        @if all.len() > MAX_NAMES { " and " (all.len() - MAX_NAMES) " more" }
     }
 }
 
 /// Renders the background of a grant. The target is queried for the role's rights only if `may_decide` is set.
-pub(super) async fn of(
+pub(super) async fn render_context(
     request: &PageRequest,
     state: &Arc<State>,
     row: &Grant,
     may_decide: bool,
 ) -> Result<Markup, PageError> {
-    let tenants = tenants(request, state, [row.target.clone()].into()).await?.remove(&row.target);
+    let tenants = find_tenants(request, state, [row.target.clone()].into()).await?.remove(&row.target);
     let object = format!("target/{}/{}", row.target, row.role);
     let privilege_finding =
         state.findings().values().find(|it| it.kind == Kind::PrivilegeGrown && it.object == object);
@@ -91,49 +93,49 @@ pub(super) async fn of(
         h2 { "What it opens" }
         dl id="opens" {
             @if let Some(tenants) = &tenants {
-                dt { "Environment" } dd { strong { (names(&tenants.environments)) } }
-                dt { "Owners" } dd { (names(&tenants.owners)) }
+                dt { "Environment" } dd { strong { (render_names(&tenants.environments)) } }
+                dt { "Owners" } dd { (render_names(&tenants.owners)) }
             } @else {
                 dt { "Environment" } dd { "Unknown: no identity has a credential or a lease template at this target." }
             }
-            @if may_decide { dt { "The role may" } dd { (rights(RoleRights::of(request.context(), &row.target, &row.role))) } }
+            @if may_decide { dt { "The role may" } dd { (render_rights(RoleRightsCache::get_or_fetch(request.context(), &row.target, &row.role))) } }
             @if let Some(privilege_finding) = privilege_finding {
-                dt { "Changed" } dd { (badge(Tone::Warn, "more rights")) " " (prose(&privilege_finding.text)) ", " (when(privilege_finding.since.0, request.now)) }
+                dt { "Changed" } dd { (badge(Tone::Warn, "more rights")) " " (render_message(&privilege_finding.text)) ", " (render_time(privilege_finding.since.0, request.now)) }
             }
         }
-        (earlier(request, state, row))
+        (render_earlier_grants(request, state, row))
     })
 }
 
-fn rights(status: Answer) -> Markup {
+fn render_rights(status: RightsStatus) -> Markup {
     html! {
         @match status {
-            Answer::Awaited => "The target is being asked. Its answer appears here in a moment.",
-            Answer::Untold => "The target does not list the rights of this role. Ask its owners.",
-            Answer::Failed(error) => { (badge(Tone::Warn, "unknown")) " The target did not say: " (prose(&error)) },
-            Answer::Rights(rights) if rights.is_empty() => "The target lists no rights for it.",
-            Answer::Rights(rights) => ul.rights {
-                @for right in rights.iter().take(RIGHTS) { li { code { (right) } } }
-                @if rights.len() > RIGHTS { li { "and " (rights.len() - RIGHTS) " more" } }
+            RightsStatus::Pending => "The target is being asked. Its answer appears here in a moment.",
+            RightsStatus::NotReported => "The target does not list the rights of this role. Ask its owners.",
+            RightsStatus::Failed(error) => { (badge(Tone::Warn, "unknown")) " The target did not say: " (render_message(&error)) },
+            RightsStatus::Available(rights) if rights.is_empty() => "The target lists no rights for it.",
+            RightsStatus::Available(rights) => ul.rights {
+                @for right in rights.iter().take(MAX_RIGHTS) { li { code { (right) } } }
+                @if rights.len() > MAX_RIGHTS { li { "and " (rights.len() - MAX_RIGHTS) " more" } }
             },
         }
     }
 }
 
-fn earlier(request: &PageRequest, state: &State, row: &Grant) -> Markup {
+fn render_earlier_grants(request: &PageRequest, state: &State, row: &Grant) -> Markup {
     let before = state.grants().range(..row.id).rev().map(|(_, it)| it);
     let previous: Vec<&Grant> =
         before.filter(|it| state.is_same_person(&it.requester, &row.requester)).collect();
-    let recent = previous.iter().filter(|it| request.now.since(it.requested) <= RECENT).count();
+    let recent = previous.iter().filter(|it| request.now.since(it.requested) <= RECENT_PERIOD).count();
     let count = |stage: GrantStage| previous.iter().filter(|it| it.stage == stage).count();
     let rows = html! {
-        @for grant in previous.iter().take(EARLIER) {
+        @for grant in previous.iter().take(MAX_EARLIER_GRANTS) {
             tr {
                 td { (link(&format!("/ui/grants/{}", grant.id), &grant.id.to_string())) }
-                td { (when(grant.requested.0, request.now)) }
+                td { (render_time(grant.requested.0, request.now)) }
                 td { (grant.role) " at " (grant.target) }
                 td { (grant.reason) }
-                td { (standing(grant)) @if let Some(review) = &grant.review { " " (review.by) ": " (review.note) } }
+                td { (status_badge(grant)) @if let Some(review) = &grant.review { " " (review.by) ": " (review.note) } }
             }
         }
     };
@@ -146,7 +148,7 @@ fn earlier(request: &PageRequest, state: &State, row: &Grant) -> Markup {
                 (count(GrantStage::AwaitingReview)) " not reviewed."
             }
             div.records { (table("Earlier requests", &["Grant", "Requested", "Where", "Reason", "State"], &rows)) }
-            @if previous.len() > EARLIER { p { "and " (previous.len() - EARLIER) " more" } }
+            @if previous.len() > MAX_EARLIER_GRANTS { p { "and " (previous.len() - MAX_EARLIER_GRANTS) " more" } }
         }
     }
 }
@@ -157,8 +159,8 @@ mod tests {
 
     #[test]
     fn a_long_list_of_rights_is_truncated_and_escaped() {
-        let all = (0..RIGHTS + 2).map(|at| format!("SELECT on <t{at:02}>")).collect();
-        let shown = rights(Answer::Rights(Arc::new(all))).into_string();
+        let all = (0..MAX_RIGHTS + 2).map(|at| format!("SELECT on <t{at:02}>")).collect();
+        let shown = render_rights(RightsStatus::Available(Arc::new(all))).into_string();
         assert!(
             shown.contains("<code>SELECT on &lt;t00&gt;</code>") && shown.contains("and 2 more"),
             "{shown}"

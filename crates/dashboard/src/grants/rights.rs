@@ -18,14 +18,14 @@ use crate::DashboardContext;
 const TTL: Duration = Duration::from_secs(60);
 const TIMEOUT: Duration = Duration::from_secs(20);
 /// A result older than this is discarded, and is not shown even while a new one is being fetched.
-const FORGOTTEN_AFTER: Duration = Duration::from_secs(120);
+const MAX_STALE_AGE: Duration = Duration::from_secs(120);
 
 #[derive(Clone)]
-pub(super) enum Answer {
-    Awaited,
-    Rights(Arc<BTreeSet<String>>),
+pub(super) enum RightsStatus {
+    Pending,
+    Available(Arc<BTreeSet<String>>),
     /// The target does not report the rights of this role.
-    Untold,
+    NotReported,
     Failed(String),
 }
 
@@ -39,46 +39,54 @@ enum RoleRightsError {
     Target(#[from] Fault),
 }
 
-type Answers = BTreeMap<(TargetName, String), (Instant, Answer)>;
+type RightsByRole = BTreeMap<(TargetName, String), (Instant, RightsStatus)>;
 
 #[derive(Default)]
-pub(crate) struct RoleRights(Mutex<Answers>);
+pub(crate) struct RoleRightsCache(Mutex<RightsByRole>);
 
-impl RoleRights {
+impl RoleRightsCache {
     /// Returns the cached result, and starts a refresh in the background if it is missing or has expired.
-    pub(super) fn of(context: &Arc<DashboardContext>, target: &TargetName, role: &str) -> Answer {
+    pub(super) fn get_or_fetch(
+        context: &Arc<DashboardContext>,
+        target: &TargetName,
+        role: &str,
+    ) -> RightsStatus {
         let key = (target.clone(), role.to_owned());
         let mut entries = context.role_rights.lock();
-        entries.retain(|_, (updated, _)| updated.elapsed() < FORGOTTEN_AFTER);
+        entries.retain(|_, (updated, _)| updated.elapsed() < MAX_STALE_AGE);
         let last = match entries.get(&key) {
             Some((updated, status)) if updated.elapsed() < TTL => return status.clone(),
             Some((_, status)) => status.clone(),
-            None => Answer::Awaited,
+            None => RightsStatus::Pending,
         };
         entries.insert(key.clone(), (Instant::now(), last.clone()));
         let context = Arc::clone(context);
         tokio::spawn(async move {
-            let result = ask(&context, &key.0, &key.1).await;
-            let status = result.unwrap_or_else(|error| Answer::Failed(error.to_string()));
+            let result = fetch_rights(&context, &key.0, &key.1).await;
+            let status = result.unwrap_or_else(|error| RightsStatus::Failed(error.to_string()));
             context.role_rights.lock().insert(key, (Instant::now(), status));
         });
         last
     }
 
-    fn lock(&self) -> MutexGuard<'_, Answers> {
+    fn lock(&self) -> MutexGuard<'_, RightsByRole> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-async fn ask(context: &DashboardContext, target: &TargetName, role: &str) -> Result<Answer, RoleRightsError> {
+async fn fetch_rights(
+    context: &DashboardContext,
+    target: &TargetName,
+    role: &str,
+) -> Result<RightsStatus, RoleRightsError> {
     let state = context.consensus.local();
     if state.is_observing() {
         return Err(RoleRightsError::RestoreUnconfirmed);
     }
-    let check = task::check(&state, &*context.keys, target, None)?;
+    let check = task::build_check(&state, &*context.keys, target, None)?;
     let watched = Some([role.to_owned()].into());
-    let survey = workers::survey(check, watched, Arc::clone(&context.tools), TIMEOUT).await?;
+    let survey = workers::survey_target(check, watched, Arc::clone(&context.tools), TIMEOUT).await?;
     let accounts = survey.and_then(|survey| survey.accounts);
     let rights = accounts.and_then(|mut accounts| accounts.rights.remove(role));
-    Ok(rights.map_or(Answer::Untold, |rights| Answer::Rights(Arc::new(rights))))
+    Ok(rights.map_or(RightsStatus::NotReported, |rights| RightsStatus::Available(Arc::new(rights))))
 }

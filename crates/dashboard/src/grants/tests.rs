@@ -8,12 +8,12 @@ use model::{
     time::Span,
 };
 
-use crate::history::tests::Site;
+use crate::history::tests::DashboardFixture;
 
 /// Olga's request `bg-1` was denied, another user requested `bg-2`, and Olga's `bg-3` is pending. The target's
 /// provider does not exist, so querying the role's rights fails without opening a connection.
-fn asked_again() -> Site {
-    let site = Site::start();
+fn site_with_repeat_request() -> DashboardFixture {
+    let site = DashboardFixture::start();
     let target = PutTarget {
         name: "vault".parse().unwrap(),
         provider: "unknown".into(),
@@ -24,7 +24,7 @@ fn asked_again() -> Site {
         network: None,
         profile: None,
     };
-    site.act("admin", target);
+    site.apply_as("admin", target);
     let state = site.node.context.consensus.local();
     let template = model::command::PutLeaseTemplate {
         name: "read".parse().unwrap(),
@@ -40,10 +40,10 @@ fn asked_again() -> Site {
         may: None,
         gates: [].into(),
     };
-    site.act("admin", template);
+    site.apply_as("admin", template);
     for (person, reason) in [("olga", "curious"), ("operator", "unrelated"), ("olga", "orders are stuck")] {
         let (target, role) = ("vault".parse().unwrap(), "dba".into());
-        site.act(
+        site.apply_as(
             person,
             RequestGrant {
                 target,
@@ -54,13 +54,13 @@ fn asked_again() -> Site {
             },
         );
     }
-    site.act("approver", DenyGrant { id: "bg-1".parse().unwrap(), reason: "no incident".into() });
+    site.apply_as("approver", DenyGrant { id: "bg-1".parse().unwrap(), reason: "no incident".into() });
     site
 }
 
 #[tokio::test]
 async fn an_approver_decides_with_context() {
-    let site = asked_again();
+    let site = site_with_repeat_request();
     let page = site.read("approver", "/ui/grants/bg-3").await;
     for expected in [
         "<dt>Environment</dt><dd><strong>test</strong>",
@@ -85,8 +85,8 @@ async fn an_approver_decides_with_context() {
 
 #[tokio::test]
 async fn users_who_cannot_decide_see_the_reason_and_no_button() {
-    let site = asked_again();
-    site.node.issue_within("elsewhere", Role::Approver, None, None, &["production"]);
+    let site = site_with_repeat_request();
+    site.node.issue_token_for_environments("elsewhere", Role::Approver, None, None, &["production"]);
     for (reader, reason) in [
         ("olga", "This is your request"),
         ("auditor", "Approvers and admins decide"),
@@ -104,7 +104,7 @@ async fn users_who_cannot_decide_see_the_reason_and_no_button() {
 
 #[tokio::test]
 async fn a_grant_that_ended_without_a_review_is_not_labelled_reviewed() {
-    let state = asked_again().node.context.consensus.local();
+    let state = site_with_repeat_request().node.context.consensus.local();
     let ended = Grant { stage: GrantStage::Reviewed, ..state.grants().values().next().unwrap().clone() };
-    assert!(super::standing(&ended).into_string().ends_with(" ended</span>"));
+    assert!(super::status_badge(&ended).into_string().ends_with(" ended</span>"));
 }

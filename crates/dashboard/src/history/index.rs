@@ -14,61 +14,61 @@ use std::{
 
 use model::{State, audit::AuditRecord, time::Time};
 
-use super::record::{is_by_person, subject};
+use super::record::{is_by_person, parent_object};
 use crate::DashboardContext;
 
 /// The audit log decodes records in blocks of this size.
-const BLOCK: u64 = 64;
-const INDEX_EVERY: Duration = Duration::from_secs(5);
+const BLOCK_SIZE: u64 = 64;
+const INDEX_INTERVAL: Duration = Duration::from_secs(5);
 
-pub(crate) type Key = u32;
+pub(crate) type IndexKey = u32;
 
 /// Uses 16 bytes per block and at most 8 per record made by a person, which is small compared with the log.
 #[derive(Default)]
 pub(crate) struct AuditIndex {
     /// For each block, the sorted keys of the records made by people. `None` until the block is indexed.
-    blocks: RwLock<Vec<Option<Box<[Key]>>>>,
+    blocks: RwLock<Vec<Option<Box<[IndexKey]>>>>,
     is_started: AtomicBool,
 }
 
 /// Selects the blocks that a search reads. The search's predicate still decides which records match.
-pub(crate) enum Among {
+pub(crate) enum BlockFilter {
     All,
     People,
     /// Records made by people that have one of these keys.
-    Keys(Vec<Key>),
+    Keys(Vec<IndexKey>),
 }
 
-pub(crate) struct Search {
-    pub(crate) among: Among,
+pub(crate) struct AuditSearch {
+    pub(crate) block_filter: BlockFilter,
     pub(crate) from: Time,
     /// Exclusive.
     pub(crate) until: Time,
     /// An exclusive upper bound for the sequence number.
     pub(crate) before: u64,
-    pub(crate) most_found: usize,
-    pub(crate) most_read: u64,
+    pub(crate) max_results: usize,
+    pub(crate) max_records_read: u64,
 }
 
 #[derive(Default)]
-pub(crate) struct Found {
+pub(crate) struct AuditSearchResult {
     /// Newest first.
     pub(crate) records: Vec<AuditRecord>,
     /// If the search hit a limit, the sequence number and time of the oldest record that it examined.
-    pub(crate) stopped: Option<(u64, Time)>,
+    pub(crate) stopped_at: Option<(u64, Time)>,
 }
 
-pub(super) fn key(value: impl Hash) -> Key {
+pub(super) fn index_key(value: impl Hash) -> IndexKey {
     let mut hasher = DefaultHasher::new();
     value.hash(&mut hasher);
     // Half of the hash is enough: a collision only causes one block to be read unnecessarily.
-    hasher.finish() as Key
+    hasher.finish() as IndexKey
 }
 
 impl AuditIndex {
     /// Starts the task that keeps the index up to date, unless it is running.
     /// The index is therefore built only on nodes whose dashboard is used.
-    pub(super) fn start(context: &Arc<DashboardContext>) {
+    pub(super) fn ensure_started(context: &Arc<DashboardContext>) {
         if context.audit_index.is_started.swap(true, Ordering::Relaxed) {
             return;
         }
@@ -77,13 +77,15 @@ impl AuditIndex {
             loop {
                 let shared = Arc::clone(&context);
                 let fill = move || {
-                    shared.audit_index.fill(&shared.consensus.local(), || shared.shutdown.is_cancelled())
+                    shared
+                        .audit_index
+                        .index_missing_blocks(&shared.consensus.local(), || shared.shutdown.is_cancelled())
                 };
                 if let Err(error) = tokio::task::spawn_blocking(fill).await {
                     tracing::warn!(%error, "failed to index the audit log; indexing has stopped");
                     return;
                 }
-                if context.shutdown.run_until_cancelled(tokio::time::sleep(INDEX_EVERY)).await.is_none() {
+                if context.shutdown.run_until_cancelled(tokio::time::sleep(INDEX_INTERVAL)).await.is_none() {
                     return;
                 }
             }
@@ -91,8 +93,8 @@ impl AuditIndex {
     }
 
     /// Indexes all complete blocks that are not indexed yet, newest first.
-    pub(crate) fn fill(&self, state: &State, should_stop: impl Fn() -> bool) {
-        let complete = ((state.audit_head().sequence + 1) / BLOCK) as usize;
+    pub(crate) fn index_missing_blocks(&self, state: &State, should_stop: impl Fn() -> bool) {
+        let complete = ((state.audit_head().sequence + 1) / BLOCK_SIZE) as usize;
         let missing: Vec<usize> = {
             let mut blocks = self.blocks.write().unwrap_or_else(PoisonError::into_inner);
             let length = blocks.len().max(complete);
@@ -100,10 +102,12 @@ impl AuditIndex {
             (0..complete).rev().filter(|block| blocks[*block].is_none()).collect()
         };
         for block in missing.into_iter().take_while(|_| !should_stop()) {
-            let first = block as u64 * BLOCK;
-            let records = state.audit().range(first..=first + BLOCK - 1).filter(|it| is_by_person(state, it));
-            let mut keys: Vec<Key> =
-                records.flat_map(|it| [key(subject(&it.object).as_ref()), key(it.at)]).collect();
+            let first = block as u64 * BLOCK_SIZE;
+            let records =
+                state.audit().range(first..=first + BLOCK_SIZE - 1).filter(|it| is_by_person(state, it));
+            let mut keys: Vec<IndexKey> = records
+                .flat_map(|it| [index_key(parent_object(&it.object).as_ref()), index_key(it.at)])
+                .collect();
             keys.sort_unstable();
             keys.dedup();
             self.blocks.write().unwrap_or_else(PoisonError::into_inner)[block] = Some(keys.into());
@@ -114,27 +118,30 @@ impl AuditIndex {
     pub(crate) fn search(
         &self,
         state: &State,
-        search: &Search,
+        search: &AuditSearch,
         is_match: impl Fn(&AuditRecord) -> bool,
-    ) -> Found {
-        let (first, end) = (first_at(state, search.from), first_at(state, search.until).min(search.before));
-        let (mut found, mut read) = (Found::default(), 0);
+    ) -> AuditSearchResult {
+        let (first, end) = (
+            first_sequence_at(state, search.from),
+            first_sequence_at(state, search.until).min(search.before),
+        );
+        let (mut found, mut read) = (AuditSearchResult::default(), 0);
         if first >= end {
             return found;
         }
         let mut oldest = (end, search.until);
-        let mut blocks = (first / BLOCK..=(end - 1) / BLOCK).rev();
-        while let Some(block) = self.next_among(&mut blocks, &search.among) {
-            if read >= search.most_read {
-                return Found { stopped: Some(oldest), ..found };
+        let mut blocks = (first / BLOCK_SIZE..=(end - 1) / BLOCK_SIZE).rev();
+        while let Some(block) = self.next_candidate_block(&mut blocks, &search.block_filter) {
+            if read >= search.max_records_read {
+                return AuditSearchResult { stopped_at: Some(oldest), ..found };
             }
-            read += BLOCK;
-            let sequences = (block * BLOCK).max(first)..=((block + 1) * BLOCK).min(end) - 1;
+            read += BLOCK_SIZE;
+            let sequences = (block * BLOCK_SIZE).max(first)..=((block + 1) * BLOCK_SIZE).min(end) - 1;
             for record in state.audit().range(sequences).rev() {
                 let position = (record.sequence, record.at);
                 if is_match(&record) {
-                    if found.records.len() == search.most_found {
-                        return Found { stopped: Some(oldest), ..found };
+                    if found.records.len() == search.max_results {
+                        return AuditSearchResult { stopped_at: Some(oldest), ..found };
                     }
                     found.records.push(record);
                 }
@@ -144,13 +151,17 @@ impl AuditIndex {
         found
     }
 
-    fn next_among(&self, numbers: &mut impl Iterator<Item = u64>, among: &Among) -> Option<u64> {
+    fn next_candidate_block(
+        &self,
+        numbers: &mut impl Iterator<Item = u64>,
+        among: &BlockFilter,
+    ) -> Option<u64> {
         let blocks = self.blocks.read().unwrap_or_else(PoisonError::into_inner);
         numbers.find(|number| match (blocks.get(*number as usize).and_then(Option::as_deref), among) {
-            (None, _) | (_, Among::All) => true,
+            (None, _) | (_, BlockFilter::All) => true,
             (Some([]), _) => false,
-            (Some(_), Among::People) => true,
-            (Some(keys), Among::Keys(search_keys)) => {
+            (Some(_), BlockFilter::People) => true,
+            (Some(keys), BlockFilter::Keys(search_keys)) => {
                 search_keys.iter().any(|key| keys.binary_search(key).is_ok())
             }
         })
@@ -158,12 +169,12 @@ impl AuditIndex {
 }
 
 /// Returns the sequence number of the first record at or after `at`. Record times never decrease.
-fn first_at(state: &State, at: Time) -> u64 {
+fn first_sequence_at(state: &State, at: Time) -> u64 {
     let (mut low, mut high) = (1, state.audit_head().sequence + 1);
     if at > state.now() {
         return high;
     }
-    while low < high && at > state.founded() {
+    while low < high && at > state.founded_at() {
         let middle = low.midpoint(high);
         if state.audit().get(middle).is_some_and(|record| record.at < at) {
             low = middle + 1;

@@ -8,14 +8,14 @@ use model::{
     State,
     access::token::Role,
     audit::AuditRecord,
-    command::who,
+    command::split_actor,
     name::{GrantId, RevocationId, RotationId},
 };
 
 use crate::components::badge;
 
 /// Actions that only machines perform. Used to classify a record whose token no longer exists.
-const ROUTINE: [&str; 10] = [
+const MACHINE_ACTIONS: [&str; 10] = [
     "lease.issue",
     "lease.renew",
     "lease.show",
@@ -29,7 +29,7 @@ const ROUTINE: [&str; 10] = [
 ];
 
 /// The phrase for each action, shown between the person's name and the object.
-const VERBS: [(&str, &str); 28] = [
+const ACTION_PHRASES: [(&str, &str); 28] = [
     ("schedule.pause", "paused"),
     ("schedule.resume", "resumed"),
     ("schedule.trigger", "started a rotation by"),
@@ -62,7 +62,7 @@ const VERBS: [(&str, &str); 28] = [
 
 /// Whether a person made the record, as opposed to a node, consumer, workload or other machine.
 pub(crate) fn is_by_person(state: &State, record: &AuditRecord) -> bool {
-    let (principal, token) = who(&record.actor);
+    let (principal, token) = split_actor(&record.actor);
     if principal == "system" || principal.starts_with("node-") {
         return false;
     }
@@ -70,12 +70,12 @@ pub(crate) fn is_by_person(state: &State, record: &AuditRecord) -> bool {
     // Ignore a token that was issued later under the same name.
     match token.filter(|token| token.principal == principal && token.issued <= record.at) {
         Some(token) => matches!(token.role, Role::Admin | Role::Operator | Role::Approver | Role::Auditor),
-        None => !ROUTINE.contains(&record.action.as_str()),
+        None => !MACHINE_ACTIONS.contains(&record.action.as_str()),
     }
 }
 
 /// Returns the object whose page covers `object`, such as `credential/db` for `version/db@3`.
-pub(super) fn subject(object: &str) -> Cow<'_, str> {
+pub(super) fn parent_object(object: &str) -> Cow<'_, str> {
     let end = object.match_indices(['/', '@']).nth(1).map_or(object.len(), |(at, _)| at);
     match object[..end].split_once('/') {
         Some(("version", name)) => format!("credential/{name}").into(),
@@ -85,7 +85,7 @@ pub(super) fn subject(object: &str) -> Cow<'_, str> {
 }
 
 /// Returns the phrase for the record's action, or the raw action name if it has no phrase or was refused.
-pub(crate) fn verb(record: &AuditRecord) -> &str {
+pub(crate) fn action_phrase(record: &AuditRecord) -> &str {
     let action = record.action.as_str();
     if record.refused.is_some() {
         return action;
@@ -93,12 +93,12 @@ pub(crate) fn verb(record: &AuditRecord) -> &str {
     match action.rsplit_once('.') {
         Some((_, "put")) => "declared",
         Some((_, "remove")) => "removed",
-        _ => VERBS.iter().find(|(name, _)| *name == action).map_or(action, |(_, verb)| verb),
+        _ => ACTION_PHRASES.iter().find(|(name, _)| *name == action).map_or(action, |(_, verb)| verb),
     }
 }
 
 /// Describes the object behind an ID such as `rot-7`, if it is still in the state.
-pub(crate) fn meaning(state: &State, object: &str) -> Option<String> {
+pub(crate) fn describe_object(state: &State, object: &str) -> Option<String> {
     match object.split_once('/')? {
         ("rotation", id) => Some(format!("of {}", state.rotations().get(&id.parse().ok()?)?.credential)),
         ("revocation", id) => Some(format!("of {}", state.revocations().get(&id.parse().ok()?)?.subject)),
@@ -111,20 +111,20 @@ pub(crate) fn meaning(state: &State, object: &str) -> Option<String> {
 }
 
 /// Renders the record's action and its object.
-pub(crate) fn deed(state: &State, record: &AuditRecord) -> Markup {
+pub(crate) fn render_action(state: &State, record: &AuditRecord) -> Markup {
     html! {
         @if let Some(code) = &record.refused { (badge(Tone::Bad, &format!("refused: {code}"))) " " }
-        (verb(record)) " "
-        @match page_of(state, &subject(&record.object)) {
+        (action_phrase(record)) " "
+        @match object_url(state, &parent_object(&record.object)) {
             Some(page) => a href=(page) { (record.object) },
             None => (record.object),
         }
-        @if let Some(description) = meaning(state, &record.object) { " " small { (description) } }
+        @if let Some(description) = describe_object(state, &record.object) { " " small { (description) } }
     }
 }
 
 /// Renders a record's detail text, linking the IDs of rotations, revocations and grants.
-pub(crate) fn detail(state: &State, text: &str) -> Markup {
+pub(crate) fn render_detail(state: &State, text: &str) -> Markup {
     let is_separator = |c: char| !c.is_alphanumeric() && c != '-';
     let page = |word: &str| {
         let kind = match word.split_once('-')?.0 {
@@ -133,7 +133,7 @@ pub(crate) fn detail(state: &State, text: &str) -> Markup {
             "bg" => "grant",
             _ => return None,
         };
-        page_of(state, &format!("{kind}/{word}"))
+        object_url(state, &format!("{kind}/{word}"))
     };
     html! {
         @for piece in text.split_inclusive(is_separator) {
@@ -147,7 +147,7 @@ pub(crate) fn detail(state: &State, text: &str) -> Markup {
 }
 
 /// Returns the URL of the object's page, or `None` if it has no page or no longer exists.
-fn page_of(state: &State, object: &str) -> Option<String> {
+fn object_url(state: &State, object: &str) -> Option<String> {
     let (noun, name) = object.split_once('/')?;
     let (segment, exists) = match noun {
         "rotation" => ("rotations".to_owned(), state.rotations().contains(&name.parse::<RotationId>().ok()?)),

@@ -7,74 +7,80 @@ use model::{
     State,
     access::token::Token,
     audit::AuditRecord,
-    feed::event::{Revocation, Subject},
+    feed::event::{Revocation, RevocationSubject},
     name::{CredentialName, GrantId, IdentityName},
-    process::rotation::{Cause, Rotation},
+    process::rotation::{Rotation, RotationCause},
     time::Time,
 };
 
 use super::{
-    index::{Among, key},
-    record::{is_by_person, subject},
+    index::{BlockFilter, index_key},
+    record::{is_by_person, parent_object},
 };
 
 /// Object kinds, in addition to resources, whose history every dashboard user may read.
-const READABLE: [&str; 7] = ["rotation", "revocation", "grant", "credentials", "finding", "task", "owner"];
+const READABLE_KINDS: [&str; 7] =
+    ["rotation", "revocation", "grant", "credentials", "finding", "task", "owner"];
 
-pub(crate) struct Related {
+pub(crate) struct RelatedRecords {
     objects: BTreeSet<String>,
     /// The time and object of records that belong to this history but name another object. For example, the request
     /// that creates a grant is recorded against its target.
-    origins: BTreeSet<(Time, String)>,
+    indirect_records: BTreeSet<(Time, String)>,
     /// No related record is older than this.
-    pub(crate) began: Time,
+    pub(crate) earliest: Time,
 }
 
-impl Related {
+impl RelatedRecords {
     /// Collects what is related to `object`. This scans tables, so run it on the blocking thread pool.
-    pub(crate) fn to(state: &State, object: &str) -> Self {
-        let object = subject(object).into_owned();
-        let mut related = Self { objects: BTreeSet::new(), origins: BTreeSet::new(), began: Time(0) };
-        related.add(state, &object);
+    pub(crate) fn for_object(state: &State, object: &str) -> Self {
+        let object = parent_object(object).into_owned();
+        let mut related =
+            Self { objects: BTreeSet::new(), indirect_records: BTreeSet::new(), earliest: Time(0) };
+        related.add_object(state, &object);
         related.objects.insert(object);
         related
     }
 
     pub(crate) fn contains(&self, record: &AuditRecord) -> bool {
-        let mut origins = self.origins.range((record.at, String::new())..).take_while(|it| it.0 == record.at);
-        self.objects.contains(subject(&record.object).as_ref()) || origins.any(|it| it.1 == record.object)
+        let mut origins =
+            self.indirect_records.range((record.at, String::new())..).take_while(|it| it.0 == record.at);
+        self.objects.contains(parent_object(&record.object).as_ref())
+            || origins.any(|it| it.1 == record.object)
     }
 
-    pub(crate) fn among(&self) -> Among {
-        let objects = self.objects.iter().map(|object| key(object.as_str()));
-        Among::Keys(objects.chain(self.origins.iter().map(|(at, _)| key(at))).collect())
+    pub(crate) fn block_filter(&self) -> BlockFilter {
+        let objects = self.objects.iter().map(|object| index_key(object.as_str()));
+        BlockFilter::Keys(objects.chain(self.indirect_records.iter().map(|(at, _)| index_key(at))).collect())
     }
 
     /// Returns `None` if the object is not in the state.
-    fn add(&mut self, state: &State, object: &str) -> Option<()> {
+    fn add_object(&mut self, state: &State, object: &str) -> Option<()> {
         match object.split_once('/')? {
             ("credential", name) => self.add_credential(state, &name.parse().ok()?),
             ("identity", name) => {
-                let identity = Subject::Identity(name.parse().ok()?);
+                let identity = RevocationSubject::Identity(name.parse().ok()?);
                 self.add_revocations(state.revocations().values().filter(|row| row.subject == identity));
             }
             ("rotation", id) => self.add_rotation(state, state.rotations().get(&id.parse().ok()?)?),
             ("revocation", id) => {
                 let row = state.revocations().get(&id.parse().ok()?)?;
-                self.began = row.at;
+                self.earliest = row.at;
                 self.add_revocations([row].into_iter());
                 // Unlocking an identity lifts its holds.
-                self.origins.extend(row.lifted.as_ref().map(|(at, _)| (*at, row.subject.to_string())));
+                self.indirect_records
+                    .extend(row.lifted.as_ref().map(|(at, _)| (*at, row.subject.to_string())));
             }
             ("grant", id) => {
                 let row = state.grants().get(&id.parse::<GrantId>().ok()?)?;
                 let identity = row.lease.as_ref().map(|lease| format!("identity/{}", lease.identity));
-                self.began = row.requested;
+                self.earliest = row.requested;
                 // A lease can also be ended together with its task, or with all leases of its identity.
                 if let (Some(lease), Some(identity), Some((_, at))) = (&row.lease, &identity, &row.ended) {
-                    self.origins.extend([(*at, identity.clone()), (*at, format!("task/{}", lease.task))]);
+                    self.indirect_records
+                        .extend([(*at, identity.clone()), (*at, format!("task/{}", lease.task))]);
                 }
-                self.origins
+                self.indirect_records
                     .insert((row.requested, identity.unwrap_or_else(|| format!("target/{}", row.target))));
             }
             _ => {}
@@ -90,9 +96,9 @@ impl Related {
     }
 
     fn add_rotation(&mut self, state: &State, row: &Rotation) {
-        self.began = row.started;
-        if let Cause::Triggered { schedule } = &row.cause {
-            self.origins.insert((row.started, format!("schedule/{schedule}")));
+        self.earliest = row.started;
+        if let RotationCause::Triggered { schedule } = &row.cause {
+            self.indirect_records.insert((row.started, format!("schedule/{schedule}")));
         }
         let lifetime = row.started..=row.ended.unwrap_or(Time::MAX);
         self.add_revocations(revocations_of(state, &row.credential).filter(|it| lifetime.contains(&it.at)));
@@ -101,7 +107,7 @@ impl Related {
     fn add_revocations<'a>(&mut self, rows: impl Iterator<Item = &'a Revocation>) {
         for row in rows {
             self.objects.insert(format!("revocation/{}", row.id));
-            self.origins.insert((row.at, row.subject.to_string()));
+            self.indirect_records.insert((row.at, row.subject.to_string()));
         }
     }
 }
@@ -109,28 +115,28 @@ impl Related {
 fn revocations_of<'a>(state: &'a State, name: &'a CredentialName) -> impl Iterator<Item = &'a Revocation> {
     let identity = state.credentials().get(name).map(|row| &row.identity);
     state.revocations().values().filter(move |row| match &row.subject {
-        Subject::Credential(one) | Subject::Version(one, _) => one == name,
-        Subject::Identity(one) => Some(one) == identity,
-        Subject::Credentials(names) => names.contains(name),
-        Subject::Grant(_) => false,
+        RevocationSubject::Credential(one) | RevocationSubject::Version(one, _) => one == name,
+        RevocationSubject::Identity(one) => Some(one) == identity,
+        RevocationSubject::Credentials(names) => names.contains(name),
+        RevocationSubject::Grant(_) => false,
     })
 }
 
 /// Whether the holder of `token` may see the record outside the audit log page. This is true only for changes that
 /// people made to objects that have a page. Refusals, secret reads and records about tokens, certificates, keys and
 /// nodes require permission to read the audit log.
-pub(super) fn is_shown(state: &State, token: &Token, record: &AuditRecord) -> bool {
-    let object = subject(&record.object);
+pub(super) fn is_visible_to(state: &State, token: &Token, record: &AuditRecord) -> bool {
+    let object = parent_object(&record.object);
     let Some((noun, name)) = object.split_once('/') else { return false };
     record.refused.is_none()
         && record.action != "secret.read"
-        && (READABLE.contains(&noun) || Kind::ALL.iter().any(|kind| kind.as_str() == noun))
+        && (READABLE_KINDS.contains(&noun) || Kind::ALL.iter().any(|kind| kind.as_str() == noun))
         && is_by_person(state, record)
-        && (token.is_unlimited() || is_within(state, token, noun, name) == Some(true))
+        && (token.is_unlimited() || is_within_token_limits(state, token, noun, name) == Some(true))
 }
 
 /// Whether the object is within the token's limits. `None` if it no longer exists or has no owner.
-fn is_within(state: &State, token: &Token, noun: &str, name: &str) -> Option<bool> {
+fn is_within_token_limits(state: &State, token: &Token, noun: &str, name: &str) -> Option<bool> {
     let is_in = |list: &[String], text: &str| {
         list.is_empty() || list.iter().any(|one| one.to_lowercase() == text.to_lowercase())
     };
@@ -145,19 +151,19 @@ fn is_within(state: &State, token: &Token, noun: &str, name: &str) -> Option<boo
         "schedule" => credential(&state.schedules().get(&name.parse().ok()?)?.credential),
         "rotation" => credential(&state.rotations().get(&name.parse().ok()?)?.credential),
         "consumer" => Some(is_in(&token.owners, &state.consumers().get(&name.parse().ok()?)?.owner)),
-        "target" => Some(state.reaches_target(token, &name.parse().ok()?)),
+        "target" => Some(state.is_target_in_scope(token, &name.parse().ok()?)),
         "grant" => {
             let row = state.grants().get(&name.parse().ok()?)?;
             match &row.lease {
                 Some(lease) => identity(&lease.identity),
-                None => Some(state.reaches_target(token, &row.target)),
+                None => Some(state.is_target_in_scope(token, &row.target)),
             }
         }
         "revocation" => {
             let revoked = state.revocations().get(&name.parse().ok()?)?.subject.to_string();
-            let revoked = subject(&revoked);
+            let revoked = parent_object(&revoked);
             let (noun, name) = revoked.split_once('/')?;
-            is_within(state, token, noun, name)
+            is_within_token_limits(state, token, noun, name)
         }
         // The record names all of the credentials, so all of them must be within the limits.
         "credentials" => {

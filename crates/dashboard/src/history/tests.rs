@@ -9,41 +9,41 @@ use axum::{
 use model::{
     access::token::Role,
     command::{
-        Command, EdgeRefusal, LockIdentity, PauseSchedule, PutSchedule, RecordRead, RecordRefusals,
-        TriggerSchedule, acting,
+        Command, EdgeRefusal, LockIdentity, PauseSchedule, PutSchedule, RecordRefusals, RecordSecretRead,
+        TriggerSchedule, actor_with_token,
     },
-    resource::schedule::{Misfire, RotationPolicy},
+    resource::schedule::{MisfirePolicy, RotationPolicy},
     time::{Span, Time},
     timing::Timing,
 };
-use node::{testing, testing::Node};
+use node::{testing, testing::TestNode};
 use tower::ServiceExt as _;
 
 use super::{
-    READ,
-    index::{Among, AuditIndex, Search},
-    related::Related,
+    MAX_RECORDS_READ,
+    index::{AuditIndex, AuditSearch, BlockFilter},
+    related::RelatedRecords,
 };
 use crate::routes;
 
 #[tokio::test]
 async fn an_operator_sees_who_changed_an_object_and_why_and_nothing_else_of_the_log() {
-    let site = Site::start();
-    site.act("olga", TriggerSchedule { name: "nightly".parse().unwrap() });
+    let site = DashboardFixture::start();
+    site.apply_as("olga", TriggerSchedule { name: "nightly".parse().unwrap() });
     site.pause("olga", "<b>maintenance</b>");
-    site.act(
+    site.apply_as(
         "admin",
-        RecordRead {
+        RecordSecretRead {
             credential: "orders-db".parse().unwrap(),
             version: 1,
             reader: None,
             address: String::new(),
         },
     );
-    site.refuse("mallory", "credential/orders-db", 1);
-    site.act("admin", LockIdentity { name: "orders".parse().unwrap(), reason: "laptop stolen".into() });
+    site.record_refusals("mallory", "credential/orders-db", 1);
+    site.apply_as("admin", LockIdentity { name: "orders".parse().unwrap(), reason: "laptop stolen".into() });
 
-    let credential = site.part("operator", "/ui/credentials/orders-db", "history").await;
+    let credential = site.read_section("operator", "/ui/credentials/orders-db", "history").await;
     for expected in [
         "<strong>olga</strong> paused",
         "&lt;b&gt;maintenance",
@@ -55,44 +55,49 @@ async fn an_operator_sees_who_changed_an_object_and_why_and_nothing_else_of_the_
     for hidden in ["mallory", "read the secret", "other-db", "/ui/audit"] {
         assert!(!credential.contains(hidden), "{hidden} in {credential}");
     }
-    let rotation = site.part("operator", "/ui/rotations/rot-1", "history").await;
+    let rotation = site.read_section("operator", "/ui/rotations/rot-1", "history").await;
     assert!(
         rotation.contains("<strong>olga</strong> started a rotation") && !rotation.contains("paused"),
         "{rotation}"
     );
-    let identity = site.part("auditor", "/ui/identities/orders", "history").await;
+    let identity = site.read_section("auditor", "/ui/identities/orders", "history").await;
     assert!(
         identity.contains(r#"href="/ui/revocations/rev-1""#) && identity.contains("/ui/audit?object="),
         "{identity}"
     );
-    assert!(site.part("approver", "/ui/revocations/rev-1", "history").await.contains("laptop stolen"));
+    assert!(
+        site.read_section("approver", "/ui/revocations/rev-1", "history").await.contains("laptop stolen")
+    );
 }
 
 #[tokio::test]
 async fn a_limited_token_sees_only_history_within_its_limits() {
-    let site = Site::start();
-    site.node.issue_within("own", Role::Operator, None, None, &["test"]);
-    site.node.issue_within("other", Role::Operator, None, None, &["production"]);
+    let site = DashboardFixture::start();
+    site.node.issue_token_for_environments("own", Role::Operator, None, None, &["test"]);
+    site.node.issue_token_for_environments("other", Role::Operator, None, None, &["production"]);
     site.pause("olga", "maintenance");
-    assert!(site.part("own", "/ui", "since").await.contains("maintenance"));
-    let other = site.part("other", "/ui", "since").await;
+    assert!(site.read_section("own", "/ui", "since").await.contains("maintenance"));
+    let other = site.read_section("other", "/ui", "since").await;
     assert!(!other.contains("maintenance") && !other.contains("orders"), "{other}");
 }
 
 #[tokio::test]
 async fn the_home_page_shows_what_others_did_since_the_last_visit() {
-    let site = Site::start();
+    let site = DashboardFixture::start();
     site.pause("olga", "before the visit");
-    let first = site.ask("operator", "/ui/cluster", "").await;
+    let first = site.get("operator", "/ui/cluster", "").await;
     let mut cookies = first.headers().get_all("set-cookie").iter().map(|it| it.to_str().unwrap());
     let seen = cookies.find(|it| it.starts_with("seen-")).unwrap().split(';').next().unwrap();
-    assert!(site.part("operator", "/ui", "since").await.contains("last 24 hours"));
+    assert!(site.read_section("operator", "/ui", "since").await.contains("last 24 hours"));
 
     site.node.cluster.advance(Span::hours(9));
-    site.act("operator", TriggerSchedule { name: "nightly".parse().unwrap() });
-    site.act("olga", LockIdentity { name: "orders".parse().unwrap(), reason: "during the night".into() });
-    site.node.issue("newcomer", Role::Admin, None, None);
-    let since = section(&text(site.ask("operator", "/ui", seen).await).await, "since");
+    site.apply_as("operator", TriggerSchedule { name: "nightly".parse().unwrap() });
+    site.apply_as(
+        "olga",
+        LockIdentity { name: "orders".parse().unwrap(), reason: "during the night".into() },
+    );
+    site.node.issue_token("newcomer", Role::Admin, None, None);
+    let since = section(&text(site.get("operator", "/ui", seen).await).await, "since");
     assert!(since.contains("Since you were last here") && since.contains("during the night"), "{since}");
     for hidden in ["before the visit", "started a rotation", "newcomer"] {
         assert!(!since.contains(hidden), "{hidden} in {since}");
@@ -101,71 +106,75 @@ async fn the_home_page_shows_what_others_did_since_the_last_visit() {
 
 #[tokio::test]
 async fn a_search_is_bounded_and_the_index_skips_records_of_nodes() {
-    let site = Site::start();
+    let site = DashboardFixture::start();
     site.pause("olga", "long ago");
-    site.refuse("node-1", "credential/orders-db", 2 * READ as usize);
+    site.record_refusals("node-1", "credential/orders-db", 2 * MAX_RECORDS_READ as usize);
     let (state, index) = (site.node.context.consensus.local(), AuditIndex::default());
-    let related = Related::to(&state, "schedule/nightly");
-    let find = |among: Among| {
-        let search = Search {
-            among,
+    let related = RelatedRecords::for_object(&state, "schedule/nightly");
+    let find = |among: BlockFilter| {
+        let search = AuditSearch {
+            block_filter: among,
             from: Time(0),
             until: Time::MAX,
             before: u64::MAX,
-            most_found: 9,
-            most_read: READ,
+            max_results: 9,
+            max_records_read: MAX_RECORDS_READ,
         };
         let found = index.search(&state, &search, |it| related.contains(it));
-        (found.records.into_iter().map(|it| it.action).collect::<Vec<_>>(), found.stopped)
+        (found.records.into_iter().map(|it| it.action).collect::<Vec<_>>(), found.stopped_at)
     };
-    let (actions, stopped) = find(related.among());
-    assert!(actions.is_empty() && stopped.unwrap().0 >= state.audit_head().sequence - READ);
-    index.fill(&state, || false);
-    for among in [related.among(), Among::People] {
+    let (actions, stopped) = find(related.block_filter());
+    assert!(actions.is_empty() && stopped.unwrap().0 >= state.audit_head().sequence - MAX_RECORDS_READ);
+    index.index_missing_blocks(&state, || false);
+    for among in [related.block_filter(), BlockFilter::People] {
         assert_eq!(find(among), (vec!["schedule.pause".to_owned(), "schedule.put".to_owned()], None));
     }
 }
 
 /// A node with the credentials `orders-db` and `other-db` of identity `orders`, a schedule `nightly` for the first,
 /// and an operator `olga`.
-pub(crate) struct Site {
-    pub(crate) node: Node,
+pub(crate) struct DashboardFixture {
+    pub(crate) node: TestNode,
     pages: Router,
 }
 
-impl Site {
+impl DashboardFixture {
     pub(crate) fn start() -> Self {
-        let node = Node::start_upgraded();
-        node.issue("olga", Role::Operator, None, None);
-        testing::declare(&node.cluster, &node.context.keys, ["orders-db", "other-db"].map(str::to_owned));
+        let node = TestNode::start_upgraded();
+        node.issue_token("olga", Role::Operator, None, None);
+        testing::declare_credentials(
+            &node.cluster,
+            &node.context.keys,
+            ["orders-db", "other-db"].map(str::to_owned),
+        );
         let site = Self { pages: routes(&node.context), node };
         let schedule = PutSchedule {
             name: "nightly".parse().unwrap(),
             credential: "orders-db".parse().unwrap(),
             timing: Timing::Every { period: Span::days(30), phase: Span(0) },
             jitter: Span(0),
-            misfire: Misfire::RunOnce,
+            misfire: MisfirePolicy::RunOnce,
             policy: RotationPolicy::default(),
             settings: Default::default(),
             job_wait: Span(0),
         };
-        site.act("admin", schedule);
+        site.apply_as("admin", schedule);
         site
     }
 
-    pub(crate) fn act(&self, person: &str, command: impl Into<Command>) {
-        self.node.cluster.apply(&acting(person, &person.parse().unwrap()), command.into()).unwrap();
+    pub(crate) fn apply_as(&self, person: &str, command: impl Into<Command>) {
+        self.node.cluster.apply(&actor_with_token(person, &person.parse().unwrap()), command.into()).unwrap();
     }
 
     pub(crate) fn pause(&self, person: &str, reason: &str) {
-        self.act(
+        self.apply_as(
             person,
             PauseSchedule { name: "nightly".parse().unwrap(), reason: reason.into(), until: None },
         );
     }
 
     /// Appends `records` refusals to the audit log.
-    pub(crate) fn refuse(&self, actor: &str, object: &str, records: usize) {
+    pub(crate) fn record_refusals(&self, actor: &str, object: &str, records: usize) {
         let (action, code) = ("resource.remove".to_owned(), "permission_denied".to_owned());
         let refusal = EdgeRefusal { actor: actor.into(), action, object: object.into(), code, count: 1 };
         self.node
@@ -174,7 +183,7 @@ impl Site {
             .unwrap();
     }
 
-    pub(crate) async fn ask(&self, reader: &str, path: &str, cookie: &str) -> Response {
+    pub(crate) async fn get(&self, reader: &str, path: &str, cookie: &str) -> Response {
         let call = self.node.request(reader, ());
         let token = call.metadata().get("authorization").unwrap().to_str().unwrap().replace("Bearer ", "");
         let request = Request::get(path).header("cookie", format!("revolve={token}; {cookie}"));
@@ -182,12 +191,12 @@ impl Site {
     }
 
     pub(crate) async fn read(&self, reader: &str, path: &str) -> String {
-        let response = self.ask(reader, path, "").await;
+        let response = self.get(reader, path, "").await;
         assert_eq!(response.status(), StatusCode::OK, "{path}");
         text(response).await
     }
 
-    async fn part(&self, reader: &str, path: &str, id: &str) -> String {
+    async fn read_section(&self, reader: &str, path: &str, id: &str) -> String {
         section(&self.read(reader, path).await, id)
     }
 }

@@ -6,91 +6,91 @@ use api::{document::Tone, resource::Kind, v1};
 use maud::{Markup, html};
 use model::{
     State,
-    feed::event::Subject,
+    feed::event::RevocationSubject,
     resource::credential::{Credential, Version, VersionState},
 };
 
-use super::{BESIDE, check, credentials, hold, steer};
+use super::{MAX_DETAIL_ROWS, credentials, render_check_form, render_hold, render_schedule_actions};
 use crate::{
-    changes::{Change, guarded},
-    components::{badge, resource, table, when},
+    changes::{Change, collapsed_change_form},
+    components::{badge, render_time, resource_link, table},
     layout::PageError,
     request::PageRequest,
-    rotations::history,
+    rotations::render_rotation_table,
     search,
-    search::credentials::Holds,
+    search::credentials::ActiveHolds,
 };
 
 /// The number of versions and rotations shown by default.
-const FEW: usize = 5;
-const MOST_VERSIONS: usize = 200;
+const DEFAULT_ROWS: usize = 5;
+const MAX_VERSIONS: usize = 200;
 
-pub(super) async fn show(
+pub(super) async fn render_details(
     request: &PageRequest,
     state: &Arc<State>,
     row: &Credential,
 ) -> Result<Markup, PageError> {
     let name = row.name.clone();
-    let (recent, more) = search::scan(state, move |state| {
+    let (recent, more) = search::scan_state(state, move |state| {
         let mut all = state.rotations().values().rev().filter(|it| it.credential == name);
         let recent: Vec<v1::Rotation> =
-            all.by_ref().take(FEW).map(|it| api::document::rotation::to_wire(state, it)).collect();
+            all.by_ref().take(DEFAULT_ROWS).map(|it| api::document::rotation::to_wire(state, it)).collect();
         (recent, all.count())
     })
     .await?;
     Ok(html! {
-        (facts(request, state, row))
+        (render_properties(request, state, row))
         div.actions id="actions" {
-            @if let Some(schedule) = state.schedule_of(&row.name) { (steer(request, schedule)) }
-            (check(request, Kind::Credential, row.name.as_str()))
-            (guarded(request, Change::Revoke, row.name.as_str(), "Revoke it"))
+            @if let Some(schedule) = state.schedule_of(&row.name) { (render_schedule_actions(request, schedule)) }
+            (render_check_form(request, Kind::Credential, row.name.as_str()))
+            (collapsed_change_form(request, Change::Revoke, row.name.as_str(), "Revoke it"))
         }
-        (versions(request, state, row))
-        @if !recent.is_empty() { h2 { "Rotations" } (history(&recent, request)) }
+        (render_versions(request, state, row))
+        @if !recent.is_empty() { h2 { "Rotations" } (render_rotation_table(&recent, request)) }
         @if more > 0 { p { a href={ "/ui/rotations?credential=" (row.name) } { "and " (more) " more" } } }
     })
 }
 
-fn facts(request: &PageRequest, state: &State, row: &Credential) -> Markup {
+fn render_properties(request: &PageRequest, state: &State, row: &Credential) -> Markup {
     let (schedule, identity) = (state.schedule_of(&row.name), state.identities().get(&row.identity));
     let workloads: BTreeSet<&str> =
         row.workloads.iter().chain(identity.map(|it| &it.workload)).map(String::as_str).collect();
     let consumers =
         state.consumers().values().filter(|it| it.subscription.covers_credential(&row.name, &row.target));
     let consumers: Vec<_> = consumers.collect();
-    let holds = state.holds().filter(|it| match &it.subject {
-        Subject::Credential(name) | Subject::Version(name, _) => *name == row.name,
-        Subject::Credentials(names) => names.contains(&row.name),
-        Subject::Identity(name) => *name == row.identity,
-        Subject::Grant(_) => false,
+    let holds = state.active_holds().filter(|it| match &it.subject {
+        RevocationSubject::Credential(name) | RevocationSubject::Version(name, _) => *name == row.name,
+        RevocationSubject::Credentials(names) => names.contains(&row.name),
+        RevocationSubject::Identity(name) => *name == row.identity,
+        RevocationSubject::Grant(_) => false,
     });
     html! {
         dl id="facts" {
-            dt { "State" } dd { (credentials::standing(state, &Holds::of(state), row)) }
-            @for it in holds.take(FEW) {
+            dt { "State" } dd { (credentials::render_status(state, &ActiveHolds::collect(state), row)) }
+            @for it in holds.take(DEFAULT_ROWS) {
                 dt { "On hold" }
-                dd { (hold(request, it)) " Consumers cannot read it, and its schedule waits until the hold is lifted." }
+                dd { (render_hold(request, it)) " Consumers cannot read it, and its schedule waits until the hold is lifted." }
             }
-            dt { "Age" } dd { (credentials::age(state, row, request.now)) }
+            dt { "Age" } dd { (credentials::render_age(state, row, request.now)) }
             dt { "Next rotation" }
             dd {
-                (credentials::next(schedule, request.now))
+                (credentials::render_next_rotation(schedule, request.now))
                 @if let Some(it) = schedule {
                     @if let Some(reason) = &it.paused { " " q { (reason) } }
-                    ", schedule " (resource(Kind::Schedule, it.name.as_str()))
+                    ", schedule " (resource_link(Kind::Schedule, it.name.as_str()))
                 }
             }
             dt { "Identity" }
             dd {
-                (resource(Kind::Identity, row.identity.as_str()))
+                (resource_link(Kind::Identity, row.identity.as_str()))
                 @if let Some(it) = identity { " of " (it.owner) " in " (it.environment) }
             }
-            dt { "Login" } dd { (row.strategy.usernames().join(", ")) " at " (resource(Kind::Target, row.target.as_str())) }
+            dt { "Login" } dd { (row.strategy.usernames().join(", ")) " at " (resource_link(Kind::Target, row.target.as_str())) }
             dt { "Workloads" } dd { (Vec::from_iter(workloads).join(", ")) }
             dt { "Consumers" }
             dd {
-                @for it in consumers.iter().take(BESIDE) { (resource(Kind::Consumer, it.name.as_str())) " " }
-                @if consumers.len() > BESIDE { "and " (consumers.len() - BESIDE) " more" }
+                @for it in consumers.iter().take(MAX_DETAIL_ROWS) { (resource_link(Kind::Consumer, it.name.as_str())) " " }
+                @if consumers.len() > MAX_DETAIL_ROWS { "and " (consumers.len() - MAX_DETAIL_ROWS) " more" }
                 @if consumers.is_empty() { "none" }
             }
         }
@@ -98,9 +98,9 @@ fn facts(request: &PageRequest, state: &State, row: &Credential) -> Markup {
 }
 
 /// Renders the newest versions, and all older ones that are still valid.
-fn versions(request: &PageRequest, state: &State, row: &Credential) -> Markup {
-    let show_all = request.asked("versions") == "all";
-    let limit = if show_all { MOST_VERSIONS } else { FEW };
+fn render_versions(request: &PageRequest, state: &State, row: &Credential) -> Markup {
+    let show_all = request.param("versions") == "all";
+    let limit = if show_all { MAX_VERSIONS } else { DEFAULT_ROWS };
     let all = || state.versions_of(&row.name).rev();
     let shown: Vec<&Version> =
         all().enumerate().filter(|(at, it)| *at < limit || it.state.is_live()).map(|(_, it)| it).collect();
@@ -111,8 +111,8 @@ fn versions(request: &PageRequest, state: &State, row: &Credential) -> Markup {
                 th scope="row" { "v" (version.number) }
                 td { (badge(if version.state == VersionState::Active { Tone::Good } else { Tone::Plain }, version.state.as_str())) }
                 td { (version.principal) }
-                td { (when(version.created.0, request.now)) }
-                td { (test_login(request, state, version)) }
+                td { (render_time(version.created.0, request.now)) }
+                td { (render_probe_status(request, state, version)) }
             }
         }
     };
@@ -126,13 +126,13 @@ fn versions(request: &PageRequest, state: &State, row: &Credential) -> Markup {
     }
 }
 
-fn test_login(request: &PageRequest, state: &State, row: &Version) -> Markup {
+fn render_probe_status(request: &PageRequest, state: &State, row: &Version) -> Markup {
     let after_restore = state.login_checks().get(&(row.credential.clone(), row.number));
     html! {
         div {
             @match (row.refused, row.verified) {
-                (Some(at), _) => { "refused " (when(at.0, request.now)) },
-                (None, Some(at)) => { "worked " (when(at.0, request.now)) },
+                (Some(at), _) => { "refused " (render_time(at.0, request.now)) },
+                (None, Some(at)) => { "worked " (render_time(at.0, request.now)) },
                 (None, None) => "none yet",
             }
             @for it in row.places.iter().map(v1::AtPlace::from) { small.below { (it.place) ": " (it.found) " " (it.note) } }

@@ -9,22 +9,22 @@ use axum::{
 use model::{
     access::token::Role,
     command::{
-        Acknowledge, Command, PutConsumer, PutCredential, PutIdentity, PutSchedule, PutTarget, Revoke,
-        SetLabels, TriggerSchedule,
+        AcknowledgeEvents, Command, CreateRevocation, PutConsumer, PutCredential, PutIdentity, PutSchedule,
+        PutTarget, SetLabels, TriggerSchedule,
     },
     feed::{
-        event::{ReasonCode, Subject},
-        receipt::{Answer, Receipt},
+        event::{ReasonCode, RevocationSubject},
+        receipt::{ConsumerAck, Receipt},
     },
     resource::{
         consumer::Subscription,
         credential::Strategy,
-        schedule::{Misfire, RotationPolicy},
+        schedule::{MisfirePolicy, RotationPolicy},
     },
     time::{Span, Time},
     timing::Timing,
 };
-use node::{consensus::Consensus as _, testing, testing::Node};
+use node::{consensus::Consensus as _, testing, testing::TestNode};
 use tower::ServiceExt as _;
 
 use crate::{
@@ -33,7 +33,7 @@ use crate::{
 };
 
 struct Fleet {
-    node: Node,
+    node: TestNode,
     pages: Router,
 }
 
@@ -59,7 +59,7 @@ async fn search_matches_every_field_and_the_labels_of_the_identity() {
     ] {
         assert_eq!(fleet.listed("operator", query).await, expected, "{query}");
     }
-    fleet.node.issue("team-payments", Role::Auditor, None, None);
+    fleet.node.issue_token("team-payments", Role::Auditor, None, None);
     assert_eq!(fleet.listed("team-payments", "mine=1").await, ["cart", "till"]);
     assert!(fleet.read("operator", "/ui/credentials?q=payments").await.contains("<strong>2</strong> of 4"));
     let identities = fleet.read("operator", "/ui/identities?q=tier%3D1+production").await;
@@ -144,7 +144,7 @@ async fn a_bulk_revocation_requires_the_count_and_creates_one_revocation() {
 #[tokio::test]
 async fn only_possible_changes_are_offered() {
     let fleet = Fleet::start();
-    fleet.node.issue_within("elsewhere", Role::Operator, None, None, &["production"]);
+    fleet.node.issue_token_for_environments("elsewhere", Role::Operator, None, None, &["production"]);
     let path = "/ui/credentials/orders-a";
     assert!(fleet.read("operator", path).await.contains("/ui/do/trigger"));
     let limited = fleet.read("elsewhere", path).await;
@@ -192,7 +192,7 @@ async fn the_text_of_a_rotation_confirmation_is_never_echoed() {
     let fleet = Fleet::start();
     fleet.put(TriggerSchedule { name: "orders-a".parse().unwrap() });
     for is_leaderless in [false, true] {
-        fleet.node.cluster.lose_leader(is_leaderless);
+        fleet.node.cluster.set_leaderless(is_leaderless);
         let refused = fleet.post("operator", "confirm", &[("name", "rot-1"), ("text", "s3cret-value")]).await;
         assert!(!refused.status().is_redirection());
         assert!(!text(refused).await.contains("s3cret-value"));
@@ -214,8 +214,8 @@ async fn a_consumer_shows_its_failure_first_and_what_is_overdue() {
         channel: Default::default(),
     });
     for name in ["orders-a", "orders-b"] {
-        let subject = Subject::Credential(name.parse().unwrap());
-        fleet.put(Revoke {
+        let subject = RevocationSubject::Credential(name.parse().unwrap());
+        fleet.put(CreateRevocation {
             subject,
             code: ReasonCode::KeyCompromise,
             reason: "leak".into(),
@@ -223,10 +223,10 @@ async fn a_consumer_shows_its_failure_first_and_what_is_overdue() {
         });
     }
     assert!(fleet.read("operator", "/ui/consumers/gate").await.contains("no answer yet"));
-    fleet.put(model::command::Deliver { upto: [("gate".parse().unwrap(), 2)].into() });
+    fleet.put(model::command::RecordDelivery { upto: [("gate".parse().unwrap(), 2)].into() });
     let receipt = Receipt::Failed { detail: "no space left".into() };
-    let answer = Answer { consumer: "gate".parse().unwrap(), receipt, ranges: vec![(2, 2)] };
-    fleet.put(Acknowledge { answers: vec![answer], instances: Vec::new() });
+    let answer = ConsumerAck { consumer: "gate".parse().unwrap(), receipt, ranges: vec![(2, 2)] };
+    fleet.put(AcknowledgeEvents { answers: vec![answer], instances: Vec::new() });
     fleet.node.cluster.advance(Span::minutes(10));
     let page = fleet.read("operator", "/ui/consumers/gate").await;
     let (_, rows) = page.split_once("id=\"event-2\"").unwrap();
@@ -255,7 +255,7 @@ async fn a_second_approver_sees_who_already_approved() {
 impl Fleet {
     /// `orders-a` and `orders-b` have a value and a schedule; `cart` and `till` of `checkout` have neither.
     fn start() -> Self {
-        let node = Node::start_upgraded();
+        let node = TestNode::start_upgraded();
         let fleet = Self { pages: routes(&node.context), node };
         fleet.adopt(["orders-a", "orders-b"].map(str::to_owned));
         fleet.schedule("orders-a", Span::days(30));
@@ -283,7 +283,7 @@ impl Fleet {
     }
 
     fn adopt(&self, names: impl IntoIterator<Item = String>) {
-        testing::declare(&self.node.cluster, &self.node.context.keys, names);
+        testing::declare_credentials(&self.node.cluster, &self.node.context.keys, names);
     }
 
     fn identity(&self, name: &str, owner: &str, environment: &str) {
@@ -323,7 +323,7 @@ impl Fleet {
             credential: name.parse().unwrap(),
             timing: Timing::Every { period, phase: Span(0) },
             jitter: Span(0),
-            misfire: Misfire::RunOnce,
+            misfire: MisfirePolicy::RunOnce,
             policy: RotationPolicy::default(),
             settings: Default::default(),
             job_wait: Span(0),

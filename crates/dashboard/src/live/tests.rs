@@ -10,22 +10,25 @@ use tower::ServiceExt as _;
 
 use super::*;
 use crate::{
-    components::when,
+    components::render_time,
     tests::{empty, get, text, token},
 };
 
 #[tokio::test]
 async fn a_refresh_is_empty_if_only_the_time_has_changed() {
     let refresh = async |shown: &str, now: u64, state: &str| {
-        let page = respond(StatusCode::OK, html! { (when(5_000, Time(now))) (state) });
+        let page = html_response(StatusCode::OK, html! { (render_time(5_000, Time(now))) (state) });
         let mut headers = HeaderMap::new();
-        headers.insert(SHOWN, shown.parse().unwrap());
-        deliver(&headers, Time(now), page).await
+        headers.insert(DIGEST_HEADER, shown.parse().unwrap());
+        finalize_response(&headers, Time(now), page).await
     };
     let first = refresh("-", 6_000, "waits").await;
-    let shown = said(first.headers(), SHOWN).unwrap();
+    let shown = header_str(first.headers(), DIGEST_HEADER).unwrap();
     let later = refresh(shown, 90_000, "waits").await;
-    assert_eq!((later.status(), said(later.headers(), NOW)), (StatusCode::NO_CONTENT, Some("90000")));
+    assert_eq!(
+        (later.status(), header_str(later.headers(), CLUSTER_TIME_HEADER)),
+        (StatusCode::NO_CONTENT, Some("90000"))
+    );
     assert!(text(refresh(shown, 90_000, "done").await).await.ends_with("</small>done"));
 }
 
@@ -34,7 +37,7 @@ async fn a_refresh_is_compressed_and_does_not_prolong_the_session() {
     let (node, pages) = empty();
     let cookie = format!("revolve={}", token(&node, "ann"));
     let refresh = async |path: &str, cookie: &str| {
-        let request = Request::get(path).header("cookie", cookie).header(SHOWN, "-");
+        let request = Request::get(path).header("cookie", cookie).header(DIGEST_HEADER, "-");
         let request = request.header("accept-encoding", "br, gzip").body(Body::empty()).unwrap();
         pages.clone().oneshot(request).await.unwrap()
     };
@@ -42,7 +45,7 @@ async fn a_refresh_is_compressed_and_does_not_prolong_the_session() {
         let response = refresh(path, &cookie).await;
         assert!(!response.headers().contains_key("set-cookie"), "{path}");
         let (compressed, mut page) =
-            (to_bytes(response.into_body(), PAGE_BYTES).await.unwrap(), String::new());
+            (to_bytes(response.into_body(), MAX_PAGE_BYTES).await.unwrap(), String::new());
         GzDecoder::new(&compressed[..]).read_to_string(&mut page).unwrap();
         assert!(page.contains(r#"id="count""#) && !page.contains("<nav"), "{page}");
         assert_eq!(page.contains(r#"class="live""#), has_content, "{page}");
@@ -66,7 +69,7 @@ async fn two_clusters_on_one_host_keep_their_sessions_apart() {
     let (node, pages) = empty();
     let mut jar = Jar(vec!["revolve-1=of-another-cluster".to_owned()]);
     jar.post(&pages, "/ui/enter", &[("token", &token(&node, "ann"))]).await;
-    assert!(jar.0[1].starts_with(&format!("revolve-{:x}=", node.context.consensus.local().founded().0)));
+    assert!(jar.0[1].starts_with(&format!("revolve-{:x}=", node.context.consensus.local().founded_at().0)));
     assert!(jar.get(&pages, "/ui/cluster").await.contains("<h1>Cluster</h1>"));
     jar.post(&pages, "/ui/leave", &[]).await;
     jar.0.retain(|it| it.starts_with("revolve"));
@@ -76,7 +79,7 @@ async fn two_clusters_on_one_host_keep_their_sessions_apart() {
 #[tokio::test]
 async fn an_interrupted_form_comes_back_filled_in_and_its_notice_shows_once() {
     let (node, pages) = empty();
-    testing::declare(&node.cluster, &node.context.keys, ["login".to_owned()].into_iter());
+    testing::declare_credentials(&node.cluster, &node.context.keys, ["login".to_owned()].into_iter());
     let form = [("name", "login"), ("sure", "login"), ("code", "key-compromise"), ("text", "in a <log>")];
     let revocations = || node.context.consensus.local().revocations().len();
     let mut jar = Jar(Vec::new());
@@ -121,7 +124,7 @@ impl Jar {
         let request = request.header("cookie", self.0.join("; ")).body(body).unwrap();
         let response = pages.clone().oneshot(request).await.unwrap();
         self.keep(&response);
-        let location = said(response.headers(), "location").map(str::to_owned);
+        let location = header_str(response.headers(), "location").map(str::to_owned);
         let page = text(response).await;
         location.expect(&page)
     }

@@ -10,22 +10,22 @@ use axum::{
 use model::{
     access::token::Role,
     command::{
-        AbortRotation, Acknowledge, Begin, Command, Deliver, Finish, PutConsumer, PutCredential, PutIdentity,
-        PutSchedule, PutTarget, Revoke, TriggerSchedule,
+        AbortRotation, AcknowledgeEvents, BeginAttempt, Command, CreateRevocation, FinishAttempt,
+        PutConsumer, PutCredential, PutIdentity, PutSchedule, PutTarget, RecordDelivery, TriggerSchedule,
     },
     feed::{
-        event::{ReasonCode, Subject},
-        receipt::{Answer, Receipt},
+        event::{ReasonCode, RevocationSubject},
+        receipt::{ConsumerAck, Receipt},
     },
     name::{NodeId, RotationId},
     outcome::CommandEffect,
-    process::attempt::{Failure, FailureClass, Job, Step, StepOutcome},
-    resource::{consumer::Subscription, credential::Strategy, schedule::Misfire},
+    process::attempt::{FailureClass, Job, Step, StepFailure, StepOutcome},
+    resource::{consumer::Subscription, credential::Strategy, schedule::MisfirePolicy},
     sealed::associated,
     time::{Span, Time},
     timing::Timing,
 };
-use node::{consensus::Consensus as _, testing, testing::Node};
+use node::{consensus::Consensus as _, testing, testing::TestNode};
 use tower::ServiceExt as _;
 
 use crate::{
@@ -66,20 +66,20 @@ async fn a_consumer_that_failed_on_a_leak_comes_before_all_that_are_late() {
         fleet.consumer(&format!("late-{at:03}"), "team-orders");
     }
     fleet.consumer("reader-d", "team-search");
-    let revoked = fleet.apply(Revoke {
-        subject: Subject::Credential("login-00".parse().unwrap()),
+    let revoked = fleet.apply(CreateRevocation {
+        subject: RevocationSubject::Credential("login-00".parse().unwrap()),
         code: ReasonCode::KeyCompromise,
         reason: "seen in a log".into(),
         ack_within: Span::minutes(1),
     });
     let CommandEffect::Revoked { revisions, .. } = revoked else { panic!("{revoked:?}") };
-    fleet.apply(Deliver { upto: [("reader-d".parse().unwrap(), revisions[0])].into() });
-    let failed = Answer {
+    fleet.apply(RecordDelivery { upto: [("reader-d".parse().unwrap(), revisions[0])].into() });
+    let failed = ConsumerAck {
         consumer: "reader-d".parse().unwrap(),
         receipt: Receipt::Failed { detail: "no space left on device".into() },
         ranges: vec![(revisions[0], revisions[0])],
     };
-    let answered = fleet.apply(Acknowledge { answers: vec![failed], instances: Vec::new() });
+    let answered = fleet.apply(AcknowledgeEvents { answers: vec![failed], instances: Vec::new() });
     assert_eq!(answered, CommandEffect::Answered { refused: Vec::new() });
     let early = fleet.read("operator", "/ui").await;
     assert!(
@@ -114,8 +114,8 @@ async fn a_consumer_that_failed_on_a_leak_comes_before_all_that_are_late() {
 async fn filters_and_the_limits_of_a_token_narrow_all_three_pages() {
     let fleet = Fleet::with(1);
     fleet.stop("login-00");
-    fleet.node.issue("team-orders", Role::Operator, None, None);
-    fleet.node.issue_within("staging", Role::Operator, None, None, &["staging"]);
+    fleet.node.issue_token("team-orders", Role::Operator, None, None);
+    fleet.node.issue_token_for_environments("staging", Role::Operator, None, None, &["staging"]);
     for page in ["/ui", "/ui/findings", "/ui/rotations"] {
         for (reader, query, is_shown) in [
             ("operator", "owner=Team-Orders", true),
@@ -228,7 +228,7 @@ async fn a_large_cluster_shows_its_findings_after_a_delay() {
         while !fleet
             .read("operator", "/ui")
             .await
-            .contains(&format!("{} stopped", super::counted(id.0 as usize, "rotation")))
+            .contains(&format!("{} stopped", super::pluralize(id.0 as usize, "rotation")))
         {
             assert!(began.elapsed() < Duration::from_secs(30), "{id} is not shown");
         }
@@ -236,20 +236,20 @@ async fn a_large_cluster_shows_its_findings_after_a_delay() {
 }
 
 struct Fleet {
-    node: Node,
+    node: TestNode,
     pages: Router,
 }
 
 impl Fleet {
     fn empty() -> Self {
-        let node = Node::start_upgraded();
+        let node = TestNode::start_upgraded();
         Self { pages: routes(&node.context), node }
     }
 
     fn with(credentials: usize) -> Self {
         let fleet = Self::empty();
         let names = (0..credentials).map(|at| format!("login-{at:02}"));
-        testing::declare(&fleet.node.cluster, &fleet.node.context.keys, names);
+        testing::declare_credentials(&fleet.node.cluster, &fleet.node.context.keys, names);
         fleet
     }
 
@@ -320,7 +320,7 @@ impl Fleet {
             credential: name.parse().unwrap(),
             timing: Timing::Every { period: Span::days(30), phase: Span(0) },
             jitter: Span(0),
-            misfire: Misfire::RunOnce,
+            misfire: MisfirePolicy::RunOnce,
             policy: Default::default(),
             settings: Default::default(),
             job_wait: Span(0),
@@ -346,15 +346,15 @@ impl Fleet {
 
     fn stop(&self, name: &str) -> RotationId {
         let id = self.begin(name);
-        let failure = Failure { class: FailureClass::WrongCredential, message: EXPIRED.into() };
+        let failure = StepFailure { class: FailureClass::WrongCredential, message: EXPIRED.into() };
         self.finish(id, Step::Install, StepOutcome::Failed { failure, retry_after: Span(0) });
         id
     }
 
     fn finish(&self, id: RotationId, step: Step, outcome: StepOutcome) {
         let job = Job::Rotation(id);
-        let begun = self.apply(Begin { job, step, node: NodeId(1), measured: None });
+        let begun = self.apply(BeginAttempt { job, step, node: NodeId(1), measured: None });
         let CommandEffect::Begun { fence } = begun else { panic!("{begun:?}") };
-        self.apply(Finish { job, fence, outcome });
+        self.apply(FinishAttempt { job, fence, outcome });
     }
 }

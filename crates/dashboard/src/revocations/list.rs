@@ -6,55 +6,55 @@ use maud::{Markup, html};
 use model::{State, feed::event::Revocation, name::RevocationId, time::Time};
 
 use super::{
-    off_thread, owners_of,
-    proof::{Holdings, Proof},
-    receipts,
+    owners_of,
+    proof::{IdentityLogins, RevocationProof},
+    receipts, run_blocking,
 };
 use crate::{
-    components::{badge, link, table, when},
-    layout::{Page, live, page},
+    components::{badge, link, render_time, table},
+    layout::{PageResult, live_region, render_page},
     owners,
     request::PageRequest,
 };
 
 const PATH: &str = "/ui/revocations";
-const ROWS: usize = 25;
+const MAX_ROWS: usize = 25;
 /// Maximum number of revocations that one request scans when it filters by owner.
-const LOOKED_AT: usize = 5_000;
+const MAX_SCANNED: usize = 5_000;
 
-pub(crate) async fn list(request: PageRequest) -> Page {
+pub(crate) async fn list_page(request: PageRequest) -> PageResult {
     let state = request.state().await?;
-    let before = match request.asked("before") {
+    let before = match request.param("before") {
         "" => Bound::Unbounded,
         id => Bound::Excluded(api::parse::<RevocationId>("before", id)?),
     };
-    off_thread(move || {
-        let owner_filter = owners::wanted(&request, &state);
-        let (rows, last) = newest(&state, before, owner_filter.as_ref());
-        let holdings = Holdings::of(&state, &rows);
-        let lines = html! { @for it in &rows { (line(&state, &holdings, it, request.now)) } };
+    run_blocking(move || {
+        let owner_filter = owners::selected_owners(&request, &state);
+        let (rows, last) = find_revocations(&state, before, owner_filter.as_ref());
+        let holdings = IdentityLogins::collect(&state, &rows);
+        let lines = html! { @for it in &rows { (render_row(&state, &holdings, it, request.now)) } };
         let content = html! {
             @if !rows.is_empty() { (table("Newest first", &["Proof", "What", "Consumers", "When", "Why"], &lines)) }
             @else if state.revocations().is_empty() { p { "Nothing was revoked yet." } }
             @else { p { "No revocation matches." } }
             @if let Some(last) = last {
-                p { a href=(owners::address(&request, PATH, &[("before", last.to_string().as_str())])) { "Older" } }
+                p { a href=(owners::filtered_url(&request, PATH, &[("before", last.to_string().as_str())])) { "Older" } }
             }
         };
-        page(&request, "Revocations", &html! { (owners::form(&request, &[])) (live(&request, &content)) })
+        render_page(&request, "Revocations", &html! { (owners::render_form(&request, &[])) (live_region(&request, &content)) })
     })
     .await?
 }
 
 /// Returns one page of revocations, newest first, and the cursor for the next page.
-fn newest<'a>(
+fn find_revocations<'a>(
     state: &'a State,
     before: Bound<RevocationId>,
     owner_filter: Option<&BTreeSet<String>>,
 ) -> (Vec<&'a Revocation>, Option<RevocationId>) {
     let (mut rows, mut last) = (Vec::new(), None);
     for (scanned, (id, row)) in state.revocations().range((Bound::Unbounded, before)).rev().enumerate() {
-        if rows.len() == ROWS || scanned == LOOKED_AT {
+        if rows.len() == MAX_ROWS || scanned == MAX_SCANNED {
             return (rows, last);
         }
         if owner_filter.is_none_or(|owner_filter| {
@@ -67,20 +67,20 @@ fn newest<'a>(
     (rows, None)
 }
 
-fn line<'a>(state: &'a State, holdings: &Holdings<'a>, row: &'a Revocation, now: Time) -> Markup {
-    let proof = Proof::of(state, holdings, row);
-    let receipts = receipts::of(state, holdings, row, now);
+fn render_row<'a>(state: &'a State, holdings: &IdentityLogins<'a>, row: &'a Revocation, now: Time) -> Markup {
+    let proof = RevocationProof::build(state, holdings, row);
+    let receipts = receipts::collect_receipts(state, holdings, row, now);
     html! {
         tr.revocation id=(row.id) {
             td { (badge(proof.tone, &proof.verdict)) }
             td { (link(&format!("{PATH}/{}", row.id), &row.id.to_string())) " " (row.subject) }
             td {
                 @match receipts.first() {
-                    Some(worst) => (badge(worst.progress.status().0, &receipts::summary(&receipts))),
+                    Some(worst) => (badge(worst.progress.tone_and_label().0, &receipts::summarize(&receipts))),
                     None => "–",
                 }
             }
-            td { (when(row.at.0, now)) }
+            td { (render_time(row.at.0, now)) }
             td { (row.code.as_str()) ", by " (row.by) }
         }
     }

@@ -5,12 +5,12 @@ use std::collections::{BTreeSet, HashMap};
 use api::document::Tone;
 use model::{
     State,
-    feed::event::{EventSubject, ReasonCode, Revocation, Subject},
+    feed::event::{EventSubject, ReasonCode, Revocation, RevocationSubject},
     name::IdentityName,
     process::{
-        attempt::{AtPlace, PlaceStatus},
+        attempt::{PlaceObservation, PlaceStatus},
         grant::{Grant, GrantEnd},
-        rotation::Stage,
+        rotation::RotationStage,
     },
     resource::credential::{Credential, Version, VersionState},
     time::{Span, Time},
@@ -18,13 +18,13 @@ use model::{
 
 /// The credentials and revoked leases of each identity that a set of revocations names, collected in one pass.
 #[derive(Default)]
-pub(super) struct Holdings<'a>(HashMap<&'a IdentityName, (Vec<&'a Credential>, Vec<&'a Grant>)>);
+pub(super) struct IdentityLogins<'a>(HashMap<&'a IdentityName, (Vec<&'a Credential>, Vec<&'a Grant>)>);
 
-impl<'a> Holdings<'a> {
-    pub(super) fn of(state: &'a State, rows: &[&'a Revocation]) -> Self {
+impl<'a> IdentityLogins<'a> {
+    pub(super) fn collect(state: &'a State, rows: &[&'a Revocation]) -> Self {
         let mut all = Self::default();
         for row in rows {
-            if let Subject::Identity(name) = &row.subject {
+            if let RevocationSubject::Identity(name) = &row.subject {
                 all.0.entry(name).or_default();
             }
         }
@@ -44,51 +44,55 @@ impl<'a> Holdings<'a> {
         all
     }
 
-    pub(super) fn credentials(&self, state: &'a State, subject: &Subject) -> Vec<&'a Credential> {
+    pub(super) fn credentials(&self, state: &'a State, subject: &RevocationSubject) -> Vec<&'a Credential> {
         match subject {
-            Subject::Credential(name) | Subject::Version(name, _) => {
+            RevocationSubject::Credential(name) | RevocationSubject::Version(name, _) => {
                 state.credentials().get(name).into_iter().collect()
             }
-            Subject::Credentials(names) => {
+            RevocationSubject::Credentials(names) => {
                 names.iter().filter_map(|name| state.credentials().get(name)).collect()
             }
-            Subject::Identity(name) => self.0.get(name).map(|(all, _)| all.clone()).unwrap_or_default(),
-            Subject::Grant(_) => Vec::new(),
+            RevocationSubject::Identity(name) => {
+                self.0.get(name).map(|(all, _)| all.clone()).unwrap_or_default()
+            }
+            RevocationSubject::Grant(_) => Vec::new(),
         }
     }
 
     fn grants(&self, state: &'a State, row: &Revocation) -> Vec<&'a Grant> {
         match &row.subject {
-            Subject::Grant(id) => state.grants().get(id).into_iter().collect(),
-            Subject::Identity(name) => {
+            RevocationSubject::Grant(id) => state.grants().get(id).into_iter().collect(),
+            RevocationSubject::Identity(name) => {
                 let leases = self.0.get(name).into_iter().flat_map(|(_, leases)| leases.iter().copied());
                 leases.filter(|it| it.ended.as_ref().is_some_and(|(_, at)| *at == row.at)).collect()
             }
-            Subject::Credential(_) | Subject::Version(..) | Subject::Credentials(_) => Vec::new(),
+            RevocationSubject::Credential(_)
+            | RevocationSubject::Version(..)
+            | RevocationSubject::Credentials(_) => Vec::new(),
         }
     }
 }
 
 /// The status of one login at one place.
-pub(super) struct Check<'a> {
+pub(super) struct RefusalCheck<'a> {
     /// Such as `orders-db@3` or `bg-7`.
     pub(super) login: String,
     pub(super) place: &'a str,
     /// `None` until there is a probe result for this place.
-    pub(super) found: Option<PlaceStatus>,
+    pub(super) place_status: Option<PlaceStatus>,
     pub(super) note: &'a str,
     /// The time by which the place was known to refuse the login.
-    pub(super) refused: Option<Time>,
+    pub(super) refused_at: Option<Time>,
     pub(super) version: Option<&'a Version>,
 }
 
-impl<'a> Check<'a> {
+impl<'a> RefusalCheck<'a> {
     pub(super) fn is_refused(&self) -> bool {
-        self.found == Some(PlaceStatus::Refused)
+        self.place_status == Some(PlaceStatus::Refused)
     }
 
     pub(super) fn status(&self) -> (Tone, &'static str) {
-        match self.found {
+        match self.place_status {
             Some(PlaceStatus::Refused) => (Tone::Good, "login refused"),
             Some(PlaceStatus::Works) => (Tone::Bad, "worked when last tried"),
             Some(PlaceStatus::NotReached) => (Tone::Bad, "not reached"),
@@ -97,15 +101,15 @@ impl<'a> Check<'a> {
         }
     }
 
-    fn of_version(state: &'a State, row: &'a Version) -> Vec<Self> {
+    fn for_version(state: &'a State, row: &'a Version) -> Vec<Self> {
         let target = state.credentials().get(&row.credential).map_or("its target", |it| it.target.as_str());
         let target_check = || Self {
             version: Some(row),
             ..Self::at_target(format!("{}@{}", row.credential, row.number), target, row.refused)
         };
-        let at_place = |at: &'a AtPlace| Self {
+        let at_place = |at: &'a PlaceObservation| Self {
             place: &at.place,
-            found: Some(at.found),
+            place_status: Some(at.found),
             note: if at.found == PlaceStatus::Refused { "" } else { &at.note },
             ..target_check()
         };
@@ -120,40 +124,51 @@ impl<'a> Check<'a> {
     }
 
     fn at_target(login: String, place: &'a str, refused: Option<Time>) -> Self {
-        Self { login, place, found: refused.map(|_| PlaceStatus::Refused), note: "", refused, version: None }
+        Self {
+            login,
+            place,
+            place_status: refused.map(|_| PlaceStatus::Refused),
+            note: "",
+            refused_at: refused,
+            version: None,
+        }
     }
 }
 
-pub(super) struct Proof<'a> {
+pub(super) struct RevocationProof<'a> {
     /// Checks without a refusal come first.
-    pub(super) checks: Vec<Check<'a>>,
+    pub(super) checks: Vec<RefusalCheck<'a>>,
     pub(super) tone: Tone,
     /// Such as `dead after 10s`.
     pub(super) verdict: String,
 }
 
-impl<'a> Proof<'a> {
-    pub(super) fn of(state: &'a State, holdings: &Holdings<'a>, row: &'a Revocation) -> Self {
-        let (versions, grants) = (versions(state, holdings, row), holdings.grants(state, row));
-        let announced = if matches!(row.subject, Subject::Grant(_)) { grants.len() } else { versions.len() };
-        let mut checks: Vec<_> = versions.into_iter().flat_map(|it| Check::of_version(state, it)).collect();
+impl<'a> RevocationProof<'a> {
+    pub(super) fn build(state: &'a State, holdings: &IdentityLogins<'a>, row: &'a Revocation) -> Self {
+        let (versions, grants) = (revoked_versions(state, holdings, row), holdings.grants(state, row));
+        let announced =
+            if matches!(row.subject, RevocationSubject::Grant(_)) { grants.len() } else { versions.len() };
+        let mut checks: Vec<_> =
+            versions.into_iter().flat_map(|it| RefusalCheck::for_version(state, it)).collect();
         // A request that ended before its user was created has no login.
         let grants = grants.into_iter().filter(|it| it.principal.is_some());
-        checks.extend(grants.map(|it| Check::at_target(it.id.to_string(), it.target.as_str(), it.refused)));
-        checks.extend(state.password_evidence(row).into_iter().map(|it| Check {
-            found: Some(it.found),
+        checks.extend(
+            grants.map(|it| RefusalCheck::at_target(it.id.to_string(), it.target.as_str(), it.refused)),
+        );
+        checks.extend(state.password_evidence(row).into_iter().map(|it| RefusalCheck {
+            place_status: Some(it.status),
             note: it.note,
-            ..Check::at_target(it.subject(), it.gate.as_str(), it.refused)
+            ..RefusalCheck::at_target(it.subject(), it.gate.as_str(), it.refused_at)
         }));
-        checks.sort_by_key(Check::is_refused);
-        let (tone, verdict) = verdict(row, &checks, row.revisions.len().saturating_sub(announced));
+        checks.sort_by_key(RefusalCheck::is_refused);
+        let (tone, verdict) = compute_verdict(row, &checks, row.revisions.len().saturating_sub(announced));
         Self { checks, tone, verdict }
     }
 
     /// Fills in missing refusal times. A version records one only once all places refuse it, so until then the time of
     /// the rotation's latest probe is used.
-    pub(super) fn date_partial_refusals(&mut self, state: &State) {
-        let undated = self.checks.iter_mut().filter(|it| it.is_refused() && it.refused.is_none());
+    pub(super) fn fill_refusal_times(&mut self, state: &State) {
+        let undated = self.checks.iter_mut().filter(|it| it.is_refused() && it.refused_at.is_none());
         let mut by_credential: HashMap<_, Vec<_>> = HashMap::new();
         for check in undated {
             if let Some(version) = check.version {
@@ -165,9 +180,9 @@ impl<'a> Proof<'a> {
         }
         for rotation in state.rotations().values() {
             for (number, check) in by_credential.get_mut(&rotation.credential).into_iter().flatten() {
-                let probe = rotation.history.iter().rfind(|entry| entry.stage == Stage::ProveRefused);
+                let probe = rotation.history.iter().rfind(|entry| entry.stage == RotationStage::ProveRefused);
                 let probe = probe.filter(|_| rotation.retiring.contains(&*number));
-                check.refused = check.refused.max(probe.map(|entry| entry.at));
+                check.refused_at = check.refused_at.max(probe.map(|entry| entry.at));
             }
         }
     }
@@ -175,7 +190,11 @@ impl<'a> Proof<'a> {
 
 /// Returns the versions that the revocation's events refer to. If an event was pruned, its version is found through
 /// the revocation revision that the version stores.
-fn versions<'a>(state: &'a State, holdings: &Holdings<'a>, row: &Revocation) -> Vec<&'a Version> {
+fn revoked_versions<'a>(
+    state: &'a State,
+    holdings: &IdentityLogins<'a>,
+    row: &Revocation,
+) -> Vec<&'a Version> {
     let (mut found, mut pruned) = (Vec::new(), BTreeSet::new());
     for revision in &row.revisions {
         match state.events().get(revision).map(|event| &event.about) {
@@ -195,10 +214,10 @@ fn versions<'a>(state: &'a State, holdings: &Holdings<'a>, row: &Revocation) -> 
 }
 
 /// `unknown` is the number of logins whose records no longer exist.
-fn verdict(row: &Revocation, checks: &[Check<'_>], unknown: usize) -> (Tone, String) {
-    let is_proven = |it: &Check<'_>| it.is_refused() && it.refused.is_some();
+fn compute_verdict(row: &Revocation, checks: &[RefusalCheck<'_>], unknown: usize) -> (Tone, String) {
+    let is_proven = |it: &RefusalCheck<'_>| it.is_refused() && it.refused_at.is_some();
     let is_dead = unknown == 0 && checks.iter().all(is_proven);
-    let last = checks.iter().filter_map(|it| it.refused).max().filter(|_| is_dead);
+    let last = checks.iter().filter_map(|it| it.refused_at).max().filter(|_| is_dead);
     if row.lifted.is_some() {
         return (Tone::Plain, "hold lifted".to_owned());
     }
@@ -206,7 +225,7 @@ fn verdict(row: &Revocation, checks: &[Check<'_>], unknown: usize) -> (Tone, Str
         let text = if last < row.at {
             "dead already".to_owned()
         } else {
-            format!("dead after {}", after(row, last))
+            format!("dead after {}", time_since_revocation(row, last))
         };
         return (Tone::Good, text);
     }
@@ -219,7 +238,7 @@ fn verdict(row: &Revocation, checks: &[Check<'_>], unknown: usize) -> (Tone, Str
         [] if is_dead => return (Tone::Plain, "no login to end".to_owned()),
         [] if unknown > 0 => format!("no record is left of {unknown} of its logins"),
         [] => "the last test is not finished".to_owned(),
-        [one] if one.found.is_none() => format!("no refusal seen at {}", one.place),
+        [one] if one.place_status.is_none() => format!("no refusal seen at {}", one.place),
         [one] => format!("{} {}", one.place, one.status().1),
         _ => format!("{} of {} checks saw no refusal", unrefused.len(), checks.len()),
     };
@@ -227,6 +246,6 @@ fn verdict(row: &Revocation, checks: &[Check<'_>], unknown: usize) -> (Tone, Str
 }
 
 /// Returns the time from the revocation to `at`, rounded up to whole seconds so that it is never understated.
-pub(super) fn after(row: &Revocation, at: Time) -> Span {
+pub(super) fn time_since_revocation(row: &Revocation, at: Time) -> Span {
     Span::seconds(at.since(row.at).0.div_ceil(1_000))
 }

@@ -1,18 +1,21 @@
 use axum::{Router, http::StatusCode};
 use model::{
     access::token::Role,
-    command::{Acknowledge, Begin, Command, Deliver, Finish, IssueToken, PutConsumer, Revoke},
+    command::{
+        AcknowledgeEvents, BeginAttempt, Command, CreateRevocation, FinishAttempt, IssueToken, PutConsumer,
+        RecordDelivery,
+    },
     feed::{
-        event::{ReasonCode, Subject},
-        receipt::{Answer, Receipt},
+        event::{ReasonCode, RevocationSubject},
+        receipt::{ConsumerAck, Receipt},
     },
     name::{NodeId, RotationId},
     outcome::CommandEffect,
-    process::attempt::{AtPlace, Job, PlaceStatus, Sight, Step, StepOutcome},
+    process::attempt::{Job, PlaceObservation, PlaceStatus, Step, StepOutcome, VersionObservation},
     resource::consumer::{Channel, Subscription},
     time::Span,
 };
-use node::{auth::bearer_token::BearerToken, testing, testing::Node};
+use node::{auth::bearer_token::BearerToken, testing, testing::TestNode};
 use secrecy::ExposeSecret as _;
 
 use crate::{
@@ -30,10 +33,10 @@ async fn the_title_says_dead_only_when_every_place_refuses() {
         (PlaceStatus::NotReached, "app: not proven dead (db-2 not reached)"),
         (PlaceStatus::CannotBeAsked, "app: not proven dead (db-2 cannot be asked)"),
     ] {
-        let site = Site::revoked(0, ReasonCode::KeyCompromise, "leaked");
+        let site = RevocationFixture::revoked(0, ReasonCode::KeyCompromise, "leaked");
         assert!(site.read(TEXT).await.starts_with("app: not proven dead (no refusal seen at db)\n"));
         site.node.cluster.advance(Span(9_500));
-        site.prove(&[("db-1", PlaceStatus::Refused), ("db-2", second)]);
+        site.finish_probe(&[("db-1", PlaceStatus::Refused), ("db-2", second)]);
         let copied = site.read(TEXT).await;
         assert_eq!(copied.lines().next(), Some(title));
         assert!(copied.contains("- db-1: login refused within 10s\n"), "{copied}");
@@ -49,15 +52,15 @@ async fn the_title_says_dead_only_when_every_place_refuses() {
 
 #[tokio::test]
 async fn a_hold_is_not_called_dead_and_can_be_lifted() {
-    let page = Site::revoked(0, ReasonCode::Hold, "in doubt").read(PAGE).await;
+    let page = RevocationFixture::revoked(0, ReasonCode::Hold, "in doubt").read(PAGE).await;
     assert!(page.contains("app: on hold, not proven dead</h1>") && page.contains("/ui/do/lift"), "{page}");
 }
 
 #[tokio::test]
 async fn the_worst_consumers_are_listed_and_the_rest_are_counted() {
-    let site = Site::revoked(1_000, ReasonCode::KeyCompromise, "leaked");
-    site.answer("reader-999", Receipt::Failed { detail: "no space left".into() });
-    site.answer("reader-000", Receipt::Enforced);
+    let site = RevocationFixture::revoked(1_000, ReasonCode::KeyCompromise, "leaked");
+    site.deliver_and_acknowledge("reader-999", Receipt::Failed { detail: "no space left".into() });
+    site.deliver_and_acknowledge("reader-000", Receipt::Enforced);
     let copied = site.read(TEXT).await;
     assert!(
         copied.contains("Consumers:\n- reader-999: failed: no space left\n- reader-001: not delivered\n"),
@@ -74,24 +77,24 @@ async fn the_worst_consumers_are_listed_and_the_rest_are_counted() {
 
 #[tokio::test]
 async fn an_acknowledgement_after_the_deadline_is_labelled_late() {
-    let site = Site::revoked(1, ReasonCode::KeyCompromise, "leaked");
+    let site = RevocationFixture::revoked(1, ReasonCode::KeyCompromise, "leaked");
     site.node.cluster.advance(Span::minutes(16));
-    site.answer("reader-000", Receipt::Enforced);
+    site.deliver_and_acknowledge("reader-000", Receipt::Enforced);
     let copied = site.read(TEXT).await;
     assert!(copied.contains("- reader-000: enforced late, after 16m"), "{copied}");
 }
 
 #[tokio::test]
 async fn a_bar_ends_when_its_consumer_first_enforced_the_revocation() {
-    let site = Site::revoked(2, ReasonCode::KeyCompromise, "leaked");
+    let site = RevocationFixture::revoked(2, ReasonCode::KeyCompromise, "leaked");
     // Nothing has been delivered to this consumer yet, so its acknowledgement is refused.
     site.acknowledge("reader-001", Receipt::Enforced);
     site.node.cluster.advance(Span(4_500));
-    site.answer("reader-000", Receipt::Enforced);
+    site.deliver_and_acknowledge("reader-000", Receipt::Enforced);
     assert!(site.read(TEXT).await.contains("- reader-000: enforced after 5s\n"));
     site.node.cluster.advance(Span::seconds(73));
-    site.answer("reader-000", Receipt::Enforced);
-    site.answer("reader-001", Receipt::Enforced);
+    site.deliver_and_acknowledge("reader-000", Receipt::Enforced);
+    site.deliver_and_acknowledge("reader-001", Receipt::Enforced);
     let copied = site.read(TEXT).await;
     assert!(
         copied.contains("- reader-001: enforced after 1m 18s\n- reader-000: enforced after 5s\n"),
@@ -101,8 +104,8 @@ async fn a_bar_ends_when_its_consumer_first_enforced_the_revocation() {
 
 #[tokio::test]
 async fn the_svg_file_is_self_contained_and_escapes_text() {
-    let site = Site::revoked(1, ReasonCode::KeyCompromise, "</text><script>alert(1)</script>");
-    site.prove(&[("db\u{7}\u{202e}<b>", PlaceStatus::NotReached)]);
+    let site = RevocationFixture::revoked(1, ReasonCode::KeyCompromise, "</text><script>alert(1)</script>");
+    site.finish_probe(&[("db\u{7}\u{202e}<b>", PlaceStatus::NotReached)]);
     let response = get(&site.pages, "/ui/revocations/rev-1?as=svg", &site.cookie).await;
     assert_eq!(response.headers()["content-type"], "image/svg+xml");
     assert_eq!(response.headers()["content-disposition"], "attachment; filename=\"rev-1.svg\"");
@@ -117,8 +120,8 @@ async fn the_svg_file_is_self_contained_and_escapes_text() {
 
 #[tokio::test]
 async fn owners_see_their_own_revocations() {
-    let site = Site::revoked(0, ReasonCode::KeyCompromise, "leaked");
-    site.node.issue("team-orders", Role::Operator, None, None);
+    let site = RevocationFixture::revoked(0, ReasonCode::KeyCompromise, "leaked");
+    site.node.issue_token("team-orders", Role::Operator, None, None);
     let owner = format!("revolve={}", token(&site.node, "team-orders"));
     let (inside, outside) = (site.limited_to("team-orders"), site.limited_to("team-other"));
     for (query, cookie, is_listed) in [
@@ -138,17 +141,17 @@ async fn owners_see_their_own_revocations() {
     assert_eq!(get(&site.pages, TEXT, &outside).await.status(), StatusCode::FORBIDDEN);
 }
 
-struct Site {
-    node: Node,
+struct RevocationFixture {
+    node: TestNode,
     pages: Router,
     cookie: String,
 }
 
-impl Site {
+impl RevocationFixture {
     /// Revokes the credential `app`, which has `consumers` required consumers.
     fn revoked(consumers: usize, code: ReasonCode, reason: &str) -> Self {
-        let node = Node::start_upgraded();
-        testing::declare(&node.cluster, &node.context.keys, ["app".to_owned()]);
+        let node = TestNode::start_upgraded();
+        testing::declare_credentials(&node.cluster, &node.context.keys, ["app".to_owned()]);
         let (pages, cookie) = (routes(&node.context), format!("revolve={}", token(&node, "admin")));
         let site = Self { node, pages, cookie };
         for number in 0..consumers {
@@ -164,8 +167,8 @@ impl Site {
                 channel: Channel::default(),
             });
         }
-        let subject = Subject::Credential("app".parse().unwrap());
-        site.apply(Revoke { subject, code, reason: reason.into(), ack_within: Span::minutes(15) });
+        let subject = RevocationSubject::Credential("app".parse().unwrap());
+        site.apply(CreateRevocation { subject, code, reason: reason.into(), ack_within: Span::minutes(15) });
         site
     }
 
@@ -177,33 +180,33 @@ impl Site {
         text(get(&self.pages, path, &self.cookie).await).await
     }
 
-    fn prove(&self, places: &[(&str, PlaceStatus)]) {
-        let sight = |(place, found): &(&str, PlaceStatus)| Sight {
+    fn finish_probe(&self, places: &[(&str, PlaceStatus)]) {
+        let sight = |(place, found): &(&str, PlaceStatus)| VersionObservation {
             version: 1,
-            at: AtPlace { place: (*place).to_owned(), found: *found, note: String::new() },
+            at: PlaceObservation { place: (*place).to_owned(), found: *found, note: String::new() },
         };
         let seen = StepOutcome::Seen { note: String::new(), places: places.iter().map(sight).collect() };
         let done = || StepOutcome::Done { note: String::new() };
         let job = Job::Rotation(RotationId(1));
         for (step, outcome) in [(Step::Retire, done()), (Step::Sever, done()), (Step::ProveRefused, seen)] {
             let CommandEffect::Begun { fence } =
-                self.apply(Begin { job, step, node: NodeId(1), measured: None })
+                self.apply(BeginAttempt { job, step, node: NodeId(1), measured: None })
             else {
                 panic!("{step:?} did not begin");
             };
-            self.apply(Finish { job, fence, outcome });
+            self.apply(FinishAttempt { job, fence, outcome });
         }
     }
 
-    fn answer(&self, consumer: &str, receipt: Receipt) {
-        self.apply(Deliver { upto: [(consumer.parse().unwrap(), self.revision())].into() });
+    fn deliver_and_acknowledge(&self, consumer: &str, receipt: Receipt) {
+        self.apply(RecordDelivery { upto: [(consumer.parse().unwrap(), self.revision())].into() });
         self.acknowledge(consumer, receipt);
     }
 
     fn acknowledge(&self, consumer: &str, receipt: Receipt) {
         let answer =
-            Answer { consumer: consumer.parse().unwrap(), receipt, ranges: vec![(1, self.revision())] };
-        self.apply(Acknowledge { answers: vec![answer], instances: Vec::new() });
+            ConsumerAck { consumer: consumer.parse().unwrap(), receipt, ranges: vec![(1, self.revision())] };
+        self.apply(AcknowledgeEvents { answers: vec![answer], instances: Vec::new() });
     }
 
     fn revision(&self) -> u64 {

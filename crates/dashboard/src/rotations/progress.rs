@@ -6,59 +6,62 @@ use model::{
     State,
     process::{
         attempt::Job,
-        rotation::{Order, Rotation, Stage},
+        rotation::{Rotation, RotationOrder, RotationStage},
     },
 };
 
 use crate::{
-    components::{prose, resource, when},
+    components::{render_message, render_time, resource_link},
     request::PageRequest,
 };
 
 /// Maximum number of consumers or jobs to name.
-const NAMES: usize = 20;
+const MAX_NAMES: usize = 20;
 
-type Steps = &'static [(Stage, &'static str)];
+type StepLabels = &'static [(RotationStage, &'static str)];
 
-const MAKE: Steps = &[
-    (Stage::Prepare, "make a new value"),
-    (Stage::Install, "set it at the target"),
-    (Stage::Verify, "log in with it"),
-    (Stage::Publish, "hand it out"),
+const CREATE_STEPS: StepLabels = &[
+    (RotationStage::Prepare, "make a new value"),
+    (RotationStage::Install, "set it at the target"),
+    (RotationStage::Verify, "log in with it"),
+    (RotationStage::Publish, "hand it out"),
 ];
-const OVERLAP: Steps = &[(Stage::Drain, "wait out the overlap")];
-const END: Steps = &[
-    (Stage::Retire, "end the old value"),
-    (Stage::Sever, "cut its sessions"),
-    (Stage::ProveRefused, "see it refused"),
+const OVERLAP_STEPS: StepLabels = &[(RotationStage::Drain, "wait out the overlap")];
+const RETIRE_STEPS: StepLabels = &[
+    (RotationStage::Retire, "end the old value"),
+    (RotationStage::Sever, "cut its sessions"),
+    (RotationStage::ProveRefused, "see it refused"),
 ];
-const BACK: Steps = &[(Stage::Rollback, "take the new value back")];
+const ROLLBACK_STEPS: StepLabels = &[(RotationStage::Rollback, "take the new value back")];
 
 /// Returns the stage that a rotation is in, or was in when it stopped.
-pub(crate) fn next_stage(row: &Rotation) -> Stage {
-    if row.passed.contains(Stage::Rollback) {
-        return Stage::Rollback;
+pub(crate) fn effective_stage(row: &Rotation) -> RotationStage {
+    if row.passed.contains(RotationStage::Rollback) {
+        return RotationStage::Rollback;
     }
-    let stage = if row.stage == Stage::Quarantined { row.order.next(row.passed) } else { row.stage };
-    if stage == Stage::Uncertain { Stage::Install } else { stage }
+    let stage =
+        if row.stage == RotationStage::Quarantined { row.order.next_stage(row.passed) } else { row.stage };
+    if stage == RotationStage::Uncertain { RotationStage::Install } else { stage }
 }
 
 /// Renders the steps of the rotation in the order in which it runs them.
-pub(crate) fn steps(row: &Rotation) -> Markup {
-    let parts: &[Steps] = match row.order {
-        Order::OverlapFirst if row.retiring.is_empty() => &[MAKE],
-        Order::OverlapFirst => &[MAKE, OVERLAP, END],
-        Order::RevokeFirst => &[END, MAKE],
-        Order::RevokeOnly => &[END],
+pub(crate) fn render_steps(row: &Rotation) -> Markup {
+    let parts: &[StepLabels] = match row.order {
+        RotationOrder::OverlapFirst if row.retiring.is_empty() => &[CREATE_STEPS],
+        RotationOrder::OverlapFirst => &[CREATE_STEPS, OVERLAP_STEPS, RETIRE_STEPS],
+        RotationOrder::RevokeFirst => &[RETIRE_STEPS, CREATE_STEPS],
+        RotationOrder::RevokeOnly => &[RETIRE_STEPS],
     };
     let mut all = parts.concat();
-    let is_rolling_back = row.passed.contains(Stage::Rollback);
+    let is_rolling_back = row.passed.contains(RotationStage::Rollback);
     if is_rolling_back {
-        all.retain(|(stage, _)| row.passed.contains(*stage) && MAKE.iter().any(|(it, _)| it == stage));
-        all.extend(BACK);
+        all.retain(|(stage, _)| {
+            row.passed.contains(*stage) && CREATE_STEPS.iter().any(|(it, _)| it == stage)
+        });
+        all.extend(ROLLBACK_STEPS);
     }
-    let current = (!row.stage.is_terminal()).then(|| next_stage(row));
-    let marker = match (row.stage == Stage::Quarantined, row.progress.retry.last.is_some()) {
+    let current = (!row.stage.is_terminal()).then(|| effective_stage(row));
+    let marker = match (row.stage == RotationStage::Quarantined, row.progress.retry.last.is_some()) {
         (true, _) => ("is-stopped", "stopped here"),
         (false, true) => ("is-failing", "failing"),
         (false, false) => ("is-current", "now"),
@@ -81,37 +84,37 @@ pub(crate) fn steps(row: &Rotation) -> Markup {
 }
 
 /// Describes what an unfinished rotation is waiting for.
-pub(crate) fn waits(request: &PageRequest, state: &State, row: &Rotation) -> Markup {
-    let is_draining = !row.stage.is_terminal() && next_stage(row) == Stage::Drain;
-    let awaited: Vec<_> = if is_draining { state.awaited_by(row).collect() } else { Vec::new() };
-    let jobs: Vec<_> = state.jobs_awaited_by(row).take(NAMES).collect();
+pub(crate) fn render_wait_reasons(request: &PageRequest, state: &State, row: &Rotation) -> Markup {
+    let is_draining = !row.stage.is_terminal() && effective_stage(row) == RotationStage::Drain;
+    let awaited: Vec<_> = if is_draining { state.awaited_consumers(row).collect() } else { Vec::new() };
+    let jobs: Vec<_> = state.jobs_awaited_by(row).take(MAX_NAMES).collect();
     let jobs = jobs.into_iter().map(|job| api::document::consumer_job::to_wire(state, job));
-    let latest = row.job_wait_until.max(row.drain_until.filter(|_| row.stage == Stage::Drain));
+    let latest = row.job_wait_until.max(row.drain_until.filter(|_| row.stage == RotationStage::Drain));
     html! {
         @if !awaited.is_empty() {
             p {
                 "Waits for "
-                @for (at, it) in awaited.iter().take(NAMES).enumerate() {
+                @for (at, it) in awaited.iter().take(MAX_NAMES).enumerate() {
                     @if at > 0 { ", " }
-                    (resource(Kind::Consumer, it.name.as_str()))
+                    (resource_link(Kind::Consumer, it.name.as_str()))
                 }
-                @if awaited.len() > NAMES { " and " (awaited.len() - NAMES) " more" }
+                @if awaited.len() > MAX_NAMES { " and " (awaited.len() - MAX_NAMES) " more" }
                 " to say that the new value is in use."
             }
-        } @else if row.stage == Stage::Drain && state.asked_of(row).next().is_none() {
+        } @else if row.stage == RotationStage::Drain && state.required_consumers_of(row).next().is_none() {
             p { "The new version is in use. No required consumer can say that it has moved, so the overlap runs to its end." }
-        } @else if row.stage == Stage::Drain {
+        } @else if row.stage == RotationStage::Drain {
             p { "Every required consumer has moved." @if row.used_by.is_empty() { " The old version ends after the shortest overlap." } }
         }
         @if is_draining && !row.used_by.is_empty() { p { "The old login is still used: " (row.used_by) } }
-        @for job in jobs { p { "Waits for job " (job.name) " of " (resource(Kind::Consumer, &job.consumer)) "." } }
-        @if state.waits_for_person(Job::Rotation(row.id)).is_some() {
-            p { "Waits for a person: " (prose(&api::document::rotation::to_wire(state, row).by_hand)) "." }
+        @for job in jobs { p { "Waits for job " (job.name) " of " (resource_link(Kind::Consumer, &job.consumer)) "." } }
+        @if state.pending_manual_step(Job::Rotation(row.id)).is_some() {
+            p { "Waits for a person: " (render_message(&api::document::rotation::to_wire(state, row).by_hand)) "." }
         }
         @if let Some(until) = row.deferred_until {
-            p { "Nothing was changed yet, so it waits for its window or for the end of a freeze, until " (when(until.0, request.now)) "." }
+            p { "Nothing was changed yet, so it waits for its window or for the end of a freeze, until " (render_time(until.0, request.now)) "." }
         }
         @if row.is_reverted() { p { "It was aborted. The aborted version ends when its users have switched back." } }
-        @if let Some(latest) = latest { p { "The wait ends by " (when(latest.0, request.now)) "." } }
+        @if let Some(latest) = latest { p { "The wait ends by " (render_time(latest.0, request.now)) "." } }
     }
 }

@@ -10,55 +10,55 @@ use std::{
 use model::{
     State,
     name::{CredentialName, ScheduleName, TargetName},
-    resource::schedule::{DeferredBy, Horizon, PlannedRotation, Schedule},
+    resource::schedule::{DeferredBy, ForecastHorizon, PlannedRotation, Schedule},
     time::{Span, Time},
-    timing::{Clock, Timing, jitter},
+    timing::{CronRules, Timing, jitter},
 };
 use node::time_zones::ClusterTimeZones;
 use tokio_util::sync::CancellationToken;
 
-use super::query::{Columns, Query};
+use super::query::{CalendarColumns, CalendarQuery};
 
 /// Only this many of the busiest lanes are kept.
-const LANES: usize = 20;
+const MAX_LANES: usize = 20;
 /// Each list keeps only this many schedules, the earliest ones.
-const ROWS: usize = 100;
+const MAX_LIST_ROWS: usize = 100;
 /// This many rotations of each schedule are counted regardless of the budget: enough for a month of a daily schedule.
 /// A schedule with more rotations is called busy.
-const FEW: usize = 33;
+const MIN_COUNTED_ROTATIONS: usize = 33;
 /// Maximum number of rotations of busy schedules held in memory at once.
-const AT_ONCE: usize = 2_000_000;
+const MAX_ROTATIONS_IN_MEMORY: usize = 2_000_000;
 /// The number of busy schedules that are simulated together.
-const TOGETHER: usize = 4;
+const SIMULATION_BATCH_SIZE: usize = 4;
 /// The total work allowed for busy schedules, which amounts to a few seconds of CPU time.
-const BUDGET: usize = 500_000_000;
+const WORK_BUDGET: usize = 500_000_000;
 /// The approximate cost of a simulated rotation. A rotation of a plain interval schedule costs 1.
-const SIMULATED: usize = 100;
+const SIMULATED_ROTATION_COST: usize = 100;
 const MINUTE_MS: u64 = 60_000;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Cell {
+pub(super) struct CalendarCell {
     pub(super) starts: u64,
     /// The number of rotations that are due in this column but start in a later one.
-    pub(super) moved: u64,
+    pub(super) deferred: u64,
     pub(super) collides: bool,
     pub(super) is_frozen: bool,
 }
 
 /// The rotations of one schedule in the displayed period.
 #[derive(Clone)]
-pub(super) struct Entry {
+pub(super) struct ScheduleEntry {
     pub(super) credential: CredentialName,
     pub(super) target: TargetName,
     pub(super) owner: String,
-    pub(super) first: Time,
+    pub(super) first_start: Time,
     pub(super) starts: u64,
     pub(super) collides: bool,
-    pub(super) moved: Option<Move>,
+    pub(super) deferral: Option<DeferredStart>,
 }
 
 #[derive(Clone)]
-pub(super) struct Move {
+pub(super) struct DeferredStart {
     pub(super) due: Time,
     pub(super) at: Time,
     pub(super) by: DeferredBy,
@@ -67,131 +67,137 @@ pub(super) struct Move {
 
 /// The first rows of a list, and the list's full length.
 #[derive(Default)]
-pub(super) struct Listed {
-    pub(super) rows: Vec<Entry>,
-    pub(super) all: usize,
+pub(super) struct ScheduleList {
+    pub(super) rows: Vec<ScheduleEntry>,
+    pub(super) total: usize,
 }
 
-pub(super) struct Calendar {
-    pub(super) at: Time,
-    pub(super) columns: Columns,
-    pub(super) total: Vec<Cell>,
-    pub(super) lanes: Vec<(String, Vec<Cell>)>,
+pub(super) struct RotationCalendar {
+    pub(super) computed_at: Time,
+    pub(super) columns: CalendarColumns,
+    pub(super) total: Vec<CalendarCell>,
+    pub(super) lanes: Vec<(String, Vec<CalendarCell>)>,
     pub(super) hidden_lanes: usize,
-    pub(super) starting: Listed,
-    pub(super) colliding: Listed,
-    pub(super) moved: Listed,
+    pub(super) starting: ScheduleList,
+    pub(super) colliding: ScheduleList,
+    pub(super) deferred: ScheduleList,
     /// The number of schedules that use each window, keyed by cron expression and time zone.
     pub(super) windows: BTreeMap<(String, String), usize>,
     /// The number of schedules for which only the first rotations were counted.
     pub(super) incomplete: usize,
 }
 
-impl Calendar {
+impl RotationCalendar {
     /// Computes the calendar, which can take seconds. If `shutdown` is cancelled, returns early with a partial result.
-    pub(super) fn of(state: &State, query: &Query, now: Time, shutdown: &CancellationToken) -> Self {
-        Self::within(BUDGET, state, query, now, shutdown)
+    pub(super) fn compute(
+        state: &State,
+        query: &CalendarQuery,
+        now: Time,
+        shutdown: &CancellationToken,
+    ) -> Self {
+        Self::compute_with_budget(WORK_BUDGET, state, query, now, shutdown)
     }
 
-    pub(super) fn within(
+    pub(super) fn compute_with_budget(
         mut budget: usize,
         state: &State,
-        query: &Query,
+        query: &CalendarQuery,
         now: Time,
         shutdown: &CancellationToken,
     ) -> Self {
         let columns = query.columns(now);
         let zones = ClusterTimeZones(state);
-        let clock = Clock { zones: &zones, ..Clock::default() };
-        let simulation = Simulation { state, clock, now, until: columns.end(), shutdown };
+        let clock = CronRules { zones: &zones, ..CronRules::default() };
+        let simulation = ForecastSimulation { state, clock, now, until: columns.end(), shutdown };
         let mut calendar = Self {
-            at: now,
+            computed_at: now,
             columns,
-            total: vec![Cell::default(); columns.count],
+            total: vec![CalendarCell::default(); columns.count],
             lanes: Vec::new(),
             hidden_lanes: 0,
-            starting: Listed::default(),
-            colliding: Listed::default(),
-            moved: Listed::default(),
+            starting: ScheduleList::default(),
+            colliding: ScheduleList::default(),
+            deferred: ScheduleList::default(),
             windows: BTreeMap::new(),
             incomplete: 0,
         };
-        let mut lanes: HashMap<&str, Vec<Cell>> = HashMap::new();
+        let mut lanes: HashMap<&str, Vec<CalendarCell>> = HashMap::new();
         let minutes = usize::try_from(columns.end().since(columns.from).0 / MINUTE_MS).unwrap_or_default();
         let mut minutes = vec![None; minutes];
-        let targets = by_target(state, query, columns);
+        let targets = group_by_target(state, query, columns);
         for (number, mut rows) in targets.into_values().enumerate().take_while(|_| !shutdown.is_cancelled()) {
-            if !rows.iter().any(|row| row.is_wanted) {
+            if !rows.iter().any(|row| row.is_included) {
                 continue;
             }
-            rows.iter_mut().for_each(|row| row.cells = vec![Cell::default(); columns.count]);
-            let mut tally = Tally { target: number, rows, minutes: &mut minutes, columns, now };
+            rows.iter_mut().for_each(|row| row.cells = vec![CalendarCell::default(); columns.count]);
+            let mut tally = TargetTally { target: number, rows, minutes: &mut minutes, columns, now };
             simulation.run(&mut tally, &mut budget);
-            for mut row in tally.rows.into_iter().filter(|row| row.is_wanted) {
+            for mut row in tally.rows.into_iter().filter(|row| row.is_included) {
                 row.mark_freezes(state, columns, now);
-                add(
-                    lanes.entry(row.lane).or_insert_with(|| vec![Cell::default(); columns.count]),
+                add_cells(
+                    lanes.entry(row.lane).or_insert_with(|| vec![CalendarCell::default(); columns.count]),
                     &row.cells,
                 );
-                calendar.add(&row);
+                calendar.add_schedule(&row);
             }
         }
         calendar.finish(lanes);
         calendar
     }
 
-    fn add(&mut self, row: &Row<'_>) {
-        add(&mut self.total, &row.cells);
+    fn add_schedule(&mut self, row: &ScheduleCounts<'_>) {
+        add_cells(&mut self.total, &row.cells);
         self.incomplete += usize::from(row.is_incomplete);
         if let Some(Timing::Cron { expression, zone }) = &row.schedule.settings.window {
             *self.windows.entry((expression.clone(), zone.clone())).or_default() += 1;
         }
-        let entry = Entry {
+        let entry = ScheduleEntry {
             credential: row.schedule.credential.clone(),
             target: row.target.clone(),
             owner: row.owner.to_owned(),
-            first: row.first,
+            first_start: row.first_start,
             starts: row.cells.iter().map(|cell| cell.starts).sum(),
             collides: row.cells.iter().any(|cell| cell.collides),
-            moved: row.moved.clone(),
+            deferral: row.deferral.clone(),
         };
-        let is_listed = [entry.starts > 0, entry.collides, entry.moved.is_some()];
-        for (list, _) in [&mut self.starting, &mut self.colliding, &mut self.moved]
+        let is_listed = [entry.starts > 0, entry.collides, entry.deferral.is_some()];
+        for (list, _) in [&mut self.starting, &mut self.colliding, &mut self.deferred]
             .into_iter()
             .zip(is_listed)
             .filter(|it| it.1)
         {
-            list.all += 1;
+            list.total += 1;
             list.rows.push(entry.clone());
         }
-        if self.starting.rows.len() + self.moved.rows.len() > 16 * ROWS {
-            self.shorten();
+        if self.starting.rows.len() + self.deferred.rows.len() > 16 * MAX_LIST_ROWS {
+            self.truncate_lists();
         }
     }
 
-    fn shorten(&mut self) {
+    fn truncate_lists(&mut self) {
         for list in [&mut self.starting, &mut self.colliding] {
-            list.rows.sort_by_key(|it| it.first);
-            list.rows.truncate(ROWS);
+            list.rows.sort_by_key(|it| it.first_start);
+            list.rows.truncate(MAX_LIST_ROWS);
         }
-        self.moved.rows.sort_by_key(|it| it.moved.as_ref().map(|moved| (!moved.is_late, moved.due)));
-        self.moved.rows.truncate(ROWS);
+        self.deferred.rows.sort_by_key(|it| it.deferral.as_ref().map(|moved| (!moved.is_late, moved.due)));
+        self.deferred.rows.truncate(MAX_LIST_ROWS);
     }
 
-    fn finish(&mut self, lanes: HashMap<&str, Vec<Cell>>) {
-        self.shorten();
-        let load = |cells: &[Cell]| cells.iter().map(|cell| cell.starts + cell.moved).sum::<u64>();
+    fn finish(&mut self, lanes: HashMap<&str, Vec<CalendarCell>>) {
+        self.truncate_lists();
+        let load = |cells: &[CalendarCell]| cells.iter().map(|cell| cell.starts + cell.deferred).sum::<u64>();
         let mut lanes: Vec<_> = lanes.into_iter().filter(|(_, cells)| load(cells) > 0).collect();
         lanes.sort_by_cached_key(|(name, cells)| (std::cmp::Reverse(load(cells)), *name));
-        self.hidden_lanes = lanes.len().saturating_sub(LANES);
-        self.lanes = lanes.into_iter().take(LANES).map(|(name, cells)| (name.to_owned(), cells)).collect();
+        self.hidden_lanes = lanes.len().saturating_sub(MAX_LANES);
+        self.lanes =
+            lanes.into_iter().take(MAX_LANES).map(|(name, cells)| (name.to_owned(), cells)).collect();
     }
 }
 
-fn add(sum: &mut [Cell], cells: &[Cell]) {
+fn add_cells(sum: &mut [CalendarCell], cells: &[CalendarCell]) {
     for (sum, cell) in sum.iter_mut().zip(cells) {
         sum.starts += cell.starts;
-        sum.moved += cell.moved;
+        sum.deferred += cell.deferred;
         sum.collides |= cell.collides;
         sum.is_frozen |= cell.is_frozen;
     }
@@ -199,23 +205,23 @@ fn add(sum: &mut [Cell], cells: &[Cell]) {
 
 /// The running counts of one schedule. Schedules that the query excludes are counted too, because the included ones
 /// can collide with them.
-struct Row<'a> {
+struct ScheduleCounts<'a> {
     schedule: &'a Schedule,
     target: &'a TargetName,
     owner: &'a str,
     lane: &'a str,
-    is_wanted: bool,
-    cells: Vec<Cell>,
-    first: Time,
-    moved: Option<Move>,
+    is_included: bool,
+    cells: Vec<CalendarCell>,
+    first_start: Time,
+    deferral: Option<DeferredStart>,
     is_incomplete: bool,
 }
 
-impl Row<'_> {
-    fn mark_freezes(&mut self, state: &State, columns: Columns, now: Time) {
+impl ScheduleCounts<'_> {
+    fn mark_freezes(&mut self, state: &State, columns: CalendarColumns, now: Time) {
         for freeze in state.freezes().values() {
             let mut periods = freeze.periods_from(now).filter(|it| it.start < columns.end()).peekable();
-            if periods.peek().is_some() && state.is_selected_by(freeze, &self.schedule.credential) {
+            if periods.peek().is_some() && state.freeze_applies_to(freeze, &self.schedule.credential) {
                 for period in periods {
                     for (column, cell) in self.cells.iter_mut().enumerate() {
                         cell.is_frozen |=
@@ -227,11 +233,11 @@ impl Row<'_> {
     }
 }
 
-fn by_target<'a>(
+fn group_by_target<'a>(
     state: &'a State,
-    query: &Query,
-    columns: Columns,
-) -> BTreeMap<&'a TargetName, Vec<Row<'a>>> {
+    query: &CalendarQuery,
+    columns: CalendarColumns,
+) -> BTreeMap<&'a TargetName, Vec<ScheduleCounts<'a>>> {
     let mut targets: BTreeMap<_, Vec<_>> = BTreeMap::new();
     for schedule in state.schedules().values().filter(|row| row.next.is_some_and(|next| next < columns.end()))
     {
@@ -239,15 +245,15 @@ fn by_target<'a>(
         let owner = state.identities().get(&credential.identity).map_or("", |it| it.owner.as_str());
         let target = &credential.target;
         let lane = if query.by_owner { owner } else { target.as_str() };
-        targets.entry(target).or_default().push(Row {
+        targets.entry(target).or_default().push(ScheduleCounts {
             schedule,
             target,
             owner,
             lane,
-            is_wanted: query.takes(owner, lane),
+            is_included: query.includes(owner, lane),
             cells: Vec::new(),
-            first: Time::MAX,
-            moved: None,
+            first_start: Time::MAX,
+            deferral: None,
             is_incomplete: false,
         });
     }
@@ -255,21 +261,21 @@ fn by_target<'a>(
 }
 
 /// The running counts of one target.
-struct Tally<'a, 'm> {
+struct TargetTally<'a, 'm> {
     target: usize,
-    rows: Vec<Row<'a>>,
+    rows: Vec<ScheduleCounts<'a>>,
     /// For each minute, the indexes of the target and row that most recently started a rotation in it.
     minutes: &'m mut [Option<(usize, usize)>],
-    columns: Columns,
+    columns: CalendarColumns,
     now: Time,
 }
 
-impl Tally<'_, '_> {
-    fn start(&mut self, index: usize, at: Time) {
-        let Some(column) = self.columns.of(at) else { return };
+impl TargetTally<'_, '_> {
+    fn record_start(&mut self, index: usize, at: Time) {
+        let Some(column) = self.columns.index_of(at) else { return };
         let row = &mut self.rows[index];
         row.cells[column].starts += 1;
-        row.first = row.first.min(at);
+        row.first_start = row.first_start.min(at);
         let minute = usize::try_from(at.since(self.columns.from).0 / MINUTE_MS).unwrap_or(usize::MAX);
         if row.schedule.settings.stagger.is_none()
             && let Some(last) = self.minutes.get_mut(minute)
@@ -282,32 +288,35 @@ impl Tally<'_, '_> {
         }
     }
 
-    fn planned(&mut self, index: usize, rotation: &PlannedRotation<'_>) {
-        self.start(index, rotation.at);
+    fn record_planned(&mut self, index: usize, rotation: &PlannedRotation<'_>) {
+        self.record_start(index, rotation.at);
         let Some(by) = &rotation.deferred_by else { return };
-        let (due, starts) = (self.columns.of(rotation.due.max(self.now)), self.columns.of(rotation.at));
+        let (due, starts) =
+            (self.columns.index_of(rotation.due.max(self.now)), self.columns.index_of(rotation.at));
         let row = &mut self.rows[index];
         if let Some(due) = due.filter(|_| due != starts) {
-            row.cells[due].moved += 1;
+            row.cells[due].deferred += 1;
         }
         let is_late = rotation.is_late();
-        if due.or(starts).is_some() && row.moved.as_ref().is_none_or(|recorded| is_late && !recorded.is_late)
+        if due.or(starts).is_some()
+            && row.deferral.as_ref().is_none_or(|recorded| is_late && !recorded.is_late)
         {
-            row.moved = Some(Move { due: rotation.due, at: rotation.at, by: by.clone(), is_late });
+            row.deferral =
+                Some(DeferredStart { due: rotation.due, at: rotation.at, by: by.clone(), is_late });
         }
     }
 }
 
-struct Simulation<'a> {
+struct ForecastSimulation<'a> {
     state: &'a State,
-    clock: Clock<'a>,
+    clock: CronRules<'a>,
     now: Time,
     until: Time,
     shutdown: &'a CancellationToken,
 }
 
-impl Simulation<'_> {
-    fn run(&self, tally: &mut Tally<'_, '_>, budget: &mut usize) {
+impl ForecastSimulation<'_> {
+    fn run(&self, tally: &mut TargetTally<'_, '_>, budget: &mut usize) {
         let (mut staggered, mut others) = (Vec::new(), Vec::new());
         for index in 0..tally.rows.len() {
             let schedule = tally.rows[index].schedule;
@@ -318,29 +327,29 @@ impl Simulation<'_> {
             }
         }
         // Staggered schedules wait for each other, so they must be simulated together.
-        let busy = self.simulate(tally, &staggered, FEW, 0..0).0.len();
-        self.finish(tally, &staggered, busy, budget);
+        let busy = self.simulate(tally, &staggered, MIN_COUNTED_ROTATIONS, 0..0).0.len();
+        self.count_within_budget(tally, &staggered, busy, budget);
 
-        let (busy, _) = self.simulate(tally, &others, FEW, 0..FEW);
-        for indexes in busy.chunks(TOGETHER).take_while(|_| !self.shutdown.is_cancelled()) {
-            self.finish(tally, indexes, indexes.len(), budget);
+        let (busy, _) = self.simulate(tally, &others, MIN_COUNTED_ROTATIONS, 0..MIN_COUNTED_ROTATIONS);
+        for indexes in busy.chunks(SIMULATION_BATCH_SIZE).take_while(|_| !self.shutdown.is_cancelled()) {
+            self.count_within_budget(tally, indexes, indexes.len(), budget);
         }
     }
 
     /// Counts the rotations of an interval schedule that nothing defers, which needs no simulation.
     /// Returns `false`, without counting, for any other schedule.
-    fn count_interval(&self, tally: &mut Tally<'_, '_>, index: usize, budget: &mut usize) -> bool {
+    fn count_interval(&self, tally: &mut TargetTally<'_, '_>, index: usize, budget: &mut usize) -> bool {
         let row = tally.rows[index].schedule;
         let (Timing::Every { period, .. }, Some(first)) = (&row.timing, row.fires_at()) else { return false };
-        if *period == Span(0) || row.deferred().is_some() || self.state.may_defer(row, self.now) {
+        if *period == Span(0) || row.active_deferral().is_some() || self.state.may_defer(row, self.now) {
             return false;
         }
         let (first, offset) = (first.max(self.now), jitter(row.name.as_str(), row.jitter));
-        let second = row.timing.next_by(self.clock, Time(first.0.saturating_sub(offset.0)));
+        let second = row.timing.next_after_with_rules(self.clock, Time(first.0.saturating_sub(offset.0)));
         let later = successors(second.map(|it| it.plus(offset)), |at| Some(at.plus(*period)));
         let mut starts = [first].into_iter().chain(later).take_while(|at| *at < self.until);
-        for at in starts.by_ref().take(FEW.max(*budget)) {
-            tally.start(index, at);
+        for at in starts.by_ref().take(MIN_COUNTED_ROTATIONS.max(*budget)) {
+            tally.record_start(index, at);
             *budget = budget.saturating_sub(1);
         }
         tally.rows[index].is_incomplete = starts.next().is_some();
@@ -348,24 +357,31 @@ impl Simulation<'_> {
     }
 
     /// Counts the rotations of the schedules at `indexes` as far as the budget allows. `busy` of them are busy.
-    fn finish(&self, tally: &mut Tally<'_, '_>, indexes: &[usize], busy: usize, budget: &mut usize) {
-        let each = (AT_ONCE.min(*budget / SIMULATED) / busy.max(1)).max(FEW);
+    fn count_within_budget(
+        &self,
+        tally: &mut TargetTally<'_, '_>,
+        indexes: &[usize],
+        busy: usize,
+        budget: &mut usize,
+    ) {
+        let each = (MAX_ROTATIONS_IN_MEMORY.min(*budget / SIMULATED_ROTATION_COST) / busy.max(1))
+            .max(MIN_COUNTED_ROTATIONS);
         let (truncated, simulated) = self.simulate(tally, indexes, each, 0..each + 1);
         truncated.into_iter().for_each(|index| tally.rows[index].is_incomplete = true);
-        *budget = budget.saturating_sub(simulated * SIMULATED);
+        *budget = budget.saturating_sub(simulated * SIMULATED_ROTATION_COST);
     }
 
     /// Simulates at most `each` rotations per schedule, and tallies the schedules whose rotation count is in `counted`.
     /// Returns the indexes of the schedules that reached the limit, and the number of simulated rotations.
     fn simulate(
         &self,
-        tally: &mut Tally<'_, '_>,
+        tally: &mut TargetTally<'_, '_>,
         indexes: &[usize],
         each: usize,
         counted: Range<usize>,
     ) -> (Vec<usize>, usize) {
         let rows: Vec<&Schedule> = indexes.iter().map(|index| tally.rows[*index].schedule).collect();
-        let horizon = Horizon { from: self.now, until: self.until, each };
+        let horizon = ForecastHorizon { from: self.now, until: self.until, max_per_schedule: each };
         let planned = self.state.forecast(self.clock, self.now, horizon, rows.iter().copied());
         let mut found: HashMap<&ScheduleName, (usize, usize)> =
             rows.into_iter().zip(indexes).map(|(row, index)| (&row.name, (*index, 0))).collect();
@@ -376,7 +392,7 @@ impl Simulation<'_> {
             if let Some((index, _)) =
                 found.get(&it.schedule.name).filter(|(_, count)| counted.contains(count))
             {
-                tally.planned(*index, it);
+                tally.record_planned(*index, it);
             }
         }
         let truncated: BTreeSet<usize> =

@@ -4,27 +4,31 @@ use maud::{Markup, html};
 use model::time::{Span, Time};
 
 use super::{
-    address,
-    forecast::{Calendar, Cell},
-    query::{Columns, Query},
+    calendar_url,
+    forecast::{CalendarCell, RotationCalendar},
+    query::{CalendarColumns, CalendarQuery},
 };
 use crate::request::PageRequest;
 
 /// The Unix epoch began on a Thursday.
 const WEEKDAYS: [&str; 7] = ["Thu", "Fri", "Sat", "Sun", "Mon", "Tue", "Wed"];
 
-pub(super) fn grid(request: &PageRequest, query: &Query, calendar: &Calendar) -> Markup {
+pub(super) fn render_grid(
+    request: &PageRequest,
+    query: &CalendarQuery,
+    calendar: &RotationCalendar,
+) -> Markup {
     let columns = calendar.columns;
     let max_starts =
         calendar.lanes.iter().flat_map(|(_, cells)| cells).map(|cell| cell.starts).max().unwrap_or(0);
-    let names: Vec<String> = (0..columns.count).map(|column| name(columns, column)).collect();
-    let lane = |lane: &str, cells: &[Cell]| {
+    let names: Vec<String> = (0..columns.count).map(|column| column_label(columns, column)).collect();
+    let lane = |lane: &str, cells: &[CalendarCell]| {
         html! {
             @for ((column, cell), name) in cells.iter().enumerate().zip(&names) {
-                @let class = format!("{}{}{}", heat(cell.starts, max_starts), if cell.is_frozen { " frozen" } else { "" }, if cell.collides { " collides" } else { "" });
+                @let class = format!("{}{}{}", heat_class(cell.starts, max_starts), if cell.is_frozen { " frozen" } else { "" }, if cell.collides { " collides" } else { "" });
                 td class=[Some(class.trim()).filter(|class| !class.is_empty())] {
-                    @if cell.starts + cell.moved > 0 {
-                        a href=(address(request, query, lane, Some(columns.start(column)))) title={ (name) ": " (described(cell)) } { (signs(cell)) }
+                    @if cell.starts + cell.deferred > 0 {
+                        a href=(calendar_url(request, query, lane, Some(columns.start(column)))) title={ (name) ": " (cell_tooltip(cell)) } { (cell_text(cell)) }
                     } @else if cell.is_frozen { span role="img" aria-label="freeze" { "❄" } }
                 }
             }
@@ -36,7 +40,7 @@ pub(super) fn grid(request: &PageRequest, query: &Query, calendar: &Calendar) ->
                 caption { "Rotations that start, by " @if is_hourly(columns) { "hour" } @else { "day" } " in UTC" }
                 thead { tr {
                     th scope="col" { @if query.by_owner { "Owner" } @else { "Target" } }
-                    @for column in 0..columns.count { th scope="col" { (head(columns, column)) } }
+                    @for column in 0..columns.count { th scope="col" { (render_column_header(columns, column)) } }
                 } }
                 tbody {
                     @if calendar.lanes.len() > 1 { tr.total { th scope="row" { "All" } (lane("", &calendar.total)) } }
@@ -52,7 +56,7 @@ pub(super) fn grid(request: &PageRequest, query: &Query, calendar: &Calendar) ->
     }
 }
 
-fn is_hourly(columns: Columns) -> bool {
+fn is_hourly(columns: CalendarColumns) -> bool {
     columns.width < Span::days(1)
 }
 
@@ -61,13 +65,13 @@ fn weekday(at: Time) -> &'static str {
 }
 
 /// Formats the start of a column, such as `Thu 2026-12-24` or `Thu 2026-12-24 14:00`.
-pub(super) fn name(columns: Columns, column: usize) -> String {
+pub(super) fn column_label(columns: CalendarColumns, column: usize) -> String {
     let at = columns.start(column);
     let length = if is_hourly(columns) { 16 } else { 10 };
     format!("{} {}", weekday(at), at.to_string().get(..length).unwrap_or_default().replace('T', " "))
 }
 
-fn head(columns: Columns, column: usize) -> Markup {
+fn render_column_header(columns: CalendarColumns, column: usize) -> Markup {
     let at = columns.start(column);
     let text = at.to_string();
     let part = if is_hourly(columns) {
@@ -80,7 +84,7 @@ fn head(columns: Columns, column: usize) -> Markup {
     html! { small { (weekday(at)) } " " (text.get(part).unwrap_or_default()) }
 }
 
-const fn heat(starts: u64, max_starts: u64) -> &'static str {
+const fn heat_class(starts: u64, max_starts: u64) -> &'static str {
     match starts {
         0 => "",
         _ if starts * 3 > max_starts * 2 => "many",
@@ -89,22 +93,22 @@ const fn heat(starts: u64, max_starts: u64) -> &'static str {
     }
 }
 
-fn signs(cell: &Cell) -> String {
+fn cell_text(cell: &CalendarCell) -> String {
     let count = match cell.starts {
         0 => String::new(),
         starts @ 1..10_000 => starts.to_string(),
         starts @ 10_000..10_000_000 => format!("{}k", starts / 1_000),
         starts => format!("{}M", starts / 1_000_000),
     };
-    let marks = [(cell.collides, "!"), (cell.moved > 0, "→"), (cell.is_frozen, "❄")];
+    let marks = [(cell.collides, "!"), (cell.deferred > 0, "→"), (cell.is_frozen, "❄")];
     marks.into_iter().filter(|(applies, _)| *applies).fold(count, |text, (_, symbol)| text + symbol)
 }
 
-fn described(cell: &Cell) -> String {
-    let moved = format!(", {} moved to later", cell.moved);
+fn cell_tooltip(cell: &CalendarCell) -> String {
+    let moved = format!(", {} moved to later", cell.deferred);
     let marks = [
         (cell.collides, ", some in the same minute"),
-        (cell.moved > 0, moved.as_str()),
+        (cell.deferred > 0, moved.as_str()),
         (cell.is_frozen, ", a freeze"),
     ];
     marks

@@ -11,17 +11,17 @@ use model::{
 use crate::{layout::PageError, owners, request::PageRequest};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Period {
+pub enum CalendarPeriod {
     Day,
     Week,
     Month,
 }
 
-impl Period {
+impl CalendarPeriod {
     pub(super) const ALL: [Self; 3] = [Self::Day, Self::Week, Self::Month];
 
     /// Returns the period's query value and its label.
-    pub(super) const fn names(self) -> (&'static str, &'static str) {
+    pub(super) const fn value_and_label(self) -> (&'static str, &'static str) {
         match self {
             Self::Day => ("day", "Day"),
             Self::Week => ("week", "Week"),
@@ -29,34 +29,36 @@ impl Period {
         }
     }
 
-    fn columns(self, now: Time) -> Columns {
+    fn columns(self, now: Time) -> CalendarColumns {
         let (width, count) = match self {
             Self::Day => (Span::hours(1), 24),
             Self::Week => (Span::days(1), 7),
             Self::Month => (Span::days(1), 30),
         };
-        Columns { from: Time(now.0 - now.0 % width.0), width, count }
+        CalendarColumns { from: Time(now.0 - now.0 % width.0), width, count }
     }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(super) struct Query {
-    pub(super) period: Period,
+pub(super) struct CalendarQuery {
+    pub(super) period: CalendarPeriod,
     pub(super) by_owner: bool,
     /// `None` for all owners.
     pub(super) owners: Option<BTreeSet<String>>,
     /// The start of the selected column, if the page shows a single cell.
-    pub(super) opened: Option<Time>,
+    pub(super) selected_column: Option<Time>,
     /// The selected target or owner. Empty for all lanes.
     pub(super) lane: String,
 }
 
-impl Query {
-    pub(super) fn of(request: &PageRequest, state: &State) -> Result<Self, PageError> {
-        let period =
-            Period::ALL.into_iter().find(|it| it.names().0 == request.asked("span")).unwrap_or(Period::Day);
+impl CalendarQuery {
+    pub(super) fn from_request(request: &PageRequest, state: &State) -> Result<Self, PageError> {
+        let period = CalendarPeriod::ALL
+            .into_iter()
+            .find(|it| it.value_and_label().0 == request.param("span"))
+            .unwrap_or(CalendarPeriod::Day);
         let columns = period.columns(request.now);
-        let opened = match request.asked("at") {
+        let opened = match request.param("at") {
             "" => None,
             text => {
                 let at = text.parse().map(Time).ok().filter(|at| *at < columns.end()).ok_or_else(|| {
@@ -67,16 +69,22 @@ impl Query {
                 Some(Time(at.0 - at.0 % columns.width.0))
             }
         };
-        let (by_owner, lane) = (request.asked("by") == "owner", request.asked("lane").to_owned());
-        Ok(Self { period, by_owner, owners: owners::wanted(request, state), opened, lane })
+        let (by_owner, lane) = (request.param("by") == "owner", request.param("lane").to_owned());
+        Ok(Self {
+            period,
+            by_owner,
+            owners: owners::selected_owners(request, state),
+            selected_column: opened,
+            lane,
+        })
     }
 
-    pub(super) fn columns(&self, now: Time) -> Columns {
+    pub(super) fn columns(&self, now: Time) -> CalendarColumns {
         let all = self.period.columns(now);
-        self.opened.map_or(all, |from| Columns { from, count: 1, ..all })
+        self.selected_column.map_or(all, |from| CalendarColumns { from, count: 1, ..all })
     }
 
-    pub(super) fn takes(&self, owner: &str, lane: &str) -> bool {
+    pub(super) fn includes(&self, owner: &str, lane: &str) -> bool {
         self.owners.as_ref().is_none_or(|all| all.contains(owner))
             && (self.lane.is_empty() || self.lane == lane)
     }
@@ -84,13 +92,13 @@ impl Query {
 
 /// The columns of the calendar: hours or days, in UTC.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Columns {
+pub(super) struct CalendarColumns {
     pub(super) from: Time,
     pub(super) width: Span,
     pub(super) count: usize,
 }
 
-impl Columns {
+impl CalendarColumns {
     pub(super) const fn start(self, column: usize) -> Time {
         self.from.plus(Span(self.width.0 * column as u64))
     }
@@ -99,7 +107,7 @@ impl Columns {
         self.start(self.count)
     }
 
-    pub(super) fn of(self, at: Time) -> Option<usize> {
+    pub(super) fn index_of(self, at: Time) -> Option<usize> {
         let column = usize::try_from(at.0.checked_sub(self.from.0)? / self.width.0).ok()?;
         (column < self.count).then_some(column)
     }

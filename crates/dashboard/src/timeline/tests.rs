@@ -8,34 +8,34 @@ use axum::http::StatusCode;
 use model::{
     command::{PutFreeze, PutSchedule},
     resource::schedule::ScheduleSettings,
-    resource::schedule::{Horizon, Misfire, RotationPolicy, Stagger},
+    resource::schedule::{ForecastHorizon, MisfirePolicy, RotationPolicy, Stagger},
     time::{Span, Time},
-    timing::{Clock, Dates, Timing},
+    timing::{CronRules, DateRange, Timing},
 };
-use node::{testing, testing::Node};
+use node::{testing, testing::TestNode};
 
 use super::{
-    forecast::Calendar,
-    query::{Period, Query},
+    forecast::RotationCalendar,
+    query::{CalendarPeriod, CalendarQuery},
 };
 use crate::{
     DashboardContext, router,
     tests::{get, text, token},
 };
 
-const WORKING: &str = "is being worked out";
-const ENOUGH: usize = usize::MAX;
+const COMPUTING_TEXT: &str = "is being worked out";
+const UNLIMITED_BUDGET: usize = usize::MAX;
 
 #[tokio::test]
 async fn a_credential_that_rotates_each_minute_is_counted_for_the_whole_month() {
     let node = fleet(2_001);
     put(&node, schedule(0, every(Span::minutes(1))));
     (1..2_001).for_each(|number| put(&node, schedule(number, every(Span::days(10)))));
-    let month = calendar(&node, ENOUGH, &query(Period::Month));
+    let month = calendar(&node, UNLIMITED_BUDGET, &query(CalendarPeriod::Month));
     assert!(month.total[1..].iter().all(|day| day.starts % 2_000 == 1_440), "{:?}", month.total);
-    assert_eq!((month.incomplete, month.starting.all, month.starting.rows.len()), (0, 2_001, 100));
+    assert_eq!((month.incomplete, month.starting.total, month.starting.rows.len()), (0, 2_001, 100));
     assert_eq!(
-        calendar(&node, 1_000, &query(Period::Month)).incomplete,
+        calendar(&node, 1_000, &query(CalendarPeriod::Month)).incomplete,
         1,
         "a truncated schedule is reported"
     );
@@ -73,22 +73,25 @@ async fn the_counts_match_the_full_forecast() {
     // The first rotations are overdue.
     node.cluster.advance(Span::hours(7));
     let (state, now) = (node.context.consensus.local(), node.context.consensus.now());
-    for period in [Period::Day, Period::Week] {
-        let found = calendar(&node, ENOUGH, &query(period));
-        let horizon = Horizon { from: now, until: found.columns.end(), each: usize::MAX };
+    for period in [CalendarPeriod::Day, CalendarPeriod::Week] {
+        let found = calendar(&node, UNLIMITED_BUDGET, &query(period));
+        let horizon = ForecastHorizon { from: now, until: found.columns.end(), max_per_schedule: usize::MAX };
         let mut expected = vec![0; found.columns.count];
-        let planned = state.forecast(Clock::default(), now, horizon, state.schedules().values());
-        planned.iter().filter_map(|it| found.columns.of(it.at)).for_each(|column| expected[column] += 1);
+        let planned = state.forecast(CronRules::default(), now, horizon, state.schedules().values());
+        planned
+            .iter()
+            .filter_map(|it| found.columns.index_of(it.at))
+            .for_each(|column| expected[column] += 1);
         assert_eq!(found.total.iter().map(|cell| cell.starts).collect::<Vec<u64>>(), expected);
-        let opened = Query { opened: Some(found.columns.start(3)), ..query(period) };
-        assert_eq!(calendar(&node, ENOUGH, &opened).total, [found.total[3]]);
+        let opened = CalendarQuery { selected_column: Some(found.columns.start(3)), ..query(period) };
+        assert_eq!(calendar(&node, UNLIMITED_BUDGET, &opened).total, [found.total[3]]);
     }
 }
 
 #[tokio::test]
 async fn a_cell_opens_to_its_rotations_and_shows_freezes_and_windows() {
     let node = fleet(3);
-    let columns = query(Period::Week).columns(node.context.consensus.now());
+    let columns = query(CalendarPeriod::Week).columns(node.context.consensus.now());
     let day = |column: usize| columns.start(column).to_string()[..10].to_owned();
     put(&node, schedule(0, cron("0 9 * * *")));
     put(&node, schedule(1, cron("0 9 * * *")));
@@ -103,7 +106,7 @@ async fn a_cell_opens_to_its_rotations_and_shows_freezes_and_windows() {
         name: "sale".parse().unwrap(),
         owner: "team-shop".into(),
         reason: "busy day".into(),
-        dates: vec![Dates { from: day(4), to: String::new() }],
+        dates: vec![DateRange { from: day(4), to: String::new() }],
         zone: "UTC".into(),
         selector: Default::default(),
         labels: Default::default(),
@@ -135,8 +138,8 @@ async fn a_cell_opens_to_its_rotations_and_shows_freezes_and_windows() {
 async fn the_page_responds_while_the_calendar_is_queued_and_caches_it_for_a_minute() {
     let node = fleet(2);
     put(&node, schedule(0, every(Span::hours(1))));
-    let turn = node.dashboard.calendars.turn.acquire().await.unwrap();
-    assert!(read(&node, "/ui/timeline").await.contains(WORKING));
+    let turn = node.dashboard.calendars.compute_permit.acquire().await.unwrap();
+    assert!(read(&node, "/ui/timeline").await.contains(COMPUTING_TEXT));
     drop(turn);
     assert!(ready(&node, "/ui/timeline").await.contains("app-0"));
     put(&node, schedule(1, every(Span::hours(1))));
@@ -155,21 +158,21 @@ async fn the_month_page_counts_every_one_of_many_schedules() {
 
 /// A node with one dashboard, whose cached calendars outlive a request.
 struct Fleet {
-    node: Node,
+    node: TestNode,
     dashboard: Arc<DashboardContext>,
 }
 
 impl Deref for Fleet {
-    type Target = Node;
+    type Target = TestNode;
 
-    fn deref(&self) -> &Node {
+    fn deref(&self) -> &TestNode {
         &self.node
     }
 }
 
 fn fleet(credentials: usize) -> Fleet {
-    let node = Node::start_upgraded();
-    testing::declare(
+    let node = TestNode::start_upgraded();
+    testing::declare_credentials(
         &node.cluster,
         &node.context.keys,
         (0..credentials).map(|number| format!("app-{number}")),
@@ -183,14 +186,14 @@ fn schedule(number: usize, timing: Timing) -> PutSchedule {
         credential: format!("app-{number}").parse().unwrap(),
         timing,
         jitter: Span(0),
-        misfire: Misfire::RunOnce,
+        misfire: MisfirePolicy::RunOnce,
         policy: RotationPolicy::default(),
         settings: Default::default(),
         job_wait: Span(0),
     }
 }
 
-fn put(node: &Node, schedule: PutSchedule) {
+fn put(node: &TestNode, schedule: PutSchedule) {
     node.cluster.apply("test", schedule.into()).unwrap();
 }
 
@@ -202,16 +205,16 @@ fn cron(expression: &str) -> Timing {
     Timing::cron(expression, "UTC", Time(0)).unwrap()
 }
 
-const fn query(period: Period) -> Query {
-    Query { period, by_owner: false, owners: None, opened: None, lane: String::new() }
+const fn query(period: CalendarPeriod) -> CalendarQuery {
+    CalendarQuery { period, by_owner: false, owners: None, selected_column: None, lane: String::new() }
 }
 
-fn calendar(node: &Node, budget: usize, query: &Query) -> Calendar {
+fn calendar(node: &TestNode, budget: usize, query: &CalendarQuery) -> RotationCalendar {
     let consensus = &node.context.consensus;
-    Calendar::within(budget, &consensus.local(), query, consensus.now(), &node.shutdown)
+    RotationCalendar::compute_with_budget(budget, &consensus.local(), query, consensus.now(), &node.shutdown)
 }
 
-fn cookie(node: &Node) -> String {
+fn cookie(node: &TestNode) -> String {
     format!("revolve={}", token(node, "admin"))
 }
 
@@ -220,7 +223,7 @@ async fn read(node: &Fleet, path: &str) -> String {
 }
 
 async fn ready(node: &Fleet, path: &str) -> String {
-    read_until(node, path, |page| !page.contains(WORKING)).await
+    read_until(node, path, |page| !page.contains(COMPUTING_TEXT)).await
 }
 
 /// Polls the page until it matches. No sleep is needed, because each request waits briefly for the calendar.

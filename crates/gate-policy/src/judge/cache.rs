@@ -10,24 +10,24 @@ use crate::Refusal;
 /// Sharding keeps sessions on different threads from contending for one lock.
 const SHARDS: usize = 16;
 /// A full shard is cleared.
-const VERDICTS_OF_SHARD: usize = 2_048;
+const MAX_ENTRIES_PER_SHARD: usize = 2_048;
 
 /// The session, the statement, and whether the statement's database is the default one, which can change.
-type Key = (u64, u64, bool);
+type DecisionKey = (u64, u64, bool);
 
-struct Verdict {
+struct CachedDecision {
     second: u64,
     refusal: Option<Box<Refusal>>,
 }
 
 #[derive(Default)]
-pub(super) struct Verdicts([Mutex<HashMap<Key, Verdict>>; SHARDS]);
+pub(super) struct DecisionCache([Mutex<HashMap<DecisionKey, CachedDecision>>; SHARDS]);
 
-impl Verdicts {
+impl DecisionCache {
     /// Returns the cached decision, or computes it. A decision is valid only during the `second` in which it was made.
-    pub(super) fn get_or_judge(
+    pub(super) fn get_or_authorize(
         &self,
-        key: Key,
+        key: DecisionKey,
         second: u64,
         authorize: impl FnOnce() -> Result<(), Refusal>,
     ) -> Result<(), Refusal> {
@@ -38,10 +38,10 @@ impl Verdicts {
         }
         let outcome = authorize();
         let mut verdicts = lock();
-        if verdicts.len() >= VERDICTS_OF_SHARD {
+        if verdicts.len() >= MAX_ENTRIES_PER_SHARD {
             verdicts.clear();
         }
-        verdicts.insert(key, Verdict { second, refusal: outcome.clone().err().map(Box::new) });
+        verdicts.insert(key, CachedDecision { second, refusal: outcome.clone().err().map(Box::new) });
         outcome
     }
 }
@@ -56,10 +56,10 @@ impl<T> Default for SessionCache<T> {
 }
 
 impl<T: Clone> SessionCache<T> {
-    pub(super) fn get_or_find(&self, session: u64, compute: impl FnOnce() -> T) -> T {
+    pub(super) fn get_or_compute(&self, session: u64, compute: impl FnOnce() -> T) -> T {
         let shard = &self.0[usize::from(session.to_le_bytes()[0]) % SHARDS];
         let mut values = shard.lock().unwrap_or_else(PoisonError::into_inner);
-        if values.len() >= VERDICTS_OF_SHARD {
+        if values.len() >= MAX_ENTRIES_PER_SHARD {
             values.clear();
         }
         values.entry(session).or_insert_with(compute).clone()
@@ -72,19 +72,19 @@ mod tests {
 
     #[test]
     fn decisions_are_cached_by_session_statement_and_second_within_a_bound() {
-        let verdicts = Verdicts::default();
+        let verdicts = DecisionCache::default();
         let is_evaluated = |(session, statement), second| {
             let mut is_evaluated = false;
             let authorize = || {
                 is_evaluated = true;
                 Ok(())
             };
-            verdicts.get_or_judge((session, statement, true), second, authorize).unwrap();
+            verdicts.get_or_authorize((session, statement, true), second, authorize).unwrap();
             is_evaluated
         };
         let lookups = [((1, 2), 0), ((1, 2), 0), ((2, 1), 0), ((1, 3), 0), ((1, 2), 1)];
         assert_eq!(lookups.map(|(key, second)| is_evaluated(key, second)), [true, false, true, true, true]);
         assert!((0..50_000).all(|statement| is_evaluated((9, statement), 0)));
-        assert!(verdicts.0.iter().all(|shard| shard.lock().unwrap().len() <= VERDICTS_OF_SHARD));
+        assert!(verdicts.0.iter().all(|shard| shard.lock().unwrap().len() <= MAX_ENTRIES_PER_SHARD));
     }
 }

@@ -10,63 +10,64 @@ use std::{collections::BTreeMap, sync::Arc};
 use api::v1;
 use policy::Action;
 
-pub use self::policy_check::called;
+pub use self::policy_check::format_mcp_call;
 use self::{
-    cache::{SessionCache, Verdicts},
+    cache::{DecisionCache, SessionCache},
     policy_check::PolicyCheck,
 };
-use crate::{Caller, Cause, Refusal, Request, SqlDepth, Statement};
+use crate::{AnalyzedStatement, Caller, GateRequest, Refusal, RefusalCause, SqlDepth};
 
-pub struct Policies {
-    read: Result<policy::Policies, Refusal>,
+pub struct GatePolicies {
+    parsed: Result<policy::PolicyEngine, Refusal>,
     depend_on_time: bool,
 }
 
-impl Policies {
+impl GatePolicies {
     /// Parses the policies. If one fails to parse, every request is refused, because that policy might forbid it.
     #[must_use]
-    pub fn read(texts: &BTreeMap<String, String>) -> Self {
-        let read = policy::Policies::read(texts.iter().map(|(name, text)| (name.as_str(), text.as_str())));
+    pub fn parse(texts: &BTreeMap<String, String>) -> Self {
+        let read =
+            policy::PolicyEngine::parse(texts.iter().map(|(name, text)| (name.as_str(), text.as_str())));
         match read.and_then(|policies| Ok((policies.depends_on_time()?, policies))) {
-            Ok((depend_on_time, policies)) => Self { read: Ok(policies), depend_on_time },
+            Ok((depend_on_time, policies)) => Self { parsed: Ok(policies), depend_on_time },
             Err(error) => {
                 tracing::error!(%error, "failed to parse the policies; refusing all requests");
                 let message = format!("the gate cannot read the policies: {error}");
                 let refusal = Refusal::new(
-                    Cause::Unavailable,
+                    RefusalCause::Unavailable,
                     message,
                     "upgrade the gate to the version of the cluster",
                 );
-                Self { read: Err(refusal), depend_on_time: false }
+                Self { parsed: Err(refusal), depend_on_time: false }
             }
         }
     }
 }
 
 /// A snapshot of the policies and identities. It is replaced when either changes, which discards its cached decisions.
-pub struct Rules {
-    policies: Arc<Policies>,
+pub struct AccessRules {
+    policies: Arc<GatePolicies>,
     identities: BTreeMap<String, v1::GateIdentity>,
-    verdicts: Verdicts,
+    decisions: DecisionCache,
     sql_depths: SessionCache<SqlDepth>,
     /// A session makes either HTTP requests or MCP calls, so the action is not part of the key.
     attributes_read: SessionCache<Option<Vec<&'static str>>>,
 }
 
-impl Rules {
+impl AccessRules {
     #[must_use]
-    pub fn new(policies: Arc<Policies>, identities: BTreeMap<String, v1::GateIdentity>) -> Self {
+    pub fn new(policies: Arc<GatePolicies>, identities: BTreeMap<String, v1::GateIdentity>) -> Self {
         Self {
             policies,
             identities,
-            verdicts: Verdicts::default(),
+            decisions: DecisionCache::default(),
             sql_depths: SessionCache::default(),
             attributes_read: SessionCache::default(),
         }
     }
 
     #[must_use]
-    pub const fn policies(&self) -> &Arc<Policies> {
+    pub const fn policies(&self) -> &Arc<GatePolicies> {
         &self.policies
     }
 
@@ -76,12 +77,12 @@ impl Rules {
     }
 
     /// Authorizes a request. `session` is the cache key for `caller`. Only an MCP call can be refused with
-    /// [`Cause::NeedsApproval`].
-    pub fn judge(
+    /// [`RefusalCause::NeedsApproval`].
+    pub fn authorize(
         &self,
         session: u64,
         caller: &Caller,
-        request: &Request<'_>,
+        request: &GateRequest<'_>,
         approved: bool,
         now_ms: u64,
     ) -> Result<(), Refusal> {
@@ -91,22 +92,26 @@ impl Rules {
             policy_check.authorize(request)
         };
         match request {
-            Request::Query(..) if self.sql_depth(session, caller) == SqlDepth::Stripped => Ok(()),
+            GateRequest::Query(..) if self.sql_depth(session, caller) == SqlDepth::Stripped => Ok(()),
             // A statement belongs to one database, so the key does not need its name.
-            Request::Query(statement, database) if !approved => {
+            GateRequest::Query(statement, database) if !approved => {
                 let second = if self.policies.depend_on_time { now_ms / 1_000 } else { 0 };
                 let key = (session, statement.id, database.is_default);
-                self.verdicts.get_or_judge(key, second, || authorize(false))
+                self.decisions.get_or_authorize(key, second, || authorize(false))
             }
-            Request::Mcp { .. } if !approved => authorize(false).map_err(|refusal| match authorize(true) {
-                Ok(()) => {
-                    let message = format!("{} unless a person approves it", refusal.message);
-                    Refusal { cause: Cause::NeedsApproval, message, ..refusal }
-                }
-                // This refusal names the rule that still applies after an approval.
-                Err(refusal) => refusal,
-            }),
-            Request::Query(..) | Request::Http { .. } | Request::Mcp { .. } => authorize(approved),
+            GateRequest::Mcp { .. } if !approved => {
+                authorize(false).map_err(|refusal| match authorize(true) {
+                    Ok(()) => {
+                        let message = format!("{} unless a person approves it", refusal.message);
+                        Refusal { cause: RefusalCause::NeedsApproval, message, ..refusal }
+                    }
+                    // This refusal names the rule that still applies after an approval.
+                    Err(refusal) => refusal,
+                })
+            }
+            GateRequest::Query(..) | GateRequest::Http { .. } | GateRequest::Mcp { .. } => {
+                authorize(approved)
+            }
         }
     }
 
@@ -117,7 +122,7 @@ impl Rules {
             // Every request is refused.
             Err(_) => SqlDepth::Parsed,
             Ok(policy_check) if policy_check.policies.governs(Action::Execute) => {
-                self.sql_depths.get_or_find(session, || policy_check.sql_depth())
+                self.sql_depths.get_or_compute(session, || policy_check.sql_depth())
             }
             Ok(_) if caller.proof == policy::PASSWORD_PROOF => SqlDepth::Stripped,
             Ok(_) => SqlDepth::Parsed,
@@ -126,10 +131,17 @@ impl Rules {
 
     /// Whether any `request` or `call` policy that can apply to the caller reads one of these context attributes.
     #[must_use]
-    pub fn reads_any(&self, session: u64, caller: &Caller, action: Action, attributes: &[&str]) -> bool {
+    pub fn reads_any_attribute(
+        &self,
+        session: u64,
+        caller: &Caller,
+        action: Action,
+        attributes: &[&str],
+    ) -> bool {
         match self.policy_check(caller, false, 0) {
             Ok(policy_check) if policy_check.policies.governs(action) => {
-                let read = self.attributes_read.get_or_find(session, || policy_check.attributes_read(action));
+                let read =
+                    self.attributes_read.get_or_compute(session, || policy_check.attributes_read(action));
                 read.is_none_or(|read| read.iter().any(|attribute| attributes.contains(attribute)))
             }
             // Every request is allowed, or every request is refused.
@@ -147,17 +159,17 @@ impl Rules {
 
     /// Refuses a statement that was analyzed less thoroughly than the current rules need. Its sets of names may lack
     /// something that those rules forbid.
-    fn check_depth(&self, session: u64, caller: &Caller, request: &Request<'_>) -> Result<(), Refusal> {
-        let statements: &[Arc<Statement>] = match *request {
-            Request::Query(statement, _) => std::slice::from_ref(statement),
-            Request::Mcp { sql, .. } => sql,
-            Request::Http { .. } => &[],
+    fn check_depth(&self, session: u64, caller: &Caller, request: &GateRequest<'_>) -> Result<(), Refusal> {
+        let statements: &[Arc<AnalyzedStatement>] = match *request {
+            GateRequest::Query(statement, _) => std::slice::from_ref(statement),
+            GateRequest::Mcp { sql, .. } => sql,
+            GateRequest::Http { .. } => &[],
         };
         if statements.iter().all(|it| it.depth >= self.sql_depth(session, caller)) {
             return Ok(());
         }
         let message = "a policy now applies to this caller, and the statement was sent before it did";
-        Err(Refusal::new(Cause::Ended, message, "connect again, and repeat the statement"))
+        Err(Refusal::new(RefusalCause::Ended, message, "connect again, and repeat the statement"))
     }
 
     fn policy_check<'a>(
@@ -166,18 +178,18 @@ impl Rules {
         approved: bool,
         now_ms: u64,
     ) -> Result<PolicyCheck<'a>, Refusal> {
-        let policies = self.policies.read.as_ref().map_err(Clone::clone)?;
+        let policies = self.policies.parsed.as_ref().map_err(Clone::clone)?;
         let name = &caller.identity;
         let identity = self.identities.get(name);
         if identity.is_some_and(|it| it.locked) {
             let remedy = "see why with `revolve revocation list`";
-            return Err(Refusal::new(Cause::Ended, format!("identity `{name}` is locked"), remedy));
+            return Err(Refusal::new(RefusalCause::Ended, format!("identity `{name}` is locked"), remedy));
         }
         let is_governed =
             || [Action::Execute, Action::Request, Action::Call].into_iter().any(|it| policies.governs(it));
         if identity.is_none() && is_governed() {
             let message = format!("the gate has not yet received identity `{name}` from the cluster");
-            return Err(Refusal::new(Cause::Unavailable, message, "try again"));
+            return Err(Refusal::new(RefusalCause::Unavailable, message, "try again"));
         }
         Ok(PolicyCheck { policies, caller, identity, approved, now_ms })
     }

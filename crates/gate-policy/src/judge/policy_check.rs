@@ -3,18 +3,18 @@
 use std::collections::BTreeSet;
 
 use api::v1;
-use policy::{Action, Denial, Kind, PolicyContext, PolicyEntity, PolicyRequest, Ruling, Time};
+use policy::{Action, Kind, PolicyContext, PolicyDenial, PolicyEntity, PolicyOutcome, PolicyRequest, Time};
 
-use crate::{Caller, Cause, Database, Refusal, Request, SqlDepth, Statement};
+use crate::{AnalyzedStatement, Caller, GateRequest, QueryDatabase, Refusal, RefusalCause, SqlDepth};
 
 /// How many names are tested one by one to find those that caused a denial.
-const NAMES_TRIED: usize = 16;
+const MAX_NAMES_TESTED: usize = 16;
 /// Refusals are cached and recorded, so the texts that they quote are truncated to these lengths.
-const NAME_BYTES: usize = 200;
-const REMEDY_BYTES: usize = 500;
+const MAX_NAME_BYTES: usize = 200;
+const MAX_REMEDY_BYTES: usize = 500;
 
 pub(super) struct PolicyCheck<'a> {
-    pub(super) policies: &'a policy::Policies,
+    pub(super) policies: &'a policy::PolicyEngine,
     pub(super) caller: &'a Caller,
     /// May be `None` if no policy applies to gates.
     pub(super) identity: Option<&'a v1::GateIdentity>,
@@ -23,24 +23,33 @@ pub(super) struct PolicyCheck<'a> {
 }
 
 impl PolicyCheck<'_> {
-    pub(super) fn authorize(&self, request: &Request<'_>) -> Result<(), Refusal> {
+    pub(super) fn authorize(&self, request: &GateRequest<'_>) -> Result<(), Refusal> {
         match *request {
-            Request::Query(statement, database) => self.authorize_sql(statement, database),
-            Request::Http { method, path } => {
-                let denial =
-                    self.denial(Action::Request, |it| (it.method, it.path) = (method.into(), path.into()))?;
-                let subject =
-                    || format!("this `{}` of {}", clipped(method, NAME_BYTES), clipped(path, NAME_BYTES));
-                denial.map_or(Ok(()), |denial| Err(refusal(Action::Request, &denial, &subject())))
+            GateRequest::Query(statement, database) => self.authorize_sql(statement, database),
+            GateRequest::Http { method, path } => {
+                let denial = self
+                    .find_denial(Action::Request, |it| (it.method, it.path) = (method.into(), path.into()))?;
+                let subject = || {
+                    format!(
+                        "this `{}` of {}",
+                        truncate_to_line(method, MAX_NAME_BYTES),
+                        truncate_to_line(path, MAX_NAME_BYTES)
+                    )
+                };
+                denial.map_or(Ok(()), |denial| Err(denial_to_refusal(Action::Request, &denial, &subject())))
             }
-            Request::Mcp { method, name, arguments, sql, database } => {
-                let denial = self.denial(Action::Call, |it| {
+            GateRequest::Mcp { method, name, arguments, sql, database } => {
+                let denial = self.find_denial(Action::Call, |it| {
                     (it.method, it.tool, it.arguments) = (method.into(), name.into(), arguments.clone());
                 })?;
                 if let Some(denial) = denial {
-                    return Err(refusal(Action::Call, &denial, &format!("this `{}`", called(method, name))));
+                    return Err(denial_to_refusal(
+                        Action::Call,
+                        &denial,
+                        &format!("this `{}`", format_mcp_call(method, name)),
+                    ));
                 }
-                let database = Database { name: database, is_default: true };
+                let database = QueryDatabase { name: database, is_default: true };
                 sql.iter().try_for_each(|statement| self.authorize_sql(statement, database))
             }
         }
@@ -50,14 +59,16 @@ impl PolicyCheck<'_> {
         if !self.policies.governs(Action::Call) {
             return true;
         }
-        let request = self.question(Action::Call, |it| (it.method, it.tool) = (method.into(), name.into()));
+        let request =
+            self.policy_request(Action::Call, |it| (it.method, it.tool) = (method.into(), name.into()));
         // If evaluation fails, the call is refused, and that refusal reports the error.
         self.policies.may_allow(&request).unwrap_or(false)
     }
 
     pub(super) fn sql_depth(&self) -> SqlDepth {
         // If evaluation fails, the statement is refused, and that refusal reports the error.
-        let may_deny = |action| self.policies.may_deny_sql(&self.question(action, |_| {})).unwrap_or(true);
+        let may_deny =
+            |action| self.policies.may_deny_sql(&self.policy_request(action, |_| {})).unwrap_or(true);
         if may_deny(Action::Query) {
             SqlDepth::Resolved
         } else if may_deny(Action::Execute) {
@@ -69,21 +80,26 @@ impl PolicyCheck<'_> {
 
     /// Returns `None` if the policies cannot be evaluated.
     pub(super) fn attributes_read(&self, action: Action) -> Option<Vec<&'static str>> {
-        self.policies.attributes_read(&self.question(action, |_| {})).ok()
+        self.policies.attributes_read(&self.policy_request(action, |_| {})).ok()
     }
 
     /// Opaque SQL needs no `permit` of `query`, because its sets of names are incomplete. A `forbid` still applies to
     /// the names that are known.
-    fn authorize_sql(&self, statement: &Statement, database: Database<'_>) -> Result<(), Refusal> {
+    fn authorize_sql(
+        &self,
+        statement: &AnalyzedStatement,
+        database: QueryDatabase<'_>,
+    ) -> Result<(), Refusal> {
         if let Some(reason) = &statement.opaque
             && let Some(denial) =
-                self.denial(Action::Execute, |it| database.name.clone_into(&mut it.database))?
+                self.find_denial(Action::Execute, |it| database.name.clone_into(&mut it.database))?
         {
-            let mut refusal = refusal(Action::Execute, &denial, "SQL whose effect the gate cannot tell");
-            refusal.remedy = format!("{}; {}", clipped(reason, NAME_BYTES), refusal.remedy);
+            let mut refusal =
+                denial_to_refusal(Action::Execute, &denial, "SQL whose effect the gate cannot tell");
+            refusal.remedy = format!("{}; {}", truncate_to_line(reason, MAX_NAME_BYTES), refusal.remedy);
             return Err(refusal);
         }
-        match self.denial(Action::Query, |it| describe(it, statement, database))? {
+        match self.find_denial(Action::Query, |it| fill_sql_context(it, statement, database))? {
             Some(denial) if statement.opaque.is_none() || !denial.forbidden_by.is_empty() => {
                 let kinds = statement.kinds.iter().copied().collect::<Vec<_>>().join(", ");
                 let subject =
@@ -96,12 +112,15 @@ impl PolicyCheck<'_> {
                 let mut subject = if names.is_empty() {
                     subject
                 } else {
-                    format!("{subject} with {}", clipped(&names, NAME_BYTES))
+                    format!("{subject} with {}", truncate_to_line(&names, MAX_NAME_BYTES))
                 };
                 if !database.is_default {
-                    subject = format!("{subject} in database `{}`", clipped(database.name, NAME_BYTES));
+                    subject = format!(
+                        "{subject} in database `{}`",
+                        truncate_to_line(database.name, MAX_NAME_BYTES)
+                    );
                 }
-                Err(refusal(Action::Query, &denial, &subject))
+                Err(denial_to_refusal(Action::Query, &denial, &subject))
             }
             Some(_) | None => Ok(()),
         }
@@ -109,7 +128,11 @@ impl PolicyCheck<'_> {
 
     /// Returns the functions, columns or tables without which a refused statement would be allowed. Falls back to all
     /// of its tables.
-    fn matching_names<'s>(&self, statement: &'s Statement, database: Database<'_>) -> Vec<&'s str> {
+    fn matching_names<'s>(
+        &self,
+        statement: &'s AnalyzedStatement,
+        database: QueryDatabase<'_>,
+    ) -> Vec<&'s str> {
         type Narrow = fn(&mut PolicyContext, Option<&str>);
         let filters: [(&BTreeSet<String>, Narrow); 3] = [
             (&statement.functions, |it, only| it.functions.retain(|name| Some(name.as_str()) == only)),
@@ -123,38 +146,40 @@ impl PolicyCheck<'_> {
         for (names, narrow) in filters {
             let passes = |only: Option<&str>| {
                 let narrowed = |it: &mut PolicyContext| {
-                    describe(it, statement, database);
+                    fill_sql_context(it, statement, database);
                     narrow(it, only);
                 };
-                self.denial(Action::Query, narrowed) == Ok(None)
+                self.find_denial(Action::Query, narrowed) == Ok(None)
             };
             if !names.is_empty() && passes(None) {
-                let tried = names.iter().take(NAMES_TRIED).map(String::as_str);
+                let tried = names.iter().take(MAX_NAMES_TESTED).map(String::as_str);
                 let matching_names: Vec<&str> = tried.filter(|name| !passes(Some(name))).collect();
                 if !matching_names.is_empty() {
                     return matching_names;
                 }
             }
         }
-        statement.tables.iter().take(NAMES_TRIED).map(String::as_str).collect()
+        statement.tables.iter().take(MAX_NAMES_TESTED).map(String::as_str).collect()
     }
 
-    fn denial(
+    fn find_denial(
         &self,
         action: Action,
         fill: impl FnOnce(&mut PolicyContext),
-    ) -> Result<Option<Denial>, Refusal> {
+    ) -> Result<Option<PolicyDenial>, Refusal> {
         if action != Action::Execute && !self.policies.governs(action) {
             return Ok(None);
         }
-        match self.policies.rule(&self.question(action, fill)) {
-            Ok(Ruling::Allowed { .. }) => Ok(None),
-            Ok(Ruling::Denied(denial)) => Ok(Some(denial)),
+        match self.policies.evaluate_request(&self.policy_request(action, fill)) {
+            Ok(PolicyOutcome::Allowed { .. }) => Ok(None),
+            Ok(PolicyOutcome::Denied(denial)) => Ok(Some(denial)),
             Err(error) => {
-                let message =
-                    format!("the policies cannot be asked: {}", clipped(&error.to_string(), REMEDY_BYTES));
+                let message = format!(
+                    "the policies cannot be asked: {}",
+                    truncate_to_line(&error.to_string(), MAX_REMEDY_BYTES)
+                );
                 Err(Refusal::new(
-                    Cause::Forbidden,
+                    RefusalCause::Forbidden,
                     message,
                     "an admin has to fix the policy; see `revolve policy schema`",
                 ))
@@ -162,7 +187,7 @@ impl PolicyCheck<'_> {
         }
     }
 
-    fn question(&self, action: Action, fill: impl FnOnce(&mut PolicyContext)) -> PolicyRequest {
+    fn policy_request(&self, action: Action, fill: impl FnOnce(&mut PolicyContext)) -> PolicyRequest {
         let caller = self.caller;
         let mut context = PolicyContext {
             role: caller.role.clone(),
@@ -180,7 +205,7 @@ impl PolicyCheck<'_> {
         fill(&mut context);
         let mut principal = PolicyEntity::new(Kind::Identity, &caller.identity);
         if let Some(identity) = self.identity {
-            principal = principal.with_known(&identity.attributes);
+            principal = principal.with_known_attributes(&identity.attributes);
         }
         let resource = PolicyEntity::new(Kind::Target, &caller.target).with("provider", &caller.provider);
         PolicyRequest { action, principal, resource, context, now: Time(self.now_ms) }
@@ -189,12 +214,14 @@ impl PolicyCheck<'_> {
 
 /// Formats an MCP method with its tool, prompt or URI. The query of a URI is removed, because it may contain values.
 #[must_use]
-pub fn called(method: &str, name: &str) -> String {
+pub fn format_mcp_call(method: &str, name: &str) -> String {
     let name = name.split('?').next().unwrap_or_default();
-    format!("{} {}", clipped(method, NAME_BYTES), clipped(name, NAME_BYTES)).trim_end().to_owned()
+    format!("{} {}", truncate_to_line(method, MAX_NAME_BYTES), truncate_to_line(name, MAX_NAME_BYTES))
+        .trim_end()
+        .to_owned()
 }
 
-fn describe(context: &mut PolicyContext, statement: &Statement, database: Database<'_>) {
+fn fill_sql_context(context: &mut PolicyContext, statement: &AnalyzedStatement, database: QueryDatabase<'_>) {
     database.name.clone_into(&mut context.database);
     context.other_database = !database.is_default;
     context.statements = statement.kinds.iter().map(|kind| (*kind).to_owned()).collect();
@@ -204,14 +231,19 @@ fn describe(context: &mut PolicyContext, statement: &Statement, database: Databa
     context.functions.clone_from(&statement.functions);
 }
 
-fn refusal(action: Action, denial: &Denial, subject: &str) -> Refusal {
-    let missing =
-        denial.lacking.as_ref().map(|name| format!(" without the argument `{}`", clipped(name, NAME_BYTES)));
-    let message =
-        format!("{} {subject}{}", clipped(&denial.rule(), REMEDY_BYTES), missing.unwrap_or_default());
+fn denial_to_refusal(action: Action, denial: &PolicyDenial, subject: &str) -> Refusal {
+    let missing = denial
+        .missing_argument
+        .as_ref()
+        .map(|name| format!(" without the argument `{}`", truncate_to_line(name, MAX_NAME_BYTES)));
+    let message = format!(
+        "{} {subject}{}",
+        truncate_to_line(&denial.summary(), MAX_REMEDY_BYTES),
+        missing.unwrap_or_default()
+    );
     let remedy = match (&denial.remedy, denial.forbidden_by.first()) {
         _ if denial.is_for_other_database => policy::OTHER_DATABASE_REMEDY.to_owned(),
-        (Some(remedy), _) => clipped(remedy, REMEDY_BYTES),
+        (Some(remedy), _) => truncate_to_line(remedy, MAX_REMEDY_BYTES),
         (None, Some(statement)) => {
             format!(
                 "an admin can read the rule with `revolve policy get {}`",
@@ -225,11 +257,11 @@ fn refusal(action: Action, denial: &Denial, subject: &str) -> Refusal {
             )
         }
     };
-    Refusal::new(Cause::Forbidden, message, remedy)
+    Refusal::new(RefusalCause::Forbidden, message, remedy)
 }
 
 /// Truncates `text` and replaces control characters, because most of these texts come from the caller.
-fn clipped(text: &str, bytes: usize) -> String {
+fn truncate_to_line(text: &str, bytes: usize) -> String {
     let (kept, rest) = text.split_at(text.floor_char_boundary(bytes));
     let line = kept.replace(char::is_control, " ");
     if rest.is_empty() { line } else { format!("{line}…") }

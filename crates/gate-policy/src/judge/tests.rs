@@ -4,12 +4,12 @@ use std::{
 };
 
 use super::*;
-use crate::Database;
+use crate::QueryDatabase;
 
 /// Monday, 2026-12-21, 03:00 UTC.
 const NIGHT_MS: u64 = 1_797_822_000_000;
 const QUERY: &str = r#"(principal, action == Action::"query", resource)"#;
-const SHOP: Database<'static> = Database { name: "shop", is_default: true };
+const SHOP: QueryDatabase<'static> = QueryDatabase { name: "shop", is_default: true };
 const CALL: &str = r#"(principal, action == Action::"call", resource)"#;
 
 #[test]
@@ -17,7 +17,7 @@ fn a_refusal_names_the_rule_and_the_names_that_matched() {
     let mut join = select(&["shop.customers", "shop.orders"]);
     join.columns = ["shop.customers.card", "shop.orders.id"].map(String::from).into();
     join.functions = ["count", "pg_sleep"].map(String::from).into();
-    let line = |text: &str| query(&rules(&[text]), join.clone()).unwrap_err().line();
+    let line = |text: &str| query(&rules(&[text]), join.clone()).unwrap_err().message_with_remedy();
     assert_eq!(
         line(&format!(r#"permit {QUERY} when {{ ["shop.orders"].containsAll(context.tables) }};"#)),
         "no policy permits this `select` with shop.customers: ask an admin for a `permit` of the action `query`; \
@@ -45,7 +45,8 @@ fn policies_see_the_caller_its_identity_and_the_request() {
             && context.onBehalfOf == "ann" && context.proof == "token" && context.by == "agent"
             && context.address.isLoopback() && context.method == "GET" && context.path like "/orders/*" };"#,
     ]);
-    let http = |method, path| rules.judge(1, &caller(), &Request::Http { method, path }, false, NIGHT_MS);
+    let http =
+        |method, path| rules.authorize(1, &caller(), &GateRequest::Http { method, path }, false, NIGHT_MS);
     assert_eq!(http("GET", "/orders/7"), Ok(()));
     assert_eq!(
         http("DELETE", "/orders/7").unwrap_err().message,
@@ -67,15 +68,22 @@ fn a_path_is_read_only_by_a_policy_that_can_apply_to_the_caller() {
         ("forbid", r#"when { context.method == "DELETE" }"#, false),
     ] {
         let rules = rules(&[&format!("{effect} {head} {condition};")]);
-        assert_eq!(rules.reads_any(1, &caller(), Action::Request, &["path"]), expected, "{condition}");
+        assert_eq!(
+            rules.reads_any_attribute(1, &caller(), Action::Request, &["path"]),
+            expected,
+            "{condition}"
+        );
     }
 }
 
 #[test]
 fn opaque_sql_needs_its_own_permit_and_forbids_still_apply() {
-    let opaque = |tables| Statement { opaque: Some("it runs code".into()), ..select(tables) };
+    let opaque = |tables| AnalyzedStatement { opaque: Some("it runs code".into()), ..select(tables) };
     let (application, code) = (Caller { proof: "password".into(), ..caller() }, Arc::new(opaque(&[])));
-    assert_eq!(rules(&[]).judge(1, &application, &Request::Query(&code, SHOP), false, NIGHT_MS), Ok(()));
+    assert_eq!(
+        rules(&[]).authorize(1, &application, &GateRequest::Query(&code, SHOP), false, NIGHT_MS),
+        Ok(())
+    );
     assert!(query(&rules(&[]), opaque(&[])).unwrap_err().message.starts_with("no policy permits SQL"));
     let forbid = format!(r#"forbid {QUERY} when {{ context.tables.contains("shop.customers") }};"#);
     let refusal = query(&rules(&[&forbid]), opaque(&[])).unwrap_err();
@@ -94,7 +102,7 @@ fn a_cached_decision_is_valid_for_one_session_and_one_second() {
     );
     let (rules, statement) = (rules(&[&text]), Arc::new(select(&[])));
     let passes = |session, caller: &Caller, now_ms| {
-        rules.judge(session, caller, &Request::Query(&statement, SHOP), false, now_ms).is_ok()
+        rules.authorize(session, caller, &GateRequest::Query(&statement, SHOP), false, now_ms).is_ok()
     };
     assert!(passes(1, &caller(), NIGHT_MS + 999));
     assert!(!passes(2, &Caller { task: "other".into(), ..caller() }, NIGHT_MS + 999));
@@ -112,22 +120,22 @@ fn a_call_needs_approval_only_if_approval_would_allow_it() {
     ]);
     let call = |name, table, approved| {
         let sql = [Arc::new(select(&[table]))];
-        let request = Request::Mcp {
+        let request = GateRequest::Mcp {
             method: "tools/call",
             name,
             arguments: &BTreeMap::new(),
             sql: &sql,
             database: "shop",
         };
-        rules.judge(1, &caller(), &request, approved, NIGHT_MS).map_err(|it| (it.cause, it.message))
+        rules.authorize(1, &caller(), &request, approved, NIGHT_MS).map_err(|it| (it.cause, it.message))
     };
     let needed = "policy `p0` forbids this `tools/call sql` unless a person approves it";
-    assert_eq!(call("sql", "shop.orders", false), Err((Cause::NeedsApproval, needed.to_owned())));
+    assert_eq!(call("sql", "shop.orders", false), Err((RefusalCause::NeedsApproval, needed.to_owned())));
     assert_eq!(call("sql", "shop.orders", true), Ok(()));
     let forbidden = "policy `p1` forbids this `select` with shop.customers";
-    assert_eq!(call("sql", "shop.customers", false), Err((Cause::Forbidden, forbidden.to_owned())));
-    assert_eq!(call("other", "shop.refunds", false).unwrap_err().0, Cause::NeedsApproval);
-    assert_eq!(query(&rules, select(&["shop.refunds"])).unwrap_err().cause, Cause::Forbidden);
+    assert_eq!(call("sql", "shop.customers", false), Err((RefusalCause::Forbidden, forbidden.to_owned())));
+    assert_eq!(call("other", "shop.refunds", false).unwrap_err().0, RefusalCause::NeedsApproval);
+    assert_eq!(query(&rules, select(&["shop.refunds"])).unwrap_err().cause, RefusalCause::Forbidden);
 }
 
 #[test]
@@ -141,14 +149,14 @@ fn a_tool_is_listed_if_arguments_or_an_approval_would_allow_it() {
     let listed =
         ["search", "refund", "drop"].map(|tool| rules.may_list(&caller(), "tools/call", tool, NIGHT_MS));
     assert_eq!(listed, [true, true, false]);
-    let request = Request::Mcp {
+    let request = GateRequest::Mcp {
         method: "tools/call",
         name: "search",
         arguments: &BTreeMap::new(),
         sql: &[],
         database: "",
     };
-    let refusal = rules.judge(1, &caller(), &request, false, NIGHT_MS).unwrap_err();
+    let refusal = rules.authorize(1, &caller(), &request, false, NIGHT_MS).unwrap_err();
     assert_eq!(refusal.message, "no policy permits this `tools/call search` without the argument `country`");
 }
 
@@ -165,12 +173,12 @@ fn a_request_that_cannot_be_evaluated_is_refused() {
 
     let known = rules(&[&format!(r#"forbid {QUERY} when {{ principal.risk == "high" }};"#)]);
     assert_eq!(query(&known, select(&[])), Ok(()));
-    let unknown = Rules::new(Arc::clone(known.policies()), BTreeMap::new());
-    assert_eq!(query(&unknown, select(&[])).unwrap_err().cause, Cause::Unavailable);
+    let unknown = AccessRules::new(Arc::clone(known.policies()), BTreeMap::new());
+    assert_eq!(query(&unknown, select(&[])).unwrap_err().cause, RefusalCause::Unavailable);
 
     let locked = [("agent".to_owned(), v1::GateIdentity { locked: true, ..Default::default() })];
-    let locked = Rules::new(Arc::clone(rules(&[]).policies()), locked.into());
-    assert_eq!(query(&locked, select(&[])).unwrap_err().cause, Cause::Ended);
+    let locked = AccessRules::new(Arc::clone(rules(&[]).policies()), locked.into());
+    assert_eq!(query(&locked, select(&[])).unwrap_err().cause, RefusalCause::Ended);
 }
 
 #[test]
@@ -190,7 +198,7 @@ fn sql_is_analyzed_only_as_thoroughly_as_the_callers_rules_need() {
         assert_eq!([rules.sql_depth(2, &application), rules.sql_depth(1, &caller())], expected, "{text}");
         for depth in [SqlDepth::Stripped, SqlDepth::Parsed, SqlDepth::Resolved] {
             assert_eq!(
-                query(&rules, Statement { depth, ..select(&[]) }).is_ok(),
+                query(&rules, AnalyzedStatement { depth, ..select(&[]) }).is_ok(),
                 depth >= expected[1],
                 "{text}"
             );
@@ -206,23 +214,26 @@ fn a_refusal_names_another_database_but_no_names_from_unparsed_sql() {
         execute,
     ]);
     let orders = Arc::new(select(&["shop.orders"]));
-    let request = Request::Query(&orders, Database { name: "globex", is_default: false });
-    let refusal = rules.judge(1, &caller(), &request, false, NIGHT_MS).unwrap_err();
+    let request = GateRequest::Query(&orders, QueryDatabase { name: "globex", is_default: false });
+    let refusal = rules.authorize(1, &caller(), &request, false, NIGHT_MS).unwrap_err();
     assert_eq!(refusal.message, "policy `p0` forbids this `select` with shop.orders in database `globex`");
     assert!(refusal.remedy.contains("`context.database`"), "{refusal:?}");
 
-    let broken =
-        Statement { text: "SELECT…".into(), opaque: Some("grammar".into()), ..select(&["?.hunter2"]) };
+    let broken = AnalyzedStatement {
+        text: "SELECT…".into(),
+        opaque: Some("grammar".into()),
+        ..select(&["?.hunter2"])
+    };
     assert_eq!(query(&rules, broken).unwrap_err().message, "policy `p0` forbids this `select`");
 }
 
 /// The policies are called `p0`, `p1` and so on.
-fn rules(texts: &[&str]) -> Rules {
+fn rules(texts: &[&str]) -> AccessRules {
     let texts = texts.iter().enumerate().map(|(number, text)| (format!("p{number}"), (*text).to_owned()));
     let attributes = [("environment", "production"), ("ofANewerNode", "x")]
         .map(|(name, value)| (name.into(), value.into()));
     let identity = v1::GateIdentity { name: "agent".into(), attributes: attributes.into(), locked: false };
-    Rules::new(Arc::new(Policies::read(&texts.collect())), [("agent".to_owned(), identity)].into())
+    AccessRules::new(Arc::new(GatePolicies::parse(&texts.collect())), [("agent".to_owned(), identity)].into())
 }
 
 fn caller() -> Caller {
@@ -243,17 +254,17 @@ fn caller() -> Caller {
     }
 }
 
-fn select(tables: &[&str]) -> Statement {
+fn select(tables: &[&str]) -> AnalyzedStatement {
     static NEXT: AtomicU64 = AtomicU64::new(0);
     let tables = tables.iter().map(|table| (*table).to_owned()).collect();
-    Statement {
+    AnalyzedStatement {
         id: NEXT.fetch_add(1, Ordering::Relaxed),
         kinds: ["select"].into(),
         tables,
-        ..Statement::default()
+        ..AnalyzedStatement::default()
     }
 }
 
-fn query(rules: &Rules, statement: Statement) -> Result<(), Refusal> {
-    rules.judge(1, &caller(), &Request::Query(&Arc::new(statement), SHOP), false, NIGHT_MS)
+fn query(rules: &AccessRules, statement: AnalyzedStatement) -> Result<(), Refusal> {
+    rules.authorize(1, &caller(), &GateRequest::Query(&Arc::new(statement), SHOP), false, NIGHT_MS)
 }

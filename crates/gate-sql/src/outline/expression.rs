@@ -2,102 +2,104 @@
 
 use postgresql_cst_parser::syntax_kind::SyntaxKind as K;
 
-use super::{Walker, query::name_in};
+use super::{OutlineBuilder, query::first_table_name};
 use crate::{
-    strip::{LEXICAL_SETTINGS, STRING},
-    tree::Node,
+    strip::{LEXICAL_SETTINGS, STRING_PLACEHOLDER},
+    tree::SyntaxNode,
 };
 
-impl Walker {
+impl OutlineBuilder {
     /// Visits any node. A table in a position that no other rule handles counts as read and written, with all its
     /// columns.
-    pub(super) fn walk(&mut self, node: &Node, scope: usize) {
+    pub(super) fn visit(&mut self, node: &SyntaxNode, scope: usize) {
         match node.kind {
             K::SelectStmt | K::select_with_parens | K::select_no_parens => {
-                self.kind("select");
-                self.select(node, scope);
+                self.add_kind("select");
+                self.visit_select(node, scope);
             }
-            K::InsertStmt | K::UpdateStmt | K::DeleteStmt | K::MergeStmt => self.write(node, scope),
+            K::InsertStmt | K::UpdateStmt | K::DeleteStmt | K::MergeStmt => self.visit_dml(node, scope),
             K::qualified_name => {
-                let table = self.mention(&node.names());
-                (table.is_written, table.is_whole) = (true, true);
+                let table = self.add_mention(&node.name_parts());
+                (table.is_written, table.uses_all_columns) = (true, true);
             }
-            K::TableLikeClause => self.mention(&name_in(node)).is_whole = true,
-            K::columnref => self.column(node, scope),
+            K::TableLikeClause => self.add_mention(&first_table_name(node)).uses_all_columns = true,
+            K::columnref => self.visit_column(node, scope),
             K::func_name => {}
             _ => {
-                self.note(node, scope);
+                self.collect_names(node, scope);
                 for child in &node.children {
-                    self.walk(child, scope);
+                    self.visit(child, scope);
                 }
             }
         }
     }
 
-    fn note(&mut self, node: &Node, scope: usize) {
+    fn collect_names(&mut self, node: &SyntaxNode, scope: usize) {
         match node.kind {
-            K::target_el if node.has(K::Star) => self.refer(scope, None, None),
+            K::target_el if node.has_child(K::Star) => self.add_reference(scope, None, None),
             K::target_el => {
                 let label = node.child(K::ColLabel).or_else(|| node.child(K::BareColLabel));
-                self.found.labels.extend(label.map(|it| it.word().to_owned()));
+                self.outline.labels.extend(label.map(|it| it.first_word().to_owned()));
             }
-            K::index_elem if node.has(K::ColId) => self.refer(scope, None, Some(node.word())),
+            K::index_elem if node.has_child(K::ColId) => {
+                self.add_reference(scope, None, Some(node.first_word()))
+            }
             K::indirection_el => {
-                self.found.fields.extend(node.child(K::attr_name).map(|it| it.word().to_owned()))
+                self.outline.fields.extend(node.child(K::attr_name).map(|it| it.first_word().to_owned()))
             }
-            K::func_application => self.call(node),
+            K::func_application => self.visit_call(node),
             K::func_expr_common_subexpr | K::json_aggregate_func
-                if node.has(K::LParen) && !node.has(K::CAST) =>
+                if node.has_child(K::LParen) && !node.has_child(K::CAST) =>
             {
-                self.found.functions.insert(node.word().to_owned());
+                self.outline.functions.insert(node.first_word().to_owned());
             }
             // Before PostgreSQL 16, `system_user` is an ordinary identifier.
-            K::func_expr_common_subexpr if node.has(K::SYSTEM_USER) => {
-                self.found.labels.insert(node.word().to_owned());
-                self.refer(scope, None, Some(node.word()));
+            K::func_expr_common_subexpr if node.has_child(K::SYSTEM_USER) => {
+                self.outline.labels.insert(node.first_word().to_owned());
+                self.add_reference(scope, None, Some(node.first_word()));
             }
             _ => {}
         }
     }
 
-    fn column(&mut self, node: &Node, scope: usize) {
-        let (mut names, mut is_star) = (vec![node.word()], false);
-        let steps = node.all(K::indirection_el);
-        let dotted = steps.iter().take_while(|it| it.has(K::Dot)).count();
+    fn visit_column(&mut self, node: &SyntaxNode, scope: usize) {
+        let (mut names, mut is_star) = (vec![node.first_word()], false);
+        let steps = node.find_all(K::indirection_el);
+        let dotted = steps.iter().take_while(|it| it.has_child(K::Dot)).count();
         for step in &steps[..dotted] {
-            is_star |= step.has(K::Star);
-            names.extend(step.child(K::attr_name).map(Node::word));
+            is_star |= step.has_child(K::Star);
+            names.extend(step.child(K::attr_name).map(SyntaxNode::first_word));
         }
         let column = if is_star { None } else { names.pop() };
-        self.refer(scope, names.pop(), column);
+        self.add_reference(scope, names.pop(), column);
         for step in &steps[dotted..] {
-            self.walk(step, scope);
+            self.visit(step, scope);
         }
     }
 
-    fn call(&mut self, node: &Node) {
-        let name = node.child(K::func_name).and_then(|it| it.names().pop()).unwrap_or_default();
-        self.found.functions.insert(name.to_owned());
+    fn visit_call(&mut self, node: &SyntaxNode) {
+        let name = node.child(K::func_name).and_then(|it| it.name_parts().pop()).unwrap_or_default();
+        self.outline.functions.insert(name.to_owned());
         if name != "set_config" {
             return;
         }
-        self.kind("session");
+        self.add_kind("session");
         let mut arguments = node.tokens().skip_while(|it| it.kind != K::LParen).skip(1);
-        let setting = arguments.next().filter(|it| it.kind == K::SCONST && it.value != STRING);
+        let setting = arguments.next().filter(|it| it.kind == K::SCONST && it.value != STRING_PLACEHOLDER);
         match setting.filter(|_| arguments.next().is_some_and(|it| it.kind == K::Comma)) {
-            Some(setting) => self.set(setting.value.trim_matches('\''), None),
-            None => self.give_up_if_unseen(
+            Some(setting) => self.check_setting(setting.value.trim_matches('\''), None),
+            None => self.mark_opaque_if_untracked(
                 "it calls `set_config` without a plain string for the name of the setting",
             ),
         }
     }
 
     /// Checks an assignment to a setting. `value` is `None` if it is unknown.
-    pub(super) fn set(&mut self, setting: &str, value: Option<&str>) {
+    pub(super) fn check_setting(&mut self, setting: &str, value: Option<&str>) {
         let value = value.unwrap_or_default().trim_matches('\'');
         for (name, values) in LEXICAL_SETTINGS {
             if name.eq_ignore_ascii_case(setting) && !values.iter().any(|it| it.eq_ignore_ascii_case(value)) {
-                self.give_up_if_unseen(&format!(
+                self.mark_opaque_if_untracked(&format!(
                     "it may change `{name}`, and with it how later texts are read"
                 ));
             }

@@ -2,51 +2,51 @@
 
 use postgresql_cst_parser::syntax_kind::SyntaxKind as K;
 
-use super::Walker;
-use crate::tree::Node;
+use super::OutlineBuilder;
+use crate::tree::SyntaxNode;
 
-impl Walker {
+impl OutlineBuilder {
     /// Returns the scope for a following `ORDER BY`, which applies even after parentheses.
-    pub(super) fn select(&mut self, node: &Node, outer: usize) -> usize {
-        if node.kind == K::simple_select && !node.has(K::select_clause) {
-            return self.simple_select(node, outer);
+    pub(super) fn visit_select(&mut self, node: &SyntaxNode, outer: usize) -> usize {
+        if node.kind == K::simple_select && !node.has_child(K::select_clause) {
+            return self.visit_simple_select(node, outer);
         }
-        let visible = self.queries.len();
+        let visible = self.cte_names.len();
         let (mut inner, mut first) = (None, (0, 0));
         for child in &node.children {
             match child.kind {
-                K::with_clause => self.with(child, outer),
+                K::with_clause => self.visit_with(child, outer),
                 K::select_no_parens | K::select_with_parens | K::select_clause | K::simple_select => {
-                    first = (self.found.mentions.len(), self.found.scopes.len());
-                    let scope = self.select(child, outer);
+                    first = (self.outline.mentions.len(), self.outline.scopes.len());
+                    let scope = self.visit_select(child, outer);
                     inner.get_or_insert(scope);
                 }
                 K::for_locking_clause | K::opt_for_locking_clause => {
-                    for item in child.all(K::for_locking_item) {
-                        self.lock_rows(item, first.0, first.1);
+                    for item in child.find_all(K::for_locking_item) {
+                        self.visit_locking_item(item, first.0, first.1);
                     }
                 }
-                _ => self.walk(child, inner.unwrap_or(outer)),
+                _ => self.visit(child, inner.unwrap_or(outer)),
             }
         }
-        self.queries.truncate(visible);
+        self.cte_names.truncate(visible);
         inner.unwrap_or(outer)
     }
 
-    fn simple_select(&mut self, node: &Node, outer: usize) -> usize {
-        let scope = self.scope(Some(outer));
+    fn visit_simple_select(&mut self, node: &SyntaxNode, outer: usize) -> usize {
+        let scope = self.add_scope(Some(outer));
         for child in &node.children {
             match child.kind {
-                K::from_clause => self.from(child, scope),
+                K::from_clause => self.visit_from(child, scope),
                 K::relation_expr => {
-                    self.table(child, None, scope);
-                    self.refer(scope, None, None);
+                    self.visit_table(child, None, scope);
+                    self.add_reference(scope, None, None);
                 }
                 K::into_clause => {
-                    self.kind("ddl");
-                    self.create(child, is_temporary(child.child(K::OptTempTableName)));
+                    self.add_kind("ddl");
+                    self.add_created_table(child, is_temporary(child.child(K::OptTempTableName)));
                 }
-                _ => self.walk(child, scope),
+                _ => self.visit(child, scope),
             }
         }
         scope
@@ -54,191 +54,200 @@ impl Walker {
 
     /// A `WITH` query shadows a table for later queries, or for all of them with `RECURSIVE`. The caller removes the
     /// names afterwards.
-    fn with(&mut self, node: &Node, outer: usize) {
-        let queries = node.all(K::common_table_expr);
-        if node.has(K::RECURSIVE) {
-            self.queries.extend(queries.iter().map(|it| it.word().to_owned()));
+    fn visit_with(&mut self, node: &SyntaxNode, outer: usize) {
+        let queries = node.find_all(K::common_table_expr);
+        if node.has_child(K::RECURSIVE) {
+            self.cte_names.extend(queries.iter().map(|it| it.first_word().to_owned()));
         }
         for query in queries {
-            self.walk(query, outer);
-            self.queries.push(query.word().to_owned());
+            self.visit(query, outer);
+            self.cte_names.push(query.first_word().to_owned());
         }
     }
 
     /// Row locks count as writes, because they block writers and require write privileges.
-    fn lock_rows(&mut self, item: &Node, first_mention: usize, first_scope: usize) {
-        let names: Vec<&str> = item.all(K::qualified_name).into_iter().map(Node::word).collect();
-        let sources = self.found.scopes[first_scope..].iter().flat_map(|it| &it.sources);
+    fn visit_locking_item(&mut self, item: &SyntaxNode, first_mention: usize, first_scope: usize) {
+        let names: Vec<&str> =
+            item.find_all(K::qualified_name).into_iter().map(SyntaxNode::first_word).collect();
+        let sources = self.outline.scopes[first_scope..].iter().flat_map(|it| &it.sources);
         let named: Vec<_> =
             sources.filter(|it| names.contains(&it.name.as_str())).map(|it| it.mentions.clone()).collect();
         if named.is_empty() || named.iter().any(std::ops::Range::is_empty) {
-            self.since(first_mention).for_each(|it| it.is_written = true);
+            self.mentions_from(first_mention).for_each(|it| it.is_written = true);
         }
         for mention in named.into_iter().flatten() {
-            self.found.mentions[mention].is_written = true;
+            self.outline.mentions[mention].is_written = true;
         }
     }
 
-    fn from(&mut self, node: &Node, scope: usize) {
-        for item in node.all(K::table_ref) {
-            self.item(item, scope);
+    fn visit_from(&mut self, node: &SyntaxNode, scope: usize) {
+        for item in node.find_all(K::table_ref) {
+            self.visit_from_item(item, scope);
         }
     }
 
-    fn item(&mut self, node: &Node, scope: usize) {
-        let first = self.found.mentions.len();
-        let is_alias =
-            |it: &&Node| matches!(it.kind, K::alias_clause | K::opt_alias_clause | K::func_alias_clause);
+    fn visit_from_item(&mut self, node: &SyntaxNode, scope: usize) {
+        let first = self.outline.mentions.len();
+        let is_alias = |it: &&SyntaxNode| {
+            matches!(it.kind, K::alias_clause | K::opt_alias_clause | K::func_alias_clause)
+        };
         let alias = node.children.iter().find(is_alias).map(|it| it.child(K::alias_clause).unwrap_or(it));
-        let name = alias.and_then(|it| it.child(K::ColId)).map(Node::word);
-        let renamed = alias.and_then(|it| it.child(K::name_list)).map(Node::names).unwrap_or_default();
-        self.found.labels.extend(renamed.iter().map(|it| (*it).to_owned()));
+        let name = alias.and_then(|it| it.child(K::ColId)).map(SyntaxNode::first_word);
+        let renamed =
+            alias.and_then(|it| it.child(K::name_list)).map(SyntaxNode::name_parts).unwrap_or_default();
+        self.outline.labels.extend(renamed.iter().map(|it| (*it).to_owned()));
         for child in &node.children {
             match child.kind {
                 K::relation_expr => {
-                    self.table(child, name, scope);
-                    self.since(first).for_each(|it| it.renamed = renamed.len());
+                    self.visit_table(child, name, scope);
+                    self.mentions_from(first).for_each(|it| it.renamed_columns = renamed.len());
                 }
                 K::joined_table => {
-                    self.join(child, scope);
+                    self.visit_join(child, scope);
                     if let Some(name) = name {
-                        self.source(scope, name, first);
-                        self.since(first).for_each(|it| it.is_whole |= !renamed.is_empty());
+                        self.add_source(scope, name, first);
+                        self.mentions_from(first).for_each(|it| it.uses_all_columns |= !renamed.is_empty());
                     }
                 }
                 K::select_with_parens | K::func_table | K::xmltable | K::json_table => {
-                    let sees_neighbours = child.kind != K::select_with_parens || node.has(K::LATERAL_P);
-                    let outer = self.found.scopes[scope].parent.filter(|_| !sees_neighbours);
-                    self.walk(child, outer.unwrap_or(scope));
-                    self.source(scope, name.unwrap_or_default(), self.found.mentions.len());
+                    let sees_neighbours = child.kind != K::select_with_parens || node.has_child(K::LATERAL_P);
+                    let outer = self.outline.scopes[scope].parent.filter(|_| !sees_neighbours);
+                    self.visit(child, outer.unwrap_or(scope));
+                    self.add_source(scope, name.unwrap_or_default(), self.outline.mentions.len());
                 }
-                _ => self.walk(child, scope),
+                _ => self.visit(child, scope),
             }
         }
     }
 
-    fn join(&mut self, node: &Node, scope: usize) {
-        let first = self.found.mentions.len();
+    fn visit_join(&mut self, node: &SyntaxNode, scope: usize) {
+        let first = self.outline.mentions.len();
         for child in &node.children {
             match child.kind {
-                K::table_ref => self.item(child, scope),
-                K::joined_table => self.join(child, scope),
-                K::join_qual if child.has(K::USING) => {
-                    for column in child.child(K::name_list).map(Node::names).unwrap_or_default() {
-                        self.refer(scope, None, Some(column));
+                K::table_ref => self.visit_from_item(child, scope),
+                K::joined_table => self.visit_join(child, scope),
+                K::join_qual if child.has_child(K::USING) => {
+                    for column in child.child(K::name_list).map(SyntaxNode::name_parts).unwrap_or_default() {
+                        self.add_reference(scope, None, Some(column));
                     }
                     if let Some(alias) = child.child(K::opt_alias_clause_for_join_using) {
-                        let name = alias.child(K::ColId).map_or("", Node::word);
-                        self.source(scope, name, self.found.mentions.len());
+                        let name = alias.child(K::ColId).map_or("", SyntaxNode::first_word);
+                        self.add_source(scope, name, self.outline.mentions.len());
                     }
                 }
-                _ => self.walk(child, scope),
+                _ => self.visit(child, scope),
             }
         }
-        if node.has(K::NATURAL) {
-            self.since(first).for_each(|it| it.is_whole = true);
+        if node.has_child(K::NATURAL) {
+            self.mentions_from(first).for_each(|it| it.uses_all_columns = true);
         }
     }
 
-    fn table(&mut self, node: &Node, alias: Option<&str>, scope: usize) {
-        let (first, name) = (self.found.mentions.len(), name_in(node));
-        if !matches!(name[..], [only] if self.queries.iter().any(|it| it == only)) {
-            self.mention(&name);
+    fn visit_table(&mut self, node: &SyntaxNode, alias: Option<&str>, scope: usize) {
+        let (first, name) = (self.outline.mentions.len(), first_table_name(node));
+        if !matches!(name[..], [only] if self.cte_names.iter().any(|it| it == only)) {
+            self.add_mention(&name);
         }
-        self.source(scope, alias.or(name.last().copied()).unwrap_or_default(), first);
+        self.add_source(scope, alias.or(name.last().copied()).unwrap_or_default(), first);
     }
 
-    pub(super) fn write(&mut self, node: &Node, outer: usize) {
-        self.kind(match node.kind {
+    pub(super) fn visit_dml(&mut self, node: &SyntaxNode, outer: usize) {
+        self.add_kind(match node.kind {
             K::InsertStmt => "insert",
             K::UpdateStmt => "update",
             K::DeleteStmt => "delete",
             _ => "merge",
         });
-        let (visible, scope) = (self.queries.len(), self.scope(Some(outer)));
+        let (visible, scope) = (self.cte_names.len(), self.add_scope(Some(outer)));
         let mut target = 0;
         for child in &node.children {
             match child.kind {
-                K::opt_with_clause => self.with(child.child(K::with_clause).unwrap_or(child), outer),
+                K::opt_with_clause => self.visit_with(child.child(K::with_clause).unwrap_or(child), outer),
                 K::insert_target | K::relation_expr_opt_alias => {
                     // A `WITH` query never shadows the target table.
-                    target = self.found.mentions.len();
-                    let name = name_in(child);
-                    self.mention(&name).is_written = true;
-                    let alias = child.child(K::ColId).map(Node::word).or(name.last().copied());
-                    self.source(scope, alias.unwrap_or_default(), target);
+                    target = self.outline.mentions.len();
+                    let name = first_table_name(child);
+                    self.add_mention(&name).is_written = true;
+                    let alias = child.child(K::ColId).map(SyntaxNode::first_word).or(name.last().copied());
+                    self.add_source(scope, alias.unwrap_or_default(), target);
                     // Since PostgreSQL 18, `RETURNING` can also refer to the row as `old` and `new`.
                     for (clause, alias) in [
                         (K::opt_on_conflict, "excluded"),
                         (K::returning_clause, "old"),
                         (K::returning_clause, "new"),
                     ] {
-                        if node.has(clause) {
-                            self.source(scope, alias, target);
+                        if node.has_child(clause) {
+                            self.add_source(scope, alias, target);
                         }
                     }
                 }
-                K::from_clause | K::using_clause | K::table_ref => self.from(child, scope),
-                K::insert_rest => self.insert(child, target, outer),
-                K::set_clause_list => self.assign(child, target, scope),
+                K::from_clause | K::using_clause | K::table_ref => self.visit_from(child, scope),
+                K::insert_rest => self.visit_insert(child, target, outer),
+                K::set_clause_list => self.visit_assignments(child, target, scope),
                 K::opt_on_conflict => {
                     let names_constraint =
-                        child.child(K::opt_conf_expr).is_some_and(|it| it.has(K::CONSTRAINT));
-                    self.found.mentions[target].is_whole |= names_constraint;
-                    self.act(child, target, scope);
+                        child.child(K::opt_conf_expr).is_some_and(|it| it.has_child(K::CONSTRAINT));
+                    self.outline.mentions[target].uses_all_columns |= names_constraint;
+                    self.visit_action(child, target, scope);
                 }
                 K::merge_when_list => {
-                    for clause in child.all(K::merge_when_clause) {
-                        self.act(clause, target, scope);
+                    for clause in child.find_all(K::merge_when_clause) {
+                        self.visit_action(clause, target, scope);
                     }
                 }
-                _ => self.walk(child, scope),
+                _ => self.visit(child, scope),
             }
         }
-        self.queries.truncate(visible);
+        self.cte_names.truncate(visible);
     }
 
     /// Handles `ON CONFLICT`, or a `WHEN` clause of `MERGE`.
-    fn act(&mut self, node: &Node, target: usize, scope: usize) {
+    fn visit_action(&mut self, node: &SyntaxNode, target: usize, scope: usize) {
         for child in &node.children {
             match child.kind {
-                K::set_clause_list | K::merge_update => self.assign(child, target, scope),
-                K::merge_insert => self.insert(child, target, scope),
-                K::merge_delete => self.kind("delete"),
-                _ => self.walk(child, scope),
+                K::set_clause_list | K::merge_update => self.visit_assignments(child, target, scope),
+                K::merge_insert => self.visit_insert(child, target, scope),
+                K::merge_delete => self.add_kind("delete"),
+                _ => self.visit(child, scope),
             }
         }
     }
 
-    fn insert(&mut self, node: &Node, target: usize, scope: usize) {
-        self.kind("insert");
-        let columns =
-            node.child(K::insert_column_list).map(|it| it.all(K::insert_column_item)).unwrap_or_default();
-        self.found.mentions[target].is_whole |= columns.is_empty();
-        self.found.mentions[target].assigned.extend(columns.iter().map(|it| it.word().to_owned()));
+    fn visit_insert(&mut self, node: &SyntaxNode, target: usize, scope: usize) {
+        self.add_kind("insert");
+        let columns = node
+            .child(K::insert_column_list)
+            .map(|it| it.find_all(K::insert_column_item))
+            .unwrap_or_default();
+        self.outline.mentions[target].uses_all_columns |= columns.is_empty();
+        self.outline.mentions[target]
+            .assigned_columns
+            .extend(columns.iter().map(|it| it.first_word().to_owned()));
         for child in &node.children {
             let simple = child.child(K::select_no_parens).and_then(|it| it.child(K::simple_select));
             // Plain `VALUES` do not make it a `select`.
-            self.walk(simple.and_then(|it| it.child(K::values_clause)).unwrap_or(child), scope);
+            self.visit(simple.and_then(|it| it.child(K::values_clause)).unwrap_or(child), scope);
         }
     }
 
-    fn assign(&mut self, node: &Node, target: usize, scope: usize) {
-        self.kind("update");
-        for clause in node.all(K::set_clause) {
+    fn visit_assignments(&mut self, node: &SyntaxNode, target: usize, scope: usize) {
+        self.add_kind("update");
+        for clause in node.find_all(K::set_clause) {
             let columns = clause.child(K::set_target_list).or_else(|| clause.child(K::set_target));
-            let columns = columns.map(|it| it.all(K::set_target)).unwrap_or_default();
-            self.found.mentions[target].assigned.extend(columns.iter().map(|it| it.word().to_owned()));
-            self.walk(clause, scope);
+            let columns = columns.map(|it| it.find_all(K::set_target)).unwrap_or_default();
+            self.outline.mentions[target]
+                .assigned_columns
+                .extend(columns.iter().map(|it| it.first_word().to_owned()));
+            self.visit(clause, scope);
         }
     }
 }
 
 /// Returns the parts of the first table name in a node.
-pub(super) fn name_in(node: &Node) -> Vec<&str> {
-    node.all(K::qualified_name).first().map(|it| it.names()).unwrap_or_default()
+pub(super) fn first_table_name(node: &SyntaxNode) -> Vec<&str> {
+    node.find_all(K::qualified_name).first().map(|it| it.name_parts()).unwrap_or_default()
 }
 
-pub(super) fn is_temporary(node: Option<&Node>) -> bool {
-    node.is_some_and(|it| it.has(K::TEMP) || it.has(K::TEMPORARY))
+pub(super) fn is_temporary(node: Option<&SyntaxNode>) -> bool {
+    node.is_some_and(|it| it.has_child(K::TEMP) || it.has_child(K::TEMPORARY))
 }

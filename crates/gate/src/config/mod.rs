@@ -1,65 +1,65 @@
 //! The validated configuration of a gate.
 
 mod error;
-mod written;
+mod raw;
 
 use std::{net::SocketAddr, path::PathBuf, time::Duration};
 
 pub use error::{GateConfigError, ListenAddressError, ListenerConfigError};
-pub use written::{ReadSecret, WrittenListener, parse_address};
+pub use raw::{RawListener, ReadSecret, parse_address};
 
 use crate::{
     http, mcp,
     postgres::{self, LoadDatabasesError, LoginVerifier},
 };
 pub use crate::{
-    record::KEEP,
-    session::{BoxError, Callers, Limits, Listener, LoginSource, Tls},
+    record::DEFAULT_RECORD_RETENTION,
+    session::{BoxError, CallerAuth, ListenerConfig, ListenerTls, LoginSource, TaskLimits},
 };
 
 #[derive(Clone, Debug)]
-pub struct Config {
+pub struct GateConfig {
     /// The name under which this instance of the consumer acknowledges events.
     pub instance: String,
     /// The directory in which records are stored.
-    pub state: PathBuf,
-    pub keep: Duration,
+    pub state_dir: PathBuf,
+    pub record_retention: Duration,
     /// Where health checks and metrics are served.
     pub monitoring: Option<SocketAddr>,
-    pub drain: Drain,
-    pub listeners: Vec<(Listener, Protocol)>,
+    pub drain: DrainConfig,
+    pub listeners: Vec<(ListenerConfig, ProtocolSettings)>,
 }
 
 /// How long the gate keeps serving after SIGTERM, for an application that is stopped at the same time or later.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Drain {
+pub struct DrainConfig {
     /// The gate serves at least this long.
     pub min: Duration,
     /// The gate serves up to this long while callers are connected.
     pub max: Duration,
 }
 
-impl Default for Drain {
+impl Default for DrainConfig {
     fn default() -> Self {
         Self { min: Duration::ZERO, max: Duration::from_secs(10) }
     }
 }
 
 #[derive(Clone, Debug)]
-pub enum Protocol {
-    Postgres(Box<postgres::Settings>),
-    Http(Box<http::Settings>),
-    Mcp(Box<mcp::Settings>),
+pub enum ProtocolSettings {
+    Postgres(Box<postgres::PostgresSettings>),
+    Http(Box<http::HttpSettings>),
+    Mcp(Box<mcp::McpSettings>),
 }
 
 /// Checks that the MCP servers' executables exist. This is separate from validating the file, because the result
 /// depends on the host.
-pub fn find_programs(listeners: &[(Listener, Protocol)]) -> Result<(), GateConfigError> {
+pub fn check_executables(listeners: &[(ListenerConfig, ProtocolSettings)]) -> Result<(), GateConfigError> {
     listeners.iter().try_for_each(|(listener, protocol)| match protocol {
-        Protocol::Mcp(settings) => settings
-            .find_program()
+        ProtocolSettings::Mcp(settings) => settings
+            .check_executable()
             .map_err(|error| GateConfigError::in_listener(&listener.name, error.into())),
-        Protocol::Postgres(_) | Protocol::Http(_) => Ok(()),
+        ProtocolSettings::Postgres(_) | ProtocolSettings::Http(_) => Ok(()),
     })
 }
 
@@ -69,16 +69,16 @@ impl LoginVerifier {
     /// # Errors
     ///
     /// If a listener's file in the state directory cannot be read.
-    pub fn load(config: &Config) -> Result<Self, LoadDatabasesError> {
+    pub fn load(config: &GateConfig) -> Result<Self, LoadDatabasesError> {
         let listeners = config.listeners.iter().filter_map(|(listener, protocol)| match protocol {
-            Protocol::Postgres(settings) => Some((listener, &**settings)),
-            Protocol::Http(_) | Protocol::Mcp(_) => None,
+            ProtocolSettings::Postgres(settings) => Some((listener, &**settings)),
+            ProtocolSettings::Http(_) | ProtocolSettings::Mcp(_) => None,
         });
-        Self::for_listeners(listeners, &config.state)
+        Self::for_listeners(listeners, &config.state_dir)
     }
 }
 
-impl Protocol {
+impl ProtocolSettings {
     #[must_use]
     pub const fn name(&self) -> &'static str {
         match self {

@@ -27,11 +27,11 @@ pub(super) enum BodyCodec {
 
 impl ContentCoding {
     /// Returns `None` for a response that the gate cannot decompress.
-    pub(super) fn of_response(headers: &HeaderMap) -> Option<Self> {
+    pub(super) fn from_response_headers(headers: &HeaderMap) -> Option<Self> {
         let mut values = headers.get_all(header::CONTENT_ENCODING).iter();
         match (values.next(), values.next()) {
             (None, _) => Some(Self::Identity),
-            (Some(name), None) => Self::named(name.to_str().ok()?),
+            (Some(name), None) => Self::from_name(name.to_str().ok()?),
             (Some(_), Some(_)) => None,
         }
     }
@@ -54,7 +54,7 @@ impl ContentCoding {
         }
     }
 
-    fn named(name: &str) -> Option<Self> {
+    fn from_name(name: &str) -> Option<Self> {
         match name.trim().to_ascii_lowercase().as_str() {
             "" | "identity" => Some(Self::Identity),
             "gzip" | "x-gzip" => Some(Self::Gzip),
@@ -90,11 +90,11 @@ impl BodyCodec {
 
 /// Reduces `Accept-Encoding` to the codings that the gate can decompress. If none would remain, the header is left
 /// unchanged, unless the response `must_be_masked`.
-pub(super) fn restrict_accepted(headers: &mut HeaderMap, must_be_masked: bool) {
+pub(super) fn restrict_accept_encoding(headers: &mut HeaderMap, must_be_masked: bool) {
     let values = headers.get_all(header::ACCEPT_ENCODING).iter();
     let accepted = values.flat_map(|value| value.to_str().unwrap_or("unknown").split(',')).map(str::trim);
     let (known, unknown): (Vec<&str>, Vec<&str>) =
-        accepted.partition(|item| item.split(';').next().and_then(ContentCoding::named).is_some());
+        accepted.partition(|item| item.split(';').next().and_then(ContentCoding::from_name).is_some());
     if unknown.is_empty() || known.is_empty() && !must_be_masked {
         return;
     }
@@ -117,7 +117,7 @@ mod tests {
         ] {
             let mut headers = HeaderMap::new();
             headers.insert(header::ACCEPT_ENCODING, accepted.parse().unwrap());
-            restrict_accepted(&mut headers, must_be_masked);
+            restrict_accept_encoding(&mut headers, must_be_masked);
             assert_eq!(headers[header::ACCEPT_ENCODING], expected);
         }
     }

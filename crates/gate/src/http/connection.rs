@@ -25,35 +25,39 @@ use tokio::{
 };
 use tokio_util::task::TaskTracker;
 
-use super::{Body, Front, front::INVALID_TOKEN, proof, refused};
+use super::CallerSettings;
+use super::HttpBody;
+use super::proof;
+use super::refusal_response;
+use crate::http::caller_settings::INVALID_TOKEN;
 use crate::{
-    Cause, Refusal,
-    session::{Entrance, Proof, Session},
+    Refusal, RefusalCause,
+    session::{CallerProof, CallerSession, ListenerHandle},
 };
 
 /// Covers the TLS handshake and the head of the first request.
-const FIRST_REQUEST_WITHIN: Duration = Duration::from_secs(10);
+const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// Longer than common clients and load balancers keep an idle connection.
-const NEXT_REQUEST_WITHIN: Duration = Duration::from_secs(100);
+const IDLE_CONNECTION_TIMEOUT: Duration = Duration::from_secs(100);
 /// How long a caller may stall while it sends or receives a body.
-pub(super) const STALL: Duration = Duration::from_secs(60);
-const FINISH_WITHIN: Duration = Duration::from_secs(10);
-const LINGER: Duration = Duration::from_secs(60);
-const HEAD_BYTES: usize = 64 << 10;
+pub(super) const CALLER_STALL_TIMEOUT: Duration = Duration::from_secs(60);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
+const SESSION_LINGER: Duration = Duration::from_secs(60);
+const MAX_HEAD_BYTES: usize = 64 << 10;
 
 /// How a request reached the gate. It is stored in the request's extensions.
 #[derive(Clone)]
-pub struct Arrival {
+pub struct RequestInfo {
     /// The scheme and host that the caller used to reach the listener.
     pub origin: String,
     /// Whether the request names its task. If not, the task's name is derived from the proof.
     pub names_task: bool,
 }
 
-impl Arrival {
+impl RequestInfo {
     /// Panics unless [`serve_callers`] has admitted the request.
     #[must_use]
-    pub fn of(request: &Parts) -> &Self {
+    pub fn from_parts(request: &Parts) -> &Self {
         request.extensions.get().expect("every admitted request has one")
     }
 }
@@ -61,22 +65,26 @@ impl Arrival {
 /// Accepts connections, terminates TLS and serves the OAuth metadata. For any other request, checks `Host` and
 /// `Origin`, authenticates the caller, strips its credentials and `Revolve-Task`, and calls `handle`. Returns when the
 /// gate is stopping and all connections have finished.
-pub async fn serve_callers<H, F>(entrance: Entrance, front: Front, socket: TcpListener, handle: H)
-where
-    H: Fn(Session, Request<Incoming>) -> F + Clone + Send + Sync + 'static,
-    F: Future<Output = Response<Body>> + Send + 'static,
+pub async fn serve_callers<H, F>(
+    entrance: ListenerHandle,
+    front: CallerSettings,
+    socket: TcpListener,
+    handle: H,
+) where
+    H: Fn(CallerSession, Request<Incoming>) -> F + Clone + Send + Sync + 'static,
+    F: Future<Output = Response<HttpBody>> + Send + 'static,
 {
     let (front, connections) = (Arc::new(front), TaskTracker::new());
-    let logged = Arc::new(tls::Throttle::default());
+    let logged = Arc::new(tls::LogThrottle::default());
     while let Some((stream, from, permit)) = entrance.accept(&socket).await {
-        let connection = Connection {
+        let connection = HttpConnection {
             entrance: entrance.clone(),
             front: Arc::clone(&front),
-            logged: Arc::clone(&logged),
-            from: from.ip(),
+            log_throttle: Arc::clone(&logged),
+            peer_address: from.ip(),
             over_tls: false,
-            chain: Vec::new(),
-            has_asked: AtomicBool::new(false),
+            client_certificates: Vec::new(),
+            has_received_request: AtomicBool::new(false),
         };
         let handle = handle.clone();
         connections.spawn(async move {
@@ -91,42 +99,44 @@ where
     connections.wait().await;
 }
 
-struct Connection {
-    entrance: Entrance,
-    front: Arc<Front>,
-    logged: Arc<tls::Throttle>,
-    from: IpAddr,
+struct HttpConnection {
+    entrance: ListenerHandle,
+    front: Arc<CallerSettings>,
+    log_throttle: Arc<tls::LogThrottle>,
+    peer_address: IpAddr,
     over_tls: bool,
-    chain: Vec<CertificateDer<'static>>,
-    has_asked: AtomicBool,
+    client_certificates: Vec<CertificateDer<'static>>,
+    has_received_request: AtomicBool,
 }
 
-impl Connection {
+impl HttpConnection {
     async fn run<H, F>(mut self, stream: TcpStream, handle: H) -> io::Result<()>
     where
-        H: Fn(Session, Request<Incoming>) -> F + Clone + Send + Sync + 'static,
-        F: Future<Output = Response<Body>> + Send + 'static,
+        H: Fn(CallerSession, Request<Incoming>) -> F + Clone + Send + Sync + 'static,
+        F: Future<Output = Response<HttpBody>> + Send + 'static,
     {
-        let deadline = Instant::now() + FIRST_REQUEST_WITHIN;
+        let deadline = Instant::now() + FIRST_REQUEST_TIMEOUT;
         let stream = WriteTimeout { stream, stalled: None };
-        let Some(acceptor) = self.entrance.tls() else { return self.speak(stream, deadline, handle).await };
+        let Some(acceptor) = self.entrance.tls_acceptor() else {
+            return self.serve_http(stream, deadline, handle).await;
+        };
         let stream = timeout_at(deadline, acceptor.accept(stream)).await??;
         self.over_tls = true;
-        self.chain = stream.get_ref().1.peer_certificates().unwrap_or_default().to_vec();
-        self.speak(stream, deadline, handle).await
+        self.client_certificates = stream.get_ref().1.peer_certificates().unwrap_or_default().to_vec();
+        self.serve_http(stream, deadline, handle).await
     }
 
-    async fn speak<S, H, F>(self, stream: S, deadline: Instant, handle: H) -> io::Result<()>
+    async fn serve_http<S, H, F>(self, stream: S, deadline: Instant, handle: H) -> io::Result<()>
     where
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
-        H: Fn(Session, Request<Incoming>) -> F + Clone + Send + Sync + 'static,
-        F: Future<Output = Response<Body>> + Send + 'static,
+        H: Fn(CallerSession, Request<Incoming>) -> F + Clone + Send + Sync + 'static,
+        F: Future<Output = Response<HttpBody>> + Send + 'static,
     {
         let this = Arc::new(self);
         let shared = Arc::clone(&this);
         let service = service_fn(move |mut request: Request<Incoming>| {
             let (this, handle) = (Arc::clone(&shared), handle.clone());
-            this.has_asked.store(true, Ordering::Relaxed);
+            this.has_received_request.store(true, Ordering::Relaxed);
             async move {
                 Ok::<_, Infallible>(match this.admit(&mut request).await {
                     Ok(session) => handle(session, request).await,
@@ -139,56 +149,63 @@ impl Connection {
             }
         });
         let mut builder = http1::Builder::new();
-        builder.timer(TokioTimer::new()).header_read_timeout(NEXT_REQUEST_WITHIN);
-        builder.max_header_size(HEAD_BYTES).max_buf_size(HEAD_BYTES);
+        builder.timer(TokioTimer::new()).header_read_timeout(IDLE_CONNECTION_TIMEOUT);
+        builder.max_header_size(MAX_HEAD_BYTES).max_buf_size(MAX_HEAD_BYTES);
         let mut serving = pin!(builder.serve_connection(TokioIo::new(stream), service));
         let first_request_timeout = async {
             sleep_until(deadline).await;
-            if this.has_asked.load(Ordering::Relaxed) {
+            if this.has_received_request.load(Ordering::Relaxed) {
                 std::future::pending::<()>().await;
             }
         };
         tokio::select! {
             result = serving.as_mut() => return result.map_err(io::Error::other),
             () = first_request_timeout => return Err(io::ErrorKind::TimedOut.into()),
-            () = this.entrance.stopping().cancelled() => serving.as_mut().graceful_shutdown(),
+            () = this.entrance.shutdown_token().cancelled() => serving.as_mut().graceful_shutdown(),
         }
-        timeout(FINISH_WITHIN, serving).await?.map_err(io::Error::other)
+        timeout(SHUTDOWN_TIMEOUT, serving).await?.map_err(io::Error::other)
     }
 
     /// Returns the caller's session, or the response to send instead: a refusal or the OAuth metadata.
-    async fn admit(&self, request: &mut Request<Incoming>) -> Result<Session, Box<Response<Body>>> {
+    async fn admit(&self, request: &mut Request<Incoming>) -> Result<CallerSession, Box<Response<HttpBody>>> {
         let listener = self.entrance.listener();
-        // [`Entrance::admit`] logs its own refusals.
+        // [`ListenerHandle::admit`] logs its own refusals.
         let log = |refusal: &Refusal| {
-            if self.logged.is_news(Some(self.from), "refused") {
-                tracing::warn!(listener = listener.name, from = %self.from, why = refusal.line(), "a caller is refused");
+            if self.log_throttle.should_log(Some(self.peer_address), "refused") {
+                tracing::warn!(listener = listener.name, from = %self.peer_address, why = refusal.message_with_remedy(), "a caller is refused");
             }
         };
         let refuse = |refusal: Refusal| {
             log(&refusal);
-            self.turn_away(&refusal, None)
+            self.refusal_response(&refusal, None)
         };
         let refuse_token = |(refusal, error): (Refusal, &str)| {
             log(&refusal);
-            self.turn_away(&refusal, Some(error))
+            self.refusal_response(&refusal, Some(error))
         };
-        self.front.check_names(request, self.over_tls).map_err(refuse)?;
-        if let Some(metadata) = self.front.metadata(request) {
+        self.front.check_host_and_origin(request, self.over_tls).map_err(refuse)?;
+        if let Some(metadata) = self.front.metadata_response(request) {
             return Err(Box::new(metadata));
         }
-        let extracted =
-            proof::take(request.headers_mut(), self.front.password_header(), &listener.callers, &self.chain);
+        let extracted = proof::extract_proof(
+            request.headers_mut(),
+            self.front.password_header(),
+            &listener.callers,
+            &self.client_certificates,
+        );
         let (proof, task) = extracted.map_err(refuse)?;
-        let had_token = matches!(proof, Proof::Token(_));
-        if let Proof::Token(token) = &proof {
+        let had_token = matches!(proof, CallerProof::Token(_));
+        if let CallerProof::Token(token) = &proof {
             self.front.check_token(token.expose_secret()).map_err(refuse_token)?;
         }
-        let arrival = Arrival { origin: self.origin(request.headers()), names_task: !task.is_empty() };
+        let arrival = RequestInfo { origin: self.origin(request.headers()), names_task: !task.is_empty() };
         request.extensions_mut().insert(arrival);
-        let admitted = self.entrance.admit(proof, &task, self.from, LINGER).await;
+        let admitted = self.entrance.admit(proof, &task, self.peer_address, SESSION_LINGER).await;
         admitted.map_err(|refusal| {
-            self.turn_away(&refusal, (had_token && refusal.cause == Cause::Unproven).then_some(INVALID_TOKEN))
+            self.refusal_response(
+                &refusal,
+                (had_token && refusal.cause == RefusalCause::Unauthenticated).then_some(INVALID_TOKEN),
+            )
         })
     }
 
@@ -201,10 +218,10 @@ impl Connection {
     }
 
     /// `token_error` is the OAuth error code, if the caller's token was rejected.
-    fn turn_away(&self, refusal: &Refusal, token_error: Option<&str>) -> Box<Response<Body>> {
-        let mut response = refused(refusal);
-        if refusal.cause == Cause::Unproven || token_error.is_some() {
-            let challenge = self.front.challenge(&self.entrance.listener().callers, token_error);
+    fn refusal_response(&self, refusal: &Refusal, token_error: Option<&str>) -> Box<Response<HttpBody>> {
+        let mut response = refusal_response(refusal);
+        if refusal.cause == RefusalCause::Unauthenticated || token_error.is_some() {
+            let challenge = self.front.auth_challenge(&self.entrance.listener().callers, token_error);
             response.headers_mut().insert(header::WWW_AUTHENTICATE, challenge);
         }
         Box::new(response)
@@ -233,7 +250,7 @@ impl AsyncWrite for WriteTimeout {
             self.stalled = None;
             return Poll::Ready(written);
         }
-        ready!(self.stalled.get_or_insert_with(|| Box::pin(sleep(STALL))).as_mut().poll(cx));
+        ready!(self.stalled.get_or_insert_with(|| Box::pin(sleep(CALLER_STALL_TIMEOUT))).as_mut().poll(cx));
         Poll::Ready(Err(io::ErrorKind::TimedOut.into()))
     }
 

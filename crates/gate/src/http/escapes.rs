@@ -11,10 +11,10 @@ const MAX_ENTITY_BYTES: usize = 12;
 /// A text, and the result of each successive round of unescaping it.
 pub(super) struct EscapeLayers<'a> {
     original: &'a [u8],
-    decoded: Vec<Layer>,
+    decoded: Vec<DecodedLayer>,
 }
 
-struct Layer {
+struct DecodedLayer {
     text: Vec<u8>,
     /// Where each escape ends, in this layer and in the one before it.
     escape_ends: Vec<(usize, usize)>,
@@ -22,7 +22,8 @@ struct Layer {
 
 impl<'a> EscapeLayers<'a> {
     pub(super) fn new(original: &'a [u8]) -> Self {
-        let decoded = std::iter::successors(Layer::decode(original), |layer| Layer::decode(&layer.text));
+        let decoded =
+            std::iter::successors(DecodedLayer::decode(original), |layer| DecodedLayer::decode(&layer.text));
         Self { original, decoded: decoded.take(MAX_DEPTH).collect() }
     }
 
@@ -39,16 +40,20 @@ impl<'a> EscapeLayers<'a> {
     }
 }
 
-impl Layer {
+impl DecodedLayer {
     /// Returns `None` for a text without escapes.
     fn decode(source: &[u8]) -> Option<Self> {
         let (mut text, mut escape_ends, mut copied) = (Vec::new(), Vec::new(), 0);
         for start in memchr::memchr3_iter(b'\\', b'%', b'&', source) {
-            let Some((code, length)) = escape(&source[start..]).filter(|_| start >= copied) else { continue };
+            let Some((code, length)) = decode_escape(&source[start..]).filter(|_| start >= copied) else {
+                continue;
+            };
             text.extend_from_slice(&source[copied..start]);
             match code {
-                Escaped::Byte(byte) => text.push(byte),
-                Escaped::Char(letter) => text.extend_from_slice(letter.encode_utf8(&mut [0; 4]).as_bytes()),
+                DecodedEscape::Byte(byte) => text.push(byte),
+                DecodedEscape::Char(letter) => {
+                    text.extend_from_slice(letter.encode_utf8(&mut [0; 4]).as_bytes())
+                }
             }
             copied = start + length;
             escape_ends.push((text.len(), copied));
@@ -61,35 +66,35 @@ impl Layer {
     }
 }
 
-enum Escaped {
+enum DecodedEscape {
     Byte(u8),
     Char(char),
 }
 
 /// Decodes the escape at the start of `text`, and returns it with its length.
-fn escape(text: &[u8]) -> Option<(Escaped, usize)> {
+fn decode_escape(text: &[u8]) -> Option<(DecodedEscape, usize)> {
     match text {
-        [b'%', digits @ ..] => Some((Escaped::Byte(hex_bytes::<1>(digits)?[0]), 3)),
-        [b'\\', b'x', digits @ ..] => Some((Escaped::Byte(hex_bytes::<1>(digits)?[0]), 4)),
+        [b'%', digits @ ..] => Some((DecodedEscape::Byte(hex_bytes::<1>(digits)?[0]), 3)),
+        [b'\\', b'x', digits @ ..] => Some((DecodedEscape::Byte(hex_bytes::<1>(digits)?[0]), 4)),
         [b'\\', b'u', ..] => {
             let unit =
                 |at: usize| Some(u16::from_be_bytes(hex_bytes(text.get(at..)?.strip_prefix(b"\\u")?)?));
             let letter = char::decode_utf16([unit(0)?].into_iter().chain(unit(6))).next()?.ok()?;
-            Some((Escaped::Char(letter), 6 * letter.len_utf16()))
+            Some((DecodedEscape::Char(letter), 6 * letter.len_utf16()))
         }
-        [b'\\', byte @ (b'\\' | b'/' | b'"' | b'\''), ..] => Some((Escaped::Byte(*byte), 2)),
+        [b'\\', byte @ (b'\\' | b'/' | b'"' | b'\''), ..] => Some((DecodedEscape::Byte(*byte), 2)),
         [b'\\', letter, ..] => {
-            Some((Escaped::Byte(b"\n\r\t\x08\x0c"[memchr::memchr(*letter, b"nrtbf")?]), 2))
+            Some((DecodedEscape::Byte(b"\n\r\t\x08\x0c"[memchr::memchr(*letter, b"nrtbf")?]), 2))
         }
         [b'&', rest @ ..] => {
             let length = rest.iter().take(MAX_ENTITY_BYTES).position(|byte| *byte == b';')?;
-            Some((Escaped::Char(entity(str::from_utf8(&rest[..length]).ok()?)?), length + 2))
+            Some((DecodedEscape::Char(decode_entity(str::from_utf8(&rest[..length]).ok()?)?), length + 2))
         }
         _ => None,
     }
 }
 
-fn entity(name: &str) -> Option<char> {
+fn decode_entity(name: &str) -> Option<char> {
     let Some(number) = name.strip_prefix('#') else {
         return ENTITIES.split(' ').find_map(|entry| entry.strip_prefix(name)?.parse().ok());
     };

@@ -6,11 +6,11 @@ use bytes::Bytes;
 
 use super::{
     coding::{BodyCodec, ContentCoding},
-    links::JsonLinks,
-    mask::{Mask, StreamMask},
+    links::JsonLinkRewriter,
+    mask::{SecretMask, StreamMask},
     range::RangeExcerpt,
 };
-use crate::{Cause, Refusal};
+use crate::{Refusal, RefusalCause};
 
 /// How many compressed bytes are decoded at a time. They can expand a thousandfold.
 const COMPRESSED_STEP_BYTES: usize = 4 << 10;
@@ -19,14 +19,14 @@ pub(super) struct BodyFilter {
     decoder: BodyCodec,
     mask: StreamMask,
     excerpt: Option<RangeExcerpt>,
-    links: Option<JsonLinks>,
-    output: Output,
+    links: Option<JsonLinkRewriter>,
+    output: FilterOutput,
     has_input: bool,
     decoded_bytes: u64,
     passed_bytes: u64,
 }
 
-enum Output {
+enum FilterOutput {
     /// The filtered body, encoded in the response's content coding.
     Encoded(BodyCodec),
     /// The original compressed chunks. Each is held until the mask has released the decoded text up to its offset.
@@ -35,7 +35,7 @@ enum Output {
 
 /// What follows a chunk.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Next {
+pub(super) enum AfterChunk {
     More,
     Pause,
     End,
@@ -46,21 +46,21 @@ impl BodyFilter {
     pub(super) fn new(
         coding: ContentCoding,
         may_recompress: bool,
-        mask: Mask,
+        mask: SecretMask,
         excerpt: Option<RangeExcerpt>,
-        links: Option<JsonLinks>,
+        links: Option<JsonLinkRewriter>,
     ) -> Self {
         let output = if may_recompress || coding == ContentCoding::Identity {
-            Output::Encoded(coding.encoder())
+            FilterOutput::Encoded(coding.encoder())
         } else {
-            Output::Original(VecDeque::new())
+            FilterOutput::Original(VecDeque::new())
         };
-        let (decoder, mask) = (coding.decoder(), mask.stream());
+        let (decoder, mask) = (coding.decoder(), mask.into_stream());
         Self { decoder, mask, excerpt, links, output, has_input: false, decoded_bytes: 0, passed_bytes: 0 }
     }
 
     /// Filters a chunk, and returns the bytes that can be sent to the caller now.
-    pub(super) async fn push(&mut self, mut chunk: Bytes, next: Next) -> Result<Bytes, Refusal> {
+    pub(super) async fn push(&mut self, mut chunk: Bytes, next: AfterChunk) -> Result<Bytes, Refusal> {
         self.has_input |= !chunk.is_empty();
         // Servers label empty bodies as compressed too.
         if !self.has_input {
@@ -68,10 +68,12 @@ impl BodyFilter {
         }
         let mut output = Vec::new();
         while !matches!(self.decoder, BodyCodec::Identity) && chunk.len() > COMPRESSED_STEP_BYTES {
-            output.extend_from_slice(&self.step(chunk.split_to(COMPRESSED_STEP_BYTES), Next::More)?);
+            output.extend_from_slice(
+                &self.filter_chunk(chunk.split_to(COMPRESSED_STEP_BYTES), AfterChunk::More)?,
+            );
             tokio::task::yield_now().await;
         }
-        Ok(join(output.into(), self.step(chunk, next)?))
+        Ok(concat_bytes(output.into(), self.filter_chunk(chunk, next)?))
     }
 
     /// The uncompressed size of the body so far, which counts towards the byte limit.
@@ -80,7 +82,7 @@ impl BodyFilter {
     }
 
     pub(super) fn has_changed(&self) -> bool {
-        self.mask.has_masked() || self.links.as_ref().is_some_and(JsonLinks::has_rewritten)
+        self.mask.has_masked() || self.links.as_ref().is_some_and(JsonLinkRewriter::has_rewritten)
     }
 
     /// Whether the requested range is complete, so that only its margin remains.
@@ -88,51 +90,51 @@ impl BodyFilter {
         self.excerpt.is_some_and(|excerpt| excerpt.length == 0)
     }
 
-    fn step(&mut self, chunk: Bytes, next: Next) -> Result<Bytes, Refusal> {
-        let is_last = next == Next::End;
+    fn filter_chunk(&mut self, chunk: Bytes, next: AfterChunk) -> Result<Bytes, Refusal> {
+        let is_last = next == AfterChunk::End;
         let corrupt = |error| {
             let message = format!("the upstream's compressed response is corrupt: {error}");
-            Refusal::new(Cause::Unavailable, message, "check the upstream")
+            Refusal::new(RefusalCause::Unavailable, message, "check the upstream")
         };
         let text = self.decoder.push(chunk.clone(), is_last).map_err(corrupt)?;
         self.decoded_bytes += text.len() as u64;
         let mut text = self.mask.push(text);
         match next {
-            Next::More => {}
-            Next::Pause => text = join(text, self.mask.flush()),
-            Next::End => text = join(text, self.mask.finish()),
+            AfterChunk::More => {}
+            AfterChunk::Pause => text = concat_bytes(text, self.mask.flush()),
+            AfterChunk::End => text = concat_bytes(text, self.mask.finish()),
         }
         if let Some(RangeExcerpt { skip, length }) = &mut self.excerpt {
-            take(&mut text, skip);
-            text = take(&mut text, length);
+            take_prefix(&mut text, skip);
+            text = take_prefix(&mut text, length);
         }
         if let Some(links) = &mut self.links {
             text = links.push(&text, is_last);
         }
         self.passed_bytes += text.len() as u64;
         match &mut self.output {
-            Output::Encoded(encoder) => encoder.push(text, is_last).map_err(corrupt),
-            Output::Original(_) if self.mask.has_masked() => {
+            FilterOutput::Encoded(encoder) => encoder.push(text, is_last).map_err(corrupt),
+            FilterOutput::Original(_) if self.mask.has_masked() => {
                 let message = "the upstream's compressed response contains the secret";
-                Err(Refusal::new(Cause::Unavailable, message, "request it without compression"))
+                Err(Refusal::new(RefusalCause::Unavailable, message, "request it without compression"))
             }
-            Output::Original(waiting) => {
+            FilterOutput::Original(waiting) => {
                 waiting.push_back((chunk, self.decoded_bytes));
                 let passed = waiting.partition_point(|(_, end)| *end <= self.passed_bytes);
-                Ok(waiting.drain(..passed).map(|(piece, _)| piece).fold(Bytes::new(), join))
+                Ok(waiting.drain(..passed).map(|(piece, _)| piece).fold(Bytes::new(), concat_bytes))
             }
         }
     }
 }
 
 /// Splits up to `count` bytes off the front of `text`, and subtracts their number from `count`.
-fn take(text: &mut Bytes, count: &mut u64) -> Bytes {
+fn take_prefix(text: &mut Bytes, count: &mut u64) -> Bytes {
     let taken = text.split_to(usize::try_from(*count).unwrap_or(usize::MAX).min(text.len()));
     *count -= taken.len() as u64;
     taken
 }
 
-fn join(first: Bytes, second: Bytes) -> Bytes {
+fn concat_bytes(first: Bytes, second: Bytes) -> Bytes {
     match (first.is_empty(), second.is_empty()) {
         (true, _) => second,
         (false, true) => first,
@@ -147,7 +149,7 @@ mod tests {
     const SECRET: &str = "the-key-of-the-api";
 
     fn filter(coding: ContentCoding, may_recompress: bool, excerpt: Option<RangeExcerpt>) -> BodyFilter {
-        let mut mask = Mask::default();
+        let mut mask = SecretMask::default();
         mask.add(SECRET);
         BodyFilter::new(coding, may_recompress, mask, excerpt, None)
     }
@@ -155,8 +157,8 @@ mod tests {
     /// Returns the output, and whether the body was filtered without an error.
     async fn run(filter: &mut BodyFilter, body: &Bytes, size: usize) -> (Bytes, bool) {
         let mut output = Vec::new();
-        let chunks = body.chunks(size).map(|chunk| (body.slice_ref(chunk), Next::More));
-        for (chunk, next) in chunks.chain([(Bytes::new(), Next::End)]) {
+        let chunks = body.chunks(size).map(|chunk| (body.slice_ref(chunk), AfterChunk::More));
+        for (chunk, next) in chunks.chain([(Bytes::new(), AfterChunk::End)]) {
             match filter.push(chunk, next).await {
                 Ok(passed) => output.extend(passed),
                 Err(_) => return (output.into(), false),

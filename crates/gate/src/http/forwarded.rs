@@ -2,10 +2,10 @@
 
 use http::{HeaderMap, HeaderName, HeaderValue, Method, header};
 
-use super::{Headers, Mask};
-use crate::{Cause, Refusal};
+use super::{HeaderTemplates, SecretMask};
+use crate::{Refusal, RefusalCause};
 
-const OF_THE_CONNECTION: [&str; 12] = [
+const CONNECTION_HEADERS: [&str; 12] = [
     "connection",
     "content-length",
     "expect",
@@ -20,10 +20,10 @@ const OF_THE_CONNECTION: [&str; 12] = [
     "upgrade",
 ];
 /// Cookies count as credentials: with the upstream's cookie, a caller could bypass the gate.
-const CREDENTIALS: [&str; 5] =
+const CREDENTIAL_HEADERS: [&str; 5] =
     ["authorization", "cookie", "proxy-authorization", "revolve-task", "set-cookie"];
 /// Prefixes of proxy headers, which servers trust over the request line and the peer address.
-const OF_PROXIES: [&str; 8] = [
+const PROXY_HEADER_PREFIXES: [&str; 8] = [
     "forwarded",
     "x-forwarded-",
     "x-original-",
@@ -33,14 +33,14 @@ const OF_PROXIES: [&str; 8] = [
     "x-http-host-override",
     "x-middleware-",
 ];
-const OTHER_METHOD: [&str; 3] = ["x-http-method", "x-http-method-override", "x-method-override"];
+const METHOD_OVERRIDE_HEADERS: [&str; 3] = ["x-http-method", "x-http-method-override", "x-method-override"];
 /// Query parameters that override the method, reduced to their letters: `_method`, `$httpMethod`.
-const OTHER_METHOD_IN_QUERY: [&str; 5] =
+const METHOD_OVERRIDE_PARAMS: [&str; 5] =
     ["method", "httpmethod", "xhttpmethod", "xhttpmethodoverride", "xmethodoverride"];
-const METHOD_BYTES: usize = 20;
+const MAX_METHOD_BYTES: usize = 20;
 
-pub(super) fn is_of_the_connection(name: &str) -> bool {
-    OF_THE_CONNECTION.contains(&name)
+pub(super) fn is_connection_header(name: &str) -> bool {
+    CONNECTION_HEADERS.contains(&name)
 }
 
 /// Refuses requests that a gate never forwards: tunnels, and methods that echo the request and hence the secret.
@@ -48,7 +48,7 @@ pub(super) fn check_supported(method: &Method, headers: &HeaderMap) -> Result<()
     if ["CONNECT", "TRACE", "TRACK"].iter().any(|name| name.eq_ignore_ascii_case(method.as_str())) {
         return refuse(&format!("a gate does not forward {method}"), "");
     }
-    if !is_only(headers, &header::TRANSFER_ENCODING, "chunked") {
+    if !is_absent_or_equals(headers, &header::TRANSFER_ENCODING, "chunked") {
         return refuse("the only `Transfer-Encoding` that a gate accepts is `chunked`", "");
     }
     Ok(())
@@ -57,10 +57,12 @@ pub(super) fn check_supported(method: &Method, headers: &HeaderMap) -> Result<()
 /// Refuses a request that may do something other than what its method and path tell a policy.
 pub(super) fn check_unambiguous(method: &Method, query: &str, headers: &HeaderMap) -> Result<(), Refusal> {
     let name = method.as_str();
-    if name.len() > METHOD_BYTES || !name.bytes().all(|byte| byte.is_ascii_uppercase() || byte == b'-') {
+    if name.len() > MAX_METHOD_BYTES || !name.bytes().all(|byte| byte.is_ascii_uppercase() || byte == b'-') {
         return refuse("the method must be an uppercase word", "");
     }
-    if headers.keys().any(|name| OTHER_METHOD.contains(&spelled(name).as_str())) || names_a_method(query) {
+    if headers.keys().any(|name| METHOD_OVERRIDE_HEADERS.contains(&normalize_name(name).as_str()))
+        || has_method_override(query)
+    {
         return refuse("method overrides are not allowed", "send the request with the intended method");
     }
     if headers.contains_key("destination") {
@@ -70,16 +72,18 @@ pub(super) fn check_unambiguous(method: &Method, query: &str, headers: &HeaderMa
 }
 
 fn refuse(message: &str, remedy: &str) -> Result<(), Refusal> {
-    Err(Refusal::new(Cause::Malformed, message, remedy))
+    Err(Refusal::new(RefusalCause::Malformed, message, remedy))
 }
 
 /// Returns the caller's headers to forward to the upstream. Drops those that the gate sets itself, which are in `own`.
-pub(super) fn to_upstream(headers: &HeaderMap, own: &Headers) -> HeaderMap {
-    let own: Vec<String> = own.names().map(spelled).collect();
+pub(super) fn headers_for_upstream(headers: &HeaderMap, own: &HeaderTemplates) -> HeaderMap {
+    let own: Vec<String> = own.names().map(normalize_name).collect();
     let mut passed = HeaderMap::new();
-    for (name, value) in end_to_end(headers) {
-        let normalized = spelled(name);
-        if !own.contains(&normalized) && !OF_PROXIES.iter().any(|start| normalized.starts_with(start)) {
+    for (name, value) in end_to_end_headers(headers) {
+        let normalized = normalize_name(name);
+        if !own.contains(&normalized)
+            && !PROXY_HEADER_PREFIXES.iter().any(|start| normalized.starts_with(start))
+        {
             passed.append(name, value.clone());
         }
     }
@@ -87,19 +91,23 @@ pub(super) fn to_upstream(headers: &HeaderMap, own: &Headers) -> HeaderMap {
 }
 
 /// Returns the upstream's headers to forward to the caller.
-pub(super) fn to_caller(headers: &HeaderMap, mask: &Mask) -> Result<HeaderMap, Refusal> {
-    if !is_only(headers, &header::TRANSFER_ENCODING, "chunked") {
+pub(super) fn headers_for_caller(headers: &HeaderMap, mask: &SecretMask) -> Result<HeaderMap, Refusal> {
+    if !is_absent_or_equals(headers, &header::TRANSFER_ENCODING, "chunked") {
         let message = "the upstream's response has a `Transfer-Encoding` other than `chunked`";
-        return Err(Refusal::new(Cause::Unavailable, message, "have the upstream use `Content-Encoding`"));
+        return Err(Refusal::new(
+            RefusalCause::Unavailable,
+            message,
+            "have the upstream use `Content-Encoding`",
+        ));
     }
     let length =
         headers.get(header::CONTENT_LENGTH).filter(|_| !headers.contains_key(header::TRANSFER_ENCODING));
     let mut passed = HeaderMap::new();
     passed.extend(length.map(|length| (header::CONTENT_LENGTH, length.clone())));
-    for (name, value) in end_to_end(headers) {
+    for (name, value) in end_to_end_headers(headers) {
         if name != header::ALT_SVC
-            && !mask.is_in_lowercase(name.as_str())
-            && let Ok(value) = HeaderValue::from_bytes(&mask.hide(value.as_bytes()))
+            && !mask.matches_ignoring_case(name.as_str())
+            && let Ok(value) = HeaderValue::from_bytes(&mask.apply(value.as_bytes()))
         {
             passed.append(name, value);
         }
@@ -108,40 +116,40 @@ pub(super) fn to_caller(headers: &HeaderMap, mask: &Mask) -> Result<HeaderMap, R
 }
 
 /// Iterates over the headers, skipping credentials and hop-by-hop headers (RFC 9110, section 7.6.1).
-fn end_to_end(headers: &HeaderMap) -> impl Iterator<Item = (&HeaderName, &HeaderValue)> {
+fn end_to_end_headers(headers: &HeaderMap) -> impl Iterator<Item = (&HeaderName, &HeaderValue)> {
     let listed = headers
         .get_all(header::CONNECTION)
         .iter()
         .flat_map(|value| value.as_bytes().split(|byte| *byte == b','));
     let listed: Vec<&[u8]> = listed.map(<[u8]>::trim_ascii).collect();
     headers.iter().filter(move |(name, _)| {
-        let normalized = spelled(name);
-        !is_of_the_connection(&normalized)
-            && !CREDENTIALS.contains(&normalized.as_str())
+        let normalized = normalize_name(name);
+        !is_connection_header(&normalized)
+            && !CREDENTIAL_HEADERS.contains(&normalized.as_str())
             && !listed.iter().any(|listed| listed.eq_ignore_ascii_case(name.as_str().as_bytes()))
     })
 }
 
 /// Replaces punctuation with hyphens, because CGI-style servers treat `X_Api.Key` as `X-Api-Key`.
-fn spelled(name: &HeaderName) -> String {
+fn normalize_name(name: &HeaderName) -> String {
     name.as_str().replace(|letter: char| !letter.is_ascii_alphanumeric(), "-")
 }
 
 /// Whether the header is absent, or appears once with this value.
-fn is_only(headers: &HeaderMap, name: &HeaderName, value: &str) -> bool {
+fn is_absent_or_equals(headers: &HeaderMap, name: &HeaderName, value: &str) -> bool {
     let mut values = headers.get_all(name).iter();
     values.next().is_none_or(|first| first.as_bytes().eq_ignore_ascii_case(value.as_bytes()))
         && values.next().is_none()
 }
 
-fn names_a_method(query: &str) -> bool {
+fn has_method_override(query: &str) -> bool {
     let Ok(pairs) = serde_urlencoded::from_str::<Vec<(String, String)>>(&query.replace(';', "&")) else {
         return true;
     };
     pairs.iter().any(|(name, _)| {
         let letters = name.replace(|letter: char| !letter.is_ascii_alphabetic(), "").to_ascii_lowercase();
         // Many APIs have an ordinary parameter that is called just `method`.
-        !name.starts_with(['m', 'M']) && OTHER_METHOD_IN_QUERY.contains(&letters.as_str())
+        !name.starts_with(['m', 'M']) && METHOD_OVERRIDE_PARAMS.contains(&letters.as_str())
     })
 }
 
@@ -172,24 +180,25 @@ mod tests {
     #[test]
     fn credentials_and_hop_by_hop_and_proxy_headers_are_not_forwarded() {
         let own =
-            Headers::try_from(BTreeMap::from([("X-Api-Key".to_owned(), "{{password}}".to_owned())])).unwrap();
+            HeaderTemplates::try_from(BTreeMap::from([("X-Api-Key".to_owned(), "{{password}}".to_owned())]))
+                .unwrap();
         let mut sent =
             vec![("connection", "Upgrade, X-Hop"), ("accept", "a"), ("accept", "b"), ("range", "bytes=1-")];
         let dropped = "x-hop upgrade host cookie x_api_key x-original-url x_forwarded_prefix";
         sent.extend(dropped.split(' ').map(|name| (name, "dropped")));
         let expected = headers(&[("accept", "a"), ("accept", "b"), ("range", "bytes=1-")]);
-        assert_eq!(to_upstream(&headers(&sent), &own), expected);
+        assert_eq!(headers_for_upstream(&headers(&sent), &own), expected);
     }
 
     #[test]
     fn the_caller_gets_neither_the_secret_nor_a_response_that_could_hide_it() {
-        let mut mask = Mask::default();
+        let mut mask = SecretMask::default();
         mask.add("Secret");
         let received =
             [("x-echo", "key Secret"), ("x-Secret", "1"), ("set-cookie", "a=b"), ("content-length", "3")];
         let expected = headers(&[("x-echo", "key ******"), ("content-length", "3")]);
-        assert_eq!(to_caller(&headers(&received), &mask), Ok(expected));
-        assert!(to_caller(&headers(&[("transfer-encoding", "gzip, chunked")]), &mask).is_err());
+        assert_eq!(headers_for_caller(&headers(&received), &mask), Ok(expected));
+        assert!(headers_for_caller(&headers(&[("transfer-encoding", "gzip, chunked")]), &mask).is_err());
     }
 
     fn headers(pairs: &[(&str, &str)]) -> HeaderMap {

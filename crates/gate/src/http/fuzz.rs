@@ -3,8 +3,11 @@
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, header};
 
-use super::{Front, Headers, Mask, forwarded, links::LinkRewriter, path, proof, range::ByteRange, template};
-use crate::session::Callers;
+use super::{
+    CallerSettings, HeaderTemplates, SecretMask, forwarded, links::LinkRewriter, path, proof,
+    range::ByteRange, template,
+};
+use crate::session::CallerAuth;
 
 const SECRET: &str = "s3cr/et";
 
@@ -15,7 +18,7 @@ pub fn http_request(data: &[u8]) {
     let mut lines = text.lines();
     let target = lines.next().unwrap_or_default();
     let (raw_path, query) = target.split_once('?').unwrap_or((target, ""));
-    path_has_one_reading(raw_path);
+    assert_path_is_unambiguous(raw_path);
 
     let header = |line: &str| {
         let (name, value) = line.split_once(": ")?;
@@ -23,7 +26,7 @@ pub fn http_request(data: &[u8]) {
     };
     let headers: HeaderMap = lines.take(100).filter_map(header).collect();
     if forwarded::check_unambiguous(&Method::POST, query, &headers).is_ok() {
-        let passed = forwarded::to_upstream(&headers, &Headers::default());
+        let passed = forwarded::headers_for_upstream(&headers, &HeaderTemplates::default());
         for name in ["authorization", "connection", "host", "transfer-encoding", "x-http-method-override"] {
             assert!(
                 passed.keys().all(|passed| passed.as_str().replace('_', "-") != name),
@@ -31,23 +34,23 @@ pub fn http_request(data: &[u8]) {
             );
         }
     }
-    secret_is_hidden(&headers, data);
-    excerpt_is_within_the_range(headers.clone());
-    links_do_not_depend_on_chunks(headers.clone(), data);
+    assert_secret_is_masked(&headers, data);
+    assert_excerpt_is_within_range(headers.clone());
+    assert_links_ignore_chunking(headers.clone(), data);
 
     let mut request = Request::new(());
     *request.headers_mut() = headers;
-    if Front::default().check_names(&request, false).is_ok() {
+    if CallerSettings::default().check_host_and_origin(&request, false).is_ok() {
         assert!(request.headers().contains_key(header::HOST));
     }
-    let callers = Callers::Password { username: "app".into(), password: SECRET.to_owned().into() };
-    if proof::take(request.headers_mut(), None, &callers, &[]).is_ok() {
+    let callers = CallerAuth::Password { username: "app".into(), password: SECRET.to_owned().into() };
+    if proof::extract_proof(request.headers_mut(), None, &callers, &[]).is_ok() {
         assert!(!request.headers().contains_key(header::AUTHORIZATION));
     }
-    assert!(template::fields(&text).unwrap_or_default().iter().all(|field| !field.is_empty()));
+    assert!(template::template_fields(&text).unwrap_or_default().iter().all(|field| !field.is_empty()));
 }
 
-fn path_has_one_reading(raw_path: &str) {
+fn assert_path_is_unambiguous(raw_path: &str) {
     let Ok(normal) = path::normalise(raw_path, false) else { return };
     assert_eq!(path::normalise(&normal, false).as_ref(), Ok(&normal));
     let sent: http::uri::PathAndQuery = normal.parse().expect("a normal path can be sent");
@@ -58,26 +61,26 @@ fn path_has_one_reading(raw_path: &str) {
     assert!(decoded.split('/').all(|segment| !matches!(segment.trim(), "." | "..")), "{decoded}");
 }
 
-fn secret_is_hidden(headers: &HeaderMap, body: &[u8]) {
+fn assert_secret_is_masked(headers: &HeaderMap, body: &[u8]) {
     let contains_secret = |bytes: &[u8]| memchr::memmem::find(bytes, SECRET.as_bytes()).is_some();
-    let mut mask = Mask::default();
+    let mut mask = SecretMask::default();
     mask.add(SECRET);
-    if let Ok(passed) = forwarded::to_caller(headers, &mask) {
+    if let Ok(passed) = forwarded::headers_for_caller(headers, &mask) {
         assert!(
             passed
                 .iter()
                 .all(|(name, value)| name == header::CONTENT_LENGTH || !contains_secret(value.as_bytes()))
         );
     }
-    let whole = mask.hide(body);
-    let mut stream = mask.stream();
+    let whole = mask.apply(body);
+    let mut stream = mask.into_stream();
     let chunks = body.chunks(1 + body.len() % 11);
     let mut streamed: Vec<u8> = chunks.flat_map(|chunk| stream.push(Bytes::copy_from_slice(chunk))).collect();
     streamed.extend(stream.finish());
     assert!(streamed.len() == body.len() && !contains_secret(&streamed) && !contains_secret(&whole));
 }
 
-fn excerpt_is_within_the_range(mut headers: HeaderMap) {
+fn assert_excerpt_is_within_range(mut headers: HeaderMap) {
     let Some(range) = ByteRange::widen(&mut headers) else { return };
     if let (Ok(Some(excerpt)), ByteRange::From { first, last: Some(last) }) =
         (range.narrow(&mut headers), range)
@@ -86,7 +89,7 @@ fn excerpt_is_within_the_range(mut headers: HeaderMap) {
     }
 }
 
-fn links_do_not_depend_on_chunks(mut headers: HeaderMap, body: &[u8]) {
+fn assert_links_ignore_chunking(mut headers: HeaderMap, body: &[u8]) {
     let links = LinkRewriter { upstream: &["http://api".into()], gate: "http://gate" };
     links.rewrite_headers(&mut headers);
     let mut json = links.for_json();

@@ -12,11 +12,11 @@ pub(super) struct LinkRewriter<'a> {
 }
 
 /// Rewrites the JSON strings that begin with a URL at the upstream.
-pub(super) struct JsonLinks {
+pub(super) struct JsonLinkRewriter {
     /// Pairs of old and new prefixes. Each prefix begins with the opening quote.
     replacements: Vec<(String, String)>,
     /// The end of the stream so far, held back because it may be the start of a link.
-    held: Vec<u8>,
+    pending: Vec<u8>,
     follows_backslash: bool,
     has_rewritten: bool,
 }
@@ -25,13 +25,13 @@ impl LinkRewriter<'_> {
     pub(super) fn rewrite_headers(&self, headers: &mut HeaderMap) {
         for (name, value) in headers.iter_mut() {
             let Ok(text) = str::from_utf8(value.as_bytes()) else { continue };
-            let rewritten = match self.target(text) {
+            let rewritten = match self.strip_upstream_origin(text) {
                 _ if name == header::LINK => {
-                    text.split('<').map(|part| self.at_gate(part)).collect::<Vec<_>>().join("<")
+                    text.split('<').map(|part| self.rewrite_url(part)).collect::<Vec<_>>().join("<")
                 }
                 // A browser would read the name after two slashes as a host.
-                Some(path) if name == header::LOCATION && is_single_slash(path) => path.to_owned(),
-                Some(_) => self.at_gate(text),
+                Some(path) if name == header::LOCATION && starts_with_single_slash(path) => path.to_owned(),
+                Some(_) => self.rewrite_url(text),
                 None => continue,
             };
             if let Ok(rewritten) = HeaderValue::try_from(rewritten) {
@@ -40,22 +40,23 @@ impl LinkRewriter<'_> {
         }
     }
 
-    pub(super) fn for_json(&self) -> JsonLinks {
+    pub(super) fn for_json(&self) -> JsonLinkRewriter {
         let mut replacements = Vec::new();
         for (upstream, next) in self.upstream.iter().flat_map(|origin| [(origin, '/'), (origin, '?')]) {
             let (from, to) = (format!("\"{upstream}{next}"), format!("\"{}{next}", self.gate));
             replacements.push((from.replace('/', "\\/"), to.replace('/', "\\/")));
             replacements.push((from, to));
         }
-        JsonLinks { replacements, held: Vec::new(), follows_backslash: false, has_rewritten: false }
+        JsonLinkRewriter { replacements, pending: Vec::new(), follows_backslash: false, has_rewritten: false }
     }
 
-    fn at_gate(&self, url: &str) -> String {
-        self.target(url).map_or_else(|| url.to_owned(), |target| format!("{}{target}", self.gate))
+    fn rewrite_url(&self, url: &str) -> String {
+        self.strip_upstream_origin(url)
+            .map_or_else(|| url.to_owned(), |target| format!("{}{target}", self.gate))
     }
 
     /// Returns the path and query of `url` if it points at the upstream.
-    fn target<'u>(&self, url: &'u str) -> Option<&'u str> {
+    fn strip_upstream_origin<'u>(&self, url: &'u str) -> Option<&'u str> {
         self.upstream.iter().find_map(|origin| {
             let (start, rest) = url.split_at_checked(origin.len())?;
             (start.eq_ignore_ascii_case(origin) && rest.starts_with(['/', '?'])).then_some(rest)
@@ -63,9 +64,9 @@ impl LinkRewriter<'_> {
     }
 }
 
-impl JsonLinks {
+impl JsonLinkRewriter {
     pub(super) fn push(&mut self, chunk: &[u8], is_last: bool) -> Bytes {
-        let mut text = std::mem::take(&mut self.held);
+        let mut text = std::mem::take(&mut self.pending);
         text.extend_from_slice(chunk);
         let (mut rewritten, mut copied, mut end) = (Vec::with_capacity(text.len()), 0, text.len());
         for quote in memchr::memchr_iter(b'"', &text) {
@@ -88,7 +89,7 @@ impl JsonLinks {
         }
         rewritten.extend_from_slice(&text[copied..end]);
         self.follows_backslash = rewritten.last().map_or(self.follows_backslash, |byte| *byte == b'\\');
-        self.held = text[end..].to_vec();
+        self.pending = text[end..].to_vec();
         rewritten.into()
     }
 
@@ -97,7 +98,7 @@ impl JsonLinks {
     }
 }
 
-fn is_single_slash(path: &str) -> bool {
+fn starts_with_single_slash(path: &str) -> bool {
     path.strip_prefix('/').is_some_and(|rest| !rest.starts_with(['/', '\\']))
 }
 

@@ -6,7 +6,7 @@ use memchr::memmem;
 use secrecy::{ExposeSecret as _, SecretSlice};
 
 use super::{escapes::EscapeLayers, template};
-use crate::{Refusal, session::Login};
+use crate::{Refusal, session::UpstreamLogin};
 
 /// Shorter fragments of a secret would match unrelated text.
 const MIN_PART_BYTES: usize = 8;
@@ -16,7 +16,7 @@ const MAX_ESCAPE_BYTES: usize = 16;
 const PREFIX_BYTES: usize = 4;
 
 #[derive(Clone, Default)]
-pub struct Mask {
+pub struct SecretMask {
     patterns: Vec<SecretSlice<u8>>,
 }
 
@@ -25,7 +25,7 @@ pub struct Mask {
 /// The bytes that are held back depend only on the first few bytes of a secret. Otherwise a caller that gets its own
 /// text echoed could guess the secret byte by byte.
 pub(super) struct StreamMask {
-    mask: Mask,
+    mask: SecretMask,
     /// The end of the stream, where a secret may have started. `masked` holds the same bytes after masking.
     tail: Vec<u8>,
     masked: Vec<u8>,
@@ -34,11 +34,15 @@ pub(super) struct StreamMask {
     has_masked: bool,
 }
 
-impl Mask {
+impl SecretMask {
     /// Creates a mask for the password, the other secrets that the templates refer to, and every secret that is long
     /// enough not to match by accident.
-    pub fn of<'a>(login: &Login, templates: impl IntoIterator<Item = &'a str>) -> Result<Self, Refusal> {
-        let named = templates.into_iter().flat_map(|text| template::fields(text).unwrap_or_default());
+    pub fn for_login<'a>(
+        login: &UpstreamLogin,
+        templates: impl IntoIterator<Item = &'a str>,
+    ) -> Result<Self, Refusal> {
+        let named =
+            templates.into_iter().flat_map(|text| template::template_fields(text).unwrap_or_default());
         let secret = |field: &str| {
             login.field(field).filter(|value| login.secrets().any(|it| it.expose_secret() == *value))
         };
@@ -46,9 +50,9 @@ impl Mask {
         named.filter_map(|field| secret(&field)).for_each(|value| mask.add(value));
         if let Some(password) = secret("password") {
             mask.add(password);
-            mask.add_pattern(login.fill("{{basic}}")?.expose_secret().trim_end_matches('='));
+            mask.add_pattern(login.fill_template("{{basic}}")?.expose_secret().trim_end_matches('='));
         }
-        login.secrets().for_each(|secret| mask.add_parts(secret.expose_secret()));
+        login.secrets().for_each(|secret| mask.add_fragments(secret.expose_secret()));
         Ok(mask)
     }
 
@@ -59,7 +63,7 @@ impl Mask {
     }
 
     /// Adds the fragments of a secret that appear in a log that is read line by line, or in a base64-encoded file.
-    fn add_parts(&mut self, secret: &str) {
+    fn add_fragments(&mut self, secret: &str) {
         // In a longer text, a secret starts at one of three offsets in a base64 group. Match its complete groups.
         let encoded = (0..3).filter_map(|skipped| {
             let rest = secret.as_bytes().get(skipped..)?;
@@ -84,19 +88,19 @@ impl Mask {
     }
 
     #[must_use]
-    pub fn hide(&self, text: &[u8]) -> Vec<u8> {
+    pub fn apply(&self, text: &[u8]) -> Vec<u8> {
         let mut masked = text.to_vec();
         self.overwrite(text, &mut masked);
         masked
     }
 
     /// Whether `name` contains a secret, ignoring case. Header names have been lowercased by the time they get here.
-    pub(super) fn is_in_lowercase(&self, name: &str) -> bool {
+    pub(super) fn matches_ignoring_case(&self, name: &str) -> bool {
         self.patterns()
             .any(|secret| name.as_bytes().windows(secret.len()).any(|part| part.eq_ignore_ascii_case(secret)))
     }
 
-    pub(super) const fn stream(self) -> StreamMask {
+    pub(super) const fn into_stream(self) -> StreamMask {
         StreamMask { mask: self, tail: Vec::new(), masked: Vec::new(), released: 0, has_masked: false }
     }
 
@@ -118,7 +122,7 @@ impl Mask {
     }
 
     /// Returns the offset at which a possibly incomplete secret starts.
-    fn unfinished_start(&self, text: &[u8]) -> Option<usize> {
+    fn partial_secret_start(&self, text: &[u8]) -> Option<usize> {
         let layers = &EscapeLayers::new(text);
         let starts = layers.texts().enumerate().flat_map(|(depth, text)| {
             self.patterns().filter_map(move |pattern| {
@@ -160,7 +164,7 @@ impl StreamMask {
 
     /// Releases the last word of a paused stream, up to where a secret may have started.
     pub(super) fn flush(&mut self) -> Bytes {
-        self.release(self.mask.unfinished_start(&self.tail).unwrap_or(self.tail.len()))
+        self.release(self.mask.partial_secret_start(&self.tail).unwrap_or(self.tail.len()))
     }
 
     pub(super) fn finish(&mut self) -> Bytes {
@@ -202,9 +206,9 @@ mod tests {
         ] {
             let around = |text: &str| format!(r#"{{"100%":"a\n&amp;{text}\u00e9"}} Zm9y"#);
             let (text, expected) = (around(written), around(&"*".repeat(written.len())));
-            assert_eq!(mask(secret).hide(text.as_bytes()), expected.as_bytes(), "{written}");
+            assert_eq!(mask(secret).apply(text.as_bytes()), expected.as_bytes(), "{written}");
             for size in 1..text.len() {
-                let mut stream = mask(secret).stream();
+                let mut stream = mask(secret).into_stream();
                 let chunks = text.as_bytes().chunks(size).map(Bytes::copy_from_slice);
                 let mut masked: Vec<u8> = chunks.flat_map(|chunk| stream.push(chunk)).collect();
                 masked.extend(stream.finish());
@@ -215,7 +219,7 @@ mod tests {
 
     #[test]
     fn a_pause_releases_everything_but_a_secret_that_has_begun() {
-        let mut stream = mask(KEY).stream();
+        let mut stream = mask(KEY).into_stream();
         assert_eq!(stream.push("data: 1\n\ntick".into()), "data: 1\n\n");
         assert_eq!(stream.flush(), "tick");
         assert_eq!(stream.push(r":Zm9y\u002BQml\u002FTm\u003D\u00".into()), "");
@@ -226,7 +230,7 @@ mod tests {
     #[test]
     fn what_is_held_back_does_not_confirm_a_guess() {
         let released = |guess: &'static str| {
-            let mut stream = mask(KEY).stream();
+            let mut stream = mask(KEY).into_stream();
             (stream.push(guess.into()), stream.flush())
         };
         assert_eq!(released("is it Zm9y+Q"), released("is it Zm9y-X"));
@@ -234,17 +238,17 @@ mod tests {
 
     #[test]
     fn a_secret_is_hidden_in_single_lines_and_in_base64_files() {
-        let (secret, mut mask) = ("first-line-of-it\nsecond-line-of-it", Mask::default());
-        mask.add_parts(secret);
-        assert_eq!(mask.hide(b"key: second-line-of-it"), b"key: *****************");
+        let (secret, mut mask) = ("first-line-of-it\nsecond-line-of-it", SecretMask::default());
+        mask.add_fragments(secret);
+        assert_eq!(mask.apply(b"key: second-line-of-it"), b"key: *****************");
         for before in ["", "K", "K=", "KE="] {
-            let file = mask.hide(STANDARD_NO_PAD.encode(format!("{before}{secret} and more")).as_bytes());
+            let file = mask.apply(STANDARD_NO_PAD.encode(format!("{before}{secret} and more")).as_bytes());
             assert!(memmem::find(&file, &[b'*'; 40]).is_some(), "{before}");
         }
     }
 
-    fn mask(secret: &str) -> Mask {
-        let mut mask = Mask::default();
+    fn mask(secret: &str) -> SecretMask {
+        let mut mask = SecretMask::default();
         mask.add(secret);
         mask
     }

@@ -1,13 +1,13 @@
 //! The HTTP gate. [`serve_callers`] authenticates callers, for both HTTP and MCP listeners. [`serve`] forwards their
 //! requests to one upstream and adds the secret.
 
+mod caller_settings;
 mod coding;
 mod connection;
 mod error;
 mod escapes;
 mod filter;
 mod forwarded;
-mod front;
 #[cfg(any(test, feature = "fuzz"))]
 pub mod fuzz;
 mod links;
@@ -29,46 +29,46 @@ use std::{
 };
 
 use bytes::Bytes;
-pub use connection::{Arrival, serve_callers};
+pub use caller_settings::CallerSettings;
+pub use connection::{RequestInfo, serve_callers};
 pub use error::{
     CallerSettingsError, HeaderSettingsError, HttpSettingsError, LoginTemplateError, MissingFieldError,
     UpstreamUrlError,
 };
-pub use front::Front;
 use http_body_util::{BodyExt as _, Full, combinators::UnsyncBoxBody};
-pub use mask::Mask;
-pub use problem::refused;
+pub use mask::SecretMask;
+pub use problem::refusal_response;
 use serde::Deserialize;
-pub use template::{Headers, check_template};
+pub use template::{HeaderTemplates, check_template};
 use tokio::net::TcpListener;
 pub use upstream::check_url;
 
-use crate::session::{Entrance, Listener};
+use crate::session::{ListenerConfig, ListenerHandle};
 
 pub type BodyError = Box<dyn Error + Send + Sync>;
-pub type Body = UnsyncBoxBody<Bytes, BodyError>;
+pub type HttpBody = UnsyncBoxBody<Bytes, BodyError>;
 
 #[derive(Clone, Debug, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
-pub struct Settings {
+pub struct HttpSettings {
     upstream: String,
     cacert: Option<PathBuf>,
     /// Allows an upstream on another host without TLS.
     #[serde(default)]
     insecure_plaintext: bool,
     #[serde(default)]
-    headers: Headers,
+    headers: HeaderTemplates,
     /// Declares that the upstream does not treat `%2F` as a separator, so policies can decide on paths that contain it.
     #[serde(default)]
     allow_encoded_slashes: bool,
     #[serde(default)]
-    callers: Front,
+    callers: CallerSettings,
 }
 
-impl Settings {
-    pub fn check(&mut self, listener: &Listener, directory: &Path) -> Result<(), HttpSettingsError> {
+impl HttpSettings {
+    pub fn check(&mut self, listener: &ListenerConfig, directory: &Path) -> Result<(), HttpSettingsError> {
         self.cacert = self.cacert.take().map(|file| directory.join(file));
-        if upstream::Upstream::new(self)?.is(listener) {
+        if upstream::HttpUpstream::new(self)?.points_at(listener) {
             return Err(HttpSettingsError::UpstreamIsListener);
         }
         self.headers.check(listener).map_err(HttpSettingsError::InvalidHeaders)?;
@@ -80,9 +80,9 @@ impl Settings {
 }
 
 /// Serves an HTTP listener. Returns when the gate is stopping and all connections have finished.
-pub async fn serve(entrance: Entrance, settings: Settings, socket: TcpListener) {
-    let proxy = match upstream::Upstream::new(&settings) {
-        Ok(upstream) => proxy::Proxy::new(upstream, &settings, entrance.listener()),
+pub async fn serve(entrance: ListenerHandle, settings: HttpSettings, socket: TcpListener) {
+    let proxy = match upstream::HttpUpstream::new(&settings) {
+        Ok(upstream) => proxy::HttpProxy::new(upstream, &settings, entrance.listener()),
         Err(error) => {
             let (listener, problem) = (&entrance.listener().name, error.to_string());
             return tracing::error!(listener, problem, "failed to start the listener");
@@ -90,12 +90,12 @@ pub async fn serve(entrance: Entrance, settings: Settings, socket: TcpListener) 
     };
     let proxy = Arc::new(proxy);
     serve_callers(entrance, settings.callers, socket, move |session, request| {
-        Arc::clone(&proxy).answer(session, request)
+        Arc::clone(&proxy).handle_request(session, request)
     })
     .await;
 }
 
 /// Creates a body from bytes in memory.
-pub fn full(bytes: impl Into<Bytes>) -> Body {
+pub fn full_body(bytes: impl Into<Bytes>) -> HttpBody {
     Full::new(bytes.into()).map_err(|never| match never {}).boxed_unsync()
 }

@@ -2,15 +2,15 @@
 //! servers interpret in different ways are refused.
 
 use super::escapes::hex_bytes;
-use crate::{Cause, Refusal};
+use crate::{Refusal, RefusalCause};
 
 const MAX_BYTES: usize = 4096;
 /// Characters that need no escaping, besides letters and digits (RFC 3986, section 3.3).
-const PLAIN: &[u8] = b"-._~!$&'()*+,=:@";
+const UNESCAPED_PUNCTUATION: &[u8] = b"-._~!$&'()*+,=:@";
 
 /// Resolves dot segments, merges repeated slashes, and percent-encodes only what must be encoded, in uppercase hex.
 pub(super) fn normalise(path: &str, allow_encoded_slashes: bool) -> Result<String, Refusal> {
-    let segments = path.strip_prefix('/').ok_or_else(|| unclear("does not begin with a slash"))?;
+    let segments = path.strip_prefix('/').ok_or_else(|| ambiguous_path("does not begin with a slash"))?;
     let mut kept: Vec<String> = Vec::new();
     let mut ends_in_slash = false;
     for segment in segments.split('/') {
@@ -18,13 +18,17 @@ pub(super) fn normalise(path: &str, allow_encoded_slashes: bool) -> Result<Strin
         ends_in_slash = matches!(text.as_str(), "" | "." | "..");
         match text.as_str() {
             "" | "." => {}
-            ".." => drop(kept.pop().ok_or_else(|| unclear("leads above the root"))?),
+            ".." => drop(kept.pop().ok_or_else(|| ambiguous_path("leads above the root"))?),
             _ if text.contains('/') && !allow_encoded_slashes => {
                 let remedy = "if the upstream treats it as part of a name, set the listener's `http.allowEncodedSlashes`";
-                return Err(Refusal::new(Cause::Malformed, "the path has an encoded slash (`%2F`)", remedy));
+                return Err(Refusal::new(
+                    RefusalCause::Malformed,
+                    "the path has an encoded slash (`%2F`)",
+                    remedy,
+                ));
             }
             _ => {
-                text.split('/').filter(|part| !part.is_empty()).try_for_each(check_name)?;
+                text.split('/').filter(|part| !part.is_empty()).try_for_each(check_segment)?;
                 kept.push(encode(&text));
             }
         }
@@ -32,7 +36,11 @@ pub(super) fn normalise(path: &str, allow_encoded_slashes: bool) -> Result<Strin
     let slash = if ends_in_slash && !kept.is_empty() { "/" } else { "" };
     let path = format!("/{}{slash}", kept.join("/"));
     if path.len() > MAX_BYTES {
-        return Err(Refusal::new(Cause::Malformed, format!("the path has over {MAX_BYTES} bytes"), ""));
+        return Err(Refusal::new(
+            RefusalCause::Malformed,
+            format!("the path has over {MAX_BYTES} bytes"),
+            "",
+        ));
     }
     Ok(path)
 }
@@ -42,35 +50,38 @@ pub(super) fn decode(segment: &str) -> Result<String, Refusal> {
     let mut rest = segment.as_bytes();
     while let Some((&first, after)) = rest.split_first() {
         if first == b'%' {
-            bytes.push(escaped(after).ok_or_else(|| unclear("has a `%` without two hex digits"))?);
+            bytes.push(
+                decode_hex_pair(after).ok_or_else(|| ambiguous_path("has a `%` without two hex digits"))?,
+            );
             rest = &after[2..];
         } else {
             bytes.push(first);
             rest = after;
         }
     }
-    String::from_utf8(bytes).map_err(|_| unclear("is not UTF-8"))
+    String::from_utf8(bytes).map_err(|_| ambiguous_path("is not UTF-8"))
 }
 
-fn escaped(digits: &[u8]) -> Option<u8> {
+fn decode_hex_pair(digits: &[u8]) -> Option<u8> {
     hex_bytes(digits).map(|[byte]| byte)
 }
 
 /// Refuses a segment that a second server behind the upstream could change by decoding it again, cutting it at `;`, or
 /// trimming it.
-fn check_name(segment: &str) -> Result<(), Refusal> {
+fn check_segment(segment: &str) -> Result<(), Refusal> {
     if segment.contains(['\\', ';', '?', '#']) {
-        return Err(unclear("has a backslash, a `;`, or an escaped `?` or `#`"));
+        return Err(ambiguous_path("has a backslash, a `;`, or an escaped `?` or `#`"));
     }
     if segment.contains(char::is_control) {
-        return Err(unclear("has a control character"));
+        return Err(ambiguous_path("has a control character"));
     }
-    let is_escape = |after: &str| escaped(after.as_bytes()).is_some() || after.starts_with(['u', 'U']);
+    let is_escape =
+        |after: &str| decode_hex_pair(after.as_bytes()).is_some() || after.starts_with(['u', 'U']);
     if segment.split('%').skip(1).any(is_escape) {
-        return Err(unclear("is escaped twice"));
+        return Err(ambiguous_path("is escaped twice"));
     }
     if segment.trim() != segment || segment.chars().all(|letter| matches!(letter, '.' | ' ')) {
-        return Err(unclear("has a segment of dots, or one that begins or ends with a space"));
+        return Err(ambiguous_path("has a segment of dots, or one that begins or ends with a space"));
     }
     Ok(())
 }
@@ -78,7 +89,7 @@ fn check_name(segment: &str) -> Result<(), Refusal> {
 fn encode(segment: &str) -> String {
     let mut text = String::with_capacity(segment.len());
     for byte in segment.bytes() {
-        if byte.is_ascii_alphanumeric() || PLAIN.contains(&byte) {
+        if byte.is_ascii_alphanumeric() || UNESCAPED_PUNCTUATION.contains(&byte) {
             text.push(byte.into());
         } else {
             text.push('%');
@@ -88,9 +99,9 @@ fn encode(segment: &str) -> String {
     text
 }
 
-fn unclear(problem: &str) -> Refusal {
+fn ambiguous_path(problem: &str) -> Refusal {
     let remedy = "servers interpret such paths in different ways, so use an unambiguous path";
-    Refusal::new(Cause::Malformed, format!("the path {problem}"), remedy)
+    Refusal::new(RefusalCause::Malformed, format!("the path {problem}"), remedy)
 }
 
 #[cfg(test)]
@@ -153,7 +164,7 @@ mod tests {
         ] {
             assert_eq!(
                 normalise(written, false).map_err(|refusal| refusal.cause),
-                Err(Cause::Malformed),
+                Err(RefusalCause::Malformed),
                 "{written}"
             );
         }

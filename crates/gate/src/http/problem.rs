@@ -3,24 +3,28 @@
 use http::{HeaderValue, Response, StatusCode, header};
 use serde_json::json;
 
-use super::{Body, full};
-use crate::{Cause, Refusal};
+use super::{HttpBody, full_body};
+use crate::{Refusal, RefusalCause};
 
-pub fn refused(refusal: &Refusal) -> Response<Body> {
+pub fn refusal_response(refusal: &Refusal) -> Response<HttpBody> {
     let (status, code) = match refusal.cause {
-        Cause::Unproven => (StatusCode::UNAUTHORIZED, "unproven"),
-        Cause::Malformed => (StatusCode::BAD_REQUEST, "malformed"),
-        Cause::Forbidden => (StatusCode::FORBIDDEN, "forbidden"),
-        Cause::NeedsApproval => (StatusCode::FORBIDDEN, "needs_approval"),
-        Cause::Limit => (StatusCode::TOO_MANY_REQUESTS, "limit"),
-        Cause::Ended => (StatusCode::FORBIDDEN, "ended"),
-        Cause::Unavailable => (StatusCode::SERVICE_UNAVAILABLE, "unavailable"),
+        RefusalCause::Unauthenticated => (StatusCode::UNAUTHORIZED, "unproven"),
+        RefusalCause::Malformed => (StatusCode::BAD_REQUEST, "malformed"),
+        RefusalCause::Forbidden => (StatusCode::FORBIDDEN, "forbidden"),
+        RefusalCause::NeedsApproval => (StatusCode::FORBIDDEN, "needs_approval"),
+        RefusalCause::LimitExceeded => (StatusCode::TOO_MANY_REQUESTS, "limit"),
+        RefusalCause::Ended => (StatusCode::FORBIDDEN, "ended"),
+        RefusalCause::Unavailable => (StatusCode::SERVICE_UNAVAILABLE, "unavailable"),
     };
-    let mut response = problem(status, code, refusal);
+    let mut response = problem_response(status, code, refusal);
     let seconds = match refusal.cause {
-        Cause::Limit => "60",
-        Cause::Unavailable => "1",
-        Cause::Unproven | Cause::Malformed | Cause::Forbidden | Cause::NeedsApproval | Cause::Ended => {
+        RefusalCause::LimitExceeded => "60",
+        RefusalCause::Unavailable => "1",
+        RefusalCause::Unauthenticated
+        | RefusalCause::Malformed
+        | RefusalCause::Forbidden
+        | RefusalCause::NeedsApproval
+        | RefusalCause::Ended => {
             return response;
         }
     };
@@ -29,11 +33,11 @@ pub fn refused(refusal: &Refusal) -> Response<Body> {
 }
 
 /// Has no `Retry-After`, because the upstream may already have executed the request.
-pub(super) fn bad_gateway(refusal: &Refusal) -> Response<Body> {
-    problem(StatusCode::BAD_GATEWAY, "upstream_failed", refusal)
+pub(super) fn bad_gateway(refusal: &Refusal) -> Response<HttpBody> {
+    problem_response(StatusCode::BAD_GATEWAY, "upstream_failed", refusal)
 }
 
-fn problem(status: StatusCode, code: &str, refusal: &Refusal) -> Response<Body> {
+fn problem_response(status: StatusCode, code: &str, refusal: &Refusal) -> Response<HttpBody> {
     let document = json!({
         "type": "about:blank",
         "title": status.canonical_reason(),
@@ -42,7 +46,7 @@ fn problem(status: StatusCode, code: &str, refusal: &Refusal) -> Response<Body> 
         "detail": refusal.message,
         "remedy": refusal.remedy,
     });
-    let mut response = Response::new(full(format!("{document}\n")));
+    let mut response = Response::new(full_body(format!("{document}\n")));
     *response.status_mut() = status;
     let headers = response.headers_mut();
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/problem+json"));

@@ -7,74 +7,80 @@ use rustls_pki_types::CertificateDer;
 use secrecy::ExposeSecret as _;
 use sha2::{Digest as _, Sha256};
 
-use super::front::only;
+use crate::http::caller_settings::single_header;
 use crate::{
-    Cause, Refusal,
-    session::{Callers, Proof},
+    Refusal, RefusalCause,
+    session::{CallerAuth, CallerProof},
 };
 
 const AUTHORIZATION: &str = "authorization";
-const TASK: &str = "revolve-task";
+const TASK_HEADER: &str = "revolve-task";
 
 /// Returns the proof and the task name. Removes their headers, so that later handlers cannot see them.
-pub(super) fn take(
+pub(super) fn extract_proof(
     headers: &mut HeaderMap,
     password_header: Option<&str>,
-    callers: &Callers,
+    callers: &CallerAuth,
     chain: &[CertificateDer<'static>],
-) -> Result<(Proof, String), Refusal> {
-    let from_password_header = password_header.map(|name| only(headers, name)).transpose()?.flatten();
-    let authorization = only(headers, AUTHORIZATION)?;
-    let secret = from_password_header.or_else(|| with_scheme(authorization?, "bearer"));
+) -> Result<(CallerProof, String), Refusal> {
+    let from_password_header =
+        password_header.map(|name| single_header(headers, name)).transpose()?.flatten();
+    let authorization = single_header(headers, AUTHORIZATION)?;
+    let secret = from_password_header.or_else(|| strip_scheme(authorization?, "bearer"));
     let proof_and_task = match callers {
-        Callers::Password { username, password } => {
+        CallerAuth::Password { username, password } => {
             let password = password.expose_secret();
-            let basic = || STANDARD.decode(with_scheme(authorization?, "basic")?).ok();
+            let basic = || STANDARD.decode(strip_scheme(authorization?, "basic")?).ok();
             let is_valid = match secret {
-                Some(secret) => same(secret.as_bytes(), password),
-                None => basic().is_some_and(|pair| is_login(&pair, username, password)),
+                Some(secret) => constant_time_eq(secret.as_bytes(), password),
+                None => basic().is_some_and(|pair| matches_basic_login(&pair, username, password)),
             };
             if !is_valid {
                 let remedy = "send the listener's fixed password as Basic or Bearer";
-                return Err(Refusal::new(Cause::Unproven, "the password is missing or wrong", remedy));
+                return Err(Refusal::new(
+                    RefusalCause::Unauthenticated,
+                    "the password is missing or wrong",
+                    remedy,
+                ));
             }
-            (Proof::Password, String::new())
+            (CallerProof::Password, String::new())
         }
-        Callers::Proven { .. } => {
+        CallerAuth::Identities { .. } => {
             let proof = match secret {
-                Some(token) => Proof::Token(token.to_owned().into()),
-                None if !chain.is_empty() => Proof::Certificate(chain.to_vec()),
+                Some(token) => CallerProof::Token(token.to_owned().into()),
+                None if !chain.is_empty() => CallerProof::Certificate(chain.to_vec()),
                 None => {
                     let remedy = "send a token as `Authorization: Bearer`";
                     return Err(Refusal::new(
-                        Cause::Unproven,
+                        RefusalCause::Unauthenticated,
                         "the request has no token or client certificate",
                         remedy,
                     ));
                 }
             };
-            (proof, only(headers, TASK)?.unwrap_or_default().to_owned())
+            (proof, single_header(headers, TASK_HEADER)?.unwrap_or_default().to_owned())
         }
     };
-    for name in [AUTHORIZATION, "proxy-authorization", TASK].into_iter().chain(password_header) {
+    for name in [AUTHORIZATION, "proxy-authorization", TASK_HEADER].into_iter().chain(password_header) {
         headers.remove(name);
     }
     Ok(proof_and_task)
 }
 
-fn with_scheme<'a>(authorization: &'a str, scheme: &str) -> Option<&'a str> {
+fn strip_scheme<'a>(authorization: &'a str, scheme: &str) -> Option<&'a str> {
     let (actual_scheme, rest) = authorization.split_once(' ')?;
     Some(rest.trim_start()).filter(|rest| actual_scheme.eq_ignore_ascii_case(scheme) && !rest.is_empty())
 }
 
 /// Checks a `user:password` pair. If no user name is configured, any is accepted.
-fn is_login(pair: &[u8], username: &str, password: &str) -> bool {
+fn matches_basic_login(pair: &[u8], username: &str, password: &str) -> bool {
     let Some(colon) = memchr::memchr(b':', pair) else { return false };
-    same(&pair[colon + 1..], password) & (username.is_empty() | same(&pair[..colon], username))
+    constant_time_eq(&pair[colon + 1..], password)
+        & (username.is_empty() | constant_time_eq(&pair[..colon], username))
 }
 
 /// Compares hashes in constant time, so that timing reveals neither the content nor the length.
-fn same(provided: &[u8], expected: &str) -> bool {
+fn constant_time_eq(provided: &[u8], expected: &str) -> bool {
     verify_slices_are_equal(&Sha256::digest(provided), &Sha256::digest(expected)).is_ok()
 }
 
@@ -84,7 +90,7 @@ mod tests {
 
     #[test]
     fn a_fixed_password_is_accepted_in_three_forms_and_removed() {
-        let callers = Callers::Password { username: "app".into(), password: "o:ld".to_owned().into() };
+        let callers = CallerAuth::Password { username: "app".into(), password: "o:ld".to_owned().into() };
         let basic = |pair: &str| format!("Basic {}", STANDARD.encode(pair));
         for (name, value, is_right) in [
             (AUTHORIZATION, basic("app:o:ld"), true),
@@ -99,7 +105,7 @@ mod tests {
         ] {
             let mut headers = HeaderMap::new();
             headers.insert(name, value.parse().unwrap());
-            let taken = take(&mut headers, Some("X-Api-Key"), &callers, &[]);
+            let taken = extract_proof(&mut headers, Some("X-Api-Key"), &callers, &[]);
             assert_eq!((taken.is_ok(), headers.is_empty()), (is_right, is_right), "{name}: {value}");
         }
     }

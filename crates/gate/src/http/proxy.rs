@@ -10,43 +10,43 @@ use hyper::body::Incoming;
 use tokio::time::timeout;
 
 use super::{
-    Arrival, Body, Headers, Settings, coding,
-    connection::STALL,
-    filter::{BodyFilter, Next},
-    forwarded, full,
+    HeaderTemplates, HttpBody, HttpSettings, RequestInfo, coding,
+    connection::CALLER_STALL_TIMEOUT,
+    filter::{AfterChunk, BodyFilter},
+    forwarded, full_body,
     links::LinkRewriter,
     problem::bad_gateway,
     range::ByteRange,
-    refused,
-    relay::{Exchange, SILENCE, unless_silent},
-    response::{ResponseRules, Transfer, remove_checksums},
-    upstream::Upstream,
+    refusal_response,
+    relay::{HttpExchange, UPSTREAM_IDLE_TIMEOUT, with_idle_timeout},
+    response::{BodyTransfer, ResponseRules, remove_checksums},
+    upstream::HttpUpstream,
 };
 use crate::{
-    Cause, Refusal,
-    record::Outcome,
-    session::{Callers, Listener, Login, LoginSource, Session},
+    Refusal, RefusalCause,
+    record::RequestOutcome,
+    session::{CallerAuth, CallerSession, ListenerConfig, LoginSource, UpstreamLogin},
 };
 
 /// A request body of known length up to this size is buffered, so that the request can be retried with a newer login.
-const KEPT_BYTES: u64 = 64 << 10;
+const MAX_RETRY_BODY_BYTES: u64 = 64 << 10;
 /// How long a 401 waits for a newer login. The target's password may change just before the gate is notified.
-const NEWER_LOGIN_WITHIN: Duration = Duration::from_secs(3);
+const NEWER_LOGIN_TIMEOUT: Duration = Duration::from_secs(3);
 
-pub(super) struct Proxy {
-    upstream: Upstream,
-    headers: Headers,
+pub(super) struct HttpProxy {
+    upstream: HttpUpstream,
+    headers: HeaderTemplates,
     upstream_origins: Vec<String>,
     allow_encoded_slashes: bool,
     /// Callers with their own proof must not learn the secret. A caller with the fixed password is the application that
     /// the secret belongs to.
     must_be_masked: bool,
-    rotates: bool,
-    literals: bool,
+    login_rotates: bool,
+    record_literals: bool,
 }
 
 /// The head of the upstream request, before the secret is added.
-struct Head {
+struct UpstreamRequestHead {
     method: Method,
     url: Uri,
     headers: HeaderMap,
@@ -55,114 +55,121 @@ struct Head {
 }
 
 /// The body of the caller's response.
-enum Payload {
-    Whole { body: Bytes, counted_bytes: u64 },
+enum ResponsePayload {
+    Buffered { body: Bytes, counted_bytes: u64 },
     Stream(Incoming, Box<BodyFilter>),
 }
 
 /// Why the caller does not get the upstream's response.
-enum Failure {
+enum ForwardError {
     Refused(Refusal),
-    Cut(Refusal),
+    Aborted(Refusal),
     Upstream(Refusal),
 }
 
-impl From<Refusal> for Failure {
+impl From<Refusal> for ForwardError {
     fn from(refusal: Refusal) -> Self {
         Self::Refused(refusal)
     }
 }
 
-impl Proxy {
-    pub(super) fn new(upstream: Upstream, settings: &Settings, listener: &Listener) -> Self {
+impl HttpProxy {
+    pub(super) fn new(upstream: HttpUpstream, settings: &HttpSettings, listener: &ListenerConfig) -> Self {
         Self {
             upstream_origins: upstream.origins(),
             upstream,
             headers: settings.headers.clone(),
             allow_encoded_slashes: settings.allow_encoded_slashes,
             must_be_masked: super::template::has_login(listener)
-                && matches!(listener.callers, Callers::Proven { .. }),
-            rotates: matches!(listener.login, LoginSource::Credential(_)),
-            literals: listener.literals,
+                && matches!(listener.callers, CallerAuth::Identities { .. }),
+            login_rotates: matches!(listener.login, LoginSource::Credential(_)),
+            record_literals: listener.record_literals,
         }
     }
 
-    pub(super) async fn answer(
+    pub(super) async fn handle_request(
         self: Arc<Self>,
-        session: Session,
+        session: CallerSession,
         request: Request<Incoming>,
-    ) -> Response<Body> {
+    ) -> Response<HttpBody> {
         let (parts, body) = request.into_parts();
-        let mut exchange = Exchange::begin(session, &parts, self.literals, self.allow_encoded_slashes);
+        let mut exchange =
+            HttpExchange::begin(session, &parts, self.record_literals, self.allow_encoded_slashes);
         let failure = match self.forward(&mut exchange, &parts, body).await {
             Ok((response, login)) => {
                 let status = response.status();
                 let outcome = if status.as_u16() < 400 {
-                    Outcome::Done
+                    RequestOutcome::Done
                 } else {
-                    Outcome::Failed(status.as_str().to_owned())
+                    RequestOutcome::Failed(status.as_str().to_owned())
                 };
                 return response.map(|payload| match payload {
-                    Payload::Whole { body, counted_bytes } => {
-                        exchange.end(outcome, counted_bytes);
-                        full(body)
+                    ResponsePayload::Buffered { body, counted_bytes } => {
+                        exchange.finish(outcome, counted_bytes);
+                        full_body(body)
                     }
-                    Payload::Stream(body, filter) => exchange.download(outcome, body, login, *filter),
+                    ResponsePayload::Stream(body, filter) => {
+                        exchange.stream_response_body(outcome, body, login, *filter)
+                    }
                 });
             }
             Err(failure) => failure,
         };
         let (outcome, response) = match failure {
-            Failure::Refused(refusal) => (Outcome::Refused(refusal.message.clone()), refused(&refusal)),
-            Failure::Cut(refusal) => (Outcome::Cut(refusal.message.clone()), refused(&refusal)),
-            Failure::Upstream(refusal) => (Outcome::Failed("502".into()), bad_gateway(&refusal)),
+            ForwardError::Refused(refusal) => {
+                (RequestOutcome::Refused(refusal.message.clone()), refusal_response(&refusal))
+            }
+            ForwardError::Aborted(refusal) => {
+                (RequestOutcome::Cut(refusal.message.clone()), refusal_response(&refusal))
+            }
+            ForwardError::Upstream(refusal) => (RequestOutcome::Failed("502".into()), bad_gateway(&refusal)),
         };
-        exchange.end(outcome, 0);
+        exchange.finish(outcome, 0);
         response
     }
 
     async fn forward(
         &self,
-        exchange: &mut Exchange,
+        exchange: &mut HttpExchange,
         parts: &Parts,
         body: Incoming,
-    ) -> Result<(Response<Payload>, Option<Login>), Failure> {
+    ) -> Result<(Response<ResponsePayload>, Option<UpstreamLogin>), ForwardError> {
         let head = self.authorize(exchange, parts, body.size_hint().exact())?;
-        let (response, login) = self.ask(exchange, &head, body).await?;
-        let (session, arrival) = (&exchange.session, Arrival::of(parts));
+        let (response, login) = self.send_with_retry(exchange, &head, body).await?;
+        let (session, arrival) = (&exchange.session, RequestInfo::from_parts(parts));
         let rules = ResponseRules {
             mask: self.headers.mask(login.as_ref())?,
             must_be_masked: self.must_be_masked,
-            has_byte_limit: session.left().bytes.is_some(),
+            has_byte_limit: session.remaining_limits().bytes.is_some(),
             range: head.range,
             links: LinkRewriter { upstream: &self.upstream_origins, gate: &arrival.origin },
         };
-        let (mut response, transfer) = rules.apply(response).map_err(Failure::Upstream)?.into_parts();
+        let (mut response, transfer) = rules.apply(response).map_err(ForwardError::Upstream)?.into_parts();
         let payload = match transfer {
-            Transfer::Empty => Payload::Whole { body: Bytes::new(), counted_bytes: 0 },
-            Transfer::Buffered(body, mut filter) => {
-                let reading = exchange.unless_cut(login.as_ref(), read_filtered(body, &mut filter));
-                let body = reading.await.map_err(Failure::Cut)?.map_err(Failure::Upstream)?;
-                session.spend(0, filter.passed_bytes()).map_err(Failure::Cut)?;
+            BodyTransfer::Empty => ResponsePayload::Buffered { body: Bytes::new(), counted_bytes: 0 },
+            BodyTransfer::Buffered(body, mut filter) => {
+                let reading = exchange.run_while_allowed(login.as_ref(), read_filtered(body, &mut filter));
+                let body = reading.await.map_err(ForwardError::Aborted)?.map_err(ForwardError::Upstream)?;
+                session.charge_usage(0, filter.passed_bytes()).map_err(ForwardError::Aborted)?;
                 if filter.has_changed() {
                     response.headers.insert(header::CONTENT_LENGTH, body.len().into());
                     remove_checksums(&mut response.headers);
                 }
-                Payload::Whole { body, counted_bytes: filter.passed_bytes() }
+                ResponsePayload::Buffered { body, counted_bytes: filter.passed_bytes() }
             }
-            Transfer::Streamed(body, filter) => {
+            BodyTransfer::Streamed(body, filter) => {
                 // If the length is known to exceed the byte limit, refuse now instead of sending half a response.
                 let length = response
                     .headers
                     .get(header::CONTENT_LENGTH)
                     .and_then(|it| it.to_str().ok()?.parse().ok());
                 if let (Some(length), Some(left)) =
-                    (length.or(body.size_hint().exact()), session.left().bytes)
+                    (length.or(body.size_hint().exact()), session.remaining_limits().bytes)
                     && length > left
                 {
-                    session.spend(0, length).map_err(Failure::Cut)?;
+                    session.charge_usage(0, length).map_err(ForwardError::Aborted)?;
                 }
-                Payload::Stream(body, Box::new(filter))
+                ResponsePayload::Stream(body, Box::new(filter))
             }
         };
         Ok((Response::from_parts(response, payload), login))
@@ -170,23 +177,23 @@ impl Proxy {
 
     fn authorize(
         &self,
-        exchange: &mut Exchange,
+        exchange: &mut HttpExchange,
         parts: &Parts,
         length: Option<u64>,
-    ) -> Result<Head, Refusal> {
+    ) -> Result<UpstreamRequestHead, Refusal> {
         exchange.session.count_request()?;
         forwarded::check_supported(&parts.method, &parts.headers)?;
         let path = exchange.authorize()?;
         let target = parts.uri.query().map_or_else(|| path.to_owned(), |query| format!("{path}?{query}"));
         let target = target.parse().ok().filter(|_| path.starts_with('/')).ok_or_else(|| {
             Refusal::new(
-                Cause::Malformed,
+                RefusalCause::Malformed,
                 "the path does not begin with a slash, or the query is too long",
                 "",
             )
         })?;
-        let mut headers = forwarded::to_upstream(&parts.headers, &self.headers);
-        coding::restrict_accepted(&mut headers, self.must_be_masked);
+        let mut headers = forwarded::headers_for_upstream(&parts.headers, &self.headers);
+        coding::restrict_accept_encoding(&mut headers, self.must_be_masked);
         let mut range = None;
         if self.must_be_masked {
             // The mask would not find the secret in UTF-16.
@@ -204,31 +211,42 @@ impl Proxy {
         if length != Some(0) && ![Method::POST, Method::PUT, Method::PATCH].contains(&parts.method) {
             headers.insert(header::CONNECTION, HeaderValue::from_static("close"));
         }
-        Ok(Head { method: parts.method.clone(), url: self.upstream.url(target), headers, range })
+        Ok(UpstreamRequestHead {
+            method: parts.method.clone(),
+            url: self.upstream.url_for(target),
+            headers,
+            range,
+        })
     }
 
     /// Sends the request. A 401 means that it was not executed, so it is safe to retry once with a newer login.
-    async fn ask(
+    async fn send_with_retry(
         &self,
-        exchange: &Exchange,
-        head: &Head,
+        exchange: &HttpExchange,
+        head: &UpstreamRequestHead,
         body: Incoming,
-    ) -> Result<(Response<Incoming>, Option<Login>), Failure> {
+    ) -> Result<(Response<Incoming>, Option<UpstreamLogin>), ForwardError> {
         let session = &exchange.session;
-        let (buffered, body) = if body.size_hint().exact().is_some_and(|length| length <= KEPT_BYTES) {
-            let buffered = exchange.unless_cut(None, read(body)).await.flatten()?;
-            (Some(buffered.clone()), full(buffered))
-        } else {
-            (None, exchange.upload(body))
-        };
-        let login = exchange.unless_cut(None, session.login()).await.flatten()?;
+        let (buffered, body) =
+            if body.size_hint().exact().is_some_and(|length| length <= MAX_RETRY_BODY_BYTES) {
+                let buffered = exchange.run_while_allowed(None, read_request_body(body)).await.flatten()?;
+                (Some(buffered.clone()), full_body(buffered))
+            } else {
+                (None, exchange.stream_request_body(body))
+            };
+        let login = exchange.run_while_allowed(None, session.login()).await.flatten()?;
         let response = self.send(exchange, head, login.as_ref(), body).await?;
-        let may_retry = self.rotates && response.status() == StatusCode::UNAUTHORIZED;
+        let may_retry = self.login_rotates && response.status() == StatusCode::UNAUTHORIZED;
         if may_retry && let (Some(buffered), Some(old)) = (buffered, &login) {
-            let newer = timeout(NEWER_LOGIN_WITHIN, session.login_after(old));
-            if let Ok(Ok(newer)) = exchange.unless_cut(None, newer).await.map_err(Failure::Cut)? {
+            let newer = timeout(NEWER_LOGIN_TIMEOUT, session.wait_for_newer_login(old));
+            if let Ok(Ok(newer)) =
+                exchange.run_while_allowed(None, newer).await.map_err(ForwardError::Aborted)?
+            {
                 drop((response, login));
-                return Ok((self.send(exchange, head, Some(&newer), full(buffered)).await?, Some(newer)));
+                return Ok((
+                    self.send(exchange, head, Some(&newer), full_body(buffered)).await?,
+                    Some(newer),
+                ));
             }
         }
         Ok((response, login))
@@ -236,23 +254,25 @@ impl Proxy {
 
     async fn send(
         &self,
-        exchange: &Exchange,
-        head: &Head,
-        login: Option<&Login>,
-        body: Body,
-    ) -> Result<Response<Incoming>, Failure> {
+        exchange: &HttpExchange,
+        head: &UpstreamRequestHead,
+        login: Option<&UpstreamLogin>,
+        body: HttpBody,
+    ) -> Result<Response<Incoming>, ForwardError> {
         let mut request = Request::new(body);
         (*request.method_mut(), *request.uri_mut()) = (head.method.clone(), head.url.clone());
         *request.headers_mut() = head.headers.clone();
         request.headers_mut().extend(self.headers.fill(login)?);
         let failed = |message: &str| {
-            Failure::Upstream(Refusal::new(Cause::Unavailable, message, "check the upstream"))
+            ForwardError::Upstream(Refusal::new(RefusalCause::Unavailable, message, "check the upstream"))
         };
-        let sending = unless_silent(SILENCE, &exchange.upload_progress, self.upstream.send(request));
-        let sent = exchange.unless_cut(login, sending).await;
-        let response =
-            sent.map_err(Failure::Cut)?.ok_or_else(|| failed("the upstream did not respond in time"))?;
-        let response = response.map_err(Failure::Upstream)?;
+        let sending =
+            with_idle_timeout(UPSTREAM_IDLE_TIMEOUT, &exchange.upload_progress, self.upstream.send(request));
+        let sent = exchange.run_while_allowed(login, sending).await;
+        let response = sent
+            .map_err(ForwardError::Aborted)?
+            .ok_or_else(|| failed("the upstream did not respond in time"))?;
+        let response = response.map_err(ForwardError::Upstream)?;
         if response.status().is_informational() {
             return Err(failed("the upstream switched to another protocol"));
         }
@@ -262,21 +282,23 @@ impl Proxy {
 
 /// Returns the upstream's own bytes if the filter has changed nothing.
 async fn read_filtered(body: Incoming, filter: &mut BodyFilter) -> Result<Bytes, Refusal> {
-    let Ok(Ok(collected)) = timeout(SILENCE, body.collect()).await else {
+    let Ok(Ok(collected)) = timeout(UPSTREAM_IDLE_TIMEOUT, body.collect()).await else {
         return Err(Refusal::new(
-            Cause::Unavailable,
+            RefusalCause::Unavailable,
             "the upstream's response was interrupted",
             "check the upstream",
         ));
     };
     let original = collected.to_bytes();
-    let filtered = filter.push(original.clone(), Next::End).await?;
+    let filtered = filter.push(original.clone(), AfterChunk::End).await?;
     Ok(if filter.has_changed() { filtered } else { original })
 }
 
-async fn read(body: Incoming) -> Result<Bytes, Refusal> {
-    match timeout(STALL, body.collect()).await {
+async fn read_request_body(body: Incoming) -> Result<Bytes, Refusal> {
+    match timeout(CALLER_STALL_TIMEOUT, body.collect()).await {
         Ok(Ok(collected)) => Ok(collected.to_bytes()),
-        Ok(Err(_)) | Err(_) => Err(Refusal::new(Cause::Malformed, "the request body is incomplete", "")),
+        Ok(Err(_)) | Err(_) => {
+            Err(Refusal::new(RefusalCause::Malformed, "the request body is incomplete", ""))
+        }
     }
 }

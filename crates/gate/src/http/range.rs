@@ -4,7 +4,7 @@
 
 use http::{HeaderMap, HeaderValue, StatusCode, header};
 
-use crate::{Cause, Refusal};
+use crate::{Refusal, RefusalCause};
 
 const MARGIN_BYTES: u64 = 8 << 10;
 /// Azure clients send `x-ms-range`, which takes precedence.
@@ -29,7 +29,7 @@ impl ByteRange {
     pub(super) fn widen(headers: &mut HeaderMap) -> Option<Self> {
         let mut requested = None;
         for name in RANGE_HEADERS {
-            let Some(ranges) = in_bytes(headers, name) else { continue };
+            let Some(ranges) = strip_bytes_unit(headers, name) else { continue };
             let Some(range) = ranges.strip_prefix('=').and_then(Self::parse) else {
                 headers.remove(name);
                 continue;
@@ -51,10 +51,12 @@ impl ByteRange {
     /// Rewrites the headers of a partial response to describe this range. Returns `None` if the range starts past the
     /// end of the resource.
     pub(super) fn narrow(self, headers: &mut HeaderMap) -> Result<Option<RangeExcerpt>, Refusal> {
-        let (start, end, total) = content_range(headers).ok_or_else(unmaskable)?;
+        let (start, end, total) = parse_content_range(headers).ok_or_else(unmaskable_range_refusal)?;
         let (first, last) = match self {
             Self::From { first, last } => (first, last.unwrap_or(u64::MAX)),
-            Self::Suffix(length) => (total.ok_or_else(unmaskable)?.saturating_sub(length), u64::MAX),
+            Self::Suffix(length) => {
+                (total.ok_or_else(unmaskable_range_refusal)?.saturating_sub(length), u64::MAX)
+            }
         };
         if let Some(total) = total.filter(|total| first >= *total) {
             headers.insert(header::CONTENT_RANGE, header_value(format!("bytes */{total}")));
@@ -65,11 +67,11 @@ impl ByteRange {
         let safe_first = if start == 0 { 0 } else { add_margin(start) };
         let safe_last = match total {
             Some(total) if end >= total - 1 => total - 1,
-            Some(_) | None => end.checked_sub(MARGIN_BYTES).ok_or_else(unmaskable)?,
+            Some(_) | None => end.checked_sub(MARGIN_BYTES).ok_or_else(unmaskable_range_refusal)?,
         };
         let last = last.min(safe_last);
         if first < safe_first || first > last {
-            return Err(unmaskable());
+            return Err(unmaskable_range_refusal());
         }
         let total = total.map_or_else(|| "*".to_owned(), |total| total.to_string());
         headers.insert(header::CONTENT_RANGE, header_value(format!("bytes {first}-{last}/{total}")));
@@ -92,28 +94,28 @@ impl ByteRange {
 /// Whether the response holds a byte range. Some APIs also use ranges to paginate items.
 pub(super) fn is_partial(status: StatusCode, headers: &HeaderMap) -> bool {
     let has_items =
-        headers.contains_key(header::CONTENT_RANGE) && in_bytes(headers, "content-range").is_none();
+        headers.contains_key(header::CONTENT_RANGE) && strip_bytes_unit(headers, "content-range").is_none();
     status == StatusCode::PARTIAL_CONTENT && !has_items
 }
 
-pub(super) fn unmaskable() -> Refusal {
+pub(super) fn unmaskable_range_refusal() -> Refusal {
     let message = "the upstream has sent a partial response in which the gate cannot mask the secret";
     Refusal::new(
-        Cause::Unavailable,
+        RefusalCause::Unavailable,
         message,
         "request the whole resource, or one range with `Range: bytes=FIRST-LAST`",
     )
 }
 
 /// Parses `Content-Range` into the first byte, the last byte and the total length.
-fn content_range(headers: &HeaderMap) -> Option<(u64, u64, Option<u64>)> {
-    let (range, total) = in_bytes(headers, "content-range")?.split_once('/')?;
+fn parse_content_range(headers: &HeaderMap) -> Option<(u64, u64, Option<u64>)> {
+    let (range, total) = strip_bytes_unit(headers, "content-range")?.split_once('/')?;
     let ByteRange::From { first, last: Some(last) } = ByteRange::parse(range)? else { return None };
     Some((first, last, total.parse().ok()))
 }
 
 /// Returns the rest of a header's value if it starts with the unit `bytes`.
-fn in_bytes<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
+fn strip_bytes_unit<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
     let (unit, rest) = headers.get(name)?.to_str().ok()?.split_at_checked("bytes".len())?;
     unit.eq_ignore_ascii_case("bytes").then_some(rest)
 }
@@ -162,7 +164,7 @@ mod tests {
     #[test]
     fn a_partial_response_without_margins_is_refused() {
         for sent in ["9000-20000/50000", "808-9009/50000", "0-3/50000", "garbage"] {
-            assert_eq!(exchange("9000-9009", sent).1, Err(unmaskable()), "{sent}");
+            assert_eq!(exchange("9000-9009", sent).1, Err(unmaskable_range_refusal()), "{sent}");
         }
         for (range, is_kept) in [("bytes=0-3,4-7", false), ("Bytes = 0-3", false), ("items=0-9", true)] {
             let mut headers = HeaderMap::new();

@@ -20,27 +20,27 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    Body, BodyError,
-    connection::STALL,
-    filter::{BodyFilter, Next},
+    BodyError, HttpBody,
+    connection::CALLER_STALL_TIMEOUT,
+    filter::{AfterChunk, BodyFilter},
     forwarded, path,
 };
 use crate::{
-    Cause, Refusal, Request,
-    judge::Rules,
-    record::{Call, Outcome},
-    session::{Login, Session},
+    GateRequest, Refusal, RefusalCause,
+    judge::AccessRules,
+    record::{GateCall, RequestOutcome},
+    session::{CallerSession, UpstreamLogin},
 };
 
 /// How long the upstream may send nothing, before or during its response.
-pub(super) const SILENCE: Duration = Duration::from_secs(600);
+pub(super) const UPSTREAM_IDLE_TIMEOUT: Duration = Duration::from_secs(600);
 /// How long the end of a stream is held back in case the next chunk completes a secret.
-const PAUSE: Duration = Duration::from_millis(50);
+const MASK_FLUSH_DELAY: Duration = Duration::from_millis(50);
 const CALLER_LEFT: &str = "the caller left";
-const RECORDED_BYTES: usize = 4200;
+const MAX_RECORDED_BYTES: usize = 4200;
 
-pub(super) struct Exchange {
-    pub session: Session,
+pub(super) struct HttpExchange {
+    pub session: CallerSession,
     /// Notified each time the upstream accepts a chunk of the request body.
     pub upload_progress: Arc<Notify>,
     method: String,
@@ -50,17 +50,17 @@ pub(super) struct Exchange {
     /// Why a policy could not tell what the request does.
     ambiguity: Option<Refusal>,
     allow_encoded_slashes: bool,
-    outcome: Option<Outcome>,
-    began: Instant,
-    rules: watch::Receiver<Arc<Rules>>,
+    outcome: Option<RequestOutcome>,
+    started_at: Instant,
+    rules: watch::Receiver<Arc<AccessRules>>,
     bytes: u64,
-    over: CancellationToken,
+    finished: CancellationToken,
 }
 
-impl Exchange {
+impl HttpExchange {
     /// Subscribes to the rules, so that no later change is missed.
     pub(super) fn begin(
-        session: Session,
+        session: CallerSession,
         request: &Parts,
         literals: bool,
         allow_encoded_slashes: bool,
@@ -73,29 +73,29 @@ impl Exchange {
             ambiguity: forwarded::check_unambiguous(method, uri.query().unwrap_or_default(), headers).err(),
             allow_encoded_slashes,
             outcome: None,
-            began: Instant::now(),
-            rules: session.rules(),
+            started_at: Instant::now(),
+            rules: session.watch_rules(),
             bytes: 0,
-            over: CancellationToken::new(),
+            finished: CancellationToken::new(),
             upload_progress: Arc::default(),
             session,
         }
     }
 
-    pub(super) fn end(mut self, outcome: Outcome, bytes: u64) {
+    pub(super) fn finish(mut self, outcome: RequestOutcome, bytes: u64) {
         (self.outcome, self.bytes) = (Some(outcome), bytes);
     }
 
     /// Evaluates the policies, and returns the path to send to the upstream.
     pub(super) fn authorize(&mut self) -> Result<&str, Refusal> {
-        if let Some(normal) = self.normal_path()? {
+        if let Some(normal) = self.normalized_path()? {
             self.path = normal;
         }
         self.check_policies().map(|()| self.path.as_str())
     }
 
     /// Returns `None` unless a policy reads the path.
-    fn normal_path(&self) -> Result<Option<String>, Refusal> {
+    fn normalized_path(&self) -> Result<Option<String>, Refusal> {
         let is_read = self.session.policy_reads(Action::Request, &["path"]);
         is_read.then(|| path::normalise(&self.path, self.allow_encoded_slashes)).transpose()
     }
@@ -108,15 +108,15 @@ impl Exchange {
         {
             return Err(refusal.clone());
         }
-        let normal = self.normal_path()?.filter(|normal| *normal != self.path);
+        let normal = self.normalized_path()?.filter(|normal| *normal != self.path);
         let mut paths = std::iter::once(&self.path).chain(&normal);
-        paths.try_for_each(|path| self.session.judge(&Request::Http { method: &self.method, path }))
+        paths.try_for_each(|path| self.session.authorize(&GateRequest::Http { method: &self.method, path }))
     }
 
     /// Runs `work`, and aborts it if the session or the login ends, or if new rules forbid the request.
-    pub(super) async fn unless_cut<T>(
+    pub(super) async fn run_while_allowed<T>(
         &self,
-        login: Option<&Login>,
+        login: Option<&UpstreamLogin>,
         work: impl Future<Output = T>,
     ) -> Result<T, Refusal> {
         let login_ended = async {
@@ -145,10 +145,10 @@ impl Exchange {
 
     /// Streams the request body to the upstream. The stream fails when the exchange is dropped, so that a truncated
     /// body never looks complete.
-    pub(super) fn upload(&self, body: Incoming) -> Body {
-        let state = (body, self.over.clone(), Arc::clone(&self.upload_progress));
+    pub(super) fn stream_request_body(&self, body: Incoming) -> HttpBody {
+        let state = (body, self.finished.clone(), Arc::clone(&self.upload_progress));
         let chunks = stream::try_unfold(state, |(mut body, over, progress)| async move {
-            let chunk = over.run_until_cancelled(timeout(STALL, next_chunk(&mut body))).await;
+            let chunk = over.run_until_cancelled(timeout(CALLER_STALL_TIMEOUT, next_chunk(&mut body))).await;
             let chunk =
                 chunk.ok_or("the request was aborted")?.map_err(|_| "the caller's body has stalled")??;
             progress.notify_one();
@@ -159,40 +159,47 @@ impl Exchange {
 
     /// Streams the response body to the caller. A separate task drives the stream, so that it can be aborted even if
     /// the caller stops reading.
-    pub(super) fn download(
+    pub(super) fn stream_response_body(
         self,
-        outcome: Outcome,
+        outcome: RequestOutcome,
         body: Incoming,
-        login: Option<Login>,
+        login: Option<UpstreamLogin>,
         filter: BodyFilter,
-    ) -> Body {
+    ) -> HttpBody {
         let (sender, receiver) = mpsc::channel(1);
         tokio::spawn(async move {
             let mut bytes = 0;
-            let result =
-                self.unless_cut(login.as_ref(), pump(&self.session, body, filter, &sender, &mut bytes)).await;
-            self.end(result.flatten().map_or_else(|cut| Outcome::Cut(cut.message), |()| outcome), bytes);
+            let result = self
+                .run_while_allowed(
+                    login.as_ref(),
+                    copy_response_body(&self.session, body, filter, &sender, &mut bytes),
+                )
+                .await;
+            self.finish(
+                result.flatten().map_or_else(|cut| RequestOutcome::Cut(cut.message), |()| outcome),
+                bytes,
+            );
         });
         let chunks = stream::try_unfold(Some(receiver), |receiver| async move {
             let Some(mut receiver) = receiver else { return Ok::<_, BodyError>(None) };
-            let Piece { bytes, is_last } = receiver.recv().await.ok_or("the response was aborted")?;
+            let BodyChunk { bytes, is_last } = receiver.recv().await.ok_or("the response was aborted")?;
             Ok(Some((Frame::data(bytes), (!is_last).then_some(receiver))))
         });
         StreamBody::new(chunks).boxed_unsync()
     }
 }
 
-impl Drop for Exchange {
+impl Drop for HttpExchange {
     fn drop(&mut self) {
-        self.over.cancel();
+        self.finished.cancel();
         let mut what = format!("{} {}", self.method, self.path);
-        what.truncate(what.floor_char_boundary(RECORDED_BYTES));
-        self.session.record(Call {
-            began: self.began,
+        what.truncate(what.floor_char_boundary(MAX_RECORDED_BYTES));
+        self.session.record(GateCall {
+            started_at: self.started_at,
             protocol: "http",
-            what: what.into(),
+            text: what.into(),
             literals: self.query.take(),
-            outcome: self.outcome.take().unwrap_or_else(|| Outcome::Cut(CALLER_LEFT.into())),
+            outcome: self.outcome.take().unwrap_or_else(|| RequestOutcome::Cut(CALLER_LEFT.into())),
             rows: 0,
             bytes: self.bytes,
             approved_by: None,
@@ -201,7 +208,7 @@ impl Drop for Exchange {
 }
 
 /// Runs `work`. Returns `None` if `limit` passes without a notification on `progress`.
-pub(super) async fn unless_silent<T>(
+pub(super) async fn with_idle_timeout<T>(
     limit: Duration,
     progress: &Notify,
     work: impl Future<Output = T>,
@@ -214,46 +221,46 @@ pub(super) async fn unless_silent<T>(
     }
 }
 
-struct Piece {
+struct BodyChunk {
     bytes: Bytes,
     is_last: bool,
 }
 
-async fn pump(
-    session: &Session,
+async fn copy_response_body(
+    session: &CallerSession,
     mut body: Incoming,
     mut filter: BodyFilter,
-    caller: &mpsc::Sender<Piece>,
+    caller: &mpsc::Sender<BodyChunk>,
     spent: &mut u64,
 ) -> Result<(), Refusal> {
-    let broken = |message: &str| Refusal::new(Cause::Unavailable, message, "");
+    let broken = |message: &str| Refusal::new(RefusalCause::Unavailable, message, "");
     let (mut pause_at, mut is_flushed) = (tokio::time::Instant::now(), true);
     loop {
         let (chunk, next) = tokio::select! {
             biased;
             () = caller.closed() => return Err(broken(CALLER_LEFT)),
-            () = sleep_until(pause_at), if !is_flushed => (Bytes::new(), Next::Pause),
-            chunk = timeout(SILENCE, next_chunk(&mut body)) => {
+            () = sleep_until(pause_at), if !is_flushed => (Bytes::new(), AfterChunk::Pause),
+            chunk = timeout(UPSTREAM_IDLE_TIMEOUT, next_chunk(&mut body)) => {
                 let chunk = chunk.map_err(|_| broken("the upstream stopped sending data"))?;
                 let chunk = chunk.map_err(|_| broken("the upstream's response was interrupted"))?;
-                let next = if chunk.is_none() || body.is_end_stream() { Next::End } else { Next::More };
+                let next = if chunk.is_none() || body.is_end_stream() { AfterChunk::End } else { AfterChunk::More };
                 (chunk.unwrap_or_default(), next)
             }
         };
         let bytes = filter.push(chunk, next).await?;
-        session.spend(0, filter.passed_bytes() - *spent)?;
+        session.charge_usage(0, filter.passed_bytes() - *spent)?;
         *spent = filter.passed_bytes();
-        let (is_last, has_output) = (next == Next::End || filter.is_complete(), !bytes.is_empty());
+        let (is_last, has_output) = (next == AfterChunk::End || filter.is_complete(), !bytes.is_empty());
         if has_output || is_last {
-            caller.send(Piece { bytes, is_last }).await.map_err(|_| broken(CALLER_LEFT))?;
+            caller.send(BodyChunk { bytes, is_last }).await.map_err(|_| broken(CALLER_LEFT))?;
         }
         if is_last {
             return Ok(());
         }
         if has_output || is_flushed {
-            pause_at = tokio::time::Instant::now() + PAUSE;
+            pause_at = tokio::time::Instant::now() + MASK_FLUSH_DELAY;
         }
-        is_flushed = next == Next::Pause;
+        is_flushed = next == AfterChunk::Pause;
     }
 }
 
@@ -280,7 +287,7 @@ mod tests {
                 progress.notify_one();
             }
         };
-        assert_eq!(unless_silent(limit, &progress, upload).await, Some(()));
-        assert_eq!(unless_silent(limit, &progress, pending::<()>()).await, None);
+        assert_eq!(with_idle_timeout(limit, &progress, upload).await, Some(()));
+        assert_eq!(with_idle_timeout(limit, &progress, pending::<()>()).await, None);
     }
 }

@@ -6,18 +6,18 @@ use http::{HeaderMap, HeaderName, HeaderValue};
 use secrecy::ExposeSecret as _;
 use serde::Deserialize;
 
-use super::{HeaderSettingsError, LoginTemplateError, Mask, MissingFieldError, forwarded};
+use super::{HeaderSettingsError, LoginTemplateError, MissingFieldError, SecretMask, forwarded};
 use crate::{
-    Cause, Refusal,
-    session::{Listener, Login, LoginSource},
+    Refusal, RefusalCause,
+    session::{ListenerConfig, LoginSource, UpstreamLogin},
 };
 
 #[derive(Clone, Default, Deserialize)]
 #[serde(try_from = "BTreeMap<String, String>")]
-pub struct Headers(Vec<(HeaderName, String)>);
+pub struct HeaderTemplates(Vec<(HeaderName, String)>);
 
-impl Headers {
-    pub fn check(&self, listener: &Listener) -> Result<(), HeaderSettingsError> {
+impl HeaderTemplates {
+    pub fn check(&self, listener: &ListenerConfig) -> Result<(), HeaderSettingsError> {
         self.0.iter().try_for_each(|(name, template)| {
             check_template(template, listener)
                 .map_err(|error| HeaderSettingsError::InvalidTemplate { name: name.clone(), error })
@@ -34,7 +34,7 @@ impl Headers {
     }
 
     /// Fills in the placeholders. The values are marked as sensitive, so `Debug` hides them.
-    pub fn fill(&self, login: Option<&Login>) -> Result<HeaderMap, Refusal> {
+    pub fn fill(&self, login: Option<&UpstreamLogin>) -> Result<HeaderMap, Refusal> {
         let filled = self.0.iter().map(|(name, template)| {
             let value = match login {
                 Some(login) => {
@@ -42,14 +42,16 @@ impl Headers {
                         message: format!("`headers`: `{name}`: {refusal}"),
                         ..refusal
                     };
-                    HeaderValue::from_str(login.fill(template).map_err(with_header_name)?.expose_secret())
+                    HeaderValue::from_str(
+                        login.fill_template(template).map_err(with_header_name)?.expose_secret(),
+                    )
                 }
                 None => HeaderValue::from_str(template),
             };
             let mut value = value.map_err(|_| {
                 let message = format!("the login has a character that header `{name}` cannot carry");
                 Refusal::new(
-                    Cause::Unavailable,
+                    RefusalCause::Unavailable,
                     message,
                     "use `{{password|url}}` or `{{basic}}` in the gate's `headers`",
                 )
@@ -61,13 +63,13 @@ impl Headers {
     }
 
     /// Returns a mask for the secrets that [`Self::fill`] inserts.
-    pub fn mask(&self, login: Option<&Login>) -> Result<Mask, Refusal> {
+    pub fn mask(&self, login: Option<&UpstreamLogin>) -> Result<SecretMask, Refusal> {
         let templates = self.0.iter().map(|(_, template)| template.as_str());
-        login.map_or_else(|| Ok(Mask::default()), |login| Mask::of(login, templates))
+        login.map_or_else(|| Ok(SecretMask::default()), |login| SecretMask::for_login(login, templates))
     }
 }
 
-impl TryFrom<BTreeMap<String, String>> for Headers {
+impl TryFrom<BTreeMap<String, String>> for HeaderTemplates {
     type Error = HeaderSettingsError;
 
     fn try_from(templates: BTreeMap<String, String>) -> Result<Self, HeaderSettingsError> {
@@ -75,7 +77,7 @@ impl TryFrom<BTreeMap<String, String>> for Headers {
         for (name, template) in templates {
             let name =
                 HeaderName::try_from(&name).map_err(|_| HeaderSettingsError::InvalidName(name.clone()))?;
-            if forwarded::is_of_the_connection(name.as_str()) {
+            if forwarded::is_connection_header(name.as_str()) {
                 return Err(HeaderSettingsError::ConnectionHeader(name));
             }
             if headers.iter().any(|(other, _)| *other == name) {
@@ -91,26 +93,26 @@ impl TryFrom<BTreeMap<String, String>> for Headers {
 }
 
 /// Omits the values, which may contain a literal secret.
-impl fmt::Debug for Headers {
+impl fmt::Debug for HeaderTemplates {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_list().entries(self.names()).finish()
     }
 }
 
 /// Validates a template as far as is possible without a login.
-pub fn check_template(template: &str, listener: &Listener) -> Result<(), LoginTemplateError> {
-    if !fields(template)?.is_empty() && !has_login(listener) {
+pub fn check_template(template: &str, listener: &ListenerConfig) -> Result<(), LoginTemplateError> {
+    if !template_fields(template)?.is_empty() && !has_login(listener) {
         return Err(LoginTemplateError::NoLogin);
     }
     Ok(())
 }
 
-pub(super) const fn has_login(listener: &Listener) -> bool {
+pub(super) const fn has_login(listener: &ListenerConfig) -> bool {
     !matches!(listener.login, LoginSource::None)
 }
 
 /// Returns the login fields that a template refers to.
-pub(super) fn fields(template: &str) -> Result<Vec<String>, LoginTemplateError> {
+pub(super) fn template_fields(template: &str) -> Result<Vec<String>, LoginTemplateError> {
     let fields = RefCell::new(Vec::new());
     let collect = |field: &str| {
         if field.is_empty() || field.contains('{') {
@@ -129,13 +131,16 @@ mod tests {
 
     #[test]
     fn a_template_yields_its_fields_or_a_syntax_error() {
-        assert_eq!(fields("Key {{username}}:{{ password | url }}").unwrap(), ["username", "password"]);
+        assert_eq!(
+            template_fields("Key {{username}}:{{ password | url }}").unwrap(),
+            ["username", "password"]
+        );
         for (template, problem) in [
             ("{{password", "without `}}`"),
             ("{{}}", "no field name"),
             ("{{password|hex}}", "`hex` is not known"),
         ] {
-            assert!(fields(template).unwrap_err().to_string().contains(problem), "{template}");
+            assert!(template_fields(template).unwrap_err().to_string().contains(problem), "{template}");
         }
     }
 
@@ -143,7 +148,7 @@ mod tests {
     fn headers_that_would_change_the_message_are_refused_and_values_are_not_shown() {
         let read = |pairs: &[(&str, &str)]| {
             let written = pairs.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
-            Headers::try_from(written.collect::<BTreeMap<_, _>>()).map_err(|error| error.to_string())
+            HeaderTemplates::try_from(written.collect::<BTreeMap<_, _>>()).map_err(|error| error.to_string())
         };
         assert!(read(&[("Content-Length", "0")]).unwrap_err().contains("connection"));
         assert!(read(&[("X-Key", "a\r\nX-More: b")]).unwrap_err().contains("line break"));

@@ -10,26 +10,30 @@ use hyper_util::{
     rt::{TokioExecutor, TokioTimer},
 };
 
-use super::{Body, HttpSettingsError, Settings, UpstreamUrlError, front::address_of};
+use super::HttpBody;
+use super::HttpSettings;
+use super::HttpSettingsError;
+use super::UpstreamUrlError;
+use crate::http::caller_settings::parse_ip_host;
 use crate::{
-    Cause, Refusal,
-    session::{Listener, upstream_tls},
+    Refusal, RefusalCause,
+    session::{ListenerConfig, upstream_tls_config},
 };
 
-const CONNECT_WITHIN: Duration = Duration::from_secs(10);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Shorter than the idle timeout of common servers, so that a request rarely picks a connection that is closing.
-const KEEP_IDLE: Duration = Duration::from_secs(4);
-const IDLE_CONNECTIONS: usize = 64;
+const POOL_IDLE_TIMEOUT: Duration = Duration::from_secs(4);
+const MAX_IDLE_CONNECTIONS: usize = 64;
 const KEEPALIVE: Duration = Duration::from_secs(30);
 
-pub(super) struct Upstream {
+pub(super) struct HttpUpstream {
     url: Uri,
-    pool: Pool,
+    pool: ClientPool,
 }
 
-enum Pool {
-    Plain(Client<HttpConnector, Body>),
-    Tls(Client<HttpsConnector<HttpConnector>, Body>),
+enum ClientPool {
+    Plain(Client<HttpConnector, HttpBody>),
+    Tls(Client<HttpsConnector<HttpConnector>, HttpBody>),
 }
 
 /// Validates a URL to which secrets will be sent.
@@ -40,15 +44,15 @@ pub fn check_url(text: &str, insecure_plaintext: bool) -> Result<Uri, UpstreamUr
         return Err(UpstreamUrlError::ContainsLogin);
     }
     let host = url.host().unwrap_or_default();
-    let is_local = host == "localhost" || address_of(host).is_some_and(|address| address.is_loopback());
+    let is_local = host == "localhost" || parse_ip_host(host).is_some_and(|address| address.is_loopback());
     if url.scheme_str() == Some("http") && !is_local && !insecure_plaintext {
         return Err(UpstreamUrlError::Plaintext);
     }
     Ok(url)
 }
 
-impl Upstream {
-    pub(super) fn new(settings: &Settings) -> Result<Self, HttpSettingsError> {
+impl HttpUpstream {
+    pub(super) fn new(settings: &HttpSettings) -> Result<Self, HttpSettingsError> {
         let url = check_url(&settings.upstream, settings.insecure_plaintext)
             .map_err(HttpSettingsError::InvalidUpstream)?;
         if url.path() != "/" || url.query().is_some() {
@@ -58,28 +62,29 @@ impl Upstream {
         connector.enforce_http(false);
         connector.set_nodelay(true);
         connector.set_keepalive(Some(KEEPALIVE));
-        connector.set_connect_timeout(Some(CONNECT_WITHIN));
+        connector.set_connect_timeout(Some(CONNECT_TIMEOUT));
         let mut builder = Client::builder(TokioExecutor::new());
         builder
             .pool_timer(TokioTimer::new())
-            .pool_idle_timeout(KEEP_IDLE)
-            .pool_max_idle_per_host(IDLE_CONNECTIONS);
+            .pool_idle_timeout(POOL_IDLE_TIMEOUT)
+            .pool_max_idle_per_host(MAX_IDLE_CONNECTIONS);
         let pool = if url.scheme_str() == Some("https") {
-            let tls = upstream_tls(settings.cacert.as_deref()).map_err(HttpSettingsError::InvalidCacert)?;
-            Pool::Tls(builder.build(HttpsConnector::from((connector, tls))))
+            let tls =
+                upstream_tls_config(settings.cacert.as_deref()).map_err(HttpSettingsError::InvalidCacert)?;
+            ClientPool::Tls(builder.build(HttpsConnector::from((connector, tls))))
         } else if settings.cacert.is_some() {
             return Err(HttpSettingsError::CacertWithoutTls);
         } else {
-            Pool::Plain(builder.build(connector))
+            ClientPool::Plain(builder.build(connector))
         };
         Ok(Self { url, pool })
     }
 
-    pub(super) fn is(&self, listener: &Listener) -> bool {
-        listener.is_at(self.url.host().unwrap_or_default(), self.port())
+    pub(super) fn points_at(&self, listener: &ListenerConfig) -> bool {
+        listener.listens_on(self.url.host().unwrap_or_default(), self.port())
     }
 
-    pub(super) fn url(&self, target: PathAndQuery) -> Uri {
+    pub(super) fn url_for(&self, target: PathAndQuery) -> Uri {
         let mut parts = self.url.clone().into_parts();
         parts.path_and_query = Some(target);
         Uri::from_parts(parts).expect("the upstream's URL has a scheme and a host")
@@ -100,20 +105,20 @@ impl Upstream {
     }
 
     const fn default_port(&self) -> u16 {
-        if matches!(self.pool, Pool::Tls(_)) { 443 } else { 80 }
+        if matches!(self.pool, ClientPool::Tls(_)) { 443 } else { 80 }
     }
 
-    pub(super) async fn send(&self, request: Request<Body>) -> Result<Response<Incoming>, Refusal> {
+    pub(super) async fn send(&self, request: Request<HttpBody>) -> Result<Response<Incoming>, Refusal> {
         let sent = match &self.pool {
-            Pool::Plain(pool) => pool.request(request),
-            Pool::Tls(pool) => pool.request(request),
+            ClientPool::Plain(pool) => pool.request(request),
+            ClientPool::Tls(pool) => pool.request(request),
         };
         sent.await.map_err(|error| {
             let first: &(dyn Error + 'static) = &error;
             let cause = std::iter::successors(Some(first), |error| (*error).source()).last().unwrap_or(first);
             let problem = if error.is_connect() { "cannot be reached" } else { "did not respond" };
             let remedy = "check the upstream, and the listener's `http.upstream` and `http.cacert`";
-            Refusal::new(Cause::Unavailable, format!("the upstream {problem}: {cause}"), remedy)
+            Refusal::new(RefusalCause::Unavailable, format!("the upstream {problem}: {cause}"), remedy)
         })
     }
 }

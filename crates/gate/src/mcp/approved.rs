@@ -4,30 +4,34 @@ use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 
 use super::{
-    json::WrittenJson,
+    json::VerbatimJson,
     message::{Invocation, PROGRESS_TOKEN},
 };
 
 /// How many times a server may request input during one approved call.
 const MAX_ROUNDS: u8 = 4;
 
-pub struct Approval {
-    pub by: String,
+pub struct CallApproval {
+    pub approver: String,
     /// How many times the server has requested input.
     rounds: u8,
 }
 
-impl Approval {
+impl CallApproval {
     pub const fn new(by: String) -> Self {
-        Self { by, rounds: 0 }
+        Self { approver: by, rounds: 0 }
     }
 
     /// Extends the approval after the server has requested input with `state`. Returns the digest of the expected
     /// follow-up request and its approval, or `None` if the rounds are used up or the state has not changed.
-    pub fn go_on(&self, request: &Invocation, state: Option<&Value>) -> Option<(Vec<u8>, Self)> {
+    pub fn next_round(&self, request: &Invocation, state: Option<&Value>) -> Option<(Vec<u8>, Self)> {
         let is_unchanged = self.rounds > 0 && request.param("requestState") == state;
-        (self.rounds < MAX_ROUNDS && !is_unchanged)
-            .then(|| (continuation(request, state), Self { by: self.by.clone(), rounds: self.rounds + 1 }))
+        (self.rounds < MAX_ROUNDS && !is_unchanged).then(|| {
+            (
+                continuation_digest(request, state),
+                Self { approver: self.approver.clone(), rounds: self.rounds + 1 },
+            )
+        })
     }
 }
 
@@ -36,7 +40,7 @@ impl Approval {
 pub fn params_text(request: &Invocation, without: &[&str]) -> String {
     let (mut params, mut text) = (request.params.clone().unwrap_or_default(), String::new());
     params.retain(|key, _| key != "_meta" && !without.contains(&key.as_str()));
-    request.spelling.write_object(&mut text, &params);
+    request.original.write_object(&mut text, &params);
     text
 }
 
@@ -51,11 +55,11 @@ pub fn call_text(request: &Invocation, gate: &str) -> String {
 fn describe_call(request: &Invocation, (key, value): (&str, &Value), without: &[&str]) -> String {
     let (method, params) = (json!(request.method), params_text(request, without));
     let text = format!(r#"{{"{key}":{value},"method":{method},"params":{params}}}"#);
-    WrittenJson::parse(text.as_bytes()).map_or_else(|_| text.clone(), |json| json.indented())
+    VerbatimJson::parse(text.as_bytes()).map_or_else(|_| text.clone(), |json| json.to_pretty_string())
 }
 
 /// Removes everything from `_meta` that the protocol does not need, because the approver has not seen it.
-pub fn drop_unseen(request: &mut Invocation) {
+pub fn strip_unapproved_meta(request: &mut Invocation) {
     match request.param_mut("_meta") {
         Some(Value::Object(meta)) => {
             meta.retain(|key, _| key == PROGRESS_TOKEN || key.starts_with("io.modelcontextprotocol/"));
@@ -67,7 +71,7 @@ pub fn drop_unseen(request: &mut Invocation) {
 
 /// Returns the digest that identifies a follow-up request. When a server needs input, the caller repeats the call with
 /// that input and the server's state, which counts as the same call.
-pub fn continuation(request: &Invocation, state: Option<&Value>) -> Vec<u8> {
+pub fn continuation_digest(request: &Invocation, state: Option<&Value>) -> Vec<u8> {
     let call = describe_call(request, ("state", &json!(state)), &["inputResponses", "requestState"]);
     Sha256::digest(call).to_vec()
 }
@@ -79,13 +83,14 @@ mod tests {
     #[test]
     fn a_server_that_keeps_requesting_input_does_not_keep_an_approval_alive() {
         let passes = |state: fn(usize) -> Option<Value>| {
-            let (mut request, mut approval) = (Invocation::new("m", json!({})), Approval::new("ann".into()));
+            let (mut request, mut approval) =
+                (Invocation::new("m", json!({})), CallApproval::new("ann".into()));
             (1..100).find(|round| {
                 let state = state(*round);
-                let Some((digest, next)) = approval.go_on(&request, state.as_ref()) else { return true };
+                let Some((digest, next)) = approval.next_round(&request, state.as_ref()) else { return true };
                 request =
                     Invocation::new("m", state.map_or_else(|| json!({}), |it| json!({"requestState": it})));
-                assert_eq!(digest, continuation(&request, request.param("requestState")));
+                assert_eq!(digest, continuation_digest(&request, request.param("requestState")));
                 approval = next;
                 false
             })
@@ -99,15 +104,15 @@ mod tests {
     fn an_approval_covers_only_the_values_that_the_approver_saw() {
         let request = |arguments: &str| {
             let params = format!(r#"{{"arguments":{arguments}}}"#);
-            let written = WrittenJson::parse(params.as_bytes()).unwrap();
-            Invocation { spelling: written.spelling(), ..Invocation::new("m", written.value()) }
+            let written = VerbatimJson::parse(params.as_bytes()).unwrap();
+            Invocation { original: written.to_original(), ..Invocation::new("m", written.to_value()) }
         };
         let values = r#"1 "1" 123456789012345678901234567890 "123456789012345678901234567890" "\ud83d" "\ud83e" "\ufffd""#;
         let mut digests = std::collections::BTreeSet::new();
         for value in values.split(' ') {
             let request = request(&format!(r#"{{"a":{value}}}"#));
             assert!(call_text(&request, "g").contains(&format!("\"a\": {value}\n")), "{value}");
-            assert!(digests.insert(continuation(&request, None)), "{value}");
+            assert!(digests.insert(continuation_digest(&request, None)), "{value}");
         }
         let [first, reordered] = [r#"[{"a":1,"b":2}]"#, r#"[{"b":2,"a":1}]"#].map(request);
         assert_eq!(call_text(&first, "g"), call_text(&reordered, "g"));
@@ -118,7 +123,7 @@ mod tests {
     fn an_approved_call_keeps_only_protocol_keys_in_meta() {
         let mut request =
             Invocation::new("m", json!({"_meta": {PROGRESS_TOKEN: 1, VERSION: "v", "account": "other"}}));
-        drop_unseen(&mut request);
+        strip_unapproved_meta(&mut request);
         assert_eq!(request.param("_meta"), Some(&json!({PROGRESS_TOKEN: 1, VERSION: "v"})));
     }
 }

@@ -13,73 +13,89 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-use super::{
-    approval,
-    approved::{self, Approval},
-    conversation::{Conversation, lock},
-    listing::{self, Changes},
-    message::{
-        self, ACKNOWLEDGED, CALL_TOOL, GET_PROMPT, INITIALIZE, Invocation, LIST_TOOLS, LISTEN, Message,
-        PROGRESS, PROGRESS_TOKEN, READ_RESOURCE, RequestId, SUBSCRIBE, SUBSCRIPTION,
-    },
-    permissions, sql_tools,
-    subject::{self, MAX_SUBSCRIPTIONS, Subject},
-    tasks::AuthorizedCall,
-    upstream::{Exchange, Interruption},
-    wording,
-};
+use super::approval;
+use super::approved;
+use super::approved::CallApproval;
+use super::conversation::Conversation;
+use super::conversation::lock;
+use super::listing;
+use super::listing::RuleWatcher;
+use super::message;
+use super::message::ACKNOWLEDGED;
+use super::message::CALL_TOOL;
+use super::message::GET_PROMPT;
+use super::message::INITIALIZE;
+use super::message::Invocation;
+use super::message::LIST_TOOLS;
+use super::message::LISTEN;
+use super::message::McpMessage;
+use super::message::PROGRESS;
+use super::message::PROGRESS_TOKEN;
+use super::message::READ_RESOURCE;
+use super::message::RequestId;
+use super::message::SUBSCRIBE;
+use super::message::SUBSCRIPTION;
+use super::permissions;
+use super::sql_tools;
+use super::subject;
+use super::subject::MAX_SUBSCRIPTIONS;
+use super::subject::PolicySubject;
+use super::tasks::AuthorizedCall;
+use super::upstream::Interruption;
+use super::upstream::McpExchange;
+use crate::mcp::record_text;
 use crate::{
-    Cause, Refusal, Statement,
-    record::{self, Outcome},
-    session::Session,
+    AnalyzedStatement, Refusal, RefusalCause,
+    record::{self, RequestOutcome},
+    session::CallerSession,
 };
 
 /// How often an open call is authorized again, because rules may depend on the time.
-const JUDGE_AGAIN: Duration = Duration::from_secs(1);
+const REAUTHORIZE_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a caller may take to accept the response.
-const ANSWER_WITHIN: Duration = Duration::from_secs(5);
+const RESPONSE_SEND_TIMEOUT: Duration = Duration::from_secs(5);
 const MAX_STATEMENTS: usize = 100;
 /// After an identity is locked, the target may sever a lease's login before the gate learns of it in its next review.
-const HEAR_OF_END_WITHIN: Duration = Duration::from_millis(500);
+const SESSION_END_WAIT: Duration = Duration::from_millis(500);
 
-struct Call<'a> {
+struct McpCall<'a> {
     conversation: &'a Conversation,
     id: RequestId,
     request: Invocation,
-    caller: mpsc::Sender<Message>,
-    began: Instant,
-    exchange: Option<Exchange>,
-    statements: Vec<Arc<Statement>>,
+    caller: mpsc::Sender<McpMessage>,
+    started_at: Instant,
+    exchange: Option<McpExchange>,
+    statements: Vec<Arc<AnalyzedStatement>>,
     database: Option<Arc<str>>,
     bytes: u64,
-    approval: Option<Approval>,
+    approval: Option<CallApproval>,
 }
 
 /// Why the caller does not get the server's response.
-enum Stop {
+enum McpCallError {
     /// The request was not sent to the server.
     Refused(Refusal),
     Failed(Refusal),
-    Cut(Refusal),
+    Aborted(Refusal),
     Cancelled(Option<Value>),
 }
 
 pub async fn run(
     conversation: &Conversation,
-    sender: &Session,
+    sender: &CallerSession,
     id: RequestId,
     request: Invocation,
-    caller: mpsc::Sender<Message>,
+    caller: mpsc::Sender<McpMessage>,
     cancelled: oneshot::Receiver<Option<Value>>,
 ) {
     let (is_stateless, listens) = (request.stateless_version().is_some(), request.method == LISTEN);
     let limit = conversation.server.settings.timeout;
-    let mut call = Call {
+    let mut call = McpCall {
         conversation,
         id,
         request,
         caller: caller.clone(),
-        began: Instant::now(),
+        started_at: Instant::now(),
         exchange: None,
         statements: Vec::new(),
         database: None,
@@ -88,128 +104,137 @@ pub async fn run(
     };
     let mut result = tokio::select! {
         biased;
-        refusal = conversation.session.ended() => Err(Stop::Cut(refusal)),
-        refusal = sender.ended() => Err(Stop::Cut(refusal)),
-        result = call.carry_out() => result,
-        refusal = conversation.router.ended() => Err(Stop::Cut(refusal)),
-        Ok(reason) = cancelled => Err(Stop::Cancelled(reason)),
+        refusal = conversation.session.ended() => Err(McpCallError::Aborted(refusal)),
+        refusal = sender.ended() => Err(McpCallError::Aborted(refusal)),
+        result = call.execute() => result,
+        refusal = conversation.router.ended() => Err(McpCallError::Aborted(refusal)),
+        Ok(reason) = cancelled => Err(McpCallError::Cancelled(reason)),
         // Within a session, a lost connection does not cancel the call.
-        () = caller.closed(), if is_stateless => Err(Stop::Cancelled(None)),
+        () = caller.closed(), if is_stateless => Err(McpCallError::Cancelled(None)),
         () = sleep(limit), if !listens => {
             let message = format!("the server did not respond within {} s", limit.as_secs_f32());
-            Err(Stop::Cut(Refusal::new(Cause::Limit, message, "request less data, or have an admin raise the gate's `timeout`")))
+            Err(McpCallError::Aborted(Refusal::new(RefusalCause::LimitExceeded, message, "request less data, or have an admin raise the gate's `timeout`")))
         }
     };
     if call.may_have_lost_its_lease(&result)
-        && let Ok(refusal) = timeout(HEAR_OF_END_WITHIN, conversation.session.ended()).await
+        && let Ok(refusal) = timeout(SESSION_END_WAIT, conversation.session.ended()).await
     {
-        result = Err(Stop::Cut(refusal));
+        result = Err(McpCallError::Aborted(refusal));
     }
-    if let Some(response) = call.conclude(result)
-        && caller.send_timeout(response, ANSWER_WITHIN).await.is_err()
+    if let Some(response) = call.finish(result)
+        && caller.send_timeout(response, RESPONSE_SEND_TIMEOUT).await.is_err()
     {
         tracing::debug!("failed to deliver a response to its caller");
     }
 }
 
 /// Records a message that is refused or forwarded immediately.
-pub fn record(conversation: &Conversation, message: &Invocation, decision: Result<(), &Refusal>) {
-    let outcome =
-        decision.map_or_else(|refusal| Outcome::Refused(refusal.message.clone()), |()| Outcome::Done);
-    conversation.session.record(describe(conversation, message, &[], outcome));
+pub fn record_message(conversation: &Conversation, message: &Invocation, decision: Result<(), &Refusal>) {
+    let outcome = decision
+        .map_or_else(|refusal| RequestOutcome::Refused(refusal.message.clone()), |()| RequestOutcome::Done);
+    conversation.session.record(build_record(conversation, message, &[], outcome));
 }
 
-impl Call<'_> {
-    async fn carry_out(&mut self) -> Result<Message, Stop> {
+impl McpCall<'_> {
+    async fn execute(&mut self) -> Result<McpMessage, McpCallError> {
         let conversation = self.conversation;
-        if self.request.method == CALL_TOOL && self.request.text("name") == Some(permissions::NAME) {
-            let explanation = permissions::tell(conversation, &self.request).await.map_err(Stop::Refused)?;
-            return Ok(Message::response(
+        if self.request.method == CALL_TOOL && self.request.str_param("name") == Some(permissions::TOOL_NAME)
+        {
+            let explanation = permissions::describe_permissions(conversation, &self.request)
+                .await
+                .map_err(McpCallError::Refused)?;
+            return Ok(McpMessage::response(
                 self.request.tool_result(explanation.to_string(), false),
                 self.id.clone(),
             ));
         }
-        let authorized = self.admit().await.map_err(Stop::Refused)?;
+        let authorized = self.authorize().await.map_err(McpCallError::Refused)?;
         // The handshake and lists are exempt from the byte limit. Otherwise a caller could not even find out about it.
         let counts_bytes = !authorized.subjects.is_empty();
         let response = tokio::select! {
             biased;
-            refusal = forbidden(conversation, &authorized) => return Err(Stop::Cut(refusal)),
+            refusal = wait_until_forbidden(conversation, &authorized) => return Err(McpCallError::Aborted(refusal)),
             response = self.relay(counts_bytes) => response?,
         };
-        if let Message::Response(response) = &response {
-            lock(&conversation.server_tasks).note_result(&self.request, &authorized, &response.result);
+        if let McpMessage::Response(response) = &response {
+            lock(&conversation.server_tasks).track_result(&self.request, &authorized, &response.result);
         }
         Ok(response)
     }
 
-    async fn admit(&mut self) -> Result<AuthorizedCall, Refusal> {
+    async fn authorize(&mut self) -> Result<AuthorizedCall, Refusal> {
         let conversation = self.conversation;
         let session = &conversation.session;
         session.count_request()?;
-        let mut subjects = Subject::of(&self.request);
-        let started_by = lock(&conversation.server_tasks).call_of(&self.request);
+        let mut subjects = PolicySubject::from_request(&self.request);
+        let started_by = lock(&conversation.server_tasks).originating_call(&self.request);
         if let Some(call) = started_by {
             // If the request is ambiguous, the server might read the id of another task from it.
             let mut ambiguous = subjects.iter().filter(|subject| subject.ambiguity.is_some());
             ambiguous.try_for_each(|subject| conversation.authorize(subject))?;
-            return refusal_of(conversation, &call).map_or(Ok(call), Err);
+            return current_refusal(conversation, &call).map_or(Ok(call), Err);
         }
         match (self.request.method.as_str(), subjects.first_mut()) {
             (INITIALIZE, _) if conversation.router.version.get().is_some() => {
-                return Err(Refusal::new(Cause::Malformed, "the session is initialized already", ""));
+                return Err(Refusal::new(RefusalCause::Malformed, "the session is initialized already", ""));
             }
             (SUBSCRIBE, _) if !conversation.upstream.may_subscribe() => {
                 let message = format!("the session has {MAX_SUBSCRIPTIONS} subscriptions");
-                return Err(Refusal::new(Cause::Limit, message, "unsubscribe from one of them"));
+                return Err(Refusal::new(
+                    RefusalCause::LimitExceeded,
+                    message,
+                    "unsubscribe from one of them",
+                ));
             }
-            (CALL_TOOL, Some(subject)) => self.read_sql(subject).await?,
+            (CALL_TOOL, Some(subject)) => self.analyze_sql(subject).await?,
             _ => {}
         }
         let mut unapproved = None;
         for subject in &subjects {
             match conversation.authorize(subject) {
-                Err(refusal) if refusal.cause == Cause::NeedsApproval => {
+                Err(refusal) if refusal.cause == RefusalCause::NeedsApproval => {
                     unapproved = unapproved.or(Some(subject))
                 }
                 decision => decision?,
             }
         }
         // Do not make the server work on a response that would exceed the byte limit.
-        if !subjects.is_empty() && session.left().bytes == Some(0) {
-            session.spend(0, 1)?;
+        if !subjects.is_empty() && session.remaining_limits().bytes == Some(0) {
+            session.charge_usage(0, 1)?;
         }
         if let Some(subject) = unapproved {
-            let digest = approved::continuation(&self.request, self.request.param("requestState"));
+            let digest = approved::continuation_digest(&self.request, self.request.param("requestState"));
             self.approval = Some(match conversation.take_continuation(&digest) {
                 Some(approval) => approval,
                 None => {
                     let call = approved::call_text(&self.request, &session.caller().gate);
-                    Approval::new(approval::ask(session, &subject.request(), &call).await?)
+                    CallApproval::new(
+                        approval::request_approval(session, &subject.as_request(), &call).await?,
+                    )
                 }
             });
-            approved::drop_unseen(&mut self.request);
+            approved::strip_unapproved_meta(&mut self.request);
         }
         Ok(AuthorizedCall { subjects: subjects.into(), is_approved: self.approval.is_some() })
     }
 
-    async fn read_sql(&mut self, subject: &mut Subject) -> Result<(), Refusal> {
+    async fn analyze_sql(&mut self, subject: &mut PolicySubject) -> Result<(), Refusal> {
         let Conversation { server, session, .. } = self.conversation;
-        sql_tools::check(server)?;
+        sql_tools::ensure_sql_tools_exist(server)?;
         let sql_path = server.settings.sql.get(&subject.name);
         let texts = match sql_path {
             Some(path) => subject::sql_texts(&self.request, path)?
                 .into_iter()
                 .map(|text| (path.as_str(), text))
                 .collect(),
-            None => sql_tools::suspects(&server.settings.sql, &self.request),
+            None => sql_tools::possible_sql_arguments(&server.settings.sql, &self.request),
         };
         if texts.len() > MAX_STATEMENTS {
             let message = format!("a call may contain at most {MAX_STATEMENTS} SQL texts");
-            return Err(Refusal::new(Cause::Malformed, message, "send fewer at a time"));
+            return Err(Refusal::new(RefusalCause::Malformed, message, "send fewer at a time"));
         }
         for (path, text) in texts {
-            let (statement, database) = sql_tools::read(server, session, text).await?;
+            let (statement, database) = sql_tools::analyze_sql(server, session, text).await?;
             if sql_path.is_some() || !sql_tools::is_prose(path, &statement) {
                 self.statements.push(Arc::clone(&statement));
                 subject.sql.push(statement);
@@ -219,25 +244,26 @@ impl Call<'_> {
         Ok(())
     }
 
-    async fn relay(&mut self, counts_bytes: bool) -> Result<Message, Stop> {
+    async fn relay(&mut self, counts_bytes: bool) -> Result<McpMessage, McpCallError> {
         let conversation = self.conversation;
-        let (mut changes, mut is_acknowledged) = (Changes::new(&conversation.session), false);
+        let (mut changes, mut is_acknowledged) = (RuleWatcher::new(&conversation.session), false);
         loop {
             if self.exchange.is_none() {
-                self.exchange =
-                    Some(conversation.upstream.call(self.request.clone()).await.map_err(Stop::Failed)?);
+                self.exchange = Some(
+                    conversation.upstream.call(self.request.clone()).await.map_err(McpCallError::Failed)?,
+                );
             }
             let exchange = self.exchange.as_mut().expect("it was just created");
             let next = tokio::select! {
                 next = exchange.next() => Some(next),
-                () = changes.next(), if is_acknowledged => None,
+                () = changes.changed(), if is_acknowledged => None,
             };
             let mut message = match next {
                 Some(Ok(message)) => message,
-                Some(Err(Interruption::Failed(refusal))) if refusal.cause == Cause::Ended => {
-                    return Err(Stop::Cut(refusal));
+                Some(Err(Interruption::Failed(refusal))) if refusal.cause == RefusalCause::Ended => {
+                    return Err(McpCallError::Aborted(refusal));
                 }
-                Some(Err(Interruption::Failed(refusal))) => return Err(Stop::Failed(refusal)),
+                Some(Err(Interruption::Failed(refusal))) => return Err(McpCallError::Failed(refusal)),
                 Some(Err(Interruption::Replaced)) => {
                     self.exchange = None;
                     continue;
@@ -247,21 +273,25 @@ impl Call<'_> {
                     continue;
                 }
             };
-            if let Message::Notification(notification) = &mut message
+            if let McpMessage::Notification(notification) = &mut message
                 && notification.method == ACKNOWLEDGED
             {
-                listing::acknowledge(&self.request, notification);
+                listing::extend_acknowledgement(&self.request, notification);
                 // After a switch to a newer login, the server acknowledges again. Forward only the first one.
                 if std::mem::replace(&mut is_acknowledged, true) {
                     continue;
                 }
             }
-            let message = self.for_caller(message);
-            if counts_bytes || !message::is_answer(&message) {
-                let Some(bytes) = conversation.release(&message).map_err(Stop::Cut)? else { continue };
+            let message = self.adapt_for_caller(message);
+            if counts_bytes || !message::is_response(&message) {
+                let Some(bytes) =
+                    conversation.admit_server_message(&message).map_err(McpCallError::Aborted)?
+                else {
+                    continue;
+                };
                 self.bytes += bytes;
             }
-            if message::is_answer(&message) {
+            if message::is_response(&message) {
                 return Ok(message);
             }
             // `run` handles a caller that has disconnected.
@@ -270,23 +300,28 @@ impl Call<'_> {
     }
 
     async fn announce_changes(&mut self) {
-        let (id, lists) = (self.id.value.clone(), listing::wanted(&self.request).collect::<Vec<_>>());
+        let (id, lists) =
+            (self.id.value.clone(), listing::subscribed_lists(&self.request).collect::<Vec<_>>());
         for list in lists {
-            drop(self.caller.send(Message::Notification(listing::changed(list, Some(&id)))).await);
+            drop(
+                self.caller
+                    .send(McpMessage::Notification(listing::list_changed_notification(list, Some(&id))))
+                    .await,
+            );
         }
     }
 
     /// Restores the caller's request id and progress token, and removes from lists what the caller may not use.
-    fn for_caller(&self, mut message: Message) -> Message {
+    fn adapt_for_caller(&self, mut message: McpMessage) -> McpMessage {
         if self.request.method == LIST_TOOLS
-            && matches!(&message, Message::Error(error) if error.code == ErrorCode::METHOD_NOT_FOUND)
+            && matches!(&message, McpMessage::Error(error) if error.code == ErrorCode::METHOD_NOT_FOUND)
         {
-            message = Message::response(listing::no_tools(&self.request), self.id.clone());
+            message = McpMessage::response(listing::empty_tool_list(&self.request), self.id.clone());
         }
         match &mut message {
-            Message::Request(_) => {}
-            Message::Error(error) => error.id = Some(self.id.clone()),
-            Message::Notification(notification) => {
+            McpMessage::Request(_) => {}
+            McpMessage::Error(error) => error.id = Some(self.id.clone()),
+            McpMessage::Notification(notification) => {
                 if let Some(subscription) = notification.meta_mut(SUBSCRIPTION) {
                     subscription.clone_from(&self.id.value);
                 }
@@ -297,7 +332,7 @@ impl Call<'_> {
                     token.clone_from(own);
                 }
             }
-            Message::Response(response) => {
+            McpMessage::Response(response) => {
                 response.id = self.id.clone();
                 let result = &mut response.result;
                 if let Some(subscription) =
@@ -305,19 +340,21 @@ impl Call<'_> {
                 {
                     subscription.clone_from(&self.id.value);
                 }
-                self.conversation.upstream.remember(&self.request);
-                listing::adapt(self.conversation, &self.request, result);
+                self.conversation.upstream.track_success(&self.request);
+                listing::adapt_result(self.conversation, &self.request, result);
             }
         }
         message
     }
 
-    fn may_have_lost_its_lease(&self, result: &Result<Message, Stop>) -> bool {
+    fn may_have_lost_its_lease(&self, result: &Result<McpMessage, McpCallError>) -> bool {
         let has_failed = match result {
-            Ok(Message::Response(response)) => response.result["isError"] == true,
-            Ok(_) | Err(Stop::Failed(_)) => true,
-            Err(Stop::Cut(refusal) | Stop::Refused(refusal)) => refusal.cause == Cause::Unavailable,
-            Err(Stop::Cancelled(_)) => false,
+            Ok(McpMessage::Response(response)) => response.result["isError"] == true,
+            Ok(_) | Err(McpCallError::Failed(_)) => true,
+            Err(McpCallError::Aborted(refusal) | McpCallError::Refused(refusal)) => {
+                refusal.cause == RefusalCause::Unavailable
+            }
+            Err(McpCallError::Cancelled(_)) => false,
         };
         let uses_login = self.exchange.is_some()
             && [CALL_TOOL, READ_RESOURCE, GET_PROMPT].contains(&self.request.method.as_str());
@@ -326,14 +363,18 @@ impl Call<'_> {
 
     /// Records the call, and returns the response for the caller. Dropping `self` cancels the call at the server if the
     /// server has not responded.
-    fn conclude(mut self, result: Result<Message, Stop>) -> Option<Message> {
-        let refused = |refusal: &Refusal| Some(self.request.refused(self.id.clone(), refusal));
+    fn finish(mut self, result: Result<McpMessage, McpCallError>) -> Option<McpMessage> {
+        let refused = |refusal: &Refusal| Some(self.request.refusal_response(self.id.clone(), refusal));
         let (outcome, response) = match result {
             Ok(response) => (self.outcome_of(&response), Some(response)),
-            Err(Stop::Refused(refusal)) => (Outcome::Refused(refusal.message.clone()), refused(&refusal)),
-            Err(Stop::Failed(refusal)) => (Outcome::Failed(refusal.message.clone()), refused(&refusal)),
-            Err(Stop::Cut(mut refusal)) => {
-                let outcome = Outcome::Cut(refusal.message.clone());
+            Err(McpCallError::Refused(refusal)) => {
+                (RequestOutcome::Refused(refusal.message.clone()), refused(&refusal))
+            }
+            Err(McpCallError::Failed(refusal)) => {
+                (RequestOutcome::Failed(refusal.message.clone()), refused(&refusal))
+            }
+            Err(McpCallError::Aborted(mut refusal)) => {
+                let outcome = RequestOutcome::Cut(refusal.message.clone());
                 if self.exchange.is_some() && self.request.method == CALL_TOOL {
                     refusal
                         .message
@@ -341,57 +382,63 @@ impl Call<'_> {
                 }
                 (outcome, refused(&refusal))
             }
-            Err(Stop::Cancelled(reason)) => {
+            Err(McpCallError::Cancelled(reason)) => {
                 if let Some(exchange) = &mut self.exchange {
-                    exchange.reason = reason;
+                    exchange.cancel_reason = reason;
                 }
                 // Cancellation is the normal way to end a `subscriptions/listen` request.
                 let listens = self.request.method == LISTEN;
                 (
-                    if listens { Outcome::Done } else { Outcome::Cut("the caller has cancelled it".into()) },
+                    if listens {
+                        RequestOutcome::Done
+                    } else {
+                        RequestOutcome::Cut("the caller has cancelled it".into())
+                    },
                     None,
                 )
             }
         };
-        let described = describe(self.conversation, &self.request, &self.statements, outcome);
-        let call = record::Call {
-            began: self.began,
+        let described = build_record(self.conversation, &self.request, &self.statements, outcome);
+        let call = record::GateCall {
+            started_at: self.started_at,
             bytes: self.bytes,
-            approved_by: self.approval.take().map(|approval| approval.by),
+            approved_by: self.approval.take().map(|approval| approval.approver),
             ..described
         };
-        self.conversation.session.record_in(self.database.take(), call);
+        self.conversation.session.record_with_database(self.database.take(), call);
         response
     }
 
-    fn outcome_of(&self, response: &Message) -> Outcome {
+    fn outcome_of(&self, response: &McpMessage) -> RequestOutcome {
         match (response, &self.approval) {
-            (Message::Error(error), _) => Outcome::Failed(format!("error {}", error.code.0)),
-            (Message::Response(response), _) if response.result["isError"] == true => {
-                Outcome::Failed("the tool has failed".into())
+            (McpMessage::Error(error), _) => RequestOutcome::Failed(format!("error {}", error.code.0)),
+            (McpMessage::Response(response), _) if response.result["isError"] == true => {
+                RequestOutcome::Failed("the tool has failed".into())
             }
-            (Message::Response(response), Some(approval))
+            (McpMessage::Response(response), Some(approval))
                 if response.result["resultType"] == "input_required" =>
             {
                 if let Some((digest, next)) =
-                    approval.go_on(&self.request, response.result.get("requestState"))
+                    approval.next_round(&self.request, response.result.get("requestState"))
                 {
                     self.conversation.expect_continuation(digest, next);
                 }
-                Outcome::Done
+                RequestOutcome::Done
             }
-            _ => Outcome::Done,
+            _ => RequestOutcome::Done,
         }
     }
 }
 
 /// Resolves when the rules no longer allow an open call.
-async fn forbidden(conversation: &Conversation, call: &AuthorizedCall) -> Refusal {
-    let mut rules = conversation.session.rules();
+async fn wait_until_forbidden(conversation: &Conversation, call: &AuthorizedCall) -> Refusal {
+    let mut rules = conversation.session.watch_rules();
     // Check once immediately, in case the rules have changed since the call was authorized.
     rules.mark_changed();
-    while !call.subjects.is_empty() && !matches!(timeout(JUDGE_AGAIN, rules.changed()).await, Ok(Err(_))) {
-        if let Some(refusal) = refusal_of(conversation, call) {
+    while !call.subjects.is_empty()
+        && !matches!(timeout(REAUTHORIZE_INTERVAL, rules.changed()).await, Ok(Err(_)))
+    {
+        if let Some(refusal) = current_refusal(conversation, call) {
             return refusal;
         }
     }
@@ -399,24 +446,24 @@ async fn forbidden(conversation: &Conversation, call: &AuthorizedCall) -> Refusa
 }
 
 /// Returns the refusal if the current rules no longer allow a call.
-fn refusal_of(conversation: &Conversation, call: &AuthorizedCall) -> Option<Refusal> {
+fn current_refusal(conversation: &Conversation, call: &AuthorizedCall) -> Option<Refusal> {
     let mut refusals = call.subjects.iter().filter_map(|subject| conversation.authorize(subject).err());
-    refusals.find(|refusal| !(call.is_approved && refusal.cause == Cause::NeedsApproval))
+    refusals.find(|refusal| !(call.is_approved && refusal.cause == RefusalCause::NeedsApproval))
 }
 
-fn describe(
+fn build_record(
     conversation: &Conversation,
     request: &Invocation,
-    statements: &[Arc<Statement>],
-    outcome: Outcome,
-) -> record::Call {
-    let has_literals = conversation.server.entrance.listener().literals && request.params.is_some();
-    record::Call {
-        began: Instant::now(),
+    statements: &[Arc<AnalyzedStatement>],
+    outcome: RequestOutcome,
+) -> record::GateCall {
+    let has_literals = conversation.server.entrance.listener().record_literals && request.params.is_some();
+    record::GateCall {
+        started_at: Instant::now(),
         protocol: "mcp",
-        what: wording::what(request, statements).into(),
+        text: record_text::describe_request(request, statements).into(),
         literals: has_literals
-            .then(|| wording::clipped(&approved::params_text(request, &[]), wording::MAX_BYTES)),
+            .then(|| record_text::truncate(&approved::params_text(request, &[]), record_text::MAX_BYTES)),
         outcome,
         rows: 0,
         bytes: 0,

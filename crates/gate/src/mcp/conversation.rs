@@ -16,45 +16,45 @@ use tokio::{
 };
 
 use super::{
-    Server,
-    approved::Approval,
+    McpListener,
+    approved::CallApproval,
     call,
-    listing::{Changes, changed},
+    listing::{RuleWatcher, list_changed_notification},
     message::{
-        self, CANCELLED, INITIALIZED, Invocation, LISTEN, Message, PROGRESS, RESOURCE_UPDATED, ROOTS_CHANGED,
-        RequestId, SUBSCRIBE,
+        self, CANCELLED, INITIALIZED, Invocation, LISTEN, McpMessage, PROGRESS, RESOURCE_UPDATED,
+        ROOTS_CHANGED, RequestId, SUBSCRIBE,
     },
-    router::Router,
-    sql_tools::Pages,
-    subject::{Part, Subject},
+    router::MessageRouter,
+    sql_tools::ToolListPages,
+    subject::{AmbiguousPart, PolicySubject},
     tasks::ServerTasks,
-    upstream::Upstream,
+    upstream::McpUpstream,
 };
-use crate::{Cause, Refusal, session::Session};
+use crate::{Refusal, RefusalCause, session::CallerSession};
 
 const MAX_OPEN_CALLS: usize = 64;
 /// Bounds the server's requests that await the caller's response, and the approved calls that await input.
-const REMEMBERED: usize = 64;
+const MAX_PENDING: usize = 64;
 /// How long open calls may take to finish when the gate stops, or when a stdio caller closes its input.
-const FINISH_WITHIN: Duration = Duration::from_secs(8);
+const FINISH_TIMEOUT: Duration = Duration::from_secs(8);
 
 pub struct Conversation {
-    pub server: Arc<Server>,
+    pub server: Arc<McpListener>,
     /// The session that started the conversation. Its login and limits still apply after the caller refreshes its
     /// token.
-    pub session: Session,
-    pub router: Arc<Router>,
-    pub upstream: Upstream,
-    pub pages: Mutex<Pages>,
+    pub session: CallerSession,
+    pub router: Arc<MessageRouter>,
+    pub upstream: McpUpstream,
+    pub tool_pages: Mutex<ToolListPages>,
     pub server_tasks: Mutex<ServerTasks>,
-    unsolicited: Arc<tokio::sync::Mutex<mpsc::Receiver<Message>>>,
-    open: watch::Sender<Open>,
-    questions: Mutex<VecDeque<RequestId>>,
+    unsolicited: Arc<tokio::sync::Mutex<mpsc::Receiver<McpMessage>>>,
+    activity: watch::Sender<ConversationActivity>,
+    pending_server_requests: Mutex<VecDeque<RequestId>>,
     /// The digest and approval of each approved call for which the server has requested input.
-    continuations: Mutex<VecDeque<(Vec<u8>, Approval)>>,
+    continuations: Mutex<VecDeque<(Vec<u8>, CallApproval)>>,
 }
 
-struct Open {
+struct ConversationActivity {
     calls: BTreeMap<u64, OpenCall>,
     next_call: u64,
     has_listener: bool,
@@ -68,27 +68,31 @@ struct OpenCall {
 }
 
 /// Receives the server messages that belong to no call, on behalf of the caller.
-pub struct Listener {
+pub struct UnsolicitedReceiver {
     conversation: Arc<Conversation>,
-    sender: Session,
-    messages: OwnedMutexGuard<mpsc::Receiver<Message>>,
+    sender: CallerSession,
+    messages: OwnedMutexGuard<mpsc::Receiver<McpMessage>>,
 }
 
 impl Conversation {
-    pub fn start(server: &Arc<Server>, session: Session) -> Arc<Self> {
-        let (router, unsolicited) = Router::new(&server.entrance.listener().name);
-        let open =
-            Open { calls: BTreeMap::new(), next_call: 0, has_listener: false, last_used: Instant::now() };
+    pub fn start(server: &Arc<McpListener>, session: CallerSession) -> Arc<Self> {
+        let (router, unsolicited) = MessageRouter::new(&server.entrance.listener().name);
+        let open = ConversationActivity {
+            calls: BTreeMap::new(),
+            next_call: 0,
+            has_listener: false,
+            last_used: Instant::now(),
+        };
         let conversation = Arc::new(Self {
-            upstream: Upstream::new(Arc::clone(server), session.clone(), Arc::clone(&router)),
+            upstream: McpUpstream::new(Arc::clone(server), session.clone(), Arc::clone(&router)),
             server: Arc::clone(server),
             session,
             router,
             unsolicited: Arc::new(tokio::sync::Mutex::new(unsolicited)),
-            open: watch::Sender::new(open),
-            pages: Mutex::default(),
+            activity: watch::Sender::new(open),
+            tool_pages: Mutex::default(),
             server_tasks: Mutex::default(),
-            questions: Mutex::default(),
+            pending_server_requests: Mutex::default(),
             continuations: Mutex::default(),
         });
         server.tasks.spawn(Arc::clone(&conversation).supervise());
@@ -98,92 +102,95 @@ impl Conversation {
     /// Starts a call, and sends its messages to `caller`, ending with the response. If the call is refused immediately,
     /// returns the response instead. `sender` is the session that authenticated this request, and the call is aborted
     /// when that session ends.
-    pub fn request(
+    pub fn start_call(
         self: &Arc<Self>,
-        sender: Session,
+        sender: CallerSession,
         id: RequestId,
         request: Invocation,
-        caller: mpsc::Sender<Message>,
-    ) -> Result<JoinHandle<()>, Box<Message>> {
+        caller: mpsc::Sender<McpMessage>,
+    ) -> Result<JoinHandle<()>, Box<McpMessage>> {
         let (cancel, cancelled) = oneshot::channel();
         let call = OpenCall { id: id.clone(), listens: request.method == LISTEN, cancel: Some(cancel) };
         let mut key = 0;
-        let has_room = self.open.send_if_modified(|open| {
+        let has_room = self.activity.send_if_modified(|open| {
             (key, open.next_call) = (open.next_call, open.next_call + 1);
             open.calls.len() < MAX_OPEN_CALLS && open.calls.insert(key, call).is_none()
         });
         if !has_room {
             let message = format!("{MAX_OPEN_CALLS} calls are open already");
-            let refusal = Refusal::new(Cause::Limit, message, "wait for one of them");
-            call::record(self, &request, Err(&refusal));
-            return Err(Box::new(request.refused(id, &refusal)));
+            let refusal = Refusal::new(RefusalCause::LimitExceeded, message, "wait for one of them");
+            call::record_message(self, &request, Err(&refusal));
+            return Err(Box::new(request.refusal_response(id, &refusal)));
         }
         let this = Arc::clone(self);
         Ok(self.server.tasks.spawn(async move {
             call::run(&this, &sender, id, request, caller, cancelled).await;
-            this.change(|open| drop(open.calls.remove(&key)));
+            this.update_activity(|open| drop(open.calls.remove(&key)));
         }))
     }
 
     /// Forwards a notification from the caller, or the caller's response to a request from the server.
-    pub async fn tell(&self, message: Message) -> Result<(), Refusal> {
-        self.change(|_| {});
+    pub async fn forward_to_server(&self, message: McpMessage) -> Result<(), Refusal> {
+        self.update_activity(|_| {});
         match &message {
-            Message::Notification(notification) if notification.method == CANCELLED => {
+            McpMessage::Notification(notification) if notification.method == CANCELLED => {
                 self.cancel(notification);
                 return Ok(());
             }
-            Message::Notification(notification) => self.check_notification(notification)?,
-            Message::Response(response) => self.check_answer(Some(&response.id))?,
-            Message::Error(response) => self.check_answer(response.id.as_ref())?,
-            Message::Request(_) => unreachable!("requests go to `request`"),
+            McpMessage::Notification(notification) => self.check_notification(notification)?,
+            McpMessage::Response(response) => self.check_response(Some(&response.id))?,
+            McpMessage::Error(response) => self.check_response(response.id.as_ref())?,
+            McpMessage::Request(_) => unreachable!("requests go to `request`"),
         }
         tokio::select! {
             biased;
             refusal = self.router.ended() => Err(refusal),
-            sent = self.upstream.tell(&message) => sent,
+            sent = self.upstream.notify(&message) => sent,
         }
     }
 
     /// Returns `None` if the caller is already listening.
-    pub fn listen(self: &Arc<Self>, sender: Session) -> Option<Listener> {
+    pub fn listen(self: &Arc<Self>, sender: CallerSession) -> Option<UnsolicitedReceiver> {
         let messages = Arc::clone(&self.unsolicited).try_lock_owned().ok()?;
         self.set_listening(true);
-        Some(Listener { conversation: Arc::clone(self), sender, messages })
+        Some(UnsolicitedReceiver { conversation: Arc::clone(self), sender, messages })
     }
 
     /// Decides whether to forward a server message to the caller, and charges it to the byte limit. Returns the bytes
     /// charged, or `None` if the message is to be dropped.
-    pub fn release(&self, message: &Message) -> Result<Option<u64>, Refusal> {
+    pub fn admit_server_message(&self, message: &McpMessage) -> Result<Option<u64>, Refusal> {
         match message {
-            Message::Notification(notification) if notification.method == RESOURCE_UPDATED => {
-                let subject = Subject::named(SUBSCRIBE, notification.text("uri").unwrap_or_default());
+            McpMessage::Notification(notification) if notification.method == RESOURCE_UPDATED => {
+                let subject =
+                    PolicySubject::new(SUBSCRIBE, notification.str_param("uri").unwrap_or_default());
                 if self
                     .session
-                    .judge(&subject.request())
-                    .is_err_and(|refusal| refusal.cause != Cause::NeedsApproval)
+                    .authorize(&subject.as_request())
+                    .is_err_and(|refusal| refusal.cause != RefusalCause::NeedsApproval)
                 {
                     return Ok(None);
                 }
             }
-            Message::Notification(notification) if notification.is_about_lists() => return Ok(Some(0)),
-            Message::Request(request) => remember(&self.questions, request.id.clone()),
-            Message::Notification(_) | Message::Response(_) | Message::Error(_) => {}
+            McpMessage::Notification(notification) if notification.is_list_notification() => {
+                return Ok(Some(0));
+            }
+            McpMessage::Request(request) => push_bounded(&self.pending_server_requests, request.id.clone()),
+            McpMessage::Notification(_) | McpMessage::Response(_) | McpMessage::Error(_) => {}
         }
-        let bytes = message::write(message).len() as u64;
-        self.session.spend(0, bytes).map(|()| Some(bytes))
+        let bytes = message::serialize(message).len() as u64;
+        self.session.charge_usage(0, bytes).map(|()| Some(bytes))
     }
 
     /// Evaluates the policies. An ambiguous request is refused only if a policy reads the ambiguous part.
-    pub fn authorize(&self, subject: &Subject) -> Result<(), Refusal> {
+    pub fn authorize(&self, subject: &PolicySubject) -> Result<(), Refusal> {
         let session = &self.session;
         if let Some(ambiguity) = &subject.ambiguity {
             let is_relevant = match ambiguity.part {
-                Part::Request => {
+                AmbiguousPart::Request => {
                     session.policy_reads(Action::Call, &["method", "tool", "arguments"])
                         || !self.server.settings.sql.is_empty() && session.needs_sql_verdict()
                 }
-                Part::Arguments => {
+                AmbiguousPart::Arguments => {
                     session.policy_reads(Action::Call, &["arguments"])
                         || !subject.sql.is_empty() && session.needs_sql_verdict()
                 }
@@ -192,45 +199,45 @@ impl Conversation {
                 return Err(ambiguity.refusal.clone());
             }
         }
-        session.judge(&subject.request())
+        session.authorize(&subject.as_request())
     }
 
-    pub fn expect_continuation(&self, digest: Vec<u8>, approval: Approval) {
-        remember(&self.continuations, (digest, approval));
+    pub fn expect_continuation(&self, digest: Vec<u8>, approval: CallApproval) {
+        push_bounded(&self.continuations, (digest, approval));
     }
 
     /// Takes the approval of the call that this request continues. Each approval can be taken only once.
-    pub fn take_continuation(&self, digest: &[u8]) -> Option<Approval> {
+    pub fn take_continuation(&self, digest: &[u8]) -> Option<CallApproval> {
         let mut continuations = lock(&self.continuations);
         let index = continuations.iter().position(|(expected, _)| expected == digest)?;
         continuations.remove(index).map(|(_, approval)| approval)
     }
 
     pub fn end(&self, reason: &str) {
-        self.router.end(Refusal::new(Cause::Ended, reason, "connect again"));
+        self.router.end(Refusal::new(RefusalCause::Ended, reason, "connect again"));
     }
 
     pub fn open_calls(&self) -> usize {
-        self.open.borrow().calls.len()
+        self.activity.borrow().calls.len()
     }
 
     /// Returns `None` while a call or stream is open.
     pub fn idle_since(&self) -> Option<Instant> {
-        let open = self.open.borrow();
+        let open = self.activity.borrow();
         (open.calls.is_empty() && !open.has_listener).then_some(open.last_used)
     }
 
     /// Resolves once no call or stream has been open for `duration`.
     pub async fn idle_for(&self, duration: Duration) {
-        let mut changes = self.open.subscribe();
+        let mut changes = self.activity.subscribe();
         while timeout(duration, changes.changed()).await.is_ok() || self.idle_since().is_none() {}
     }
 
     /// Waits a limited time for open calls to finish, then ends the conversation.
     pub async fn finish(&self, reason: &str) {
-        let mut changes = self.open.subscribe();
+        let mut changes = self.activity.subscribe();
         let finished = changes.wait_for(|open| open.calls.values().all(|call| call.listens)).map(drop);
-        if timeout(FINISH_WITHIN, finished).await.is_err() {
+        if timeout(FINISH_TIMEOUT, finished).await.is_err() {
             tracing::debug!("aborting open calls: {reason}");
         }
         self.end(reason);
@@ -238,7 +245,7 @@ impl Conversation {
 
     async fn supervise(self: Arc<Self>) {
         let stopped = async {
-            self.server.entrance.stopping().cancelled().await;
+            self.server.entrance.shutdown_token().cancelled().await;
             self.finish("the gate is stopping").await;
         };
         tokio::select! {
@@ -252,11 +259,13 @@ impl Conversation {
     }
 
     async fn announce_changes(&self) {
-        let mut changes = Changes::new(&self.session);
+        let mut changes = RuleWatcher::new(&self.session);
         loop {
-            changes.next().await;
+            changes.changed().await;
             for list in self.router.lists.get().into_iter().flatten() {
-                self.router.announce(Message::Notification(changed(list, None))).await;
+                self.router
+                    .send_unsolicited(McpMessage::Notification(list_changed_notification(list, None)))
+                    .await;
             }
         }
     }
@@ -264,7 +273,7 @@ impl Conversation {
     fn cancel(&self, cancellation: &Invocation) {
         let reason = cancellation.param("reason").filter(|reason| reason.is_string()).cloned();
         let id = cancellation.param("requestId");
-        self.change(|open| {
+        self.update_activity(|open| {
             let mut matching = open.calls.values_mut().filter(|call| id == Some(&call.id.value));
             if let Some(cancel) = matching.find_map(|call| call.cancel.take()) {
                 // The call may have ended just now.
@@ -281,38 +290,38 @@ impl Conversation {
         }
         let decision = self.session.count_request().and_then(|()| {
             if !notification.method.starts_with("notifications/") {
-                return Err(Refusal::new(Cause::Malformed, "a request has no `id`", "give it one"));
+                return Err(Refusal::new(RefusalCause::Malformed, "a request has no `id`", "give it one"));
             }
-            Subject::of(notification).iter().try_for_each(|subject| self.authorize(subject))
+            PolicySubject::from_request(notification).iter().try_for_each(|subject| self.authorize(subject))
         });
-        call::record(self, notification, decision.as_ref().copied());
+        call::record_message(self, notification, decision.as_ref().copied());
         decision
     }
 
-    fn check_answer(&self, id: Option<&RequestId>) -> Result<(), Refusal> {
-        let mut pending = lock(&self.questions);
+    fn check_response(&self, id: Option<&RequestId>) -> Result<(), Refusal> {
+        let mut pending = lock(&self.pending_server_requests);
         let index = pending.iter().position(|request_id| Some(request_id) == id);
         index.and_then(|index| pending.remove(index)).map(drop).ok_or_else(|| {
-            Refusal::new(Cause::Malformed, "the response matches no open request of the server", "")
+            Refusal::new(RefusalCause::Malformed, "the response matches no open request of the server", "")
         })
     }
 
     fn set_listening(&self, listening: bool) {
         self.router.listening.store(listening, Ordering::Relaxed);
-        self.change(|open| open.has_listener = listening);
+        self.update_activity(|open| open.has_listener = listening);
     }
 
-    fn change(&self, change: impl FnOnce(&mut Open)) {
-        self.open.send_modify(|open| {
+    fn update_activity(&self, change: impl FnOnce(&mut ConversationActivity)) {
+        self.activity.send_modify(|open| {
             change(open);
             open.last_used = Instant::now();
         });
     }
 }
 
-impl Listener {
+impl UnsolicitedReceiver {
     /// Returns `None` once the conversation has ended.
-    pub async fn next(&mut self) -> Option<Message> {
+    pub async fn next(&mut self) -> Option<McpMessage> {
         loop {
             let message = tokio::select! {
                 biased;
@@ -320,7 +329,7 @@ impl Listener {
                 _ = self.sender.ended() => return None,
                 message = self.messages.recv() => message?,
             };
-            match self.conversation.release(&message) {
+            match self.conversation.admit_server_message(&message) {
                 Ok(Some(_)) => return Some(message),
                 Ok(None) => {}
                 Err(refusal) => self.conversation.router.warn_dropped("limit", &refusal.message),
@@ -329,16 +338,16 @@ impl Listener {
     }
 }
 
-impl Drop for Listener {
+impl Drop for UnsolicitedReceiver {
     fn drop(&mut self) {
         self.conversation.set_listening(false);
     }
 }
 
-fn remember<T>(queue: &Mutex<VecDeque<T>>, item: T) {
+fn push_bounded<T>(queue: &Mutex<VecDeque<T>>, item: T) {
     let mut queue = lock(queue);
     queue.push_front(item);
-    queue.truncate(REMEMBERED);
+    queue.truncate(MAX_PENDING);
 }
 
 pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {

@@ -1,9 +1,9 @@
 //! The fuzz target for MCP messages.
 
 use super::{
-    headers::Routing,
-    message::{self, Message},
-    subject::{Subject, sql_texts},
+    headers::RoutingHeaders,
+    message::{self, McpMessage},
+    subject::{PolicySubject, sql_texts},
 };
 
 /// Checks that a caller's message is forwarded as a single line, and that policies see the same request in the
@@ -13,25 +13,29 @@ use super::{
 ///
 /// If either property does not hold.
 pub fn mcp_message(data: &[u8]) {
-    let Ok(original) = message::read(data) else { return };
-    let sent = message::write(&original);
+    let Ok(original) = message::parse(data) else { return };
+    let sent = message::serialize(&original);
     assert!(!sent.contains(['\n', '\r']));
-    let forwarded = message::read(sent.as_bytes()).expect("what is written can be read");
-    assert_eq!(message::write(&forwarded), sent);
-    let (Message::Request(original), Message::Request(forwarded)) = (original, forwarded) else { return };
+    let forwarded = message::parse(sent.as_bytes()).expect("what is written can be read");
+    assert_eq!(message::serialize(&forwarded), sent);
+    let (McpMessage::Request(original), McpMessage::Request(forwarded)) = (original, forwarded) else {
+        return;
+    };
     let policy_view = |request| {
-        let subjects = Subject::of(request).into_iter();
+        let subjects = PolicySubject::from_request(request).into_iter();
         subjects.map(|one| (one.method, one.name, one.arguments, one.ambiguity)).collect::<Vec<_>>()
     };
-    assert_eq!(policy_view(&original.request), policy_view(&forwarded.request));
-    assert_eq!(sql_texts(&original.request, "sql"), sql_texts(&forwarded.request, "sql"));
-    let routing = Routing::default();
-    routing.learn(original.request.param("tool").map(std::slice::from_ref).unwrap_or_default());
-    let headers = routing.headers(&original.request);
+    assert_eq!(policy_view(&original.invocation), policy_view(&forwarded.invocation));
+    assert_eq!(sql_texts(&original.invocation, "sql"), sql_texts(&forwarded.invocation, "sql"));
+    let routing = RoutingHeaders::default();
+    routing.register_tools(original.invocation.param("tool").map(std::slice::from_ref).unwrap_or_default());
+    let headers = routing.headers(&original.invocation);
     assert!(
-        routing
-            .mismatch(&original.request, &headers)
-            .is_none_or(|name| headers.get_all(name).iter().count() > 1)
+        routing.find_mismatch(&original.invocation, &headers).is_none_or(|name| headers
+            .get_all(name)
+            .iter()
+            .count()
+            > 1)
     );
 }
 

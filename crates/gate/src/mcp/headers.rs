@@ -20,22 +20,22 @@ pub const VERSION: HeaderName = HeaderName::from_static("mcp-protocol-version");
 const METHOD: HeaderName = HeaderName::from_static("mcp-method");
 const NAME: HeaderName = HeaderName::from_static("mcp-name");
 const MAX_TOOLS: usize = 4096;
-const MAX_HEADERS_OF_A_TOOL: usize = 32;
+const MAX_HEADERS_PER_TOOL: usize = 32;
 
 /// The path of an argument, and the header that mirrors it.
-type Mirrored = (Vec<String>, HeaderName);
+type MirroredArgument = (Vec<String>, HeaderName);
 
 /// Tracks which tool arguments are mirrored in headers, based on the tool lists that the gate has forwarded.
 #[derive(Default)]
-pub struct Routing(Mutex<BTreeMap<String, Vec<Mirrored>>>);
+pub struct RoutingHeaders(Mutex<BTreeMap<String, Vec<MirroredArgument>>>);
 
-impl Routing {
-    pub fn learn(&self, tools: &[Value]) {
+impl RoutingHeaders {
+    pub fn register_tools(&self, tools: &[Value]) {
         let mut by_tool = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         for tool in tools {
             let Some(name) = tool["name"].as_str() else { continue };
             let mut mirrored = Vec::new();
-            collect(&tool["inputSchema"], &[], &mut mirrored);
+            collect_mirrored_arguments(&tool["inputSchema"], &[], &mut mirrored);
             by_tool.remove(name);
             if !mirrored.is_empty() && by_tool.len() < MAX_TOOLS {
                 by_tool.insert(name.to_owned(), mirrored);
@@ -44,24 +44,24 @@ impl Routing {
     }
 
     pub fn headers(&self, message: &Invocation) -> HeaderMap {
-        self.values(message).into_iter().map(|(name, text)| (name, encode(&text))).collect()
+        self.expected_values(message).into_iter().map(|(name, text)| (name, encode(&text))).collect()
     }
 
     /// Returns the first header that is missing or does not match the message.
-    pub fn mismatch(&self, message: &Invocation, given: &HeaderMap) -> Option<HeaderName> {
+    pub fn find_mismatch(&self, message: &Invocation, given: &HeaderMap) -> Option<HeaderName> {
         let differs = |(name, text): &(HeaderName, String)| {
             given.get_all(name).iter().count() != 1 || given.get(name).and_then(decode).as_ref() != Some(text)
         };
-        self.values(message).into_iter().find(differs).map(|(name, _)| name)
+        self.expected_values(message).into_iter().find(differs).map(|(name, _)| name)
     }
 
-    fn values(&self, message: &Invocation) -> Vec<(HeaderName, String)> {
+    fn expected_values(&self, message: &Invocation) -> Vec<(HeaderName, String)> {
         let mut values = vec![(METHOD, message.method.clone())];
         values.extend(message.stateless_version().map(|version| (VERSION, version.to_owned())));
         let name = match message.method.as_str() {
-            CALL_TOOL | GET_PROMPT => message.text("name"),
-            READ_RESOURCE | SUBSCRIBE | UNSUBSCRIBE => message.text("uri"),
-            "tasks/get" | "tasks/update" | "tasks/cancel" => message.text("taskId"),
+            CALL_TOOL | GET_PROMPT => message.str_param("name"),
+            READ_RESOURCE | SUBSCRIBE | UNSUBSCRIBE => message.str_param("uri"),
+            "tasks/get" | "tasks/update" | "tasks/cancel" => message.str_param("taskId"),
             _ => None,
         };
         values.extend(name.map(|name| (NAME, name.to_owned())));
@@ -84,13 +84,13 @@ impl Routing {
     }
 }
 
-fn collect(schema: &Value, keys: &[String], found: &mut Vec<Mirrored>) {
+fn collect_mirrored_arguments(schema: &Value, keys: &[String], found: &mut Vec<MirroredArgument>) {
     for (key, property) in schema["properties"].as_object().into_iter().flatten() {
         let keys = [keys, std::slice::from_ref(key)].concat();
-        collect(property, &keys, found);
+        collect_mirrored_arguments(property, &keys, found);
         if let Some(name) = property["x-mcp-header"].as_str()
             && let Ok(header) = HeaderName::try_from(format!("{HEADER_MCP_PARAM_PREFIX}{name}"))
-            && found.len() < MAX_HEADERS_OF_A_TOOL
+            && found.len() < MAX_HEADERS_PER_TOOL
         {
             found.push((keys, header));
         }
@@ -125,16 +125,17 @@ mod tests {
 
     #[test]
     fn headers_mirror_the_message() {
-        let routing = Routing::default();
+        let routing = RoutingHeaders::default();
         let region = json!({"properties": {"region": {"x-mcp-header": "Region"}}});
-        routing.learn(&[json!({"name": "deploy", "inputSchema": {"properties": {"place": region}}})]);
+        routing
+            .register_tools(&[json!({"name": "deploy", "inputSchema": {"properties": {"place": region}}})]);
         let call = json!({"name": "deploy", "arguments": {"place": {"region": "Zürich"}}});
         let call = Invocation::new(CALL_TOOL, call);
         let mut headers = routing.headers(&call);
         assert_eq!(headers["mcp-name"], "deploy");
         assert_eq!(headers["mcp-param-region"], "=?base64?WsO8cmljaA==?=");
-        assert_eq!(routing.mismatch(&call, &headers), None);
+        assert_eq!(routing.find_mismatch(&call, &headers), None);
         headers.append(NAME, HeaderValue::from_static("destroy"));
-        assert_eq!(routing.mismatch(&call, &headers), Some(NAME));
+        assert_eq!(routing.find_mismatch(&call, &headers), Some(NAME));
     }
 }

@@ -18,7 +18,7 @@ pub enum JsonError {
 
 /// A value as it was written, except for whitespace. Only the last of duplicate keys is kept, so that the receiver
 /// cannot see a different value than the gate did.
-pub enum WrittenJson<'a> {
+pub enum VerbatimJson<'a> {
     Scalar(Cow<'a, str>),
     Array(Vec<Self>),
     Object(Vec<(Cow<'a, str>, Self)>),
@@ -28,7 +28,7 @@ pub enum WrittenJson<'a> {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct OriginalJson(Arc<str>);
 
-impl<'a> WrittenJson<'a> {
+impl<'a> VerbatimJson<'a> {
     pub fn parse(bytes: &'a [u8]) -> Result<Self, JsonError> {
         let text = str::from_utf8(bytes).map_err(|error| JsonError::Syntax(error.valid_up_to() + 1))?;
         serde_json::from_str::<IgnoredAny>(text).map_err(|error| JsonError::Syntax(error.column()))?;
@@ -36,17 +36,17 @@ impl<'a> WrittenJson<'a> {
     }
 
     /// A number that 64 bits cannot hold becomes a string with its exact text. A lone surrogate becomes U+FFFD.
-    pub fn value(&self) -> Value {
+    pub fn to_value(&self) -> Value {
         match self {
-            Self::Scalar(token) => scalar(token),
-            Self::Array(items) => items.iter().map(Self::value).collect(),
+            Self::Scalar(token) => parse_scalar(token),
+            Self::Array(items) => items.iter().map(Self::to_value).collect(),
             Self::Object(members) => {
-                members.iter().map(|(key, value)| (unquote(key), value.value())).collect()
+                members.iter().map(|(key, value)| (unquote(key), value.to_value())).collect()
             }
         }
     }
 
-    pub fn spelling(&self) -> OriginalJson {
+    pub fn to_original(&self) -> OriginalJson {
         let mut text = String::new();
         self.write(&mut text);
         OriginalJson(text.into())
@@ -80,7 +80,7 @@ impl<'a> WrittenJson<'a> {
     }
 
     /// Formats the value with indentation and sorted keys. Numbers and strings keep their original text.
-    pub fn indented(&self) -> String {
+    pub fn to_pretty_string(&self) -> String {
         let mut text = String::new();
         self.write_indented(&mut text, "\n");
         text
@@ -152,11 +152,11 @@ impl<'a> WrittenJson<'a> {
 
 impl OriginalJson {
     pub fn write(&self, out: &mut String, value: &Value) {
-        write_value(out, value, WrittenJson::from_valid(&self.0).as_ref());
+        write_value(out, value, VerbatimJson::from_valid(&self.0).as_ref());
     }
 
     pub fn write_object(&self, out: &mut String, fields: &Map<String, Value>) {
-        write_object(out, fields, WrittenJson::from_valid(&self.0).as_ref());
+        write_object(out, fields, VerbatimJson::from_valid(&self.0).as_ref());
     }
 
     pub fn size_bytes(&self) -> usize {
@@ -184,14 +184,14 @@ pub fn find_member<'a>(text: &'a str, name: &str) -> Option<&'a str> {
     None
 }
 
-fn write_value(out: &mut String, value: &Value, written: Option<&WrittenJson<'_>>) {
+fn write_value(out: &mut String, value: &Value, written: Option<&VerbatimJson<'_>>) {
     match (value, written) {
         (Value::Object(fields), _) => write_object(out, fields, written),
         // The gate removes and appends items, but changes none.
-        (Value::Array(items), Some(WrittenJson::Array(originals))) => {
+        (Value::Array(items), Some(VerbatimJson::Array(originals))) => {
             let mut originals = originals.as_slice();
             write_list(out, ['[', ']'], items, |out, item| {
-                match originals.iter().position(|original| original.value() == *item) {
+                match originals.iter().position(|original| original.to_value() == *item) {
                     Some(index) => {
                         originals[index].write(out);
                         originals = &originals[index + 1..];
@@ -200,13 +200,13 @@ fn write_value(out: &mut String, value: &Value, written: Option<&WrittenJson<'_>
                 }
             });
         }
-        (_, Some(WrittenJson::Scalar(token))) if scalar(token) == *value => out.push_str(token),
+        (_, Some(VerbatimJson::Scalar(token))) if parse_scalar(token) == *value => out.push_str(token),
         _ => write!(out, "{value}").expect("writing to a string cannot fail"),
     }
 }
 
-fn write_object(out: &mut String, fields: &Map<String, Value>, written: Option<&WrittenJson<'_>>) {
-    let members = if let Some(WrittenJson::Object(members)) = written { members.as_slice() } else { &[] };
+fn write_object(out: &mut String, fields: &Map<String, Value>, written: Option<&VerbatimJson<'_>>) {
+    let members = if let Some(VerbatimJson::Object(members)) = written { members.as_slice() } else { &[] };
     let members: HashMap<String, _> = members.iter().map(|member| (unquote(&member.0), member)).collect();
     write_list(out, ['{', '}'], fields, |out, (name, value)| {
         let member = members.get(name);
@@ -261,7 +261,7 @@ fn tokens(mut text: &str) -> impl Iterator<Item = &str> {
     })
 }
 
-fn scalar(token: &str) -> Value {
+fn parse_scalar(token: &str) -> Value {
     match token {
         "null" => Value::Null,
         "true" | "false" => (token == "true").into(),
@@ -314,10 +314,10 @@ mod tests {
     use super::*;
 
     fn rewritten(text: &str, change: impl FnOnce(&mut Value)) -> String {
-        let written = WrittenJson::parse(text.as_bytes()).unwrap();
-        let (mut value, mut out) = (written.value(), String::new());
+        let written = VerbatimJson::parse(text.as_bytes()).unwrap();
+        let (mut value, mut out) = (written.to_value(), String::new());
         change(&mut value);
-        written.spelling().write(&mut out, &value);
+        written.to_original().write(&mut out, &value);
         out
     }
 
@@ -345,12 +345,12 @@ mod tests {
     fn policies_never_see_a_rounded_number() {
         let text = br#"[25000000000000000001, 1e999, 1e-999, 100.00000000000000000000, 0.1, "a\n\ud83d\ud83d\ude80"]"#;
         let expected = json!(["25000000000000000001", "1e999", "1e-999", 100.0, 0.1, "a\n\u{fffd}🚀"]);
-        assert_eq!(WrittenJson::parse(text).unwrap().value(), expected);
+        assert_eq!(VerbatimJson::parse(text).unwrap().to_value(), expected);
     }
 
     #[test]
     fn indented_text_has_sorted_keys_and_the_usual_layout() {
-        let indented = |text: &str| WrittenJson::parse(text.as_bytes()).unwrap().indented();
+        let indented = |text: &str| VerbatimJson::parse(text.as_bytes()).unwrap().to_pretty_string();
         let sorted = json!({"a": {}, "b": [2, {"c": [], "d": "x"}, 1]});
         assert_eq!(indented(r#"{"b":[2,{"d":"x","c":[]},1],"a":{}}"#), format!("{sorted:#}"));
     }

@@ -13,30 +13,30 @@ use super::{
     },
     permissions, sql_tools,
 };
-use crate::{judge::Rules, session::Session};
+use crate::{judge::AccessRules, session::CallerSession};
 
 /// The lists that depend on the rules, as capabilities and notifications name them.
 const LISTS: [&str; 3] = ["tools", "prompts", "resources"];
 
 /// Watches for changes to the policies or to one caller's identity.
-pub struct Changes {
-    rules: watch::Receiver<Arc<Rules>>,
-    seen: Arc<Rules>,
+pub struct RuleWatcher {
+    rules: watch::Receiver<Arc<AccessRules>>,
+    current: Arc<AccessRules>,
     identity: String,
 }
 
-impl Changes {
-    pub fn new(session: &Session) -> Self {
-        let mut rules = session.rules();
+impl RuleWatcher {
+    pub fn new(session: &CallerSession) -> Self {
+        let mut rules = session.watch_rules();
         let seen = Arc::clone(&rules.borrow_and_update());
-        Self { rules, seen, identity: session.caller().identity.clone() }
+        Self { rules, current: seen, identity: session.caller().identity.clone() }
     }
 
-    pub async fn next(&mut self) {
+    pub async fn changed(&mut self) {
         while self.rules.changed().await.is_ok() {
-            let before = std::mem::replace(&mut self.seen, Arc::clone(&self.rules.borrow_and_update()));
-            if !Arc::ptr_eq(before.policies(), self.seen.policies())
-                || before.identities().get(&self.identity) != self.seen.identities().get(&self.identity)
+            let before = std::mem::replace(&mut self.current, Arc::clone(&self.rules.borrow_and_update()));
+            if !Arc::ptr_eq(before.policies(), self.current.policies())
+                || before.identities().get(&self.identity) != self.current.identities().get(&self.identity)
             {
                 return;
             }
@@ -45,13 +45,13 @@ impl Changes {
     }
 }
 
-pub fn changed(list: &str, subscription: Option<&Value>) -> Invocation {
+pub fn list_changed_notification(list: &str, subscription: Option<&Value>) -> Invocation {
     let params = subscription.map_or(Value::Null, |id| json!({"_meta": {SUBSCRIPTION: id}}));
     Invocation::new(&format!("notifications/{list}/list_changed"), params)
 }
 
 /// Returns the lists whose changes a `subscriptions/listen` request subscribes to.
-pub fn wanted(listen: &Invocation) -> impl Iterator<Item = &'static str> {
+pub fn subscribed_lists(listen: &Invocation) -> impl Iterator<Item = &'static str> {
     let filter = listen.param("notifications");
     LISTS
         .into_iter()
@@ -59,42 +59,42 @@ pub fn wanted(listen: &Invocation) -> impl Iterator<Item = &'static str> {
 }
 
 /// Adds the requested lists to an acknowledgement, because the gate reports changes even if the server does not.
-pub fn acknowledge(listen: &Invocation, acknowledgement: &mut Invocation) {
+pub fn extend_acknowledgement(listen: &Invocation, acknowledgement: &mut Invocation) {
     if let Some(Value::Object(filter)) = acknowledgement.param_mut("notifications") {
-        filter.extend(wanted(listen).map(|list| (format!("{list}ListChanged"), true.into())));
+        filter.extend(subscribed_lists(listen).map(|list| (format!("{list}ListChanged"), true.into())));
     }
 }
 
 /// Returns an empty tool list for a server without tools, so that the gate's built-in tool can still be listed.
-pub fn no_tools(request: &Invocation) -> Value {
+pub fn empty_tool_list(request: &Invocation) -> Value {
     match request.stateless_version() {
         Some(_) => json!({"tools": [], "resultType": "complete", "ttlMs": 0, "cacheScope": "private"}),
         None => json!({"tools": []}),
     }
 }
 
-pub fn adapt(conversation: &Conversation, request: &Invocation, result: &mut Value) {
+pub fn adapt_result(conversation: &Conversation, request: &Invocation, result: &mut Value) {
     let session = &conversation.session;
     match request.method.as_str() {
         INITIALIZE => {
-            let (router, lists) = (&conversation.router, promise_changes(result));
+            let (router, lists) = (&conversation.router, advertise_list_changes(result));
             router.lists.get_or_init(|| lists);
             router.version.get_or_init(|| result["protocolVersion"].as_str().unwrap_or_default().to_owned());
         }
-        DISCOVER => drop(promise_changes(result)),
+        DISCOVER => drop(advertise_list_changes(result)),
         LIST_TOOLS => {
-            sql_tools::note_list(conversation, request.param("cursor"), result);
-            filter(session, result, "tools", "name", CALL_TOOL);
+            sql_tools::check_tool_list(conversation, request.param("cursor"), result);
+            filter_list(session, result, "tools", "name", CALL_TOOL);
             if let Some(Value::Array(tools)) = result.get_mut("tools") {
-                conversation.server.routing.learn(tools);
-                tools.retain(|tool| tool["name"] != permissions::NAME);
+                conversation.server.routing.register_tools(tools);
+                tools.retain(|tool| tool["name"] != permissions::TOOL_NAME);
                 if request.param("cursor").is_none_or(Value::is_null) {
-                    tools.push(permissions::tool());
+                    tools.push(permissions::tool_definition());
                 }
             }
         }
-        LIST_PROMPTS => filter(session, result, "prompts", "name", GET_PROMPT),
-        LIST_RESOURCES => filter(session, result, "resources", "uri", READ_RESOURCE),
+        LIST_PROMPTS => filter_list(session, result, "prompts", "name", GET_PROMPT),
+        LIST_RESOURCES => filter_list(session, result, "resources", "uri", READ_RESOURCE),
         _ => {}
     }
     // A result that the server considers public is specific to this caller, and valid only until the rules change.
@@ -105,7 +105,7 @@ pub fn adapt(conversation: &Conversation, request: &Invocation, result: &mut Val
 }
 
 /// Sets `listChanged` in the server's capabilities, and returns the lists for which it is set.
-fn promise_changes(result: &mut Value) -> Vec<&'static str> {
+fn advertise_list_changes(result: &mut Value) -> Vec<&'static str> {
     let Some(Value::Object(capabilities)) = result.get_mut("capabilities") else { return Vec::new() };
     capabilities.entry("tools").or_insert_with(|| json!({}));
     let promised = LISTS.into_iter().filter(|list| {
@@ -115,8 +115,8 @@ fn promise_changes(result: &mut Value) -> Vec<&'static str> {
     promised.collect()
 }
 
-fn filter(session: &Session, result: &mut Value, list: &str, key: &str, method: &str) {
-    let (rules, now_ms) = (Arc::clone(&session.rules().borrow()), session.now_ms());
+fn filter_list(session: &CallerSession, result: &mut Value, list: &str, key: &str, method: &str) {
+    let (rules, now_ms) = (Arc::clone(&session.watch_rules().borrow()), session.now_ms());
     let Some(Value::Array(items)) = result.get_mut(list) else { return };
     items.retain(|item| {
         item[key].as_str().is_some_and(|name| rules.may_list(session.caller(), method, name, now_ms))

@@ -3,8 +3,8 @@
 use rmcp::model::{self, ConstString as _, ContentBlock, ErrorCode, ErrorData, JsonObject};
 use serde_json::{Value, json};
 
-use super::json::{OriginalJson, WrittenJson, find_member};
-use crate::{Cause, Refusal};
+use super::json::{OriginalJson, VerbatimJson, find_member};
+use crate::{Refusal, RefusalCause};
 
 pub const INITIALIZE: &str = model::InitializeResultMethod::VALUE;
 pub const DISCOVER: &str = model::DiscoverRequestMethod::VALUE;
@@ -35,24 +35,24 @@ pub const SUBSCRIPTION: &str = "io.modelcontextprotocol/subscriptionId";
 pub const PROGRESS_TOKEN: &str = "progressToken";
 
 #[derive(Clone, Debug, PartialEq)]
-pub enum Message {
-    Request(Request),
+pub enum McpMessage {
+    Request(McpRequest),
     Notification(Invocation),
-    Response(Response),
+    Response(McpResponse),
     Error(ErrorResponse),
 }
 
 #[derive(Clone, Debug, PartialEq)]
-pub struct Request {
+pub struct McpRequest {
     pub id: RequestId,
-    pub request: Invocation,
+    pub invocation: Invocation,
 }
 
 #[derive(Clone, Debug, PartialEq)]
-pub struct Response {
+pub struct McpResponse {
     pub id: RequestId,
     pub result: Value,
-    spelling: OriginalJson,
+    original: OriginalJson,
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -61,14 +61,14 @@ pub struct ErrorResponse {
     pub id: Option<RequestId>,
     pub code: ErrorCode,
     error: Value,
-    spelling: OriginalJson,
+    original: OriginalJson,
 }
 
 /// A number or a string.
 #[derive(Clone, Debug)]
 pub struct RequestId {
     pub value: Value,
-    spelling: OriginalJson,
+    original: OriginalJson,
 }
 
 /// The method and parameters of a request or notification.
@@ -76,24 +76,24 @@ pub struct RequestId {
 pub struct Invocation {
     pub method: String,
     pub params: Option<JsonObject>,
-    pub spelling: OriginalJson,
+    pub original: OriginalJson,
 }
 
 /// The error for input that is not a valid message, with the parts that could be recovered from it.
 #[derive(Debug)]
-pub struct UnreadableMessage {
+pub struct InvalidMessageError {
     pub error: ErrorData,
     pub id: Option<RequestId>,
     pub has_method: bool,
 }
 
-impl Message {
+impl McpMessage {
     pub const fn request(request: Invocation, id: RequestId) -> Self {
-        Self::Request(Request { id, request })
+        Self::Request(McpRequest { id, invocation: request })
     }
 
     pub fn response(result: Value, id: RequestId) -> Self {
-        Self::Response(Response { id, result, spelling: OriginalJson::default() })
+        Self::Response(McpResponse { id, result, original: OriginalJson::default() })
     }
 
     pub fn error(error: &ErrorData, id: Option<RequestId>) -> Self {
@@ -101,26 +101,26 @@ impl Message {
             id,
             code: error.code,
             error: json!(error),
-            spelling: OriginalJson::default(),
+            original: OriginalJson::default(),
         })
     }
 }
 
 impl RequestId {
     /// Parses the id as one that the gate assigned. Some servers return those as strings.
-    pub fn number(&self) -> Option<i64> {
+    pub fn as_number(&self) -> Option<i64> {
         self.value.as_i64().or_else(|| self.value.as_str()?.parse().ok())
     }
 
-    fn read(written: &WrittenJson<'_>) -> Option<Self> {
-        let value = written.value();
-        (value.is_number() || value.is_string()).then(|| Self { value, spelling: written.spelling() })
+    fn from_json(written: &VerbatimJson<'_>) -> Option<Self> {
+        let value = written.to_value();
+        (value.is_number() || value.is_string()).then(|| Self { value, original: written.to_original() })
     }
 }
 
 impl From<i64> for RequestId {
     fn from(number: i64) -> Self {
-        Self { value: number.into(), spelling: OriginalJson::default() }
+        Self { value: number.into(), original: OriginalJson::default() }
     }
 }
 
@@ -130,17 +130,17 @@ impl PartialEq for RequestId {
     }
 }
 
-impl UnreadableMessage {
+impl InvalidMessageError {
     /// Builds the error response for the sender.
-    pub fn response(self) -> Message {
-        Message::error(&self.error, self.id.filter(|_| self.has_method))
+    pub fn into_response(self) -> McpMessage {
+        McpMessage::error(&self.error, self.id.filter(|_| self.has_method))
     }
 }
 
 impl Invocation {
     pub fn new(method: &str, params: Value) -> Self {
         let params = if let Value::Object(params) = params { Some(params) } else { None };
-        Self { method: method.to_owned(), params, spelling: OriginalJson::default() }
+        Self { method: method.to_owned(), params, original: OriginalJson::default() }
     }
 
     pub fn param(&self, key: &str) -> Option<&Value> {
@@ -151,7 +151,7 @@ impl Invocation {
         self.params.as_mut()?.get_mut(key)
     }
 
-    pub fn text(&self, key: &str) -> Option<&str> {
+    pub fn str_param(&self, key: &str) -> Option<&str> {
         self.param(key)?.as_str()
     }
 
@@ -174,7 +174,7 @@ impl Invocation {
     }
 
     /// Whether this announces a list change or acknowledges a subscription. Neither carries any of the server's data.
-    pub fn is_about_lists(&self) -> bool {
+    pub fn is_list_notification(&self) -> bool {
         self.method == ACKNOWLEDGED || self.method.ends_with("/list_changed")
     }
 
@@ -188,53 +188,56 @@ impl Invocation {
     }
 
     /// Builds the response that refuses this request. A tool call gets an error result, because the model sees results.
-    pub fn refused(&self, id: RequestId, refusal: &Refusal) -> Message {
+    pub fn refusal_response(&self, id: RequestId, refusal: &Refusal) -> McpMessage {
         if self.method == CALL_TOOL {
-            return Message::response(self.tool_result(refusal.line(), true), id);
+            return McpMessage::response(self.tool_result(refusal.message_with_remedy(), true), id);
         }
         // All codes in JSON-RPC's reserved range have other meanings.
         let code = match refusal.cause {
-            Cause::Malformed => ErrorCode::INVALID_PARAMS,
-            Cause::Unproven | Cause::Forbidden | Cause::NeedsApproval | Cause::Ended => ErrorCode(403),
-            Cause::Limit => ErrorCode(429),
-            Cause::Unavailable => ErrorCode(503),
+            RefusalCause::Malformed => ErrorCode::INVALID_PARAMS,
+            RefusalCause::Unauthenticated
+            | RefusalCause::Forbidden
+            | RefusalCause::NeedsApproval
+            | RefusalCause::Ended => ErrorCode(403),
+            RefusalCause::LimitExceeded => ErrorCode(429),
+            RefusalCause::Unavailable => ErrorCode(503),
         };
-        error(Some(id), code, refusal.line())
+        error_response(Some(id), code, refusal.message_with_remedy())
     }
 }
 
 /// Parses a message. The gate forwards the output of [`write()`] instead of the input, so no key is ever repeated.
-pub fn read(bytes: &[u8]) -> Result<Message, Box<UnreadableMessage>> {
-    read_masked(bytes, |_| {})
+pub fn parse(bytes: &[u8]) -> Result<McpMessage, Box<InvalidMessageError>> {
+    parse_masked(bytes, |_| {})
 }
 
 /// Parses a message, and applies `mask` to its parameters, result or error.
-pub fn read_masked(
+pub fn parse_masked(
     bytes: &[u8],
-    mask: impl Fn(&mut WrittenJson<'_>),
-) -> Result<Message, Box<UnreadableMessage>> {
+    mask: impl Fn(&mut VerbatimJson<'_>),
+) -> Result<McpMessage, Box<InvalidMessageError>> {
     let invalid = |text: &'static str| ErrorData::invalid_request(text, None);
-    let message = match WrittenJson::parse(bytes) {
-        Ok(WrittenJson::Array(_)) => Err(invalid("batches are not supported: send each message separately")),
+    let message = match VerbatimJson::parse(bytes) {
+        Ok(VerbatimJson::Array(_)) => Err(invalid("batches are not supported: send each message separately")),
         Ok(envelope) => from_envelope(envelope, mask)
             .ok_or_else(|| invalid("this is not a JSON-RPC 2.0 message with named parameters")),
         Err(error) => Err(ErrorData::parse_error(error.to_string(), None)),
     };
     message.map_err(|error| {
         let text = String::from_utf8_lossy(bytes);
-        let id =
-            find_member(&text, "id").and_then(|id| RequestId::read(&WrittenJson::parse(id.as_bytes()).ok()?));
-        Box::new(UnreadableMessage { error, id, has_method: find_member(&text, "method").is_some() })
+        let id = find_member(&text, "id")
+            .and_then(|id| RequestId::from_json(&VerbatimJson::parse(id.as_bytes()).ok()?));
+        Box::new(InvalidMessageError { error, id, has_method: find_member(&text, "method").is_some() })
     })
 }
 
-fn from_envelope(mut envelope: WrittenJson<'_>, mask: impl Fn(&mut WrittenJson<'_>)) -> Option<Message> {
-    envelope.remove("jsonrpc").filter(|version| version.value() == "2.0")?;
+fn from_envelope(mut envelope: VerbatimJson<'_>, mask: impl Fn(&mut VerbatimJson<'_>)) -> Option<McpMessage> {
+    envelope.remove("jsonrpc").filter(|version| version.to_value() == "2.0")?;
     let (id, method) = (envelope.remove("id"), envelope.remove("method"));
     let [params, result, error] = ["params", "result", "error"].map(|name| {
         let mut payload = envelope.remove(name)?;
         mask(&mut payload);
-        Some((payload.value(), payload.spelling()))
+        Some((payload.to_value(), payload.to_original()))
     });
     match (method, result, error) {
         (Some(method), None, None) => {
@@ -242,22 +245,27 @@ fn from_envelope(mut envelope: WrittenJson<'_>, mask: impl Fn(&mut WrittenJson<'
             if !params.is_object() && !params.is_null() {
                 return None;
             }
-            let invocation = Invocation { spelling, ..Invocation::new(method.value().as_str()?, params) };
+            let invocation =
+                Invocation { original: spelling, ..Invocation::new(method.to_value().as_str()?, params) };
             Some(match id {
-                Some(id) => Message::request(invocation, RequestId::read(&id)?),
-                None => Message::Notification(invocation),
+                Some(id) => McpMessage::request(invocation, RequestId::from_json(&id)?),
+                None => McpMessage::Notification(invocation),
             })
         }
         (None, Some((result, spelling)), None | Some((Value::Null, _))) => {
-            Some(Message::Response(Response { id: RequestId::read(&id?)?, result, spelling }))
+            Some(McpMessage::Response(McpResponse {
+                id: RequestId::from_json(&id?)?,
+                result,
+                original: spelling,
+            }))
         }
         (None, None | Some((Value::Null, _)), Some((error, spelling))) => {
             let code = ErrorCode(error["code"].as_i64()?.try_into().ok()?);
-            Some(Message::Error(ErrorResponse {
-                id: id.as_ref().and_then(RequestId::read),
+            Some(McpMessage::Error(ErrorResponse {
+                id: id.as_ref().and_then(RequestId::from_json),
                 code,
                 error,
-                spelling,
+                original: spelling,
             }))
         }
         _ => None,
@@ -265,44 +273,44 @@ fn from_envelope(mut envelope: WrittenJson<'_>, mask: impl Fn(&mut WrittenJson<'
 }
 
 /// Serializes a message as a single line.
-pub fn write(message: &Message) -> String {
+pub fn serialize(message: &McpMessage) -> String {
     let mut out = r#"{"jsonrpc":"2.0""#.to_owned();
     let id = match message {
-        Message::Request(Request { id, .. }) | Message::Response(Response { id, .. }) => Some(id),
-        Message::Error(error) => error.id.as_ref(),
-        Message::Notification(_) => None,
+        McpMessage::Request(McpRequest { id, .. }) | McpMessage::Response(McpResponse { id, .. }) => Some(id),
+        McpMessage::Error(error) => error.id.as_ref(),
+        McpMessage::Notification(_) => None,
     };
     if let Some(id) = id {
         out.push_str(r#","id":"#);
-        id.spelling.write(&mut out, &id.value);
+        id.original.write(&mut out, &id.value);
     }
     match message {
-        Message::Request(Request { request: invocation, .. }) | Message::Notification(invocation) => {
+        McpMessage::Request(McpRequest { invocation, .. }) | McpMessage::Notification(invocation) => {
             out.push_str(r#","method":"#);
             out.push_str(&json!(invocation.method).to_string());
             if let Some(params) = &invocation.params {
                 out.push_str(r#","params":"#);
-                invocation.spelling.write_object(&mut out, params);
+                invocation.original.write_object(&mut out, params);
             }
         }
-        Message::Response(response) => {
+        McpMessage::Response(response) => {
             out.push_str(r#","result":"#);
-            response.spelling.write(&mut out, &response.result);
+            response.original.write(&mut out, &response.result);
         }
-        Message::Error(error) => {
+        McpMessage::Error(error) => {
             out.push_str(r#","error":"#);
-            error.spelling.write(&mut out, &error.error);
+            error.original.write(&mut out, &error.error);
         }
     }
     out + "}"
 }
 
-pub fn error(id: Option<RequestId>, code: ErrorCode, text: impl Into<String>) -> Message {
-    Message::error(&ErrorData::new(code, text.into(), None), id)
+pub fn error_response(id: Option<RequestId>, code: ErrorCode, text: impl Into<String>) -> McpMessage {
+    McpMessage::error(&ErrorData::new(code, text.into(), None), id)
 }
 
-pub fn is_answer(message: &Message) -> bool {
-    matches!(message, Message::Response(_) | Message::Error(_))
+pub fn is_response(message: &McpMessage) -> bool {
+    matches!(message, McpMessage::Response(_) | McpMessage::Error(_))
 }
 
 #[cfg(test)]
@@ -319,14 +327,14 @@ mod tests {
             format!(r#""id":1.0,"error":{payload}"#),
         ] {
             let text = format!(r#"{{"jsonrpc":"2.0",{fields}}}"#);
-            assert_eq!(write(&read(text.as_bytes()).unwrap()), text);
+            assert_eq!(serialize(&parse(text.as_bytes()).unwrap()), text);
         }
     }
 
     #[test]
     fn unknown_parameters_pass_and_ambiguous_messages_do_not() {
         let sent = br#"{"jsonrpc":"2.0","id":1,"method":"m","Method":"n","params":{"name":"a","new":[1],"name":"b"}}"#;
-        let passed: Value = serde_json::from_str(&write(&read(sent).unwrap())).unwrap();
+        let passed: Value = serde_json::from_str(&serialize(&parse(sent).unwrap())).unwrap();
         assert_eq!(
             passed,
             json!({"jsonrpc": "2.0", "id": 1, "method": "m", "params": {"name": "b", "new": [1]}})
@@ -338,7 +346,7 @@ mod tests {
             r#"{"jsonrpc":"2.0","id":1,"method":"tools/call","params":["name"]}"#,
             r#"{"jsonrpc":"2.0","id":1,"method":"ping"} {}"#,
         ] {
-            assert!(read(refused.as_bytes()).is_err(), "{refused}");
+            assert!(parse(refused.as_bytes()).is_err(), "{refused}");
         }
     }
 }

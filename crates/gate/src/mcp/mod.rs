@@ -18,6 +18,7 @@ mod over_http;
 mod over_stdio;
 mod permissions;
 mod process;
+mod record_text;
 mod registry;
 mod remote;
 mod router;
@@ -27,7 +28,6 @@ mod sql_tools;
 mod subject;
 mod tasks;
 mod upstream;
-mod wording;
 
 use std::{
     future::pending,
@@ -38,12 +38,12 @@ use http::{HeaderMap, header::CONTENT_TYPE};
 use tokio::{net::TcpListener, sync::Semaphore};
 use tokio_util::task::TaskTracker;
 
-pub use settings::{McpSettingsError, Settings};
+pub use settings::{McpSettings, McpSettingsError};
 
 use crate::{
-    Cause, Refusal,
+    Refusal, RefusalCause,
     http::serve_callers,
-    session::{Entrance, Login, Session},
+    session::{CallerSession, ListenerHandle, UpstreamLogin},
     sql,
 };
 
@@ -51,64 +51,68 @@ const MAX_CALLER_MESSAGE_BYTES: usize = 4 << 20;
 const MAX_SERVER_MESSAGE_BYTES: usize = 16 << 20;
 
 /// Serves an MCP listener. Returns when the gate is stopping and all connections and processes have finished.
-pub async fn serve(entrance: Entrance, settings: Settings, socket: TcpListener) {
+pub async fn serve(entrance: ListenerHandle, settings: McpSettings, socket: TcpListener) {
     let front = settings.callers.clone();
-    let server = Server::new(entrance.clone(), settings);
-    let registry = Arc::new(registry::Registry::new(Arc::clone(&server)));
-    let handle = move |session, request| over_http::answer(Arc::clone(&registry), session, request);
+    let server = McpListener::new(entrance.clone(), settings);
+    let registry = Arc::new(registry::ConversationRegistry::new(Arc::clone(&server)));
+    let handle = move |session, request| over_http::handle_request(Arc::clone(&registry), session, request);
     serve_callers(entrance, front, socket, handle).await;
-    server.finish().await;
+    server.wait_for_tasks().await;
 }
 
 /// Serves one caller on stdin and stdout. Fails if the caller loses access or the server exits.
-pub async fn serve_stdio(entrance: Entrance, settings: Settings, session: Session) -> Result<(), Refusal> {
-    let server = Server::new(entrance, settings);
+pub async fn serve_stdio(
+    entrance: ListenerHandle,
+    settings: McpSettings,
+    session: CallerSession,
+) -> Result<(), Refusal> {
+    let server = McpListener::new(entrance, settings);
     let outcome = over_stdio::serve(&server, session).await;
-    server.finish().await;
+    server.wait_for_tasks().await;
     outcome
 }
 
 /// The state that all conversations of a listener share.
-struct Server {
-    entrance: Entrance,
-    settings: Settings,
-    sql: sql::Reader,
+struct McpListener {
+    entrance: ListenerHandle,
+    settings: McpSettings,
+    sql: sql::SqlAnalyzer,
     catalogs: crate::postgres::CatalogConnections,
     /// The refusal that all tool calls get while the `sql` setting names a tool that the server does not list.
-    misnamed: Mutex<Option<Refusal>>,
-    routing: headers::Routing,
-    processes: Arc<Semaphore>,
+    missing_sql_tool: Mutex<Option<Refusal>>,
+    routing: headers::RoutingHeaders,
+    process_slots: Arc<Semaphore>,
     tasks: TaskTracker,
 }
 
-impl Server {
-    fn new(entrance: Entrance, settings: Settings) -> Arc<Self> {
+impl McpListener {
+    fn new(entrance: ListenerHandle, settings: McpSettings) -> Arc<Self> {
         Arc::new(Self {
-            processes: Arc::new(Semaphore::new(settings.max_processes.into())),
+            process_slots: Arc::new(Semaphore::new(settings.max_processes.into())),
             entrance,
             settings,
-            sql: sql::Reader::default(),
+            sql: sql::SqlAnalyzer::default(),
             catalogs: crate::postgres::CatalogConnections::default(),
-            misnamed: Mutex::default(),
-            routing: headers::Routing::default(),
+            missing_sql_tool: Mutex::default(),
+            routing: headers::RoutingHeaders::default(),
             tasks: TaskTracker::new(),
         })
     }
 
-    async fn finish(&self) {
+    async fn wait_for_tasks(&self) {
         self.tasks.close();
         self.tasks.wait().await;
     }
 }
 
-async fn login_ended(login: Option<&Login>) -> Refusal {
+async fn login_ended(login: Option<&UpstreamLogin>) -> Refusal {
     match login {
         Some(login) => login.ended().await,
         None => pending().await,
     }
 }
 
-async fn login_superseded(login: Option<&Login>) {
+async fn login_superseded(login: Option<&UpstreamLogin>) {
     match login {
         Some(login) => login.superseded().await,
         None => pending().await,
@@ -121,11 +125,11 @@ fn has_media_type(headers: &HeaderMap, expected: &str) -> bool {
 }
 
 fn unavailable(message: impl Into<String>) -> Refusal {
-    Refusal::new(Cause::Unavailable, message, "connect again later; the gate's log may have details")
+    Refusal::new(RefusalCause::Unavailable, message, "connect again later; the gate's log may have details")
 }
 
-fn too_large() -> Refusal {
+fn message_too_large() -> Refusal {
     let message =
         format!("the server has sent a message of more than {} MiB", MAX_SERVER_MESSAGE_BYTES >> 20);
-    Refusal::new(Cause::Limit, message, "request less data at a time")
+    Refusal::new(RefusalCause::LimitExceeded, message, "request less data at a time")
 }

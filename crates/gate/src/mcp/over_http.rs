@@ -19,38 +19,44 @@ use super::{
     MAX_CALLER_MESSAGE_BYTES,
     conversation::Conversation,
     has_media_type, headers,
-    message::{self, DISCOVER, INITIALIZE, Invocation, Message, RequestId, SUBSCRIBE},
-    registry::{Registry, Sender},
+    message::{self, DISCOVER, INITIALIZE, Invocation, McpMessage, RequestId, SUBSCRIBE},
+    registry::{ConversationRegistry, RequestSender},
 };
 use crate::{
-    http::{Arrival, Body, BodyError, full, refused},
-    session::Session,
+    http::{BodyError, HttpBody, RequestInfo, full_body, refusal_response},
+    session::CallerSession,
 };
 
-const BODY_WITHIN: Duration = Duration::from_secs(30);
+const BODY_TIMEOUT: Duration = Duration::from_secs(30);
 /// How often an idle stream sends a keep-alive comment.
 const KEEP_ALIVE: Duration = Duration::from_secs(15);
 
 /// The error is a response too, so that handlers can return early with `?`.
-type Answer = Result<Response<Body>, Box<Response<Body>>>;
+type HandlerResult = Result<Response<HttpBody>, Box<Response<HttpBody>>>;
 
-pub async fn answer(registry: Arc<Registry>, session: Session, request: Request<Incoming>) -> Response<Body> {
+pub async fn handle_request(
+    registry: Arc<ConversationRegistry>,
+    session: CallerSession,
+    request: Request<Incoming>,
+) -> Response<HttpBody> {
     let (head, body) = request.into_parts();
-    let sender = Sender { session, names_task: Arrival::of(&head).names_task };
+    let sender = RequestSender { session, names_task: RequestInfo::from_parts(&head).names_task };
     let has_session = head.headers.contains_key(headers::SESSION);
     let result = match head.method {
-        Method::POST => post(&registry, &sender, &head.headers, body).await,
+        Method::POST => handle_post(&registry, &sender, &head.headers, body).await,
         Method::GET if has_session => {
-            find(&registry, &sender, &head.headers).and_then(|found| listen(&found, &sender))
+            find_conversation(&registry, &sender, &head.headers).and_then(|found| listen(&found, &sender))
         }
-        Method::DELETE if has_session => find(&registry, &sender, &head.headers).map(|conversation| {
-            conversation.end("the caller has ended the session");
-            conversation.session.close();
-            sender.session.close();
-            empty(StatusCode::OK)
-        }),
+        Method::DELETE if has_session => {
+            find_conversation(&registry, &sender, &head.headers).map(|conversation| {
+                conversation.end("the caller has ended the session");
+                conversation.session.close();
+                sender.session.close();
+                empty_response(StatusCode::OK)
+            })
+        }
         _ => {
-            let mut response = empty(StatusCode::METHOD_NOT_ALLOWED);
+            let mut response = empty_response(StatusCode::METHOD_NOT_ALLOWED);
             let allowed = if has_session { "GET, POST, DELETE" } else { "POST" };
             response.headers_mut().insert(header::ALLOW, HeaderValue::from_static(allowed));
             Ok(response)
@@ -59,32 +65,51 @@ pub async fn answer(registry: Arc<Registry>, session: Session, request: Request<
     result.unwrap_or_else(|refusal| *refusal)
 }
 
-async fn post(registry: &Arc<Registry>, sender: &Sender, headers: &HeaderMap, body: Incoming) -> Answer {
-    let message = read(headers, body).await?;
+async fn handle_post(
+    registry: &Arc<ConversationRegistry>,
+    sender: &RequestSender,
+    headers: &HeaderMap,
+    body: Incoming,
+) -> HandlerResult {
+    let message = read_message(headers, body).await?;
     let version = headers.get(headers::VERSION).and_then(|version| version.to_str().ok());
     let says_stateless = version.is_some_and(|version| version >= ProtocolVersion::NO_INITIALIZE.as_str());
-    let start = |id: &str| registry.find_or_start(sender, id).map_err(|refusal| Box::new(refused(&refusal)));
-    let Message::Request(request) = message else {
-        let conversation = if says_stateless { start("")? } else { find(registry, sender, headers)? };
-        conversation.tell(message).await.map_err(|refusal| Box::new(refused(&refusal)))?;
-        return Ok(empty(StatusCode::ACCEPTED));
+    let start =
+        |id: &str| registry.find_or_start(sender, id).map_err(|refusal| Box::new(refusal_response(&refusal)));
+    let McpMessage::Request(request) = message else {
+        let conversation =
+            if says_stateless { start("")? } else { find_conversation(registry, sender, headers)? };
+        conversation
+            .forward_to_server(message)
+            .await
+            .map_err(|refusal| Box::new(refusal_response(&refusal)))?;
+        return Ok(empty_response(StatusCode::ACCEPTED));
     };
-    let (id, request) = (request.id, request.request);
+    let (id, request) = (request.id, request.invocation);
     let needs_session = [INITIALIZE, SUBSCRIBE].contains(&request.method.as_str());
     if needs_session && says_stateless && request.meta(message::VERSION).is_some() {
-        let error = message::error(Some(id), ErrorCode::METHOD_NOT_FOUND, "this version has no such method");
-        return Ok(json(StatusCode::NOT_FOUND, &error));
+        let error =
+            message::error_response(Some(id), ErrorCode::METHOD_NOT_FOUND, "this version has no such method");
+        return Ok(json_response(StatusCode::NOT_FOUND, &error));
     }
     if request.method == INITIALIZE && !headers.contains_key(headers::SESSION) {
         let session_id = hex::encode(rand::random::<[u8; 16]>());
         return Ok(initialize(start(&session_id)?, sender, &session_id, id, request).await);
     }
     if request.stateless_version().is_none() && !says_stateless {
-        let conversation = find(registry, sender, headers)?;
-        return Ok(events(ReceiverStream::new(call(&conversation, sender, id, request)?)));
+        let conversation = find_conversation(registry, sender, headers)?;
+        return Ok(event_stream_response(ReceiverStream::new(start_call(
+            &conversation,
+            sender,
+            id,
+            request,
+        )?)));
     }
     let rejected = |code, text: String| {
-        Box::new(json(StatusCode::BAD_REQUEST, &message::error(Some(id.clone()), code, text)))
+        Box::new(json_response(
+            StatusCode::BAD_REQUEST,
+            &message::error_response(Some(id.clone()), code, text),
+        ))
     };
     if request.stateless_version().is_none() {
         return Err(rejected(
@@ -92,44 +117,49 @@ async fn post(registry: &Arc<Registry>, sender: &Sender, headers: &HeaderMap, bo
             format!("`_meta` is missing `{}`", message::VERSION),
         ));
     }
-    if let Some(name) = registry.server.routing.mismatch(&request, headers) {
+    if let Some(name) = registry.server.routing.find_mismatch(&request, headers) {
         return Err(rejected(
             ErrorCode::HEADER_MISMATCH,
             format!("header `{name}` does not match the message"),
         ));
     }
-    stateless(&start("")?, sender, id, request).await
+    handle_stateless(&start("")?, sender, id, request).await
 }
 
-async fn read(headers: &HeaderMap, body: Incoming) -> Result<Message, Box<Response<Body>>> {
+async fn read_message(headers: &HeaderMap, body: Incoming) -> Result<McpMessage, Box<Response<HttpBody>>> {
     if !has_media_type(headers, JSON_MIME_TYPE) {
-        return Err(invalid(StatusCode::UNSUPPORTED_MEDIA_TYPE, "send `Content-Type: application/json`"));
+        return Err(invalid_request(
+            StatusCode::UNSUPPORTED_MEDIA_TYPE,
+            "send `Content-Type: application/json`",
+        ));
     }
-    let body = match timeout(BODY_WITHIN, Limited::new(body, MAX_CALLER_MESSAGE_BYTES).collect()).await {
+    let body = match timeout(BODY_TIMEOUT, Limited::new(body, MAX_CALLER_MESSAGE_BYTES).collect()).await {
         Ok(Ok(body)) => body.to_bytes(),
         Ok(Err(error)) if error.is::<LengthLimitError>() => {
             let text = format!("a message may be at most {} MiB", MAX_CALLER_MESSAGE_BYTES >> 20);
-            return Err(invalid(StatusCode::PAYLOAD_TOO_LARGE, &text));
+            return Err(invalid_request(StatusCode::PAYLOAD_TOO_LARGE, &text));
         }
         Ok(Err(_)) | Err(_) => {
-            return Err(invalid(StatusCode::REQUEST_TIMEOUT, "the request body is incomplete"));
+            return Err(invalid_request(StatusCode::REQUEST_TIMEOUT, "the request body is incomplete"));
         }
     };
-    message::read(&body).map_err(|unreadable| Box::new(json(StatusCode::BAD_REQUEST, &unreadable.response())))
+    message::parse(&body)
+        .map_err(|unreadable| Box::new(json_response(StatusCode::BAD_REQUEST, &unreadable.into_response())))
 }
 
-fn find(
-    registry: &Registry,
-    sender: &Sender,
+fn find_conversation(
+    registry: &ConversationRegistry,
+    sender: &RequestSender,
     headers: &HeaderMap,
-) -> Result<Arc<Conversation>, Box<Response<Body>>> {
+) -> Result<Arc<Conversation>, Box<Response<HttpBody>>> {
     let id = headers.get(headers::SESSION).and_then(|id| id.to_str().ok()).filter(|id| !id.is_empty());
     let id = id.ok_or_else(|| {
-        invalid(StatusCode::BAD_REQUEST, "`Mcp-Session-Id` is missing: send `initialize` first")
+        invalid_request(StatusCode::BAD_REQUEST, "`Mcp-Session-Id` is missing: send `initialize` first")
     })?;
     let found = registry.find(sender, id);
-    let found =
-        found.ok_or_else(|| invalid(StatusCode::NOT_FOUND, "session not found: send `initialize` again"))?;
+    let found = found.ok_or_else(|| {
+        invalid_request(StatusCode::NOT_FOUND, "session not found: send `initialize` again")
+    })?;
     let is_known = |version: &HeaderValue| {
         let known = ProtocolVersion::KNOWN_VERSIONS.iter().filter(|known| known.has_initialize());
         known
@@ -138,7 +168,10 @@ fn find(
             .any(|known| version == known)
     };
     if !headers.get(headers::VERSION).is_none_or(is_known) {
-        return Err(invalid(StatusCode::BAD_REQUEST, "`MCP-Protocol-Version` does not match the session"));
+        return Err(invalid_request(
+            StatusCode::BAD_REQUEST,
+            "`MCP-Protocol-Version` does not match the session",
+        ));
     }
     Ok(found)
 }
@@ -146,45 +179,45 @@ fn find(
 /// Forwards `initialize`. The caller gets a session id only if the server accepts the request.
 async fn initialize(
     conversation: Arc<Conversation>,
-    sender: &Sender,
+    sender: &RequestSender,
     session_id: &str,
     id: RequestId,
     request: Invocation,
-) -> Response<Body> {
-    let mut messages = match call(&conversation, sender, id, request) {
+) -> Response<HttpBody> {
+    let mut messages = match start_call(&conversation, sender, id, request) {
         Ok(messages) => messages,
         Err(refusal) => return *refusal,
     };
     while let Some(message) = messages.recv().await {
-        if !message::is_answer(&message) {
-            conversation.router.announce(message).await;
+        if !message::is_response(&message) {
+            conversation.router.send_unsolicited(message).await;
             continue;
         }
-        let mut response = json(StatusCode::OK, &message);
-        if matches!(message, Message::Response(_)) {
+        let mut response = json_response(StatusCode::OK, &message);
+        if matches!(message, McpMessage::Response(_)) {
             response.headers_mut().insert(headers::SESSION, headers::encode(session_id));
         } else {
             conversation.end("the session failed to initialize");
         }
         return response;
     }
-    empty(StatusCode::BAD_GATEWAY)
+    empty_response(StatusCode::BAD_GATEWAY)
 }
 
 /// Handles a request without a session. If the first message is the response and arrives promptly, it is sent as plain
 /// JSON instead of a stream, because some errors have their own HTTP status.
-async fn stateless(
+async fn handle_stateless(
     conversation: &Arc<Conversation>,
-    sender: &Sender,
+    sender: &RequestSender,
     id: RequestId,
     request: Invocation,
-) -> Answer {
+) -> HandlerResult {
     let (is_discover, has_capabilities) =
         (request.method == DISCOVER, request.meta(message::CAPABILITIES).is_some());
-    let mut messages = call(conversation, sender, id, request)?;
+    let mut messages = start_call(conversation, sender, id, request)?;
     let first = timeout(KEEP_ALIVE, messages.recv()).await.ok().flatten();
     match first {
-        Some(Message::Error(error)) => {
+        Some(McpMessage::Error(error)) => {
             // With an older server the client falls back to a session, which would leave this process idle.
             if is_discover && conversation.open_calls() <= 1 && !conversation.upstream.has_served() {
                 conversation.end("the server requires a session");
@@ -197,58 +230,58 @@ async fn stateless(
                 | ErrorCode::HEADER_MISMATCH => StatusCode::BAD_REQUEST,
                 _ => StatusCode::OK,
             };
-            Ok(json(status, &Message::Error(error)))
+            Ok(json_response(status, &McpMessage::Error(error)))
         }
-        Some(response @ Message::Response(_)) => Ok(json(StatusCode::OK, &response)),
-        first => Ok(events(stream::iter(first).chain(ReceiverStream::new(messages)))),
+        Some(response @ McpMessage::Response(_)) => Ok(json_response(StatusCode::OK, &response)),
+        first => Ok(event_stream_response(stream::iter(first).chain(ReceiverStream::new(messages)))),
     }
 }
 
-fn call(
+fn start_call(
     conversation: &Arc<Conversation>,
-    sender: &Sender,
+    sender: &RequestSender,
     id: RequestId,
     request: Invocation,
-) -> Result<mpsc::Receiver<Message>, Box<Response<Body>>> {
+) -> Result<mpsc::Receiver<McpMessage>, Box<Response<HttpBody>>> {
     let (caller, messages) = mpsc::channel(1);
     conversation
-        .request(sender.session.clone(), id, request, caller)
-        .map_err(|response| Box::new(json(StatusCode::OK, &response)))?;
+        .start_call(sender.session.clone(), id, request, caller)
+        .map_err(|response| Box::new(json_response(StatusCode::OK, &response)))?;
     Ok(messages)
 }
 
-fn listen(conversation: &Arc<Conversation>, sender: &Sender) -> Answer {
+fn listen(conversation: &Arc<Conversation>, sender: &RequestSender) -> HandlerResult {
     let listener = conversation
         .listen(sender.session.clone())
-        .ok_or_else(|| invalid(StatusCode::CONFLICT, "the session has a stream already"))?;
-    Ok(events(stream::unfold(
-        listener,
-        |mut listener| async move { Some((listener.next().await?, listener)) },
-    )))
+        .ok_or_else(|| invalid_request(StatusCode::CONFLICT, "the session has a stream already"))?;
+    Ok(event_stream_response(stream::unfold(listener, |mut listener| async move {
+        Some((listener.next().await?, listener))
+    })))
 }
 
-fn events(messages: impl Stream<Item = Message> + Send + 'static) -> Response<Body> {
+fn event_stream_response(messages: impl Stream<Item = McpMessage> + Send + 'static) -> Response<HttpBody> {
     let frames = stream::unfold(messages.boxed(), |mut messages| async move {
         let event = match timeout(KEEP_ALIVE, messages.next()).await {
-            Ok(message) => format!("event: message\ndata: {}\n\n", message::write(&message?)),
+            Ok(message) => format!("event: message\ndata: {}\n\n", message::serialize(&message?)),
             Err(_) => ":\n\n".to_owned(),
         };
         Some((Ok::<_, BodyError>(Frame::data(Bytes::from(event))), messages))
     });
-    let mut response = with_type(StatusCode::OK, EVENT_STREAM_MIME_TYPE, Body::new(StreamBody::new(frames)));
+    let mut response =
+        typed_response(StatusCode::OK, EVENT_STREAM_MIME_TYPE, HttpBody::new(StreamBody::new(frames)));
     response.headers_mut().insert("x-accel-buffering", HeaderValue::from_static("no"));
     response
 }
 
-fn invalid(status: StatusCode, text: &str) -> Box<Response<Body>> {
-    Box::new(json(status, &message::error(None, ErrorCode::INVALID_REQUEST, text)))
+fn invalid_request(status: StatusCode, text: &str) -> Box<Response<HttpBody>> {
+    Box::new(json_response(status, &message::error_response(None, ErrorCode::INVALID_REQUEST, text)))
 }
 
-fn json(status: StatusCode, message: &Message) -> Response<Body> {
-    with_type(status, JSON_MIME_TYPE, full(message::write(message)))
+fn json_response(status: StatusCode, message: &McpMessage) -> Response<HttpBody> {
+    typed_response(status, JSON_MIME_TYPE, full_body(message::serialize(message)))
 }
 
-fn with_type(status: StatusCode, media_type: &'static str, body: Body) -> Response<Body> {
+fn typed_response(status: StatusCode, media_type: &'static str, body: HttpBody) -> Response<HttpBody> {
     let mut response = Response::new(body);
     *response.status_mut() = status;
     response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(media_type));
@@ -256,8 +289,8 @@ fn with_type(status: StatusCode, media_type: &'static str, body: Body) -> Respon
     response
 }
 
-fn empty(status: StatusCode) -> Response<Body> {
-    let mut response = Response::new(full(Bytes::new()));
+fn empty_response(status: StatusCode) -> Response<HttpBody> {
+    let mut response = Response::new(full_body(Bytes::new()));
     *response.status_mut() = status;
     response
 }

@@ -10,24 +10,24 @@ use rmcp::model::ErrorCode;
 use tokio::{io::AsyncWriteExt as _, sync::mpsc, time::timeout};
 
 use super::{
-    MAX_CALLER_MESSAGE_BYTES, Server,
+    MAX_CALLER_MESSAGE_BYTES, McpListener,
     conversation::Conversation,
-    message::{self, INITIALIZE, Message},
+    message::{self, INITIALIZE, McpMessage},
 };
-use crate::{Refusal, session::Session};
+use crate::{Refusal, session::CallerSession};
 
 /// How long the caller has to read the errors that explain why its open calls ended.
-const LAST_WORDS_WITHIN: Duration = Duration::from_secs(2);
+const FINAL_FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// `None` stands for a line that is too long.
-type Line = Option<Vec<u8>>;
+type InputLine = Option<Vec<u8>>;
 
-pub async fn serve(server: &Arc<Server>, session: Session) -> Result<(), Refusal> {
+pub async fn serve(server: &Arc<McpListener>, session: CallerSession) -> Result<(), Refusal> {
     let conversation = Conversation::start(server, session);
     let mut listener =
         conversation.listen(conversation.session.clone()).expect("a new conversation has no listener");
     let (caller, messages) = mpsc::channel(1);
-    let writing = tokio::spawn(write(messages));
+    let writing = tokio::spawn(write_stdout(messages));
     let announce = async {
         while let Some(message) = listener.next().await
             && caller.send(message).await.is_ok()
@@ -36,29 +36,29 @@ pub async fn serve(server: &Arc<Server>, session: Session) -> Result<(), Refusal
     };
     let outcome = tokio::select! {
         biased;
-        refusal = conversation.router.ended() => if server.entrance.stopping().is_cancelled() { Ok(()) } else { Err(refusal) },
-        () = take_messages(&conversation, &caller) => Ok(()),
+        refusal = conversation.router.ended() => if server.entrance.shutdown_token().is_cancelled() { Ok(()) } else { Err(refusal) },
+        () = handle_messages(&conversation, &caller) => Ok(()),
         () = caller.closed() => Ok(()),
         () = announce => Ok(()),
     };
     conversation.end("the caller has left");
     drop(caller);
-    if !matches!(timeout(LAST_WORDS_WITHIN, writing).await, Ok(Ok(Ok(())))) {
+    if !matches!(timeout(FINAL_FLUSH_TIMEOUT, writing).await, Ok(Ok(Ok(())))) {
         tracing::debug!("the caller has not read all responses");
     }
     outcome
 }
 
 /// Handles the caller's messages until stdin is closed and the open calls have finished.
-async fn take_messages(conversation: &Arc<Conversation>, caller: &mpsc::Sender<Message>) {
+async fn handle_messages(conversation: &Arc<Conversation>, caller: &mpsc::Sender<McpMessage>) {
     let mut lines = read_lines();
     while let Some(line) = lines.recv().await {
-        let response = match line.as_deref().map(message::read) {
-            Some(Ok(message)) => take(conversation, message, caller).await,
-            Some(Err(unreadable)) => Some(unreadable.response()),
+        let response = match line.as_deref().map(message::parse) {
+            Some(Ok(message)) => handle_message(conversation, message, caller).await,
+            Some(Err(unreadable)) => Some(unreadable.into_response()),
             None => {
                 let text = format!("a message may be at most {} MiB", MAX_CALLER_MESSAGE_BYTES >> 20);
-                Some(message::error(None, ErrorCode::INVALID_REQUEST, text))
+                Some(message::error_response(None, ErrorCode::INVALID_REQUEST, text))
             }
         };
         if let Some(response) = response
@@ -71,20 +71,25 @@ async fn take_messages(conversation: &Arc<Conversation>, caller: &mpsc::Sender<M
 }
 
 /// Handles one message, and returns the response if there is an immediate one.
-async fn take(
+async fn handle_message(
     conversation: &Arc<Conversation>,
-    message: Message,
-    caller: &mpsc::Sender<Message>,
-) -> Option<Message> {
-    let Message::Request(request) = message else {
-        if let Err(refusal) = conversation.tell(message).await {
+    message: McpMessage,
+    caller: &mpsc::Sender<McpMessage>,
+) -> Option<McpMessage> {
+    let McpMessage::Request(request) = message else {
+        if let Err(refusal) = conversation.forward_to_server(message).await {
             tracing::warn!("a notification or response from the caller is not passed on: {refusal}");
         }
         return None;
     };
     // A script may send further requests without waiting, and they must not overtake `initialize`.
-    let is_initialize = request.request.method == INITIALIZE;
-    match conversation.request(conversation.session.clone(), request.id, request.request, caller.clone()) {
+    let is_initialize = request.invocation.method == INITIALIZE;
+    match conversation.start_call(
+        conversation.session.clone(),
+        request.id,
+        request.invocation,
+        caller.clone(),
+    ) {
         Ok(call) if is_initialize => drop(call.await),
         Ok(_) => {}
         Err(response) => return Some(*response),
@@ -93,7 +98,7 @@ async fn take(
 }
 
 /// Reads stdin on a dedicated thread, because a pending read would block the runtime's shutdown.
-fn read_lines() -> mpsc::Receiver<Line> {
+fn read_lines() -> mpsc::Receiver<InputLine> {
     let (sender, lines) = mpsc::channel(1);
     std::thread::spawn(move || {
         let mut input = io::stdin().lock();
@@ -118,10 +123,10 @@ fn read_lines() -> mpsc::Receiver<Line> {
     lines
 }
 
-async fn write(mut messages: mpsc::Receiver<Message>) -> io::Result<()> {
+async fn write_stdout(mut messages: mpsc::Receiver<McpMessage>) -> io::Result<()> {
     let mut output = tokio::io::stdout();
     while let Some(message) = messages.recv().await {
-        output.write_all((message::write(&message) + "\n").as_bytes()).await?;
+        output.write_all((message::serialize(&message) + "\n").as_bytes()).await?;
         output.flush().await?;
     }
     Ok(())

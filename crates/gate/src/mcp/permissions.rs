@@ -7,32 +7,35 @@ use serde_json::{Value, json};
 
 use super::{
     conversation::Conversation,
-    message::{CALL_TOOL, Invocation, LIST_TOOLS, Message, PROGRESS_TOKEN},
+    message::{CALL_TOOL, Invocation, LIST_TOOLS, McpMessage, PROGRESS_TOKEN},
     sql_tools,
-    subject::Subject,
+    subject::PolicySubject,
 };
-use crate::{Cause, Refusal};
+use crate::{Refusal, RefusalCause};
 
-pub const NAME: &str = "gate_permissions";
+pub const TOOL_NAME: &str = "gate_permissions";
 const MAX_PAGES: usize = 20;
 
 const DESCRIPTION: &str = "What may I do, and how do I ask for more? Says who you are to the gate in front of this \
     server, which tools you may call, which are refused and by which rule, and what is left of your limits.";
-const APPROVAL: &str = "Call a tool that needs approval as you want it run. The refusal names the request for approval; \
+const APPROVAL_HELP: &str = "Call a tool that needs approval as you want it run. The refusal names the request for approval; \
     pass that on to a person, who runs `revolve approval approve`. Then send the same call again: it runs once.";
-const MORE: &str = "Tell the person you work for the name of the rule or limit. Only people can change policies and the \
+const MORE_ACCESS_HELP: &str = "Tell the person you work for the name of the rule or limit. Only people can change policies and the \
     configuration of the gate.";
 
-pub fn tool() -> Value {
+pub fn tool_definition() -> Value {
     let schema =
         JsonObject::from_iter([("type".to_owned(), json!("object")), ("properties".to_owned(), json!({}))]);
-    json!(Tool::new(NAME, DESCRIPTION, schema).with_annotations(ToolAnnotations::new().read_only(true)))
+    json!(Tool::new(TOOL_NAME, DESCRIPTION, schema).with_annotations(ToolAnnotations::new().read_only(true)))
 }
 
-pub async fn tell(conversation: &Conversation, request: &Invocation) -> Result<Value, Refusal> {
+pub async fn describe_permissions(
+    conversation: &Conversation,
+    request: &Invocation,
+) -> Result<Value, Refusal> {
     let session = &conversation.session;
     session.count_request()?;
-    let (caller, left) = (session.caller(), session.left());
+    let (caller, left) = (session.caller(), session.remaining_limits());
     let mut summary = json!({
         "identity": caller.identity,
         "task": caller.task,
@@ -42,18 +45,18 @@ pub async fn tell(conversation: &Conversation, request: &Invocation) -> Result<V
         "dependsOnArguments": [],
         "refused": [],
         "left": {"bytes": or_unlimited(left.bytes), "requestsThisMinute": or_unlimited(left.requests_per_minute)},
-        "howApprovalWorks": APPROVAL,
-        "howToAskForMore": MORE,
+        "howApprovalWorks": APPROVAL_HELP,
+        "howToAskForMore": MORE_ACCESS_HELP,
     });
-    let names = tools(conversation, request).await?;
-    sql_tools::check(&conversation.server)?;
-    let (rules, now_ms) = (Arc::clone(&session.rules().borrow()), session.now_ms());
+    let names = list_tool_names(conversation, request).await?;
+    sql_tools::ensure_sql_tools_exist(&conversation.server)?;
+    let (rules, now_ms) = (Arc::clone(&session.watch_rules().borrow()), session.now_ms());
     for name in names {
-        let (group, mut entry) = match session.judge(&Subject::named(CALL_TOOL, &name).request()) {
+        let (group, mut entry) = match session.authorize(&PolicySubject::new(CALL_TOOL, &name).as_request()) {
             Ok(()) => ("allowed", json!({"tool": name})),
             Err(refusal) => {
                 let group = match (refusal.cause, rules.may_list(caller, CALL_TOOL, &name, now_ms)) {
-                    (Cause::NeedsApproval, _) => "needsApproval",
+                    (RefusalCause::NeedsApproval, _) => "needsApproval",
                     (_, true) => "dependsOnArguments",
                     (_, false) => "refused",
                 };
@@ -69,19 +72,22 @@ pub async fn tell(conversation: &Conversation, request: &Invocation) -> Result<V
 }
 
 /// Returns the names of all of the server's tools, unfiltered.
-async fn tools(conversation: &Conversation, request: &Invocation) -> Result<Vec<String>, Refusal> {
+async fn list_tool_names(conversation: &Conversation, request: &Invocation) -> Result<Vec<String>, Refusal> {
     let (mut params, mut names) = (json!({}), Vec::new());
     if let Some(Value::Object(mut meta)) = request.param("_meta").cloned() {
         meta.remove(PROGRESS_TOKEN);
         params["_meta"] = meta.into();
     }
     for _ in 0..MAX_PAGES {
-        let response = conversation.upstream.ask(Invocation::new(LIST_TOOLS, params.clone())).await?;
-        let Message::Response(page) = response else { break };
-        sql_tools::note_list(conversation, params.get("cursor"), &page.result);
+        let response = conversation.upstream.request(Invocation::new(LIST_TOOLS, params.clone())).await?;
+        let McpMessage::Response(page) = response else { break };
+        sql_tools::check_tool_list(conversation, params.get("cursor"), &page.result);
         let tools = page.result["tools"].as_array().into_iter().flatten();
         names.extend(
-            tools.filter_map(|tool| tool["name"].as_str()).filter(|name| *name != NAME).map(str::to_owned),
+            tools
+                .filter_map(|tool| tool["name"].as_str())
+                .filter(|name| *name != TOOL_NAME)
+                .map(str::to_owned),
         );
         let Some(cursor) = page.result["nextCursor"].as_str() else { break };
         params["cursor"] = cursor.into();

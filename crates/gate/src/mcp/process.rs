@@ -18,60 +18,61 @@ use tokio::{
 use tokio_util::codec::{FramedRead, LinesCodec, LinesCodecError};
 
 use super::{
-    MAX_SERVER_MESSAGE_BYTES, Server, login_ended, login_superseded,
-    message::{self, Message},
-    router::{Router, Source},
+    MAX_SERVER_MESSAGE_BYTES, McpListener, login_ended, login_superseded,
+    message::{self, McpMessage},
+    router::{MessageRouter, MessageSource},
     unavailable,
     upstream::Interruption,
 };
-use crate::{Cause, Refusal, http::Mask, session::Login};
+use crate::{Refusal, RefusalCause, http::SecretMask, session::UpstreamLogin};
 
 /// How long to wait for a free process slot. Long enough for a replaced process to exit.
-const WAIT_FOR_A_PLACE: Duration = Duration::from_secs(3);
+const PROCESS_SLOT_TIMEOUT: Duration = Duration::from_secs(3);
 /// The time between SIGTERM and SIGKILL.
-const GRACE: Duration = Duration::from_millis(500);
+const KILL_GRACE_PERIOD: Duration = Duration::from_millis(500);
 const INPUT_QUEUE: usize = 4;
 const MAX_LOG_LINE_BYTES: usize = 4096;
-const LOG_LINES_A_MINUTE: u32 = 200;
+const MAX_LOG_LINES_PER_MINUTE: u32 = 200;
 
 /// A handle to a server process. The process runs until its conversation or its login ends, or until a newer login is
 /// available and no call is open.
 #[derive(Clone)]
-pub struct Process {
+pub struct ServerProcess {
     input: mpsc::Sender<String>,
-    state: watch::Sender<State>,
+    state: watch::Sender<ProcessState>,
 }
 
 #[derive(Default)]
-struct State {
+struct ProcessState {
     open_calls: usize,
     end: Option<Interruption>,
 }
 
 /// Keeps the process from being replaced.
-pub struct InUse(watch::Sender<State>);
+pub struct InUseGuard(watch::Sender<ProcessState>);
 
 /// Kills the whole process group when dropped, including when the runtime shuts down.
-struct Group(Pid);
+struct ProcessGroup(Pid);
 
-impl Process {
+impl ServerProcess {
     pub async fn start(
-        server: &Arc<Server>,
-        router: &Arc<Router>,
-        login: Option<Login>,
-    ) -> Result<(Self, InUse), Refusal> {
-        let Ok(Ok(permit)) = timeout(WAIT_FOR_A_PLACE, Arc::clone(&server.processes).acquire_owned()).await
+        server: &Arc<McpListener>,
+        router: &Arc<MessageRouter>,
+        login: Option<UpstreamLogin>,
+    ) -> Result<(Self, InUseGuard), Refusal> {
+        let Ok(Ok(permit)) =
+            timeout(PROCESS_SLOT_TIMEOUT, Arc::clone(&server.process_slots).acquire_owned()).await
         else {
             let message =
                 format!("the gate already runs {} processes of this server", server.settings.max_processes);
             return Err(Refusal::new(
-                Cause::Unavailable,
+                RefusalCause::Unavailable,
                 message,
                 "try again later, or raise `maxProcesses`",
             ));
         };
-        router.secrets.learn(login.as_ref(), |login| {
-            Mask::of(login, server.settings.env.values().map(String::as_str))
+        router.secrets.add_login(login.as_ref(), |login| {
+            SecretMask::for_login(login, server.settings.env.values().map(String::as_str))
         })?;
         let program = &server.settings.command[0];
         let spawn = |mut command: Command| {
@@ -79,34 +80,34 @@ impl Process {
                 .spawn()
                 .map_err(|error| unavailable(format!("the gate cannot start `{program}`: {error}")))
         };
-        let child = command(server, login.as_ref()).and_then(spawn).inspect_err(|refusal| {
+        let child = build_command(server, login.as_ref()).and_then(spawn).inspect_err(|refusal| {
             tracing::error!(listener = server.entrance.listener().name, "{refusal}");
         })?;
         let (input, lines) = mpsc::channel(INPUT_QUEUE);
-        let state = watch::Sender::new(State { open_calls: 1, end: None });
-        let running = Running {
+        let state = watch::Sender::new(ProcessState { open_calls: 1, end: None });
+        let running = ProcessSupervisor {
             listener: server.entrance.listener().name.clone(),
             router: Arc::clone(router),
             state: state.clone(),
             login,
-            _place: permit,
+            _permit: permit,
         };
         server.tasks.spawn(running.run(child, lines));
-        Ok((Self { input, state: state.clone() }, InUse(state)))
+        Ok((Self { input, state: state.clone() }, InUseGuard(state)))
     }
 
     /// Marks the process as in use. Returns `None` if it has ended.
-    pub fn enter(&self) -> Option<InUse> {
+    pub fn try_use(&self) -> Option<InUseGuard> {
         let entered = self.state.send_if_modified(|state| {
             state.open_calls += usize::from(state.end.is_none());
             state.end.is_none()
         });
-        entered.then(|| InUse(self.state.clone()))
+        entered.then(|| InUseGuard(self.state.clone()))
     }
 
     /// Discards the message if the process has ended. [`Self::ended`] reports that.
-    pub async fn send(&self, message: &Message) {
-        drop(self.input.send(message::write(message) + "\n").await);
+    pub async fn send(&self, message: &McpMessage) {
+        drop(self.input.send(message::serialize(message) + "\n").await);
     }
 
     pub async fn ended(&self) -> Interruption {
@@ -116,13 +117,13 @@ impl Process {
     }
 }
 
-impl Drop for InUse {
+impl Drop for InUseGuard {
     fn drop(&mut self) {
         self.0.send_modify(|state| state.open_calls -= 1);
     }
 }
 
-fn command(server: &Server, login: Option<&Login>) -> Result<Command, Refusal> {
+fn build_command(server: &McpListener, login: Option<&UpstreamLogin>) -> Result<Command, Refusal> {
     let settings = &server.settings;
     let (program, arguments) = settings.command.split_first().expect("the settings are checked");
     let mut command = Command::new(program);
@@ -135,7 +136,7 @@ fn command(server: &Server, login: Option<&Login>) -> Result<Command, Refusal> {
                     message: format!("`mcp.env`: `{name}`: {refusal}"),
                     ..refusal
                 };
-                command.env(name, login.fill(template).map_err(with_variable_name)?.expose_secret())
+                command.env(name, login.fill_template(template).map_err(with_variable_name)?.expose_secret())
             }
             None => command.env(name, template),
         };
@@ -144,29 +145,30 @@ fn command(server: &Server, login: Option<&Login>) -> Result<Command, Refusal> {
     Ok(command)
 }
 
-struct Running {
+struct ProcessSupervisor {
     listener: String,
-    router: Arc<Router>,
-    state: watch::Sender<State>,
-    login: Option<Login>,
-    _place: OwnedSemaphorePermit,
+    router: Arc<MessageRouter>,
+    state: watch::Sender<ProcessState>,
+    login: Option<UpstreamLogin>,
+    _permit: OwnedSemaphorePermit,
 }
 
-impl Running {
+impl ProcessSupervisor {
     async fn run(self, mut child: Child, lines: mpsc::Receiver<String>) {
-        let group = child.id().and_then(|id| i32::try_from(id).ok()).map(|id| Group(Pid::from_raw(id)));
+        let group =
+            child.id().and_then(|id| i32::try_from(id).ok()).map(|id| ProcessGroup(Pid::from_raw(id)));
         let (Some(group), Some(stdin), Some(stdout), Some(stderr)) =
             (group, child.stdin.take(), child.stdout.take(), child.stderr.take())
         else {
             unreachable!("a new child has an id, and the pipes that were configured");
         };
         let (listener, router) = (self.listener.clone(), Arc::clone(&self.router));
-        let mut logging = tokio::spawn(async move { log(&listener, &router, stderr).await });
+        let mut logging = tokio::spawn(async move { log_stderr(&listener, &router, stderr).await });
         let end = tokio::select! {
             refusal = self.router.ended() => Interruption::Failed(refusal),
             refusal = login_ended(self.login.as_ref()) => Interruption::Failed(refusal),
-            () = self.replaceable() => Interruption::Replaced,
-            refusal = self.exchange(stdin, stdout, lines) => {
+            () = self.wait_until_replaceable() => Interruption::Replaced,
+            refusal = self.relay_stdio(stdin, stdout, lines) => {
                 tracing::warn!(listener = %self.listener, "{refusal}");
                 self.router.end(refusal.clone());
                 Interruption::Failed(refusal)
@@ -174,43 +176,44 @@ impl Running {
         };
         self.state.send_modify(|state| state.end = Some(end));
         group.signal(Signal::SIGTERM);
-        let ended_in_time = timeout(GRACE, child.wait()).await.is_ok();
+        let ended_in_time = timeout(KILL_GRACE_PERIOD, child.wait()).await.is_ok();
         drop(group);
         let status = child.wait().await;
         tracing::debug!(listener = %self.listener, ended_in_time, ?status, "the server process exited");
         // A process that has left the group may still hold the pipe.
-        if timeout(GRACE, &mut logging).await.is_err() {
+        if timeout(KILL_GRACE_PERIOD, &mut logging).await.is_err() {
             logging.abort();
         }
     }
 
     /// Waits for a newer login and for the open calls to finish, then stops accepting calls.
-    async fn replaceable(&self) {
+    async fn wait_until_replaceable(&self) {
         login_superseded(self.login.as_ref()).await;
         let mut changes = self.state.subscribe();
-        let retire =
-            |state: &mut State| state.open_calls == 0 && state.end.replace(Interruption::Replaced).is_none();
+        let retire = |state: &mut ProcessState| {
+            state.open_calls == 0 && state.end.replace(Interruption::Replaced).is_none()
+        };
         while !self.state.send_if_modified(retire) && changes.changed().await.is_ok() {}
     }
 
-    async fn exchange(
+    async fn relay_stdio(
         &self,
         stdin: ChildStdin,
         stdout: ChildStdout,
         lines: mpsc::Receiver<String>,
     ) -> Refusal {
         tokio::select! {
-            refusal = self.read(stdout) => refusal,
-            Err(error) = write(stdin, lines) => unavailable(format!("failed to write to the server: {error}")),
+            refusal = self.read_stdout(stdout) => refusal,
+            Err(error) = write_stdin(stdin, lines) => unavailable(format!("failed to write to the server: {error}")),
         }
     }
 
-    async fn read(&self, stdout: ChildStdout) -> Refusal {
+    async fn read_stdout(&self, stdout: ChildStdout) -> Refusal {
         let mut lines = FramedRead::new(stdout, LinesCodec::new_with_max_length(MAX_SERVER_MESSAGE_BYTES));
         loop {
             match lines.next().await {
-                Some(Ok(line)) => drop(self.router.receive(line.as_bytes(), Source::Stdio).await),
-                Some(Err(LinesCodecError::MaxLineLengthExceeded)) => return super::too_large(),
+                Some(Ok(line)) => drop(self.router.receive(line.as_bytes(), MessageSource::Stdio).await),
+                Some(Err(LinesCodecError::MaxLineLengthExceeded)) => return super::message_too_large(),
                 Some(Err(LinesCodecError::Io(error))) => {
                     return unavailable(format!("failed to read the server's output: {error}"));
                 }
@@ -220,7 +223,7 @@ impl Running {
     }
 }
 
-async fn write(mut stdin: ChildStdin, mut lines: mpsc::Receiver<String>) -> io::Result<()> {
+async fn write_stdin(mut stdin: ChildStdin, mut lines: mpsc::Receiver<String>) -> io::Result<()> {
     while let Some(line) = lines.recv().await {
         stdin.write_all(line.as_bytes()).await?;
     }
@@ -229,7 +232,7 @@ async fn write(mut stdin: ChildStdin, mut lines: mpsc::Receiver<String>) -> io::
 
 /// Logs the server's stderr. An overlong line is omitted entirely, because a truncated one could end in part of a
 /// secret.
-async fn log(listener: &str, router: &Router, stderr: ChildStderr) {
+async fn log_stderr(listener: &str, router: &MessageRouter, stderr: ChildStderr) {
     let (mut stderr, mut bytes) = (BufReader::new(stderr), Vec::new());
     let (mut since, mut logged, mut is_too_long) = (Instant::now(), 0, false);
     while let Ok(length @ 1..) =
@@ -246,15 +249,15 @@ async fn log(listener: &str, router: &Router, stderr: ChildStderr) {
         if since.elapsed() > Duration::from_secs(60) {
             (since, logged) = (Instant::now(), 0);
         }
-        if logged < LOG_LINES_A_MINUTE {
+        if logged < MAX_LOG_LINES_PER_MINUTE {
             logged += 1;
-            let line = router.secrets.hide(&line).unwrap_or(line);
+            let line = router.secrets.mask_text(&line).unwrap_or(line);
             tracing::info!(listener, line = ?line.trim_end(), "the server logs");
         }
     }
 }
 
-impl Group {
+impl ProcessGroup {
     fn signal(&self, signal: Signal) {
         match killpg(self.0, signal) {
             Ok(()) | Err(Errno::ESRCH) => {}
@@ -265,7 +268,7 @@ impl Group {
     }
 }
 
-impl Drop for Group {
+impl Drop for ProcessGroup {
     fn drop(&mut self) {
         self.signal(Signal::SIGKILL);
     }

@@ -6,45 +6,49 @@ use std::{
 };
 
 use super::{
-    Server,
+    McpListener,
     conversation::{Conversation, lock},
 };
-use crate::{Caller, Cause, Refusal, session::Session};
+use crate::{Caller, Refusal, RefusalCause, session::CallerSession};
 
-const MAX_OF_A_CALLER: usize = 16;
-const MAX_OF_A_LISTENER: usize = 4096;
+const MAX_PER_CALLER: usize = 16;
+const MAX_PER_LISTENER: usize = 4096;
 /// Idle conversations are closed, because many clients never close their sessions.
-const IDLE: Duration = Duration::from_secs(300);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(300);
 
-pub struct Registry {
-    pub server: Arc<Server>,
-    entries: Mutex<Vec<Entry>>,
+pub struct ConversationRegistry {
+    pub server: Arc<McpListener>,
+    entries: Mutex<Vec<ConversationEntry>>,
 }
 
 /// The sender of an HTTP request.
-pub struct Sender {
-    pub session: Session,
+pub struct RequestSender {
+    pub session: CallerSession,
     /// Whether the request names its task. If not, the task's name is derived from the token and changes with it.
     pub names_task: bool,
 }
 
-struct Entry {
+struct ConversationEntry {
     /// The MCP session id. Empty in the protocol versions without sessions.
     id: String,
     names_task: bool,
     conversation: Arc<Conversation>,
 }
 
-impl Registry {
-    pub fn new(server: Arc<Server>) -> Self {
+impl ConversationRegistry {
+    pub fn new(server: Arc<McpListener>) -> Self {
         Self { server, entries: Mutex::default() }
     }
 
-    pub fn find(&self, sender: &Sender, id: &str) -> Option<Arc<Conversation>> {
+    pub fn find(&self, sender: &RequestSender, id: &str) -> Option<Arc<Conversation>> {
         find(&lock(&self.entries), sender, id)
     }
 
-    pub fn find_or_start(self: &Arc<Self>, sender: &Sender, id: &str) -> Result<Arc<Conversation>, Refusal> {
+    pub fn find_or_start(
+        self: &Arc<Self>,
+        sender: &RequestSender,
+        id: &str,
+    ) -> Result<Arc<Conversation>, Refusal> {
         let mut entries = lock(&self.entries);
         if let Some(found) = find(&entries, sender, id) {
             return Ok(found);
@@ -52,24 +56,28 @@ impl Registry {
         make_room(&entries, &sender.session)?;
         let conversation = Conversation::start(&self.server, sender.session.clone());
         let names_task = sender.names_task;
-        entries.push(Entry { id: id.to_owned(), names_task, conversation: Arc::clone(&conversation) });
-        self.server.tasks.spawn(Arc::clone(self).keep(Arc::clone(&conversation)));
+        entries.push(ConversationEntry {
+            id: id.to_owned(),
+            names_task,
+            conversation: Arc::clone(&conversation),
+        });
+        self.server.tasks.spawn(Arc::clone(self).remove_when_ended(Arc::clone(&conversation)));
         Ok(conversation)
     }
 
-    async fn keep(self: Arc<Self>, conversation: Arc<Conversation>) {
+    async fn remove_when_ended(self: Arc<Self>, conversation: Arc<Conversation>) {
         tokio::select! {
             _ = conversation.router.ended() => {}
-            () = conversation.idle_for(IDLE) => conversation.end("the session was idle for too long"),
+            () = conversation.idle_for(IDLE_TIMEOUT) => conversation.end("the session was idle for too long"),
         }
         lock(&self.entries).retain(|entry| !Arc::ptr_eq(&entry.conversation, &conversation));
     }
 }
 
-impl Entry {
+impl ConversationEntry {
     /// A conversation is not bound to one token, but its callers must look identical to the policies. Two callers that
     /// name no task count as the same only if they know the same session id.
-    fn belongs_to(&self, sender: &Sender) -> bool {
+    fn belongs_to(&self, sender: &RequestSender) -> bool {
         let (owner, caller) = (self.conversation.session.caller(), sender.session.caller());
         let ignores_task = !self.id.is_empty() && !self.names_task && !sender.names_task;
         (ignores_task || owner.task == caller.task)
@@ -78,26 +86,27 @@ impl Entry {
     }
 }
 
-fn find(entries: &[Entry], sender: &Sender, id: &str) -> Option<Arc<Conversation>> {
-    let is_match =
-        |entry: &&Entry| entry.id == id && entry.belongs_to(sender) && !entry.conversation.router.has_ended();
+fn find(entries: &[ConversationEntry], sender: &RequestSender, id: &str) -> Option<Arc<Conversation>> {
+    let is_match = |entry: &&ConversationEntry| {
+        entry.id == id && entry.belongs_to(sender) && !entry.conversation.router.has_ended()
+    };
     entries.iter().find(is_match).map(|entry| Arc::clone(&entry.conversation))
 }
 
 /// At the limit, closes the caller's conversation that has been idle longest. Fails if none is idle.
-fn make_room(entries: &[Entry], session: &Session) -> Result<(), Refusal> {
+fn make_room(entries: &[ConversationEntry], session: &CallerSession) -> Result<(), Refusal> {
     let all = entries.iter().map(|entry| &entry.conversation);
     let own: Vec<_> = all.filter(|it| it.session.id() == session.id() && !it.router.has_ended()).collect();
-    if own.len() < MAX_OF_A_CALLER && entries.len() < MAX_OF_A_LISTENER {
+    if own.len() < MAX_PER_CALLER && entries.len() < MAX_PER_LISTENER {
         return Ok(());
     }
     let oldest =
         own.into_iter().filter_map(|own| Some((own.idle_since()?, own))).min_by_key(|(since, _)| *since);
     let Some((_, oldest)) = oldest else {
         let message = format!(
-            "too many sessions: the limit is {MAX_OF_A_CALLER} per caller and {MAX_OF_A_LISTENER} per listener"
+            "too many sessions: the limit is {MAX_PER_CALLER} per caller and {MAX_PER_LISTENER} per listener"
         );
-        return Err(Refusal::new(Cause::Limit, message, "close one"));
+        return Err(Refusal::new(RefusalCause::LimitExceeded, message, "close one"));
     };
     oldest.end("the caller has opened too many other sessions");
     Ok(())

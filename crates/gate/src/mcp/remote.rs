@@ -24,27 +24,28 @@ use sse_stream::SseStream;
 use tokio::time::{sleep, timeout};
 
 use super::{
-    MAX_SERVER_MESSAGE_BYTES, Server, has_media_type, headers, login_ended, login_superseded,
-    message::{self, INITIALIZE, Message},
-    router::{Router, Source},
-    too_large, unavailable,
+    MAX_SERVER_MESSAGE_BYTES, McpListener, has_media_type, headers, login_ended, login_superseded,
+    message::{self, INITIALIZE, McpMessage},
+    message_too_large,
+    router::{MessageRouter, MessageSource},
+    unavailable,
     upstream::Interruption,
 };
 use crate::{
     Refusal,
-    session::{Login, Session},
+    session::{CallerSession, UpstreamLogin},
 };
 
-const FAREWELL_TIMEOUT: Duration = Duration::from_secs(2);
+const TERMINATE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The delay before a stream is reopened. A server may set its own delay, within the bounds below.
-const RETRY: Duration = Duration::from_secs(1);
+const DEFAULT_RETRY: Duration = Duration::from_secs(1);
 const MIN_RETRY: Duration = Duration::from_millis(100);
 const MAX_RETRY: Duration = Duration::from_secs(30);
 
-pub struct Remote {
-    server: Arc<Server>,
-    session: Session,
-    router: Arc<Router>,
+pub struct RemoteServer {
+    server: Arc<McpListener>,
+    session: CallerSession,
+    router: Arc<MessageRouter>,
     /// The server's session id, which the caller never sees.
     session_id: OnceLock<HeaderValue>,
     /// The configured headers as last sent. Once access is lost, there is no login left to cancel calls or close the
@@ -54,50 +55,50 @@ pub struct Remote {
 
 /// The state needed to resume an event stream.
 #[derive(Default)]
-struct Position {
+struct StreamPosition {
     event_id: Option<String>,
     retry: Option<Duration>,
 }
 
-impl Remote {
-    pub fn new(server: Arc<Server>, session: Session, router: Arc<Router>) -> Self {
+impl RemoteServer {
+    pub fn new(server: Arc<McpListener>, session: CallerSession, router: Arc<MessageRouter>) -> Self {
         Self { server, session, router, session_id: OnceLock::new(), last_headers: Mutex::default() }
     }
 
     /// Sends a request and routes the server's messages until no more can arrive. If the request `listens`, it is also
     /// interrupted when a newer login is available.
-    pub async fn call(&self, id: i64, request: Message, listens: bool) -> Interruption {
+    pub async fn call(&self, id: i64, request: McpMessage, listens: bool) -> Interruption {
         let (response, login) = match self.send(Method::POST, Some(&request), None).await {
             Ok(sent) => sent,
             Err(refusal) => return Interruption::Failed(refusal),
         };
-        if matches!(&request, Message::Request(sent) if sent.request.method == INITIALIZE)
+        if matches!(&request, McpMessage::Request(sent) if sent.invocation.method == INITIALIZE)
             && let Some(session_id) = response.headers().get(headers::SESSION)
         {
             self.session_id.get_or_init(|| session_id.clone());
         }
         drop(request);
         tokio::select! {
-            refusal = self.follow(id, response) => Interruption::Failed(refusal),
+            refusal = self.read_response(id, response) => Interruption::Failed(refusal),
             refusal = login_ended(login.as_ref()) => Interruption::Failed(refusal),
             () = login_superseded(login.as_ref()), if listens => Interruption::Replaced,
         }
     }
 
     /// Sends a message that has no response.
-    pub async fn tell(&self, message: &Message) -> Result<(), Refusal> {
+    pub async fn notify(&self, message: &McpMessage) -> Result<(), Refusal> {
         let status = self.send(Method::POST, Some(message), None).await?.0.status();
-        if status.is_success() { Ok(()) } else { Err(answered_with(status)) }
+        if status.is_success() { Ok(()) } else { Err(unexpected_status(status)) }
     }
 
     /// Sends `cancellation` to cancel a call. With `None`, closes the session.
-    pub async fn farewell(&self, cancellation: Option<&Message>) {
+    pub async fn terminate(&self, cancellation: Option<&McpMessage>) {
         if cancellation.is_none() && self.session_id.get().is_none() {
             return;
         }
         let method = if cancellation.is_some() { Method::POST } else { Method::DELETE };
         let headers = self.last_headers.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        let sent = timeout(FAREWELL_TIMEOUT, self.request(method, cancellation, headers).send()).await;
+        let sent = timeout(TERMINATE_TIMEOUT, self.build_request(method, cancellation, headers).send()).await;
         if !matches!(sent, Ok(Ok(_))) {
             tracing::debug!("failed to notify the server of a cancelled call or closed session");
         }
@@ -105,33 +106,33 @@ impl Remote {
 
     /// Keeps the stream of unsolicited server messages open. Returns if the server does not offer one.
     pub async fn listen(&self) {
-        let (mut position, mut pause) = (Position::default(), RETRY);
+        let (mut position, mut pause) = (StreamPosition::default(), DEFAULT_RETRY);
         loop {
             match self.send(Method::GET, None, position.event_id.as_deref()).await {
-                Ok((response, login)) if has_events(&response) => {
+                Ok((response, login)) if is_event_stream(&response) => {
                     tokio::select! {
-                        _ = self.read_events(response, Source::Standalone, &mut position) => {}
+                        _ = self.read_events(response, MessageSource::Standalone, &mut position) => {}
                         _ = login_ended(login.as_ref()) => {}
                         () = login_superseded(login.as_ref()) => position.retry = Some(MIN_RETRY),
                     }
-                    pause = position.retry.take().unwrap_or(RETRY);
+                    pause = position.retry.take().unwrap_or(DEFAULT_RETRY);
                 }
                 Ok((response, _)) if response.status() == StatusCode::METHOD_NOT_ALLOWED => return,
-                Ok(_) | Err(_) => (position, pause) = (Position::default(), MAX_RETRY.min(pause * 2)),
+                Ok(_) | Err(_) => (position, pause) = (StreamPosition::default(), MAX_RETRY.min(pause * 2)),
             }
             sleep(pause).await;
         }
     }
 
-    async fn follow(&self, id: i64, mut response: Response) -> Refusal {
-        let mut position = Position::default();
-        while has_events(&response) {
-            let read = self.read_events(response, Source::Call(id), &mut position).await;
+    async fn read_response(&self, id: i64, mut response: Response) -> Refusal {
+        let mut position = StreamPosition::default();
+        while is_event_stream(&response) {
+            let read = self.read_events(response, MessageSource::Call(id), &mut position).await;
             // A server may close the stream of a long call and expect the client to resume it.
             match (read, &position.event_id) {
                 (Err(refusal), _) => return refusal,
                 (Ok(false), Some(event_id)) if self.router.version.get().is_some() => {
-                    sleep(position.retry.unwrap_or(RETRY)).await;
+                    sleep(position.retry.unwrap_or(DEFAULT_RETRY)).await;
                     match self.send(Method::GET, None, Some(event_id.as_str())).await {
                         Ok((resumed, _)) => response = resumed,
                         Err(refusal) => return refusal,
@@ -144,19 +145,19 @@ impl Remote {
         let body = Limited::new(reqwest::Body::from(response), MAX_SERVER_MESSAGE_BYTES);
         let body = match body.collect().await {
             Ok(body) => body.to_bytes(),
-            Err(error) if error.is::<http_body_util::LengthLimitError>() => return too_large(),
+            Err(error) if error.is::<http_body_util::LengthLimitError>() => return message_too_large(),
             Err(_) => return unavailable("the server's response was interrupted"),
         };
-        self.router.receive(&body, Source::Call(id)).await;
-        answered_with(status)
+        self.router.receive(&body, MessageSource::Call(id)).await;
+        unexpected_status(status)
     }
 
     /// Reads events until the stream ends or fails, and returns whether one of them was a response.
     async fn read_events(
         &self,
         response: Response,
-        source: Source,
-        position: &mut Position,
+        source: MessageSource,
+        position: &mut StreamPosition,
     ) -> Result<bool, Refusal> {
         let unread = &AtomicUsize::new(0);
         let chunks = reqwest::Body::from(response).into_data_stream().map(|chunk| {
@@ -178,7 +179,7 @@ impl Remote {
             has_response |= self.router.receive(event.data.unwrap_or_default().as_bytes(), source).await;
         }
         if unread.load(Ordering::Relaxed) > MAX_SERVER_MESSAGE_BYTES {
-            Err(too_large())
+            Err(message_too_large())
         } else {
             Ok(has_response)
         }
@@ -188,23 +189,24 @@ impl Remote {
     async fn send(
         &self,
         method: Method,
-        message: Option<&Message>,
+        message: Option<&McpMessage>,
         after_event: Option<&str>,
-    ) -> Result<(Response, Option<Login>), Refusal> {
+    ) -> Result<(Response, Option<UpstreamLogin>), Refusal> {
         let (mut login, mut is_retry) = (self.session.login().await?, false);
         loop {
-            let mut request = self.request(method.clone(), message, self.configured_headers(login.as_ref())?);
+            let mut request =
+                self.build_request(method.clone(), message, self.configured_headers(login.as_ref())?);
             if let Some(event_id) = after_event {
                 request = request.header(HEADER_LAST_EVENT_ID, event_id);
             }
             let response = tokio::select! {
-                response = request.send() => response.map_err(|error| self.unreachable(error))?,
+                response = request.send() => response.map_err(|error| self.connection_refusal(error))?,
                 refusal = login_ended(login.as_ref()) => return Err(refusal),
             };
             let refused = || unavailable("the server rejected the gate's login");
             match (response.status(), &login) {
                 (StatusCode::UNAUTHORIZED, Some(old)) if !is_retry => {
-                    login = Some(self.session.login_after(old).await.map_err(|_| refused())?);
+                    login = Some(self.session.wait_for_newer_login(old).await.map_err(|_| refused())?);
                     is_retry = true;
                 }
                 (StatusCode::UNAUTHORIZED, _) => return Err(refused()),
@@ -218,16 +220,16 @@ impl Remote {
         }
     }
 
-    fn request(
+    fn build_request(
         &self,
         method: Method,
-        message: Option<&Message>,
+        message: Option<&McpMessage>,
         mut headers: HeaderMap,
     ) -> reqwest::RequestBuilder {
         let invocation = match message {
-            Some(Message::Request(request)) => Some(&request.request),
-            Some(Message::Notification(notification)) => Some(notification),
-            Some(Message::Response(_) | Message::Error(_)) | None => None,
+            Some(McpMessage::Request(request)) => Some(&request.invocation),
+            Some(McpMessage::Notification(notification)) => Some(notification),
+            Some(McpMessage::Response(_) | McpMessage::Error(_)) | None => None,
         };
         match (self.router.version.get(), invocation) {
             (Some(version), _) => headers.extend([(headers::VERSION, headers::encode(version))]),
@@ -242,20 +244,20 @@ impl Remote {
         let (client, url) = self.server.settings.endpoint.as_ref().expect("the settings are checked");
         let request = client.request(method, url.clone()).headers(headers);
         match message {
-            Some(message) => request.header(CONTENT_TYPE, JSON_MIME_TYPE).body(message::write(message)),
+            Some(message) => request.header(CONTENT_TYPE, JSON_MIME_TYPE).body(message::serialize(message)),
             None => request,
         }
     }
 
-    fn configured_headers(&self, login: Option<&Login>) -> Result<HeaderMap, Refusal> {
+    fn configured_headers(&self, login: Option<&UpstreamLogin>) -> Result<HeaderMap, Refusal> {
         let configured = &self.server.settings.headers;
-        self.router.secrets.learn(login, |login| configured.mask(Some(login)))?;
+        self.router.secrets.add_login(login, |login| configured.mask(Some(login)))?;
         let headers = configured.fill(login)?;
         self.last_headers.lock().unwrap_or_else(PoisonError::into_inner).clone_from(&headers);
         Ok(headers)
     }
 
-    fn unreachable(&self, error: reqwest::Error) -> Refusal {
+    fn connection_refusal(&self, error: reqwest::Error) -> Refusal {
         let error = error.without_url();
         let mut cause: &dyn std::error::Error = &error;
         while let Some(source) = cause.source() {
@@ -266,10 +268,10 @@ impl Remote {
     }
 }
 
-fn has_events(response: &Response) -> bool {
+fn is_event_stream(response: &Response) -> bool {
     response.status().is_success() && has_media_type(response.headers(), EVENT_STREAM_MIME_TYPE)
 }
 
-fn answered_with(status: StatusCode) -> Refusal {
+fn unexpected_status(status: StatusCode) -> Refusal {
     unavailable(format!("the server returned the status {status} without an MCP response"))
 }

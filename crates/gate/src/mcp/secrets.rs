@@ -9,25 +9,25 @@ use secrecy::ExposeSecret as _;
 use sha2::{Digest as _, Sha256};
 
 use super::conversation::lock;
-use crate::{Refusal, http::Mask, session::Login};
+use crate::{Refusal, http::SecretMask, session::UpstreamLogin};
 
 /// How many logins are masked, because a server may still mention one that has been replaced.
-const LOGINS: usize = 4;
+const MAX_LOGINS: usize = 4;
 
 #[derive(Default)]
-pub struct Secrets(Mutex<VecDeque<Arc<KnownLogin>>>);
+pub struct LoginMasks(Mutex<VecDeque<Arc<MaskedLogin>>>);
 
-struct KnownLogin {
+struct MaskedLogin {
     digest: Vec<u8>,
-    mask: Mask,
+    mask: SecretMask,
 }
 
-impl Secrets {
+impl LoginMasks {
     /// Adds a login to mask. Call this before the server receives the login.
-    pub fn learn(
+    pub fn add_login(
         &self,
-        login: Option<&Login>,
-        mask: impl FnOnce(&Login) -> Result<Mask, Refusal>,
+        login: Option<&UpstreamLogin>,
+        mask: impl FnOnce(&UpstreamLogin) -> Result<SecretMask, Refusal>,
     ) -> Result<(), Refusal> {
         let Some(login) = login else { return Ok(()) };
         let start = Sha256::new().chain_update(login.username());
@@ -35,16 +35,16 @@ impl Secrets {
         let digest = digest.finalize().to_vec();
         let mut known = lock(&self.0);
         if known.iter().all(|known| known.digest != digest) {
-            known.push_front(Arc::new(KnownLogin { digest, mask: mask(login)? }));
-            known.truncate(LOGINS);
+            known.push_front(Arc::new(MaskedLogin { digest, mask: mask(login)? }));
+            known.truncate(MAX_LOGINS);
         }
         Ok(())
     }
 
     /// Returns `None` for a text without a secret.
-    pub fn hide(&self, text: &str) -> Option<String> {
+    pub fn mask_text(&self, text: &str) -> Option<String> {
         let known = lock(&self.0).clone();
-        let masked = known.iter().fold(text.as_bytes().to_vec(), |text, known| known.mask.hide(&text));
+        let masked = known.iter().fold(text.as_bytes().to_vec(), |text, known| known.mask.apply(&text));
         (masked != text.as_bytes()).then(|| String::from_utf8_lossy(&masked).into_owned())
     }
 }

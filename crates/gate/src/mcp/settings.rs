@@ -14,36 +14,36 @@ use serde::{Deserialize, Deserializer, de::Error as _};
 
 use crate::{
     http::{
-        CallerSettingsError, Front, HeaderSettingsError, Headers, LoginTemplateError, UpstreamUrlError,
-        check_template, check_url,
+        CallerSettings, CallerSettingsError, HeaderSettingsError, HeaderTemplates, LoginTemplateError,
+        UpstreamUrlError, check_template, check_url,
     },
     postgres,
-    session::{BoxError, Listener, LoginSource, TlsConfigError, upstream_tls},
+    session::{BoxError, ListenerConfig, LoginSource, TlsConfigError, upstream_tls_config},
 };
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Shorter than the idle timeout of common servers, so that a call rarely picks a connection that is closing.
-const KEEP_IDLE: Duration = Duration::from_secs(4);
+const POOL_IDLE_TIMEOUT: Duration = Duration::from_secs(4);
 
 #[derive(Clone, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
-pub struct Settings {
+pub struct McpSettings {
     pub(super) command: Vec<String>,
     pub(super) env: BTreeMap<String, String>,
     pub(super) max_processes: u16,
     url: Option<String>,
-    pub(super) headers: Headers,
+    pub(super) headers: HeaderTemplates,
     cacert: Option<PathBuf>,
     /// Allows a `url` on another host without TLS.
     insecure_plaintext: bool,
     /// For each tool that takes SQL, the path of that argument.
     pub(super) sql: BTreeMap<String, String>,
     /// How the gate connects to the database, whose catalog it needs to analyze SQL.
-    pub(super) postgres: postgres::Settings,
+    pub(super) postgres: postgres::PostgresSettings,
     /// The time limit of one call.
     #[serde(deserialize_with = "duration")]
     pub(super) timeout: Duration,
-    pub(super) callers: Front,
+    pub(super) callers: CallerSettings,
     /// The working directory of the command.
     #[serde(skip)]
     pub(super) folder: PathBuf,
@@ -95,8 +95,8 @@ pub enum McpSettingsError {
     Tls(#[from] rustls::Error),
 }
 
-impl Settings {
-    pub fn check(&mut self, listener: &Listener, directory: &Path) -> Result<(), McpSettingsError> {
+impl McpSettings {
+    pub fn check(&mut self, listener: &ListenerConfig, directory: &Path) -> Result<(), McpSettingsError> {
         self.folder = std::path::absolute(directory.join(".")).map_err(McpSettingsError::WorkingDirectory)?;
         match (self.command.is_empty(), self.url.clone()) {
             (false, None) => self.check_command(listener)?,
@@ -110,13 +110,13 @@ impl Settings {
             if listener.login == LoginSource::None {
                 return Err(McpSettingsError::SqlWithoutLogin);
             }
-            self.postgres.check(listener, directory).map_err(McpSettingsError::Postgres)?;
+            self.postgres.validate(listener, directory).map_err(McpSettingsError::Postgres)?;
         }
         self.callers.check(listener).map_err(McpSettingsError::InvalidCallers)
     }
 
     /// Checks that the executable of `command` exists on this host.
-    pub fn find_program(&self) -> Result<(), McpSettingsError> {
+    pub fn check_executable(&self) -> Result<(), McpSettingsError> {
         let Some(program) = self.command.first() else { return Ok(()) };
         let is_executable = |file: &Path| {
             file.metadata().is_ok_and(|it| it.is_file() && it.permissions().mode() & 0o111 != 0)
@@ -136,7 +136,7 @@ impl Settings {
         is_found.then_some(()).ok_or_else(|| McpSettingsError::NotOnPath(program.clone()))
     }
 
-    fn check_command(&mut self, listener: &Listener) -> Result<(), McpSettingsError> {
+    fn check_command(&mut self, listener: &ListenerConfig) -> Result<(), McpSettingsError> {
         if !self.headers.is_empty() || self.cacert.is_some() {
             return Err(McpSettingsError::HeadersWithCommand);
         }
@@ -155,7 +155,7 @@ impl Settings {
         })
     }
 
-    fn check_url(&mut self, url: &str, listener: &Listener) -> Result<(), McpSettingsError> {
+    fn check_url(&mut self, url: &str, listener: &ListenerConfig) -> Result<(), McpSettingsError> {
         if !self.env.is_empty() {
             return Err(McpSettingsError::EnvWithUrl);
         }
@@ -165,7 +165,8 @@ impl Settings {
         let checked = check_url(url, self.insecure_plaintext).map_err(McpSettingsError::InvalidUrl)?;
         let url =
             Url::parse(&checked.to_string()).map_err(|error| McpSettingsError::HttpClient(error.into()))?;
-        if listener.is_at(url.host_str().unwrap_or_default(), url.port_or_known_default().unwrap_or_default())
+        if listener
+            .listens_on(url.host_str().unwrap_or_default(), url.port_or_known_default().unwrap_or_default())
         {
             return Err(McpSettingsError::UrlIsListener);
         }
@@ -179,20 +180,20 @@ impl Settings {
             );
         }
         let client = Client::builder()
-            .tls_backend_preconfigured(self.tls(&url)?)
+            .tls_backend_preconfigured(self.tls_config(&url)?)
             .redirect(redirect::Policy::none())
             .no_proxy()
             .connect_timeout(CONNECT_TIMEOUT)
-            .pool_idle_timeout(KEEP_IDLE);
+            .pool_idle_timeout(POOL_IDLE_TIMEOUT);
         self.endpoint =
             Some((client.build().map_err(|error| McpSettingsError::HttpClient(error.into()))?, url));
         Ok(())
     }
 
-    fn tls(&self, url: &Url) -> Result<rustls::ClientConfig, McpSettingsError> {
+    fn tls_config(&self, url: &Url) -> Result<rustls::ClientConfig, McpSettingsError> {
         if url.scheme() == "https" {
             let cacert = self.cacert.as_ref().map(|file| self.folder.join(file));
-            return upstream_tls(cacert.as_deref()).map_err(McpSettingsError::InvalidCacert);
+            return upstream_tls_config(cacert.as_deref()).map_err(McpSettingsError::InvalidCacert);
         }
         // The client needs a TLS configuration even for plain HTTP, and the host may have no root certificates.
         let provider = rustls::crypto::aws_lc_rs::default_provider().into();
@@ -202,20 +203,20 @@ impl Settings {
     }
 }
 
-impl Default for Settings {
+impl Default for McpSettings {
     fn default() -> Self {
         Self {
             command: Vec::new(),
             env: BTreeMap::new(),
             max_processes: 32,
             url: None,
-            headers: Headers::default(),
+            headers: HeaderTemplates::default(),
             cacert: None,
             insecure_plaintext: false,
             sql: BTreeMap::new(),
-            postgres: postgres::Settings::default(),
+            postgres: postgres::PostgresSettings::default(),
             timeout: Duration::from_secs(300),
-            callers: Front::default(),
+            callers: CallerSettings::default(),
             folder: PathBuf::new(),
             endpoint: None,
         }
@@ -223,7 +224,7 @@ impl Default for Settings {
 }
 
 /// Omits the other fields, which may contain a literal secret.
-impl fmt::Debug for Settings {
+impl fmt::Debug for McpSettings {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Settings").field("program", &self.command.first()).finish_non_exhaustive()
     }
@@ -239,14 +240,14 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
-    use crate::session::Callers;
+    use crate::session::CallerAuth;
 
     #[test]
     fn the_executable_is_looked_up_on_the_path_of_the_command() {
         let find = |written: Value| {
-            serde_json::from_value::<Settings>(written)
+            serde_json::from_value::<McpSettings>(written)
                 .unwrap()
-                .find_program()
+                .check_executable()
                 .map_err(|error| error.to_string())
         };
         find(json!({"command": ["sh"]})).unwrap();
@@ -258,8 +259,9 @@ mod tests {
     #[test]
     fn settings_that_would_expose_a_secret_or_leave_sql_unchecked_are_refused() {
         let check = |login, written: Value| {
-            let listener = Listener::new("tools", login, Callers::Proven { identities: Vec::new() });
-            serde_json::from_value::<Settings>(written).unwrap().check(&listener, Path::new(""))
+            let listener =
+                ListenerConfig::new("tools", login, CallerAuth::Identities { identities: Vec::new() });
+            serde_json::from_value::<McpSettings>(written).unwrap().check(&listener, Path::new(""))
         };
         let credential = || LoginSource::Credential("key".into());
         check(credential(), json!({"command": ["./serve"], "env": {"KEY": "{{password}}"}, "timeout": "1m"}))

@@ -9,22 +9,22 @@ use std::{
 use serde_json::Value;
 
 use super::{
-    Server,
+    McpListener,
     conversation::{Conversation, lock},
     message::Invocation,
 };
-use crate::{Cause, Refusal, Statement, postgres::database_of, session::Session};
+use crate::{AnalyzedStatement, Refusal, RefusalCause, postgres::default_database, session::CallerSession};
 
 /// Tracks one caller's progress through the pages of `tools/list`.
 #[derive(Default)]
-pub struct Pages {
+pub struct ToolListPages {
     /// The cursor of the next page, and the tools in `sql` that have not been listed so far.
     next: Option<(Value, BTreeSet<String>)>,
 }
 
-impl Pages {
+impl ToolListPages {
     /// Processes one page. Returns the tools in `sql` that are missing from the list, once that is known.
-    fn turn(
+    fn process_page(
         &mut self,
         sql: &BTreeMap<String, String>,
         cursor: Option<&Value>,
@@ -46,22 +46,25 @@ impl Pages {
 }
 
 /// Checks a page of `tools/list` against the `sql` setting. The page must not have been filtered yet.
-pub fn note_list(conversation: &Conversation, cursor: Option<&Value>, page: &Value) {
+pub fn check_tool_list(conversation: &Conversation, cursor: Option<&Value>, page: &Value) {
     let server = &conversation.server;
-    let Some(missing) = lock(&conversation.pages).turn(&server.settings.sql, cursor, page) else { return };
+    let Some(missing) = lock(&conversation.tool_pages).process_page(&server.settings.sql, cursor, page)
+    else {
+        return;
+    };
     let refusal = missing.first().map(|tool| {
         let message =
             format!("the gate's setting `mcp.sql` names the tool `{tool}`, which the server does not list");
         Refusal::new(
-            Cause::Unavailable,
+            RefusalCause::Unavailable,
             message,
             "an admin has to fix that name; until then all tool calls are refused",
         )
     });
-    let (mut current, listener) = (lock(&server.misnamed), &server.entrance.listener().name);
+    let (mut current, listener) = (lock(&server.missing_sql_tool), &server.entrance.listener().name);
     if *current != refusal {
         match &refusal {
-            Some(refusal) => tracing::error!(listener, "{}", refusal.line()),
+            Some(refusal) => tracing::error!(listener, "{}", refusal.message_with_remedy()),
             None => tracing::info!(listener, "the server lists all tools of `mcp.sql` again"),
         }
         *current = refusal;
@@ -69,13 +72,16 @@ pub fn note_list(conversation: &Conversation, cursor: Option<&Value>, page: &Val
 }
 
 /// Fails if the last complete tool list lacked a tool that `sql` names.
-pub fn check(server: &Server) -> Result<(), Refusal> {
-    lock(&server.misnamed).clone().map_or(Ok(()), Err)
+pub fn ensure_sql_tools_exist(server: &McpListener) -> Result<(), Refusal> {
+    lock(&server.missing_sql_tool).clone().map_or(Ok(()), Err)
 }
 
 /// For a tool that `sql` does not name, returns its string arguments at the paths where other tools take SQL, each with
 /// its path.
-pub fn suspects<'a>(sql: &'a BTreeMap<String, String>, request: &'a Invocation) -> Vec<(&'a str, &'a str)> {
+pub fn possible_sql_arguments<'a>(
+    sql: &'a BTreeMap<String, String>,
+    request: &'a Invocation,
+) -> Vec<(&'a str, &'a str)> {
     let mut found = Vec::new();
     for path in sql.values().map(String::as_str).collect::<BTreeSet<_>>() {
         let values = match request.argument(path) {
@@ -89,26 +95,26 @@ pub fn suspects<'a>(sql: &'a BTreeMap<String, String>, request: &'a Invocation) 
 
 /// Analyzes an SQL text, and returns it with its database. Loads the catalog only if a `query` policy applies to the
 /// caller.
-pub async fn read(
-    server: &Server,
-    session: &Session,
+pub async fn analyze_sql(
+    server: &McpListener,
+    session: &CallerSession,
     text: &str,
-) -> Result<(Arc<Statement>, Arc<str>), Refusal> {
+) -> Result<(Arc<AnalyzedStatement>, Arc<str>), Refusal> {
     let database: Arc<str> =
-        database_of(&session.login().await?.expect("`sql` is refused without a login")).into();
+        default_database(&session.login().await?.expect("`sql` is refused without a login")).into();
     let (reader, needs_catalog) = (&server.sql, session.needs_sql_catalog());
-    let cached = if needs_catalog { reader.known(text) } else { reader.known_parsed(text) };
+    let cached = if needs_catalog { reader.cached_analysis(text) } else { reader.cached_parse(text) };
     let load = |query| server.catalogs.load(&server.settings.postgres, session, &database, query);
     let statement = match cached {
         Some(statement) => statement,
-        None if needs_catalog => reader.read(text, load).await?,
+        None if needs_catalog => reader.analyze(text, load).await?,
         None => reader.parse(text).await?,
     };
     Ok((statement, database))
 }
 
 /// Whether an argument is ordinary text rather than SQL. Search tools take such text at paths like `query`.
-pub fn is_prose(path: &str, statement: &Statement) -> bool {
+pub fn is_prose(path: &str, statement: &AnalyzedStatement) -> bool {
     !path.to_ascii_lowercase().contains("sql") && statement.kinds.is_empty() && statement.tables.is_empty()
 }
 
@@ -117,14 +123,15 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::sql::Reader;
+    use crate::sql::SqlAnalyzer;
 
     #[test]
     fn only_a_complete_list_shows_that_a_tool_is_missing() {
-        let (sql, mut pages) = (BTreeMap::from([("query".to_owned(), "sql".to_owned())]), Pages::default());
+        let (sql, mut pages) =
+            (BTreeMap::from([("query".to_owned(), "sql".to_owned())]), ToolListPages::default());
         let mut missing = |cursor: Value, tool: &str, next: Value| {
             let page = json!({"tools": [{"name": tool}], "nextCursor": next});
-            pages.turn(&sql, Some(&cursor), &page).map(|tools| tools.len())
+            pages.process_page(&sql, Some(&cursor), &page).map(|tools| tools.len())
         };
         assert_eq!(missing(Value::Null, "other", Value::Null), Some(1));
         assert_eq!(missing(Value::Null, "query", json!("2")), Some(0));
@@ -146,7 +153,7 @@ mod tests {
             ("query", "COMMIT", false),
             ("rawSql", "red shoes", false),
         ] {
-            let statement = Reader::default().parse(text).await.unwrap();
+            let statement = SqlAnalyzer::default().parse(text).await.unwrap();
             assert_eq!(is_prose(path, &statement), expected, "{statement:?}");
         }
     }

@@ -13,14 +13,14 @@ use super::message::{
     CALL_TOOL, COMPLETE, DISCOVER, GET_PROMPT, INITIALIZE, Invocation, LIST_PROMPTS, LIST_RESOURCES,
     LIST_TEMPLATES, LIST_TOOLS, LISTEN, PING, READ_RESOURCE, SET_LEVEL, SUBSCRIBE, UNSUBSCRIBE,
 };
-use crate::{Cause, Refusal, Request, Statement};
+use crate::{AnalyzedStatement, GateRequest, Refusal, RefusalCause};
 
 const MAX_NAME_BYTES: usize = 2048;
 const MAX_PATH_BYTES: usize = 512;
 const MAX_ARGUMENTS: usize = 10_000;
 pub const MAX_SUBSCRIPTIONS: usize = 256;
 /// The parameters on which authorization depends.
-const JUDGED_KEYS: [&str; 9] = [
+const AUTHORIZED_KEYS: [&str; 9] = [
     "name",
     "uri",
     "arguments",
@@ -33,11 +33,11 @@ const JUDGED_KEYS: [&str; 9] = [
 ];
 
 #[derive(Debug, Default)]
-pub struct Subject {
+pub struct PolicySubject {
     pub method: String,
     pub name: String,
     pub arguments: BTreeMap<String, String>,
-    pub sql: Vec<Arc<Statement>>,
+    pub sql: Vec<Arc<AnalyzedStatement>>,
     /// The database in which `sql` runs.
     pub database: Arc<str>,
     pub ambiguity: Option<Ambiguity>,
@@ -46,32 +46,32 @@ pub struct Subject {
 /// Why a policy that reads `part` cannot decide on the request.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Ambiguity {
-    pub part: Part,
+    pub part: AmbiguousPart,
     pub refusal: Refusal,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Part {
+pub enum AmbiguousPart {
     Request,
     Arguments,
 }
 
-impl Subject {
-    pub fn named(method: &str, name: &str) -> Self {
+impl PolicySubject {
+    pub fn new(method: &str, name: &str) -> Self {
         Self { method: method.to_owned(), name: name.to_owned(), ..Self::default() }
     }
 
     /// Returns the subjects that the policies must allow. The handshake has none, nor do lists, which are filtered
     /// instead.
-    pub fn of(request: &Invocation) -> Vec<Self> {
-        Self::read(request).unwrap_or_else(|refusal| {
+    pub fn from_request(request: &Invocation) -> Vec<Self> {
+        Self::parse(request).unwrap_or_else(|refusal| {
             let key = if [CALL_TOOL, GET_PROMPT].contains(&request.method.as_str()) { "name" } else { "uri" };
-            let subject = Self::named(&request.method, request.text(key).unwrap_or_default());
-            vec![Self { ambiguity: Some(Ambiguity { part: Part::Request, refusal }), ..subject }]
+            let subject = Self::new(&request.method, request.str_param(key).unwrap_or_default());
+            vec![Self { ambiguity: Some(Ambiguity { part: AmbiguousPart::Request, refusal }), ..subject }]
         })
     }
 
-    fn read(request: &Invocation) -> Result<Vec<Self>, Refusal> {
+    fn parse(request: &Invocation) -> Result<Vec<Self>, Refusal> {
         let none = JsonObject::new();
         let (method, params) = (request.method.as_str(), request.params.as_ref().unwrap_or(&none));
         if method.len() > MAX_PATH_BYTES || !method.bytes().all(|byte| byte.is_ascii_graphic()) {
@@ -81,26 +81,25 @@ impl Subject {
         let subject = match method {
             INITIALIZE | DISCOVER | PING | SET_LEVEL | UNSUBSCRIBE | LIST_TOOLS | LIST_PROMPTS
             | LIST_RESOURCES | LIST_TEMPLATES => return Ok(Vec::new()),
-            LISTEN => return subscriptions(params),
-            CALL_TOOL | GET_PROMPT => {
-                Self::named(method, name(params.get("name"))?).with(object(params, "arguments")?)
-            }
-            READ_RESOURCE | SUBSCRIBE => Self::named(method, uri(params.get("uri"))?),
-            COMPLETE => Self::named(method, completed(params)?).with(Some(params)),
+            LISTEN => return subscription_subjects(params),
+            CALL_TOOL | GET_PROMPT => Self::new(method, parse_name(params.get("name"))?)
+                .with_arguments(object_param(params, "arguments")?),
+            READ_RESOURCE | SUBSCRIBE => Self::new(method, parse_uri(params.get("uri"))?),
+            COMPLETE => Self::new(method, completion_target(params)?).with_arguments(Some(params)),
             _ => {
                 let named = match (params.get("uri"), params.get("name").or_else(|| params.get("taskId"))) {
-                    (found @ Some(Value::String(_)), _) => uri(found)?,
-                    (_, found @ Some(Value::String(_))) => name(found)?,
+                    (found @ Some(Value::String(_)), _) => parse_uri(found)?,
+                    (_, found @ Some(Value::String(_))) => parse_name(found)?,
                     _ => "",
                 };
-                Self::named(method, named).with(Some(params))
+                Self::new(method, named).with_arguments(Some(params))
             }
         };
         Ok(vec![subject])
     }
 
-    pub fn request(&self) -> Request<'_> {
-        Request::Mcp {
+    pub fn as_request(&self) -> GateRequest<'_> {
+        GateRequest::Mcp {
             method: &self.method,
             name: &self.name,
             arguments: &self.arguments,
@@ -109,10 +108,10 @@ impl Subject {
         }
     }
 
-    fn with(mut self, arguments: Option<&JsonObject>) -> Self {
+    fn with_arguments(mut self, arguments: Option<&JsonObject>) -> Self {
         if let Some(Err(refusal)) = arguments.map(|arguments| self.add_fields("", arguments, false)) {
             self.arguments.clear();
-            self.ambiguity = Some(Ambiguity { part: Part::Arguments, refusal });
+            self.ambiguity = Some(Ambiguity { part: AmbiguousPart::Arguments, refusal });
         }
         self
     }
@@ -122,11 +121,11 @@ impl Subject {
         fields.iter().try_for_each(|(key, value)| {
             // Escape separators, so that a key cannot be mistaken for a path.
             let key = key.replace('\\', "\\\\").replace('.', "\\.").replace('[', "\\[");
-            self.add(format!("{prefix}{key}"), value, in_array)
+            self.add_argument(format!("{prefix}{key}"), value, in_array)
         })
     }
 
-    fn add(&mut self, path: String, value: &Value, in_array: bool) -> Result<(), Refusal> {
+    fn add_argument(&mut self, path: String, value: &Value, in_array: bool) -> Result<(), Refusal> {
         if path.len() > MAX_PATH_BYTES || self.arguments.len() >= MAX_ARGUMENTS {
             return Err(malformed(format!(
                 "the gate can check at most {MAX_ARGUMENTS} values, with paths of up to {MAX_PATH_BYTES} bytes"
@@ -138,7 +137,7 @@ impl Subject {
             }
             Value::Array(items) => {
                 for (index, item) in items.iter().enumerate() {
-                    self.add(format!("{path}[{index}]"), item, true)?;
+                    self.add_argument(format!("{path}[{index}]"), item, true)?;
                 }
                 // Policies cannot iterate over items, so they also get an outermost array as a single value.
                 if in_array && !items.is_empty() {
@@ -168,13 +167,13 @@ pub fn sql_texts<'a>(request: &'a Invocation, path: &str) -> Result<Vec<&'a str>
     texts.ok_or_else(|| malformed(format!("the argument `{path}` must be a string of SQL")))
 }
 
-fn subscriptions(params: &JsonObject) -> Result<Vec<Subject>, Refusal> {
-    let Some(filter) = object(params, "notifications")? else { return Ok(Vec::new()) };
+fn subscription_subjects(params: &JsonObject) -> Result<Vec<PolicySubject>, Refusal> {
+    let Some(filter) = object_param(params, "notifications")? else { return Ok(Vec::new()) };
     check_params(filter)?;
     match filter.get("resourceSubscriptions") {
         None | Some(Value::Null) => Ok(Vec::new()),
         Some(Value::Array(uris)) if uris.len() <= MAX_SUBSCRIPTIONS => {
-            uris.iter().map(|one| Ok(Subject::named(SUBSCRIBE, uri(Some(one))?))).collect()
+            uris.iter().map(|one| Ok(PolicySubject::new(SUBSCRIBE, parse_uri(Some(one))?))).collect()
         }
         Some(_) => Err(malformed(format!(
             "`resourceSubscriptions` must be a list of at most {MAX_SUBSCRIPTIONS} URIs"
@@ -183,17 +182,17 @@ fn subscriptions(params: &JsonObject) -> Result<Vec<Subject>, Refusal> {
 }
 
 /// Returns the prompt or resource template whose argument is to be completed.
-fn completed(params: &JsonObject) -> Result<&str, Refusal> {
-    let reference = object(params, "ref")?.ok_or_else(|| malformed("`ref` is missing"))?;
+fn completion_target(params: &JsonObject) -> Result<&str, Refusal> {
+    let reference = object_param(params, "ref")?.ok_or_else(|| malformed("`ref` is missing"))?;
     check_params(reference)?;
     match (reference.get("name"), reference.get("uri")) {
-        (found, None) => name(found),
-        (None, found) => uri(found),
+        (found, None) => parse_name(found),
+        (None, found) => parse_uri(found),
         (Some(_), Some(_)) => Err(malformed("`ref` must have either a `name` or a `uri`")),
     }
 }
 
-fn object<'a>(params: &'a JsonObject, key: &str) -> Result<Option<&'a JsonObject>, Refusal> {
+fn object_param<'a>(params: &'a JsonObject, key: &str) -> Result<Option<&'a JsonObject>, Refusal> {
     match params.get(key) {
         None | Some(Value::Null) => Ok(None),
         Some(Value::Object(fields)) => Ok(Some(fields)),
@@ -201,7 +200,7 @@ fn object<'a>(params: &'a JsonObject, key: &str) -> Result<Option<&'a JsonObject
     }
 }
 
-fn name(value: Option<&Value>) -> Result<&str, Refusal> {
+fn parse_name(value: Option<&Value>) -> Result<&str, Refusal> {
     let plain = |text: &&str| {
         text.len() <= MAX_NAME_BYTES && text.trim() == *text && !text.chars().any(char::is_control)
     };
@@ -213,8 +212,8 @@ fn name(value: Option<&Value>) -> Result<&str, Refusal> {
 }
 
 /// Refuses a URI whose dot segments or needless escapes could disguise the resource that it names.
-fn uri(value: Option<&Value>) -> Result<&str, Refusal> {
-    let uri = name(value)?;
+fn parse_uri(value: Option<&Value>) -> Result<&str, Refusal> {
+    let uri = parse_name(value)?;
     let path = uri.split(['?', '#']).next().unwrap_or_default();
     let needlessly_escaped = path.split('%').skip(1).any(|rest| {
         let byte = rest.get(..2).and_then(|digits| u8::from_str_radix(digits, 16).ok());
@@ -236,9 +235,9 @@ fn uri(value: Option<&Value>) -> Result<&str, Refusal> {
 fn check_params(params: &JsonObject) -> Result<(), Refusal> {
     check_keys(params)?;
     for key in params.keys() {
-        let folded = fold(key);
+        let folded = fold_case(key);
         if let Some(known) =
-            JUDGED_KEYS.iter().find(|known| known.eq_ignore_ascii_case(&folded) && *known != key)
+            AUTHORIZED_KEYS.iter().find(|known| known.eq_ignore_ascii_case(&folded) && *known != key)
         {
             return Err(malformed(format!("the parameter `{known}` is written in another case")));
         }
@@ -248,18 +247,18 @@ fn check_params(params: &JsonObject) -> Result<(), Refusal> {
 
 fn check_keys(fields: &JsonObject) -> Result<(), Refusal> {
     let mut seen = BTreeSet::new();
-    if fields.keys().all(|key| seen.insert(fold(key))) {
+    if fields.keys().all(|key| seen.insert(fold_case(key))) {
         return Ok(());
     }
     Err(malformed("two keys of an object differ only in case"))
 }
 
-fn fold(key: &str) -> String {
+fn fold_case(key: &str) -> String {
     key.to_uppercase().to_lowercase()
 }
 
 fn malformed(message: impl Into<String>) -> Refusal {
-    Refusal::new(Cause::Malformed, message, "correct the request and send it again")
+    Refusal::new(RefusalCause::Malformed, message, "correct the request and send it again")
 }
 
 #[cfg(test)]
@@ -268,8 +267,8 @@ mod tests {
 
     use super::*;
 
-    fn of(method: &str, params: Value) -> Vec<Subject> {
-        Subject::of(&Invocation::new(method, params))
+    fn of(method: &str, params: Value) -> Vec<PolicySubject> {
+        PolicySubject::from_request(&Invocation::new(method, params))
     }
 
     #[test]
@@ -321,7 +320,11 @@ mod tests {
             (COMPLETE, json!({"ref": {"type": "ref/resource", "name": "open", "uri": "db://{closed}"}})),
             (LISTEN, json!({"notifications": {"resourcesubscriptions": ["db://closed"]}})),
         ] {
-            let expected = if params["arguments"].is_object() { Part::Arguments } else { Part::Request };
+            let expected = if params["arguments"].is_object() {
+                AmbiguousPart::Arguments
+            } else {
+                AmbiguousPart::Request
+            };
             let ambiguity = of(method, params.clone()).remove(0).ambiguity;
             assert_eq!(ambiguity.map(|ambiguity| ambiguity.part), Some(expected), "{params}");
         }

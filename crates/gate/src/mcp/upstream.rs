@@ -12,18 +12,18 @@ use serde_json::{Value, json};
 use tokio::{sync::Notify, time::timeout};
 
 use super::{
-    Server,
+    McpListener,
     message::{
-        self, CANCELLED, INITIALIZE, INITIALIZED, Invocation, LISTEN, Message, SET_LEVEL, SUBSCRIBE,
+        self, CANCELLED, INITIALIZE, INITIALIZED, Invocation, LISTEN, McpMessage, SET_LEVEL, SUBSCRIBE,
         UNSUBSCRIBE,
     },
-    process::{InUse, Process},
-    remote::Remote,
-    router::{Mailbox, Router},
+    process::{InUseGuard, ServerProcess},
+    remote::RemoteServer,
+    router::{CallMailbox, MessageRouter},
     subject::MAX_SUBSCRIPTIONS,
     unavailable,
 };
-use crate::{Refusal, session::Session};
+use crate::{Refusal, session::CallerSession};
 
 /// The time limit for sending a message that has no response, and for restoring a session in a new process.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -33,19 +33,19 @@ const LINGER: Duration = Duration::from_secs(2);
 /// The delay before restarting the process when its login was revoked or none was available.
 const RESTART_PAUSE: Duration = Duration::from_secs(2);
 
-pub struct Upstream {
-    server: Arc<Server>,
-    session: Session,
-    router: Arc<Router>,
-    remote: Option<Arc<Remote>>,
-    process: tokio::sync::Mutex<Option<Process>>,
-    setup: Mutex<Setup>,
+pub struct McpUpstream {
+    server: Arc<McpListener>,
+    session: CallerSession,
+    router: Arc<MessageRouter>,
+    remote: Option<Arc<RemoteServer>>,
+    process: tokio::sync::Mutex<Option<ServerProcess>>,
+    setup: Mutex<SessionSetup>,
     initialized: Notify,
 }
 
 /// The requests that must be replayed to restore the session in a new process.
 #[derive(Clone, Default)]
-struct Setup {
+struct SessionSetup {
     has_served: bool,
     initialize: Option<Invocation>,
     level: Option<Invocation>,
@@ -61,26 +61,27 @@ pub enum Interruption {
 }
 
 /// A request that is in flight to the server. Dropping it before the response arrives cancels it.
-pub struct Exchange {
+pub struct McpExchange {
     /// The reason that the caller gave for cancelling.
-    pub reason: Option<Value>,
-    mailbox: Mailbox,
+    pub cancel_reason: Option<Value>,
+    mailbox: CallMailbox,
     /// Sends the request, and resolves when no more messages can arrive.
     transfer: Result<BoxFuture<'static, Interruption>, Interruption>,
-    cancel: Cancel,
-    is_answered: bool,
-    server: Arc<Server>,
+    cancel: CancelMethod,
+    has_response: bool,
+    server: Arc<McpListener>,
 }
 
-enum Cancel {
+enum CancelMethod {
     ByClosing,
-    Remote(Arc<Remote>),
-    Process(Process),
+    Remote(Arc<RemoteServer>),
+    Process(ServerProcess),
 }
 
-impl Upstream {
-    pub fn new(server: Arc<Server>, session: Session, router: Arc<Router>) -> Self {
-        let remote = || Arc::new(Remote::new(Arc::clone(&server), session.clone(), Arc::clone(&router)));
+impl McpUpstream {
+    pub fn new(server: Arc<McpListener>, session: CallerSession, router: Arc<MessageRouter>) -> Self {
+        let remote =
+            || Arc::new(RemoteServer::new(Arc::clone(&server), session.clone(), Arc::clone(&router)));
         Self {
             remote: server.settings.endpoint.is_some().then(remote),
             server,
@@ -92,43 +93,43 @@ impl Upstream {
         }
     }
 
-    pub async fn call(&self, request: Invocation) -> Result<Exchange, Refusal> {
+    pub async fn call(&self, request: Invocation) -> Result<McpExchange, Refusal> {
         let takes_strays = request.method != LISTEN;
-        self.exchange(request, takes_strays).await
+        self.start_exchange(request, takes_strays).await
     }
 
     /// Sends a request on the gate's own behalf, and waits for the response.
-    pub async fn ask(&self, request: Invocation) -> Result<Message, Refusal> {
-        self.exchange(request, false).await?.answer().await
+    pub async fn request(&self, request: Invocation) -> Result<McpMessage, Refusal> {
+        self.start_exchange(request, false).await?.into_response().await
     }
 
     /// Sends a message that has no response.
-    pub async fn tell(&self, message: &Message) -> Result<(), Refusal> {
+    pub async fn notify(&self, message: &McpMessage) -> Result<(), Refusal> {
         let send = async {
             if let Some(remote) = &self.remote {
-                return remote.tell(message).await;
+                return remote.notify(message).await;
             }
-            let (process, _in_use) = self.process().await?;
+            let (process, _in_use) = self.get_or_start_process().await?;
             process.send(message).await;
             Ok(())
         };
         timeout(TIMEOUT, send)
             .await
             .unwrap_or_else(|_| Err(unavailable("timed out sending a message to the server")))?;
-        if matches!(message, Message::Notification(sent) if sent.method == INITIALIZED) {
+        if matches!(message, McpMessage::Notification(sent) if sent.method == INITIALIZED) {
             self.initialized.notify_one();
         }
         Ok(())
     }
 
     /// Updates the session state after a request has succeeded.
-    pub fn remember(&self, request: &Invocation) {
+    pub fn track_success(&self, request: &Invocation) {
         let mut setup = self.setup();
         setup.has_served = true;
-        match (request.method.as_str(), request.text("uri")) {
+        match (request.method.as_str(), request.str_param("uri")) {
             (INITIALIZE, _) => setup.initialize = Some(request.clone()),
             (SET_LEVEL, _) => {
-                setup.level = Some(Invocation::new(SET_LEVEL, json!({"level": request.text("level")})))
+                setup.level = Some(Invocation::new(SET_LEVEL, json!({"level": request.str_param("level")})))
             }
             (SUBSCRIBE, Some(uri)) => {
                 setup.subscriptions.insert(uri.to_owned(), Invocation::new(SUBSCRIBE, json!({"uri": uri})));
@@ -156,7 +157,7 @@ impl Upstream {
         }
         loop {
             // Drop the in-use guard immediately, so that the process can be replaced.
-            let process = self.process().await.map(|(process, _)| process);
+            let process = self.get_or_start_process().await.map(|(process, _)| process);
             let is_replaced = match process {
                 Ok(process) => matches!(process.ended().await, Interruption::Replaced),
                 Err(_) => false,
@@ -170,47 +171,53 @@ impl Upstream {
     /// Closes a remote session. A process needs no closing, because it stops when the conversation ends.
     pub async fn close(&self) {
         if let Some(remote) = &self.remote {
-            remote.farewell(None).await;
+            remote.terminate(None).await;
         }
     }
 
-    async fn exchange(&self, request: Invocation, takes_strays: bool) -> Result<Exchange, Refusal> {
+    async fn start_exchange(&self, request: Invocation, takes_strays: bool) -> Result<McpExchange, Refusal> {
         let listens = request.method == LISTEN;
         let Some(remote) = self.remote.clone() else {
-            let (process, in_use) = self.process().await?;
-            return Ok(self.exchange_with(process, request, takes_strays, (!listens).then_some(in_use)));
+            let (process, in_use) = self.get_or_start_process().await?;
+            return Ok(self.start_process_exchange(
+                process,
+                request,
+                takes_strays,
+                (!listens).then_some(in_use),
+            ));
         };
         let is_stateless = self.router.version.get().is_none();
-        let cancel = if is_stateless { Cancel::ByClosing } else { Cancel::Remote(Arc::clone(&remote)) };
-        let (mailbox, request) = self.router.open(request, takes_strays);
+        let cancel =
+            if is_stateless { CancelMethod::ByClosing } else { CancelMethod::Remote(Arc::clone(&remote)) };
+        let (mailbox, request) = self.router.register_call(request, takes_strays);
         let id = mailbox.id;
         let transfer = async move { remote.call(id, request, listens).await };
-        Ok(Exchange::new(&self.server, mailbox, transfer.boxed(), cancel))
+        Ok(McpExchange::new(&self.server, mailbox, transfer.boxed(), cancel))
     }
 
-    fn exchange_with(
+    fn start_process_exchange(
         &self,
-        process: Process,
+        process: ServerProcess,
         request: Invocation,
         takes_strays: bool,
-        in_use: Option<InUse>,
-    ) -> Exchange {
-        let (mailbox, request) = self.router.open(request, takes_strays);
-        let cancel = Cancel::Process(process.clone());
+        in_use: Option<InUseGuard>,
+    ) -> McpExchange {
+        let (mailbox, request) = self.router.register_call(request, takes_strays);
+        let cancel = CancelMethod::Process(process.clone());
         let transfer = async move {
             let _in_use = in_use;
             process.send(&request).await;
             drop(request);
             process.ended().await
         };
-        Exchange::new(&self.server, mailbox, transfer.boxed(), cancel)
+        McpExchange::new(&self.server, mailbox, transfer.boxed(), cancel)
     }
 
     /// Returns the running process, or starts a new one with the current login.
-    async fn process(&self) -> Result<(Process, InUse), Refusal> {
+    async fn get_or_start_process(&self) -> Result<(ServerProcess, InUseGuard), Refusal> {
         let mut current = self.process.lock().await;
         if let Some(process) = current.as_ref()
-            && let Some(in_use) = process.enter()
+            && let Some(in_use) = process.try_use()
         {
             return Ok((process.clone(), in_use));
         }
@@ -218,45 +225,45 @@ impl Upstream {
             return Err(self.router.ended().await);
         }
         let (process, in_use) =
-            Process::start(&self.server, &self.router, self.session.login().await?).await?;
+            ServerProcess::start(&self.server, &self.router, self.session.login().await?).await?;
         // A partly restored session is unusable, so end the conversation on failure and also if this future is dropped.
-        let guard = EndUnlessDone(Some(&self.router));
-        let restored = timeout(TIMEOUT, self.take_up(&process)).await;
+        let guard = EndConversationGuard(Some(&self.router));
+        let restored = timeout(TIMEOUT, self.restore_session(&process)).await;
         restored.unwrap_or_else(|_| Err(unavailable("the new server process does not respond")))?;
-        guard.done();
+        guard.disarm();
         *current = Some(process.clone());
         Ok((process, in_use))
     }
 
-    async fn take_up(&self, process: &Process) -> Result<(), Refusal> {
-        let Setup { initialize, level, subscriptions, .. } = self.setup().clone();
+    async fn restore_session(&self, process: &ServerProcess) -> Result<(), Refusal> {
+        let SessionSetup { initialize, level, subscriptions, .. } = self.setup().clone();
         let Some(initialize) = initialize else { return Ok(()) };
-        if let Message::Error(_) =
-            self.exchange_with(process.clone(), initialize, false, None).answer().await?
+        if let McpMessage::Error(_) =
+            self.start_process_exchange(process.clone(), initialize, false, None).into_response().await?
         {
             return Err(unavailable("the new server process rejected the session"));
         }
-        process.send(&Message::Notification(Invocation::new(INITIALIZED, Value::Null))).await;
+        process.send(&McpMessage::Notification(Invocation::new(INITIALIZED, Value::Null))).await;
         for request in level.into_iter().chain(subscriptions.into_values()) {
-            self.exchange_with(process.clone(), request, false, None).answer().await?;
+            self.start_process_exchange(process.clone(), request, false, None).into_response().await?;
         }
         Ok(())
     }
 
-    fn setup(&self) -> MutexGuard<'_, Setup> {
+    fn setup(&self) -> MutexGuard<'_, SessionSetup> {
         self.setup.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-struct EndUnlessDone<'a>(Option<&'a Router>);
+struct EndConversationGuard<'a>(Option<&'a MessageRouter>);
 
-impl EndUnlessDone<'_> {
-    fn done(mut self) {
+impl EndConversationGuard<'_> {
+    fn disarm(mut self) {
         self.0 = None;
     }
 }
 
-impl Drop for EndUnlessDone<'_> {
+impl Drop for EndConversationGuard<'_> {
     fn drop(&mut self) {
         if let Some(router) = self.0 {
             router.end(unavailable(
@@ -266,25 +273,25 @@ impl Drop for EndUnlessDone<'_> {
     }
 }
 
-impl Exchange {
+impl McpExchange {
     fn new(
-        server: &Arc<Server>,
-        mailbox: Mailbox,
+        server: &Arc<McpListener>,
+        mailbox: CallMailbox,
         transfer: BoxFuture<'static, Interruption>,
-        cancel: Cancel,
+        cancel: CancelMethod,
     ) -> Self {
         Self {
-            reason: None,
+            cancel_reason: None,
             mailbox,
             transfer: Ok(transfer),
             cancel,
-            is_answered: false,
+            has_response: false,
             server: Arc::clone(server),
         }
     }
 
     /// Returns the next message of the call. The last one is the response.
-    pub async fn next(&mut self) -> Result<Message, Interruption> {
+    pub async fn next(&mut self) -> Result<McpMessage, Interruption> {
         let message = loop {
             let end = match &mut self.transfer {
                 Ok(transfer) => tokio::select! {
@@ -296,14 +303,14 @@ impl Exchange {
             };
             self.transfer = Err(end);
         };
-        self.is_answered = message::is_answer(&message);
+        self.has_response = message::is_response(&message);
         Ok(message)
     }
 
-    async fn answer(mut self) -> Result<Message, Refusal> {
+    async fn into_response(mut self) -> Result<McpMessage, Refusal> {
         loop {
             match self.next().await {
-                Ok(message) if self.is_answered => return Ok(message),
+                Ok(message) if self.has_response => return Ok(message),
                 Ok(_) => {}
                 Err(Interruption::Failed(refusal)) => return Err(refusal),
                 Err(Interruption::Replaced) => return Err(unavailable("the server has been replaced")),
@@ -312,23 +319,28 @@ impl Exchange {
     }
 }
 
-impl Drop for Exchange {
+impl Drop for McpExchange {
     fn drop(&mut self) {
         let mut params = json!({"requestId": self.mailbox.id});
-        if let Some(reason) = self.reason.take() {
+        if let Some(reason) = self.cancel_reason.take() {
             params["reason"] = reason;
         }
-        let cancellation = Message::Notification(Invocation::new(CANCELLED, params));
+        let cancellation = McpMessage::Notification(Invocation::new(CANCELLED, params));
         let transfer = std::mem::replace(&mut self.transfer, Err(Interruption::Replaced));
-        let rest = match (self.is_answered, std::mem::replace(&mut self.cancel, Cancel::ByClosing), transfer)
-        {
-            (true, Cancel::ByClosing | Cancel::Remote(_), Ok(transfer)) => transfer.map(drop).boxed(),
-            (false, Cancel::Remote(remote), _) => {
-                async move { remote.farewell(Some(&cancellation)).await }.boxed()
-            }
-            (false, Cancel::Process(process), _) => async move { process.send(&cancellation).await }.boxed(),
-            (true, _, _) | (false, Cancel::ByClosing, _) => return,
-        };
+        let rest =
+            match (self.has_response, std::mem::replace(&mut self.cancel, CancelMethod::ByClosing), transfer)
+            {
+                (true, CancelMethod::ByClosing | CancelMethod::Remote(_), Ok(transfer)) => {
+                    transfer.map(drop).boxed()
+                }
+                (false, CancelMethod::Remote(remote), _) => {
+                    async move { remote.terminate(Some(&cancellation)).await }.boxed()
+                }
+                (false, CancelMethod::Process(process), _) => {
+                    async move { process.send(&cancellation).await }.boxed()
+                }
+                (true, _, _) | (false, CancelMethod::ByClosing, _) => return,
+            };
         if let Ok(runtime) = tokio::runtime::Handle::try_current() {
             self.server.tasks.spawn_on(timeout(LINGER, rest), &runtime);
         }

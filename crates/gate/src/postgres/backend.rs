@@ -5,28 +5,28 @@ use std::sync::{Arc, Mutex};
 
 use tokio_util::sync::CancellationToken;
 
-use super::{lock, upstream::Canceller};
+use super::{lock, upstream::QueryCanceller};
 use crate::Caller;
 
 /// How many process ids identify a connection: the one from its login, and those of its latest upstreams.
-const PROCESS_IDS: usize = 32;
+const MAX_PROCESS_IDS: usize = 32;
 
-pub(super) struct Backend {
+pub(super) struct BackendHandle {
     caller: Arc<Caller>,
     terminated: CancellationToken,
     upstream: Mutex<CurrentUpstream>,
 }
 
 struct CurrentUpstream {
-    canceller: Canceller,
+    canceller: QueryCanceller,
     /// The process ids of earlier upstreams, which the caller may have seen. Oldest first.
     former_ids: Vec<i32>,
     is_moving: bool,
     is_cancelled: bool,
 }
 
-impl Backend {
-    pub fn new(caller: Arc<Caller>, canceller: Canceller) -> Self {
+impl BackendHandle {
+    pub fn new(caller: Arc<Caller>, canceller: QueryCanceller) -> Self {
         let upstream =
             CurrentUpstream { canceller, former_ids: Vec::new(), is_moving: false, is_cancelled: false };
         Self { caller, terminated: CancellationToken::new(), upstream: Mutex::new(upstream) }
@@ -50,11 +50,11 @@ impl Backend {
         upstream.former_ids.contains(&process_id) && process_id_of(&upstream.canceller) != process_id
     }
 
-    pub fn set_upstream(&self, canceller: Canceller) {
+    pub fn set_upstream(&self, canceller: QueryCanceller) {
         let mut upstream = lock(&self.upstream);
         let former = process_id_of(&std::mem::replace(&mut upstream.canceller, canceller));
         upstream.former_ids.push(former);
-        if upstream.former_ids.len() == PROCESS_IDS {
+        if upstream.former_ids.len() == MAX_PROCESS_IDS {
             upstream.former_ids.remove(1);
         }
     }
@@ -93,6 +93,6 @@ impl Backend {
     }
 }
 
-pub(super) fn process_id_of(canceller: &Canceller) -> i32 {
+pub(super) fn process_id_of(canceller: &QueryCanceller) -> i32 {
     i32::from_be_bytes(canceller.key.first_chunk().copied().unwrap_or_default())
 }

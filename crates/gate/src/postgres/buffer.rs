@@ -10,22 +10,22 @@ use std::{
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-use super::wire::{self, HEADER_BYTES, SqlError, Violation};
+use super::wire::{self, HEADER_BYTES, ProtocolError, SqlError};
 
 /// The initial read size. It doubles, up to [`BATCH_BYTES`], whenever a read fills the buffer.
-const READ_BYTES: usize = 4 << 10;
+const INITIAL_READ_BYTES: usize = 4 << 10;
 /// Backpressure threshold: no more data is read for a peer that has this much output pending.
 pub(super) const BATCH_BYTES: usize = 64 << 10;
-const FAREWELL_TIMEOUT: Duration = Duration::from_secs(1);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 
 #[derive(Default)]
-pub(super) struct Buffer {
+pub(super) struct MessageBuffer {
     bytes: Vec<u8>,
     start: usize,
     end: usize,
 }
 
-impl Buffer {
+impl MessageBuffer {
     pub fn bytes(&self) -> &[u8] {
         &self.bytes[self.start..self.end]
     }
@@ -39,7 +39,7 @@ impl Buffer {
     }
 
     pub fn put(&mut self, bytes: &[u8]) {
-        self.room(bytes.len())[..bytes.len()].copy_from_slice(bytes);
+        self.reserve(bytes.len())[..bytes.len()].copy_from_slice(bytes);
         self.end += bytes.len();
     }
 
@@ -53,7 +53,7 @@ impl Buffer {
         }
     }
 
-    fn room(&mut self, min_free: usize) -> &mut [u8] {
+    fn reserve(&mut self, min_free: usize) -> &mut [u8] {
         if self.bytes.len() - self.end < min_free {
             self.bytes.copy_within(self.start..self.end, 0);
             (self.start, self.end) = (0, self.len());
@@ -65,26 +65,26 @@ impl Buffer {
     }
 }
 
-pub(super) trait Stream: AsyncRead + AsyncWrite + Send + Sync + Unpin {}
-impl<S: AsyncRead + AsyncWrite + Send + Sync + Unpin> Stream for S {}
+pub(super) trait PeerStream: AsyncRead + AsyncWrite + Send + Sync + Unpin {}
+impl<S: AsyncRead + AsyncWrite + Send + Sync + Unpin> PeerStream for S {}
 
-pub(super) struct Peer {
-    stream: Box<dyn Stream>,
-    pub input: Buffer,
-    pub output: Buffer,
+pub(super) struct BufferedPeer {
+    stream: Box<dyn PeerStream>,
+    pub input: MessageBuffer,
+    pub output: MessageBuffer,
     read_bytes: usize,
     is_flushed: bool,
 }
 
-impl Peer {
-    pub fn new(stream: impl Stream + 'static) -> Self {
+impl BufferedPeer {
+    pub fn new(stream: impl PeerStream + 'static) -> Self {
         let (input, output) = Default::default();
-        Self { stream: Box::new(stream), input, output, read_bytes: READ_BYTES, is_flushed: true }
+        Self { stream: Box::new(stream), input, output, read_bytes: INITIAL_READ_BYTES, is_flushed: true }
     }
 
     /// Reads once. EOF is an error.
     pub fn poll_read(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let mut free = ReadBuf::new(self.input.room(self.read_bytes));
+        let mut free = ReadBuf::new(self.input.reserve(self.read_bytes));
         ready!(Pin::new(&mut self.stream).poll_read(context, &mut free))?;
         let count = free.filled().len();
         if count == 0 {
@@ -120,17 +120,17 @@ impl Peer {
         poll_fn(|context| self.poll_read(context)).await
     }
 
-    pub async fn write(&mut self) -> io::Result<()> {
+    pub async fn flush(&mut self) -> io::Result<()> {
         poll_fn(|context| self.poll_write(context)).await
     }
 
     /// Flushes the pending output, sends `error` if given, and closes the connection. Gives up after a short timeout.
-    pub async fn farewell(&mut self, error: Option<&SqlError>) {
+    pub async fn shut_down(&mut self, error: Option<&SqlError>) {
         if let Some(error) = error {
-            self.output.error(error);
+            self.output.put_error(error);
         }
         let close = async {
-            self.write().await?;
+            self.flush().await?;
             poll_fn(|context| Pin::new(&mut self.stream).poll_shutdown(context)).await?;
             // Closing with unread input would reset the connection, and the peer could lose the error.
             while error.is_some() && self.read().await.is_ok() {
@@ -138,17 +138,19 @@ impl Peer {
             }
             io::Result::Ok(())
         };
-        if !matches!(tokio::time::timeout(FAREWELL_TIMEOUT, close).await, Ok(Ok(()))) {
+        if !matches!(tokio::time::timeout(SHUTDOWN_TIMEOUT, close).await, Ok(Ok(()))) {
             tracing::trace!("failed to close a connection cleanly");
         }
     }
 
     /// Flushes the pending output, then reads the tag and body of one message of at most `limit` bytes.
-    pub async fn receive(&mut self, limit: usize) -> io::Result<(u8, Vec<u8>)> {
-        self.write().await?;
+    pub async fn receive_message(&mut self, limit: usize) -> io::Result<(u8, Vec<u8>)> {
+        self.flush().await?;
         loop {
-            match wire::header(self.input.bytes())? {
-                Some((_, length)) if length > limit => return Err(Violation("a message is too long").into()),
+            match wire::parse_header(self.input.bytes())? {
+                Some((_, length)) if length > limit => {
+                    return Err(ProtocolError("a message is too long").into());
+                }
                 Some((tag, length)) if length <= self.input.len() => {
                     let body = self.input.bytes()[HEADER_BYTES..length].to_vec();
                     self.input.consume(length);
@@ -160,8 +162,8 @@ impl Peer {
     }
 }
 
-impl From<Violation> for io::Error {
-    fn from(violation: Violation) -> Self {
+impl From<ProtocolError> for io::Error {
+    fn from(violation: ProtocolError) -> Self {
         Self::new(io::ErrorKind::InvalidData, violation)
     }
 }

@@ -17,7 +17,7 @@ const MAX_DATABASES: usize = 256;
 
 /// The properties, besides the user, by which `pg_hba.conf` and the server's privileges distinguish connections.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Destination {
+pub(super) struct DatabaseDestination {
     pub database: String,
     /// The startup parameter of a replication connection.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -35,7 +35,7 @@ pub struct LoadDatabasesError {
 pub(crate) struct UsedDatabases {
     path: PathBuf,
     /// The least recently used first.
-    used: Mutex<Vec<Destination>>,
+    used: Mutex<Vec<DatabaseDestination>>,
     /// Held while the file is written.
     saving: tokio::sync::Mutex<()>,
 }
@@ -51,12 +51,12 @@ impl UsedDatabases {
         Ok(Self { path, used: Mutex::new(used), saving: tokio::sync::Mutex::default() })
     }
 
-    pub(super) fn all(&self) -> Vec<Destination> {
+    pub(super) fn all(&self) -> Vec<DatabaseDestination> {
         lock(&self.used).clone()
     }
 
     /// Marks a database as used. If it is new, returns once it is saved to disk.
-    pub(super) async fn remember(&self, destination: Destination) {
+    pub(super) async fn remember(&self, destination: DatabaseDestination) {
         if !self.mark_used(destination) {
             return;
         }
@@ -70,12 +70,12 @@ impl UsedDatabases {
     }
 
     /// Forgets a database. The file is only updated when the next new database is added.
-    pub(super) fn forget(&self, destination: &Destination) {
+    pub(super) fn forget(&self, destination: &DatabaseDestination) {
         lock(&self.used).retain(|known| known != destination);
     }
 
     /// Returns whether the database is new.
-    fn mark_used(&self, destination: Destination) -> bool {
+    fn mark_used(&self, destination: DatabaseDestination) -> bool {
         let mut used = lock(&self.used);
         let known = used.iter().rposition(|known| *known == destination);
         if let Some(index) = known.or((used.len() >= MAX_DATABASES).then_some(0)) {
@@ -86,7 +86,7 @@ impl UsedDatabases {
     }
 }
 
-fn save(path: &Path, used: &[Destination]) -> io::Result<()> {
+fn save(path: &Path, used: &[DatabaseDestination]) -> io::Result<()> {
     let temporary = path.with_extension("tmp");
     let mut file = File::create(&temporary)?;
     file.write_all(&serde_json::to_vec_pretty(used)?)?;
@@ -98,8 +98,8 @@ fn save(path: &Path, used: &[Destination]) -> io::Result<()> {
 mod tests {
     use super::*;
 
-    fn destination(number: usize) -> Destination {
-        Destination { database: format!("shop \"{number}\"\n"), replication: None }
+    fn destination(number: usize) -> DatabaseDestination {
+        DatabaseDestination { database: format!("shop \"{number}\"\n"), replication: None }
     }
 
     #[tokio::test]

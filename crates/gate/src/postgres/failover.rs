@@ -7,10 +7,10 @@ use std::{
 };
 
 use super::{
-    Settings, lock,
-    upstream::{SaltedPasswords, Upstream, UpstreamError},
+    PostgresSettings, lock,
+    upstream::{ScramKeyCache, UpstreamConnection, UpstreamError},
 };
-use crate::session::{Listener, Login};
+use crate::session::{ListenerConfig, UpstreamLogin};
 
 /// When no server is writable, the read-only primary is used for this long without another search. Logins that are
 /// read-only by default would otherwise try every server for each connection.
@@ -20,10 +20,10 @@ const CANNOT_CONNECT_NOW: &str = "57P03";
 
 /// The server that was chosen last, which is tried first.
 #[derive(Debug, Default)]
-pub(super) struct LastPrimary(Mutex<Option<Choice>>);
+pub(super) struct LastPrimary(Mutex<Option<ChosenServer>>);
 
 #[derive(Clone, Debug)]
-struct Choice {
+struct ChosenServer {
     address: String,
     read_only_until: Option<Instant>,
 }
@@ -37,20 +37,20 @@ enum ServerRole {
 
 /// Logs in at the only server, or at the primary among several. `own` is the listener that the connection must not loop
 /// back to.
-pub(super) async fn connect(
-    settings: &Settings,
-    salted: &SaltedPasswords,
-    own: Option<&Listener>,
-    login: &Login,
+pub(super) async fn connect_to_primary(
+    settings: &PostgresSettings,
+    salted: &ScramKeyCache,
+    own: Option<&ListenerConfig>,
+    login: &UpstreamLogin,
     database: &str,
     parameters: &[(String, String)],
-) -> Result<Upstream, UpstreamError> {
+) -> Result<UpstreamConnection, UpstreamError> {
     let mut routes = settings.routes(login).map_err(io::Error::other)?;
-    if own.is_some_and(|own| routes.iter().any(|route| own.is_at(&route.host, route.port))) {
+    if own.is_some_and(|own| routes.iter().any(|route| own.listens_on(&route.host, route.port))) {
         return Err(io::Error::other("its address is the gate's own; set `postgres.upstream`").into());
     }
     if routes.len() == 1 {
-        return Upstream::connect(routes.remove(0), salted, login, database, parameters).await;
+        return UpstreamConnection::connect(routes.remove(0), salted, login, database, parameters).await;
     }
     let last = lock(&settings.last_primary.0).clone();
     routes.sort_by_key(|route| last.as_ref().is_none_or(|last| last.address != route.address()));
@@ -58,15 +58,16 @@ pub(super) async fn connect(
     for route in routes {
         let address = route.address();
         let attempt = async {
-            let mut upstream = Upstream::connect(route, salted, login, database, parameters).await?;
-            Ok::<_, UpstreamError>((role_of(&mut upstream).await?, upstream))
+            let mut upstream =
+                UpstreamConnection::connect(route, salted, login, database, parameters).await?;
+            Ok::<_, UpstreamError>((detect_role(&mut upstream).await?, upstream))
         };
         match attempt.await {
             Ok((ServerRole::Writable, upstream)) => {
                 if let Some((_, other)) = read_only {
-                    Upstream::close(other).await;
+                    UpstreamConnection::close(other).await;
                 }
-                settings.last_primary.set(Choice { address, read_only_until: None });
+                settings.last_primary.set(ChosenServer { address, read_only_until: None });
                 return Ok(upstream);
             }
             Ok((ServerRole::ReadOnly, upstream)) if read_only.is_none() => {
@@ -87,7 +88,9 @@ pub(super) async fn connect(
         }
     }
     if let Some((address, upstream)) = read_only {
-        settings.last_primary.set(Choice { address, read_only_until: Some(Instant::now() + READ_ONLY_TTL) });
+        settings
+            .last_primary
+            .set(ChosenServer { address, read_only_until: Some(Instant::now() + READ_ONLY_TTL) });
         return Ok(upstream);
     }
     let unreachable =
@@ -96,7 +99,7 @@ pub(super) async fn connect(
 }
 
 impl LastPrimary {
-    fn set(&self, choice: Choice) {
+    fn set(&self, choice: ChosenServer) {
         let mut last = lock(&self.0);
         if last.as_ref().is_some_and(|last| last.address != choice.address) {
             tracing::info!(server = choice.address, "new connections go to another primary");
@@ -105,18 +108,16 @@ impl LastPrimary {
     }
 }
 
-impl Choice {
+impl ChosenServer {
     fn accepts_read_only(&self, address: &str) -> bool {
         self.address == address && self.read_only_until.is_some_and(|until| Instant::now() < until)
     }
 }
 
 /// PostgreSQL 14 and later report the role at login. Older servers and poolers are queried.
-async fn role_of(upstream: &mut Upstream) -> Result<ServerRole, UpstreamError> {
-    match (
-        upstream.is_reported_on("in_hot_standby"),
-        upstream.is_reported_on("default_transaction_read_only"),
-    ) {
+async fn detect_role(upstream: &mut UpstreamConnection) -> Result<ServerRole, UpstreamError> {
+    match (upstream.reported_bool("in_hot_standby"), upstream.reported_bool("default_transaction_read_only"))
+    {
         (Some(true), _) => return Ok(ServerRole::Standby),
         (Some(false), Some(true)) => return Ok(ServerRole::ReadOnly),
         (Some(false), Some(false)) => return Ok(ServerRole::Writable),

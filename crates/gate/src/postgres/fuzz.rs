@@ -6,14 +6,14 @@ use std::{
 };
 
 use super::{
-    buffer::Buffer,
-    hints::{CustomSettings, Hints, prepare_of, query_of_prepare, resumes_another},
-    relay::{Guard, Mode, Pause, Relay, Stop},
-    scram::{Client, Keys, Salt, ScramBinding, Server},
-    startup::Packet,
-    wire::{self, CancelKey, Fields, HEADER_BYTES, RowShape, SqlError},
+    buffer::MessageBuffer,
+    hints::{CustomSettings, SqlHints, find_prepare, is_fetch_or_execute, query_of_prepare},
+    relay::{PauseRequest, ProtocolRelay, RelayGuard, RelayMode, StopReason},
+    scram::{ScramBinding, ScramClient, ScramKeys, ScramSalt, ScramServer},
+    startup::StartupPacket,
+    wire::{self, CancelKey, FieldReader, HEADER_BYTES, RowShape, SqlError},
 };
-use crate::{Cause, Refusal, SqlDepth, Statement, record::Call};
+use crate::{AnalyzedStatement, Refusal, RefusalCause, SqlDepth, record::GateCall};
 
 /// Parses the bytes as each message that is read before authentication, and as SQL text.
 ///
@@ -21,26 +21,27 @@ use crate::{Cause, Refusal, SqlDepth, Statement, record::Call};
 ///
 /// If the bytes are accepted as a password.
 pub fn postgres_startup(data: &[u8]) {
-    static KEYS: LazyLock<Keys> = LazyLock::new(|| Keys::new(&"pencil".into(), Salt::random()));
-    if let Ok(Packet::Startup(startup)) = Packet::read(data) {
+    static KEYS: LazyLock<ScramKeys> =
+        LazyLock::new(|| ScramKeys::new(&"pencil".into(), ScramSalt::random()));
+    if let Ok(StartupPacket::Startup(startup)) = StartupPacket::parse(data) {
         assert!(startup.parameters.iter().all(|(name, _)| name != "user"));
         assert!(startup.parameters.iter().all(|(_, value)| !super::startup::to_bytes(value).contains(&0)));
-        drop(startup.negotiation());
+        drop(startup.negotiation_message());
         drop(startup.as_statements());
     }
     for binding in [ScramBinding::Unsupported, ScramBinding::Unused, ScramBinding::Certificate(b"hash")] {
         let firsts = [data, b"n,,n=,r=x", b"p=tls-server-end-point,,n=,r=x"];
-        for server in firsts.into_iter().flat_map(|first| Server::new(&KEYS, binding, first)) {
+        for server in firsts.into_iter().flat_map(|first| ScramServer::new(&KEYS, binding, first)) {
             assert_eq!(server.finish(&KEYS, data), None);
         }
     }
-    assert!(Client::new(ScramBinding::Unsupported).challenge(data).is_err());
-    drop(SqlError::read(data));
-    Hints::of(data, &mut CustomSettings::default());
-    prepare_of(data, b"p");
+    assert!(ScramClient::new(ScramBinding::Unsupported).parse_challenge(data).is_err());
+    drop(SqlError::parse(data));
+    SqlHints::scan(data, &mut CustomSettings::default());
+    find_prepare(data, b"p");
     query_of_prepare(data);
-    resumes_another(data);
-    RowShape::of(data);
+    is_fetch_or_execute(data);
+    RowShape::from_description(data);
 }
 
 /// Interprets the bytes as a conversation between a caller and an upstream. Each turn starts with a byte whose highest
@@ -50,82 +51,89 @@ pub fn postgres_startup(data: &[u8]) {
 ///
 /// If a forbidden statement or a malformed message reaches the upstream.
 pub fn postgres_relay(data: &[u8]) {
-    for mode in [Mode::Judged, Mode::Recorded, Mode::Counted] {
-        let mut relay = Relay::new(Forbidding::new("secret"), mode, mode == Mode::Judged);
-        let [mut requests, mut sent, mut responses, mut received] = <[Buffer; 4]>::default();
-        let mut turns = Fields(data);
-        while let Ok([turn]) = turns.array() {
-            let Ok(bytes) = turns.bytes(usize::from(turn & 0x7f)) else { break };
+    for mode in [RelayMode::Checked, RelayMode::Recorded, RelayMode::Counted] {
+        let mut relay = ProtocolRelay::new(KeywordGuard::new("secret"), mode, mode == RelayMode::Checked);
+        let [mut requests, mut sent, mut responses, mut received] = <[MessageBuffer; 4]>::default();
+        let mut turns = FieldReader(data);
+        while let Ok([turn]) = turns.read_array() {
+            let Ok(bytes) = turns.read_bytes(usize::from(turn & 0x7f)) else { break };
             if turn < 0x80 { &mut requests } else { &mut responses }.put(bytes);
-            relay.pause = if turn == 0 { Pause::ToMove } else { Pause::No };
-            if relay.answers(&mut responses, &mut received).is_err()
-                || take(&mut relay, &mut requests, &mut sent).is_err()
+            relay.pause = if turn == 0 { PauseRequest::ToMove } else { PauseRequest::No };
+            if relay.relay_responses(&mut responses, &mut received).is_err()
+                || relay_available_requests(&mut relay, &mut requests, &mut sent).is_err()
             {
                 break;
             }
         }
         relay.record_cut("the input is over");
-        while let Some((tag, length)) = wire::header(sent.bytes()).expect("only messages are sent")
+        while let Some((tag, length)) = wire::parse_header(sent.bytes()).expect("only messages are sent")
             && let Some(body) = sent.bytes().get(HEADER_BYTES..length)
         {
             let text = body.split(|byte| *byte == 0).nth(usize::from(tag == b'P')).unwrap_or_default();
             let is_forbidden = matches!(tag, b'Q' | b'P') && memchr::memmem::find(text, b"secret").is_some();
-            assert!(mode != Mode::Judged || !(is_forbidden || tag == b'F'));
+            assert!(mode != RelayMode::Checked || !(is_forbidden || tag == b'F'));
             sent.consume(length);
         }
     }
 }
 
 /// Relays as many requests as possible, analyzing statements when the relay needs them.
-pub(super) fn take(
-    relay: &mut Relay<Forbidding>,
-    input: &mut Buffer,
-    output: &mut Buffer,
-) -> Result<Stop, SqlError> {
+pub(super) fn relay_available_requests(
+    relay: &mut ProtocolRelay<KeywordGuard>,
+    input: &mut MessageBuffer,
+    output: &mut MessageBuffer,
+) -> Result<StopReason, SqlError> {
     loop {
-        match relay.requests(input, output)? {
-            Stop::Read(text) => relay.has_read(Ok(resolve(&text))),
-            stop @ (Stop::Starved(_) | Stop::Waiting | Stop::Paused | Stop::Left) => return Ok(stop),
+        match relay.relay_requests(input, output)? {
+            StopReason::NeedsAnalysis(text) => relay.set_analysis(Ok(fake_analysis(&text))),
+            stop @ (StopReason::NeedsInput(_)
+            | StopReason::Waiting
+            | StopReason::Paused
+            | StopReason::CallerLeft) => return Ok(stop),
         }
     }
 }
 
 /// Stands in for the parser.
-pub(super) fn resolve(text: &str) -> Arc<Statement> {
+pub(super) fn fake_analysis(text: &str) -> Arc<AnalyzedStatement> {
     let kinds =
         ["commit", "prepare transaction"].contains(&text).then_some("transaction").into_iter().collect();
-    Arc::new(Statement { text: text.into(), kinds, ..Statement::default() })
+    Arc::new(AnalyzedStatement { text: text.into(), kinds, ..AnalyzedStatement::default() })
 }
 
 /// A test guard that refuses statements containing `word`, and collects the recorded calls. Process 7 is another
 /// connection.
-pub(super) struct Forbidding {
+pub(super) struct KeywordGuard {
     pub word: &'static str,
-    pub calls: RefCell<Vec<Call>>,
+    pub calls: RefCell<Vec<GateCall>>,
 }
 
-impl Forbidding {
+impl KeywordGuard {
     pub fn new(word: &'static str) -> Self {
         Self { word, calls: RefCell::default() }
     }
 }
 
-impl Guard for Forbidding {
-    fn known(&self, _: &str) -> Option<Arc<Statement>> {
+impl RelayGuard for KeywordGuard {
+    fn cached_analysis(&self, _: &str) -> Option<Arc<AnalyzedStatement>> {
         None
     }
 
-    fn read_without_catalog(&self, text: &str) -> Arc<Statement> {
-        Arc::new(Statement { depth: SqlDepth::Stripped, text: text.into(), ..Statement::default() })
+    fn strip_only(&self, text: &str) -> Arc<AnalyzedStatement> {
+        Arc::new(AnalyzedStatement {
+            depth: SqlDepth::Stripped,
+            text: text.into(),
+            ..AnalyzedStatement::default()
+        })
     }
 
-    fn can_judge(&self, statement: &Statement) -> bool {
+    fn can_authorize(&self, statement: &AnalyzedStatement) -> bool {
         statement.depth == SqlDepth::Resolved
     }
 
-    fn judge(&self, statement: &Arc<Statement>) -> Result<(), Refusal> {
-        if !self.can_judge(statement) || statement.text.contains(self.word) {
-            return Err(Refusal::new(Cause::Forbidden, "forbidden", "ask"));
+    fn authorize(&self, statement: &Arc<AnalyzedStatement>) -> Result<(), Refusal> {
+        if !self.can_authorize(statement) || statement.text.contains(self.word) {
+            return Err(Refusal::new(RefusalCause::Forbidden, "forbidden", "ask"));
         }
         Ok(())
     }
@@ -134,25 +142,25 @@ impl Guard for Forbidding {
         Ok(())
     }
 
-    fn connection_of(&self, process_id: i32) -> Option<CancelKey> {
+    fn find_connection(&self, process_id: i32) -> Option<CancelKey> {
         (process_id == 7).then_some([7; 8])
     }
 
-    fn spend(&self, _: u64, _: u64) -> Result<(), Refusal> {
+    fn charge_usage(&self, _: u64, _: u64) -> Result<(), Refusal> {
         Ok(())
     }
 
-    fn record(&self, call: Call) {
+    fn record(&self, call: GateCall) {
         self.calls.borrow_mut().push(call);
     }
 }
 
 /// Encodes comma-separated messages, each written as a tag and a body with `|` for each zero byte.
 #[cfg(test)]
-pub(super) fn messages(text: &str) -> Vec<u8> {
-    let mut buffer = Buffer::default();
+pub(super) fn encode_messages(text: &str) -> Vec<u8> {
+    let mut buffer = MessageBuffer::default();
     for message in text.replace('|', "\0").split(", ").filter(|message| !message.is_empty()) {
-        buffer.message(message.as_bytes()[0], &[&message.as_bytes()[1..]]);
+        buffer.put_message(message.as_bytes()[0], &[&message.as_bytes()[1..]]);
     }
     buffer.bytes().to_vec()
 }
@@ -181,8 +189,9 @@ mod tests {
     #[test]
     fn no_conversation_gets_a_forbidden_statement_through() {
         let conversation = |turns: &[&str]| {
-            let turn =
-                |(text, who): (&&str, u8)| [vec![who | messages(text).len() as u8], messages(text)].concat();
+            let turn = |(text, who): (&&str, u8)| {
+                [vec![who | encode_messages(text).len() as u8], encode_messages(text)].concat()
+            };
             turns.iter().zip([0, 0x80].into_iter().cycle()).flat_map(turn).collect()
         };
         let seeds = vec![

@@ -3,22 +3,22 @@
 
 use std::collections::BTreeSet;
 
-use super::wire::Name;
+use super::wire::PreparedName;
 
 /// Maximum number of custom setting names tracked per connection.
-const CUSTOM_SETTINGS: usize = 1024;
-const SETTING_NAME_BYTES: usize = 128;
+const MAX_CUSTOM_SETTINGS: usize = 1024;
+const MAX_SETTING_NAME_BYTES: usize = 128;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Hints {
+pub(super) struct SqlHints {
     /// The text may start a COPY or remove prepared statements, so its response determines what the next message means.
     pub is_barrier: bool,
     /// The text may reassign the name of a statement or portal. `EXECUTE` can run a `DECLARE` or `PREPARE`.
-    pub may_take_name: bool,
+    pub may_reassign_name: bool,
     /// The text may create a prepared statement or a cursor.
-    pub may_leave_name: bool,
+    pub may_create_name: bool,
     /// The name that the text deallocates, prepares or declares, if it does nothing else.
-    pub subject: Option<Name>,
+    pub subject: Option<PreparedName>,
     pub reads_sequence: bool,
     /// It may commit or prepare a transaction.
     pub may_commit: bool,
@@ -38,12 +38,12 @@ pub(super) struct CustomSettings {
 }
 
 impl CustomSettings {
-    pub fn note(&mut self, name: &[u8]) {
-        let is_name = name.len() <= SETTING_NAME_BYTES
+    pub fn track(&mut self, name: &[u8]) {
+        let is_name = name.len() <= MAX_SETTING_NAME_BYTES
             && name.contains(&b'.')
-            && name.iter().all(|byte| is_word(*byte) || b".$".contains(byte));
+            && name.iter().all(|byte| is_word_byte(*byte) || b".$".contains(byte));
         if is_name && !self.names.contains(name) {
-            self.is_incomplete |= self.names.len() == CUSTOM_SETTINGS;
+            self.is_incomplete |= self.names.len() == MAX_CUSTOM_SETTINGS;
             if !self.is_incomplete {
                 self.names.insert(name.to_vec());
             }
@@ -51,12 +51,12 @@ impl CustomSettings {
     }
 }
 
-impl Hints {
+impl SqlHints {
     /// Conservative hints for a text that is too long to buffer.
-    pub const UNREAD: Self = Self {
+    pub const UNSCANNED: Self = Self {
         is_barrier: true,
-        may_take_name: true,
-        may_leave_name: true,
+        may_reassign_name: true,
+        may_create_name: true,
         subject: None,
         reads_sequence: false,
         may_commit: true,
@@ -65,26 +65,26 @@ impl Hints {
         setting_parameters: 0,
     };
 
-    pub fn of(text: &[u8], custom: &mut CustomSettings) -> Self {
+    pub fn scan(text: &[u8], custom: &mut CustomSettings) -> Self {
         let (mut hints, mut at) = (Self::default(), 0);
-        for word in text.split(|byte| !is_word(*byte)) {
+        for word in text.split(|byte| !is_word_byte(*byte)) {
             at += word.len();
             let (is, rest) = (|keyword: &str| word.eq_ignore_ascii_case(keyword.as_bytes()), &text[at..]);
             at += 1;
             if is("set") {
-                let (first, rest) = name(rest);
-                let set = if first.eq_ignore_ascii_case(b"session") { name(rest).0 } else { first };
+                let (first, rest) = split_name(rest);
+                let set = if first.eq_ignore_ascii_case(b"session") { split_name(rest).0 } else { first };
                 hints.may_change_lexing |= set.eq_ignore_ascii_case(b"names");
                 if set.contains(&b'.') {
-                    custom.note(&set.iter().copied().filter(|byte| *byte != b'"').collect::<Vec<_>>());
+                    custom.track(&set.iter().copied().filter(|byte| *byte != b'"').collect::<Vec<_>>());
                 }
             } else if is("set_config") || is("current_setting") {
-                hints.note_setting_argument(rest, custom);
+                hints.track_setting_argument(rest, custom);
             } else if is("copy") || is("discard") || is("deallocate") {
                 hints.is_barrier = true;
             } else if is("declare") || is("prepare") || is("execute") {
-                hints.may_take_name = true;
-                hints.may_leave_name |= !is("execute");
+                hints.may_reassign_name = true;
+                hints.may_create_name |= !is("execute");
                 hints.may_commit |= is("prepare");
             } else if is("commit") || is("end") {
                 hints.may_commit = true;
@@ -97,59 +97,60 @@ impl Hints {
             }
         }
         if hints.is_barrier {
-            hints.subject = deallocated(text);
+            hints.subject = deallocated_name(text);
         }
-        if hints.may_take_name {
-            hints.subject = hints.subject.or_else(|| taken_name(text));
+        if hints.may_reassign_name {
+            hints.subject = hints.subject.or_else(|| declared_name(text));
         }
         hints
     }
 
-    fn note_setting_argument(&mut self, rest: &[u8], custom: &mut CustomSettings) {
+    fn track_setting_argument(&mut self, rest: &[u8], custom: &mut CustomSettings) {
         let start = rest.iter().take_while(|byte| b"\"(' \t\r\n".contains(byte)).count();
-        match name(&rest[start..]).0 {
+        match split_name(&rest[start..]).0 {
             [b'$', number @ ..] => {
                 let number = str::from_utf8(number).ok().and_then(|number| number.parse::<u32>().ok());
                 self.setting_parameters |=
                     number.and_then(|number| 1_u64.checked_shl(number.checked_sub(1)?)).unwrap_or(0);
             }
-            setting => custom.note(setting),
+            setting => custom.track(setting),
         }
     }
 }
 
-fn deallocated(text: &[u8]) -> Option<Name> {
-    let (verb, rest) = name(text);
-    let (mut statement, mut rest) = name(rest);
+fn deallocated_name(text: &[u8]) -> Option<PreparedName> {
+    let (verb, rest) = split_name(text);
+    let (mut statement, mut rest) = split_name(rest);
     if statement.eq_ignore_ascii_case(b"prepare") {
-        (statement, rest) = name(rest);
+        (statement, rest) = split_name(rest);
     }
     if !verb.eq_ignore_ascii_case(b"deallocate") || !matches!(rest.trim_ascii(), b"" | b";") {
         return None;
     }
-    identifier(statement)
+    parse_identifier(statement)
 }
 
 /// Returns the name in a `DECLARE` or `PREPARE`, but only for a single statement with a simple name.
-fn taken_name(text: &[u8]) -> Option<Name> {
+fn declared_name(text: &[u8]) -> Option<PreparedName> {
     let text = text.trim_ascii();
     let text = text.strip_suffix(b";").unwrap_or(text);
     let mut words =
         text.split(|byte| byte.is_ascii_whitespace() || *byte == b'(').filter(|it| !it.is_empty());
     let (verb, name) = (words.next()?, words.next()?);
-    let is_plain = name.is_ascii() && name.iter().all(|byte| is_word(*byte) || b"\"$".contains(byte));
+    let is_plain = name.is_ascii() && name.iter().all(|byte| is_word_byte(*byte) || b"\"$".contains(byte));
     let takes = verb.eq_ignore_ascii_case(b"declare") || verb.eq_ignore_ascii_case(b"prepare");
-    identifier(name).filter(|_| takes && is_plain && !text.contains(&b';'))
+    parse_identifier(name).filter(|_| takes && is_plain && !text.contains(&b';'))
 }
 
 /// Returns the one statement in `source` that prepares `statement`, or `None` if that is ambiguous.
-pub(super) fn prepare_of<'a>(source: &'a [u8], statement: &[u8]) -> Option<&'a [u8]> {
+pub(super) fn find_prepare<'a>(source: &'a [u8], statement: &[u8]) -> Option<&'a [u8]> {
     let prepares = |text: &&[u8]| {
-        let (verb, rest) = name(skip_space(text, usize::MAX));
-        verb.eq_ignore_ascii_case(b"prepare") && identifier(name(rest).0) == Some(Name::new(statement))
+        let (verb, rest) = split_name(skip_space(text, usize::MAX));
+        verb.eq_ignore_ascii_case(b"prepare")
+            && parse_identifier(split_name(rest).0) == Some(PreparedName::new(statement))
     };
     // The meaning of a backslash depends on the settings at the time, so such a text is not split.
-    let statements = if source.contains(&b'\\') { vec![source] } else { split(source) };
+    let statements = if source.contains(&b'\\') { vec![source] } else { split_statements(source) };
     let mut found = statements.into_iter().filter(prepares);
     found.next().filter(|_| found.next().is_none())
 }
@@ -157,7 +158,7 @@ pub(super) fn prepare_of<'a>(source: &'a [u8], statement: &[u8]) -> Option<&'a [
 /// Returns the query that follows `AS` in a `PREPARE`.
 pub(super) fn query_of_prepare(prepare: &[u8]) -> Option<&[u8]> {
     let mut rest = prepare;
-    while let Some((token, after)) = token(rest) {
+    while let Some((token, after)) = next_token(rest) {
         if token.eq_ignore_ascii_case(b"as") {
             return Some(after);
         }
@@ -167,32 +168,33 @@ pub(super) fn query_of_prepare(prepare: &[u8]) -> Option<&[u8]> {
 }
 
 /// Whether a statement is a `FETCH` or an `EXECUTE`, whose result is that of a cursor or of another statement.
-pub(super) fn resumes_another(text: &[u8]) -> bool {
+pub(super) fn is_fetch_or_execute(text: &[u8]) -> bool {
     // A quoted name may follow without a space.
-    let first =
-        tokens(text).find(|token| *token != b";").and_then(|it| it.split(|byte| !is_word(*byte)).next());
+    let first = split_tokens(text)
+        .find(|token| *token != b";")
+        .and_then(|it| it.split(|byte| !is_word_byte(*byte)).next());
     first.is_some_and(|word| word.eq_ignore_ascii_case(b"fetch") || word.eq_ignore_ascii_case(b"execute"))
 }
 
 /// Splits a text into names and single punctuation characters. String literals are not recognized.
-pub(super) fn tokens(text: &[u8]) -> impl Iterator<Item = &[u8]> {
-    std::iter::successors(token(text), |(_, rest)| token(rest)).map(|(token, _)| token)
+pub(super) fn split_tokens(text: &[u8]) -> impl Iterator<Item = &[u8]> {
+    std::iter::successors(next_token(text), |(_, rest)| next_token(rest)).map(|(token, _)| token)
 }
 
-fn token(text: &[u8]) -> Option<(&[u8], &[u8])> {
+fn next_token(text: &[u8]) -> Option<(&[u8], &[u8])> {
     let text = skip_space(text, usize::MAX);
-    text.split_at_checked(name(text).0.len().max(1))
+    text.split_at_checked(split_name(text).0.len().max(1))
 }
 
 /// Splits a text without backslashes at its semicolons.
-fn split(text: &[u8]) -> Vec<&[u8]> {
+fn split_statements(text: &[u8]) -> Vec<&[u8]> {
     let (mut statements, mut start, mut at) = (Vec::new(), 0, 0);
     while at < text.len() {
         let rest = &text[at..];
         let quoted = |quote: &[u8]| {
             memchr::memmem::find(&rest[quote.len()..], quote).map_or(rest.len(), |end| end + 2 * quote.len())
         };
-        let word = |from: usize| from + rest[from..].iter().take_while(|byte| is_word(**byte)).count();
+        let word = |from: usize| from + rest[from..].iter().take_while(|byte| is_word_byte(**byte)).count();
         at += match rest[0] {
             b';' => {
                 statements.push(&text[start..at]);
@@ -201,7 +203,9 @@ fn split(text: &[u8]) -> Vec<&[u8]> {
             }
             b'\'' | b'"' => quoted(&rest[..1]),
             b'$' if rest.get(word(1)) == Some(&b'$') => quoted(&rest[..=word(1)]),
-            byte if is_word(byte) => rest.iter().take_while(|byte| is_word(**byte) || **byte == b'$').count(),
+            byte if is_word_byte(byte) => {
+                rest.iter().take_while(|byte| is_word_byte(**byte) || **byte == b'$').count()
+            }
             _ => (rest.len() - skip_space(rest, usize::MAX).len()).max(1),
         };
     }
@@ -210,22 +214,22 @@ fn split(text: &[u8]) -> Vec<&[u8]> {
 }
 
 /// Splits off the leading name, including its dots and quotes.
-fn name(text: &[u8]) -> (&[u8], &[u8]) {
+fn split_name(text: &[u8]) -> (&[u8], &[u8]) {
     // Bounded, because this is called at many positions of one text.
     let text = skip_space(text, 64);
     let mut is_quoted = false;
     let belongs = |byte: &&u8| {
         is_quoted ^= **byte == b'"';
-        is_quoted || is_word(**byte) || b".\"$".contains(byte)
+        is_quoted || is_word_byte(**byte) || b".\"$".contains(byte)
     };
-    text.split_at(text.iter().take(2 * SETTING_NAME_BYTES).take_while(belongs).count())
+    text.split_at(text.iter().take(2 * MAX_SETTING_NAME_BYTES).take_while(belongs).count())
 }
 
-fn identifier(name: &[u8]) -> Option<Name> {
+fn parse_identifier(name: &[u8]) -> Option<PreparedName> {
     match name {
-        [b'"', inner @ .., b'"'] if !inner.contains(&b'"') => Some(Name::new(inner)),
+        [b'"', inner @ .., b'"'] if !inner.contains(&b'"') => Some(PreparedName::new(inner)),
         _ if name.is_empty() || name.contains(&b'"') => None,
-        _ => Some(Name::new(&name.to_ascii_lowercase())),
+        _ => Some(PreparedName::new(&name.to_ascii_lowercase())),
     }
 }
 
@@ -247,7 +251,7 @@ fn skip_space(text: &[u8], limit: usize) -> &[u8] {
     &text[at..]
 }
 
-pub(super) fn is_word(byte: u8) -> bool {
+pub(super) fn is_word_byte(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || byte == b'_' || !byte.is_ascii()
 }
 
@@ -261,15 +265,15 @@ mod tests {
         let text = r#"SET a.b = 1; set SESSION /* x */ "c"."d" TO 2; SELECT set_config( 'e.f', 'g.h', false),
             set_config($3, $1, false); UPDATE t SET mail = 'i.j'; SET LOCAL k.l = 1; SELECT set_config(
                         'm.n', current_setting('o.p'), false)"#;
-        assert_eq!(Hints::of(text.as_bytes(), &mut custom).setting_parameters, 0b100);
+        assert_eq!(SqlHints::scan(text.as_bytes(), &mut custom).setting_parameters, 0b100);
         assert_eq!(Vec::from_iter(custom.names), [b"a.b", b"c.d", b"e.f", b"m.n", b"o.p"]);
     }
 
     #[test]
     fn a_removed_statement_is_named_only_when_that_is_certain() {
-        let hints = |text: &str| Hints::of(text.as_bytes(), &mut CustomSettings::default());
-        assert_eq!(hints("DEALLOCATE _PG3_0").subject, Some(Name::new(b"_pg3_0")));
-        assert_eq!(hints(r#"deallocate prepare "S 1";"#).subject, Some(Name::new(b"S 1")));
+        let hints = |text: &str| SqlHints::scan(text.as_bytes(), &mut CustomSettings::default());
+        assert_eq!(hints("DEALLOCATE _PG3_0").subject, Some(PreparedName::new(b"_pg3_0")));
+        assert_eq!(hints(r#"deallocate prepare "S 1";"#).subject, Some(PreparedName::new(b"S 1")));
         for text in ["deallocate a; deallocate b", r#"deallocate U&"a""#, "select 1;/**/CoPy t from stdin"] {
             assert_eq!((hints(text).is_barrier, hints(text).subject), (true, None), "{text}");
         }
@@ -278,9 +282,9 @@ mod tests {
 
     #[test]
     fn a_declared_name_is_reported_only_when_unambiguous() {
-        let subject = |text: &str| Hints::of(text.as_bytes(), &mut CustomSettings::default()).subject;
-        assert_eq!(subject(r#"DECLARE "C_1" CURSOR FOR SELECT 1;"#), Some(Name::new(b"C_1")));
-        assert_eq!(subject("prepare P(int) as select $1"), Some(Name::new(b"p")));
+        let subject = |text: &str| SqlHints::scan(text.as_bytes(), &mut CustomSettings::default()).subject;
+        assert_eq!(subject(r#"DECLARE "C_1" CURSOR FOR SELECT 1;"#), Some(PreparedName::new(b"C_1")));
+        assert_eq!(subject("prepare P(int) as select $1"), Some(PreparedName::new(b"p")));
         for text in
             ["declare a cursor; declare b cursor", r#"declare U&"a" cursor"#, "prepare /*a*/ b", "execute a"]
         {
@@ -300,16 +304,16 @@ mod tests {
     #[test]
     fn only_the_first_word_makes_a_fetch() {
         for text in ["FETCH 1 FROM c", r#"; /* a */ fetch"c""#, "execute p(1)"] {
-            assert!(resumes_another(text.as_bytes()), "{text}");
+            assert!(is_fetch_or_execute(text.as_bytes()), "{text}");
         }
-        assert!(!resumes_another(b"SELECT 1 FETCH FIRST ROW ONLY"));
+        assert!(!is_fetch_or_execute(b"SELECT 1 FETCH FIRST ROW ONLY"));
     }
 
     #[test]
     fn of_several_statements_only_the_prepare_is_repeated() {
         let source = b"insert into t values ('; prepare p as x', $a$;$a$); -- ;\nPREPARE P(int) AS select $1; drop table t";
-        assert_eq!(prepare_of(source, b"p"), Some(&b" -- ;\nPREPARE P(int) AS select $1"[..]));
-        assert_eq!(prepare_of(b"prepare p as select 1; deallocate p; prepare p as select 2", b"p"), None);
-        assert_eq!(prepare_of(br"select E'\'; prepare p as delete from t; '", b"p"), None);
+        assert_eq!(find_prepare(source, b"p"), Some(&b" -- ;\nPREPARE P(int) AS select $1"[..]));
+        assert_eq!(find_prepare(b"prepare p as select 1; deallocate p; prepare p as select 2", b"p"), None);
+        assert_eq!(find_prepare(br"select E'\'; prepare p as delete from t; '", b"p"), None);
     }
 }

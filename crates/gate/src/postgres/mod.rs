@@ -4,22 +4,22 @@
 
 mod backend;
 mod buffer;
-mod carry;
 mod catalog;
 mod connection;
+mod database_session;
 mod databases;
 mod failover;
 #[cfg(any(test, feature = "fuzz"))]
 pub mod fuzz;
-mod greeting;
+mod handshake;
 mod hints;
 mod relay;
 mod scram;
+mod session_state;
 mod settings;
 mod startup;
 mod upstream;
 mod verify;
-mod visit;
 mod wire;
 
 use std::{
@@ -31,40 +31,41 @@ use tokio::{net::TcpListener, sync::Semaphore};
 use tokio_util::task::TaskTracker;
 
 pub(crate) use self::catalog::CatalogConnections;
+use self::{
+    database_session::DatabaseSession,
+    databases::UsedDatabases,
+    scram::{ScramKeys, ScramSalt},
+    upstream::{ScramKeyCache, UpstreamConnection, UpstreamError},
+};
 pub use self::{
     databases::LoadDatabasesError,
-    settings::{PostgresSettingsError, Settings, SslMode},
+    settings::{PostgresSettings, PostgresSettingsError, SslMode},
     verify::{LoginVerifier, VerifiedListener},
 };
-use self::{
-    databases::UsedDatabases,
-    scram::{Keys, Salt},
-    upstream::{SaltedPasswords, Upstream, UpstreamError},
-    visit::Visit,
-};
 use crate::{
-    Cause, Refusal,
-    session::{Callers, Entrance, Login, Session},
-    sql::Reader,
+    Refusal, RefusalCause,
+    session::{CallerAuth, CallerSession, ListenerHandle, UpstreamLogin},
+    sql::SqlAnalyzer,
 };
 
 /// How many connections of one listener may move at the same time. Each has two upstream connections during its move.
-const MOVES: usize = 8;
+const MAX_CONCURRENT_MOVES: usize = 8;
 /// How many databases' statement caches a listener keeps.
-const DATABASES: usize = 64;
+const MAX_CACHED_DATABASES: usize = 64;
 
 /// Serves a listener. Returns once the gate is stopping and the listener's connections have finished.
 pub(crate) async fn serve(
-    entrance: Entrance,
-    settings: Settings,
+    entrance: ListenerHandle,
+    settings: PostgresSettings,
     databases: Option<Arc<UsedDatabases>>,
     socket: TcpListener,
 ) {
-    let (shared, connections) = (Arc::new(Shared::new(entrance, settings, databases)), TaskTracker::new());
-    while let Some((stream, from, permit)) = shared.entrance.accept(&socket).await {
+    let (shared, connections) =
+        (Arc::new(PostgresListener::new(entrance, settings, databases)), TaskTracker::new());
+    while let Some((stream, from, permit)) = shared.handle.accept(&socket).await {
         let shared = Arc::clone(&shared);
         connections.spawn(async move {
-            if let Some(connection) = Box::pin(greeting::greet(&shared, stream, from.ip())).await {
+            if let Some(connection) = Box::pin(handshake::run_handshake(&shared, stream, from.ip())).await {
                 connection.run().await;
             }
             drop(permit);
@@ -76,73 +77,93 @@ pub(crate) async fn serve(
 }
 
 /// State shared by the connections of one listener.
-struct Shared {
-    entrance: Entrance,
-    settings: Settings,
+struct PostgresListener {
+    handle: ListenerHandle,
+    settings: PostgresSettings,
     /// The user name and keys of the fixed password.
-    fixed: Option<(String, Keys)>,
-    salted: SaltedPasswords,
+    fixed_password: Option<(String, ScramKeys)>,
+    scram_keys: ScramKeyCache,
     /// None with leases, whose logins are not rotated.
     databases: Option<Arc<UsedDatabases>>,
-    readers: Mutex<HashMap<String, Arc<Reader>>>,
+    analyzers: Mutex<HashMap<String, Arc<SqlAnalyzer>>>,
     catalogs: CatalogConnections,
     /// The open connections, by the cancel key that their caller was given.
-    cancellers: Mutex<HashMap<Vec<u8>, Arc<backend::Backend>>>,
-    moves: Semaphore,
-    logged: tls::Throttle,
+    backends: Mutex<HashMap<Vec<u8>, Arc<backend::BackendHandle>>>,
+    move_permits: Semaphore,
+    log_throttle: tls::LogThrottle,
 }
 
-impl Shared {
-    fn new(entrance: Entrance, settings: Settings, databases: Option<Arc<UsedDatabases>>) -> Self {
+impl PostgresListener {
+    fn new(
+        entrance: ListenerHandle,
+        settings: PostgresSettings,
+        databases: Option<Arc<UsedDatabases>>,
+    ) -> Self {
         let fixed = match &entrance.listener().callers {
-            Callers::Password { username, password } => {
-                Some((username.clone(), Keys::new(password, Salt::random())))
+            CallerAuth::Password { username, password } => {
+                Some((username.clone(), ScramKeys::new(password, ScramSalt::random())))
             }
-            Callers::Proven { .. } => None,
+            CallerAuth::Identities { .. } => None,
         };
         let (salted, readers, catalogs, cancellers, logged) = Default::default();
         Self {
-            entrance,
+            handle: entrance,
             settings,
-            fixed,
-            salted,
+            fixed_password: fixed,
+            scram_keys: salted,
             databases,
-            readers,
+            analyzers: readers,
             catalogs,
-            cancellers,
-            moves: Semaphore::new(MOVES),
-            logged,
+            backends: cancellers,
+            move_permits: Semaphore::new(MAX_CONCURRENT_MOVES),
+            log_throttle: logged,
         }
     }
 
     async fn connect(
         &self,
-        login: &Login,
+        login: &UpstreamLogin,
         database: &str,
         parameters: &[(String, String)],
-    ) -> Result<Upstream, UpstreamError> {
-        let own = Some(self.entrance.listener());
-        let connected =
-            Box::pin(failover::connect(&self.settings, &self.salted, own, login, database, parameters)).await;
-        connected.inspect_err(|_| self.entrance.count_upstream_failure())
+    ) -> Result<UpstreamConnection, UpstreamError> {
+        let own = Some(self.handle.listener());
+        let connected = Box::pin(failover::connect_to_primary(
+            &self.settings,
+            &self.scram_keys,
+            own,
+            login,
+            database,
+            parameters,
+        ))
+        .await;
+        connected.inspect_err(|_| self.handle.count_upstream_failure())
     }
 
-    fn reader(&self, database: &str) -> Arc<Reader> {
-        let mut readers = lock(&self.readers);
-        if readers.len() >= DATABASES {
+    fn analyzer_for(&self, database: &str) -> Arc<SqlAnalyzer> {
+        let mut readers = lock(&self.analyzers);
+        if readers.len() >= MAX_CACHED_DATABASES {
             readers.retain(|_, reader| Arc::strong_count(reader) > 1);
         }
-        Arc::clone(readers.entry(database.to_owned()).or_insert_with(|| Arc::new(Reader::watched())))
+        Arc::clone(
+            readers
+                .entry(database.to_owned())
+                .or_insert_with(|| Arc::new(SqlAnalyzer::for_tracked_connections())),
+        )
     }
 }
 
-async fn login(session: &Session) -> Result<Login, Refusal> {
-    let missing =
-        || Refusal::new(Cause::Unavailable, "the listener has no login", "give it a `credential` or `lease`");
+async fn require_login(session: &CallerSession) -> Result<UpstreamLogin, Refusal> {
+    let missing = || {
+        Refusal::new(
+            RefusalCause::Unavailable,
+            "the listener has no login",
+            "give it a `credential` or `lease`",
+        )
+    };
     session.login().await?.ok_or_else(missing)
 }
 
-pub(crate) fn database_of(login: &Login) -> &str {
+pub(crate) fn default_database(login: &UpstreamLogin) -> &str {
     login.field("dbname").unwrap_or("postgres")
 }
 

@@ -7,15 +7,15 @@ use aws_lc_rs::{constant_time::verify_slices_are_equal, digest, hmac, pbkdf2};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use secrecy::{ExposeSecret as _, SecretBox, SecretString};
 
-use super::wire::Violation;
+use super::wire::ProtocolError;
 
 pub(super) const MECHANISM: &[u8] = b"SCRAM-SHA-256";
 pub(super) const MECHANISM_PLUS: &[u8] = b"SCRAM-SHA-256-PLUS";
 /// PostgreSQL's default.
 const ITERATIONS: NonZeroU32 = NonZeroU32::new(4096).expect("not zero");
 /// Bounds the hashing time that an upstream can demand.
-const MOST_ITERATIONS: u32 = 1_000_000;
-const MALFORMED: Violation = Violation("a SCRAM message is malformed");
+const MAX_ITERATIONS: u32 = 1_000_000;
+const MALFORMED: ProtocolError = ProtocolError("a SCRAM message is malformed");
 
 /// Whether an exchange is bound to its TLS connection.
 #[derive(Clone, Copy)]
@@ -58,26 +58,26 @@ impl<'a> ScramBinding<'a> {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Salt {
+pub(super) struct ScramSalt {
     bytes: Vec<u8>,
     iterations: NonZeroU32,
 }
 
-impl Salt {
+impl ScramSalt {
     pub fn random() -> Self {
         Self { bytes: rand::random::<[u8; 16]>().to_vec(), iterations: ITERATIONS }
     }
 }
 
 /// A salted password.
-pub(super) struct Keys {
-    pub salt: Salt,
+pub(super) struct ScramKeys {
+    pub salt: ScramSalt,
     salted: SecretBox<[u8; 32]>,
 }
 
-impl Keys {
+impl ScramKeys {
     /// Derives the keys, which takes several milliseconds.
-    pub fn new(password: &SecretString, salt: Salt) -> Self {
+    pub fn new(password: &SecretString, salt: ScramSalt) -> Self {
         // Like PostgreSQL, use the raw password if SASLprep rejects it.
         let password = password.expose_secret();
         let password = stringprep::saslprep(password).unwrap_or(Cow::Borrowed(password));
@@ -94,114 +94,121 @@ impl Keys {
     }
 
     fn client_proof(&self, exchange: &str) -> Vec<u8> {
-        let key = sign(self.salted.expose_secret(), "Client Key");
-        let signature = sign(digest::digest(&digest::SHA256, key.as_ref()).as_ref(), exchange);
+        let key = hmac_sha256(self.salted.expose_secret(), "Client Key");
+        let signature = hmac_sha256(digest::digest(&digest::SHA256, key.as_ref()).as_ref(), exchange);
         key.as_ref().iter().zip(signature.as_ref()).map(|(key, signature)| key ^ signature).collect()
     }
 
     fn server_final(&self, exchange: &str) -> String {
-        let key = sign(self.salted.expose_secret(), "Server Key");
-        format!("v={}", STANDARD.encode(sign(key.as_ref(), exchange)))
+        let key = hmac_sha256(self.salted.expose_secret(), "Server Key");
+        format!("v={}", STANDARD.encode(hmac_sha256(key.as_ref(), exchange)))
     }
 }
 
 /// The server side of an exchange, used with callers.
-pub(super) struct Server {
+pub(super) struct ScramServer {
     /// The start of the client's final message, up to its proof.
     expected: String,
     client_first: String,
-    pub first: String,
+    pub server_first: String,
 }
 
-impl Server {
-    pub fn new(keys: &Keys, binding: ScramBinding<'_>, client_first: &[u8]) -> Result<Self, Violation> {
+impl ScramServer {
+    pub fn new(
+        keys: &ScramKeys,
+        binding: ScramBinding<'_>,
+        client_first: &[u8],
+    ) -> Result<Self, ProtocolError> {
         // A client that supports binding but believes that the gate does not indicates a downgrade attack.
         let accepted = match binding {
             ScramBinding::Unsupported => [ScramBinding::Unsupported, ScramBinding::Unused],
             ScramBinding::Unused => [ScramBinding::Unsupported; 2],
             ScramBinding::Certificate(_) => [binding; 2],
         };
-        let client_first = text(client_first)?;
+        let client_first = parse_utf8(client_first)?;
         let (claimed, bare) = accepted
             .into_iter()
             .find_map(|claimed| Some((claimed, client_first.strip_prefix(claimed.header())?)))
-            .ok_or(Violation("SCRAM channel binding negotiation has failed"))?;
-        let [_, theirs] = attributes(bare, ["n=", "r="])?;
-        let nonce = format!("{theirs}{}", nonce());
-        let Salt { bytes, iterations } = &keys.salt;
+            .ok_or(ProtocolError("SCRAM channel binding negotiation has failed"))?;
+        let [_, theirs] = parse_attributes(bare, ["n=", "r="])?;
+        let nonce = format!("{theirs}{}", random_nonce());
+        let ScramSalt { bytes, iterations } = &keys.salt;
         Ok(Self {
             expected: format!("{},r={nonce}", claimed.attribute()),
             client_first: bare.to_owned(),
-            first: format!("r={nonce},s={},i={iterations}", STANDARD.encode(bytes)),
+            server_first: format!("r={nonce},s={},i={iterations}", STANDARD.encode(bytes)),
         })
     }
 
     /// The server's final message, if the caller knows the password.
-    pub fn finish(&self, keys: &Keys, client_final: &[u8]) -> Option<String> {
-        let (start, proof) = text(client_final).ok()?.rsplit_once(",p=")?;
-        let exchange = format!("{},{},{start}", self.client_first, self.first);
+    pub fn finish(&self, keys: &ScramKeys, client_final: &[u8]) -> Option<String> {
+        let (start, proof) = parse_utf8(client_final).ok()?.rsplit_once(",p=")?;
+        let exchange = format!("{},{},{start}", self.client_first, self.server_first);
         verify_slices_are_equal(&STANDARD.decode(proof).ok()?, &keys.client_proof(&exchange)).ok()?;
         (start == self.expected).then(|| keys.server_final(&exchange))
     }
 }
 
 /// The client side of an exchange, used with the upstream.
-pub(super) struct Client<'a> {
+pub(super) struct ScramClient<'a> {
     binding: ScramBinding<'a>,
     nonce: String,
 }
 
-pub(super) struct Challenge {
-    pub salt: Salt,
+pub(super) struct ScramChallenge {
+    pub salt: ScramSalt,
     start: String,
     exchange: String,
 }
 
-impl<'a> Client<'a> {
+impl<'a> ScramClient<'a> {
     pub fn new(binding: ScramBinding<'a>) -> Self {
-        Self { binding, nonce: nonce() }
+        Self { binding, nonce: random_nonce() }
     }
 
-    pub fn first(&self) -> String {
+    pub fn first_message(&self) -> String {
         format!("{}n=,r={}", self.binding.header(), self.nonce)
     }
 
-    pub fn challenge(&self, server_first: &[u8]) -> Result<Challenge, Violation> {
-        let server_first = text(server_first)?;
-        let [nonce, salt, iterations] = attributes(server_first, ["r=", "s=", "i="])?;
+    pub fn parse_challenge(&self, server_first: &[u8]) -> Result<ScramChallenge, ProtocolError> {
+        let server_first = parse_utf8(server_first)?;
+        let [nonce, salt, iterations] = parse_attributes(server_first, ["r=", "s=", "i="])?;
         let bytes = STANDARD.decode(salt).map_err(|_| MALFORMED)?;
         let iterations: NonZeroU32 = iterations.parse().map_err(|_| MALFORMED)?;
-        if !nonce.starts_with(&self.nonce) || iterations.get() > MOST_ITERATIONS {
+        if !nonce.starts_with(&self.nonce) || iterations.get() > MAX_ITERATIONS {
             return Err(MALFORMED);
         }
         let start = format!("{},r={nonce}", self.binding.attribute());
         let exchange = format!("n=,r={},{server_first},{start}", self.nonce);
-        Ok(Challenge { salt: Salt { bytes, iterations }, start, exchange })
+        Ok(ScramChallenge { salt: ScramSalt { bytes, iterations }, start, exchange })
     }
 }
 
-impl Challenge {
+impl ScramChallenge {
     /// Returns the client's final message, and the final message expected from the server.
-    pub fn answer(&self, keys: &Keys) -> (String, String) {
+    pub fn final_messages(&self, keys: &ScramKeys) -> (String, String) {
         let proof = STANDARD.encode(keys.client_proof(&self.exchange));
         (format!("{},p={proof}", self.start), keys.server_final(&self.exchange))
     }
 }
 
-fn sign(key: &[u8], text: &str) -> hmac::Tag {
+fn hmac_sha256(key: &[u8], text: &str) -> hmac::Tag {
     hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, key), text.as_bytes())
 }
 
-fn nonce() -> String {
+fn random_nonce() -> String {
     STANDARD.encode(rand::random::<[u8; 18]>())
 }
 
-fn text(bytes: &[u8]) -> Result<&str, Violation> {
+fn parse_utf8(bytes: &[u8]) -> Result<&str, ProtocolError> {
     str::from_utf8(bytes).map_err(|_| MALFORMED)
 }
 
 /// The values of the first attributes, which must have these names.
-fn attributes<'a, const N: usize>(text: &'a str, names: [&str; N]) -> Result<[&'a str; N], Violation> {
+fn parse_attributes<'a, const N: usize>(
+    text: &'a str,
+    names: [&str; N],
+) -> Result<[&'a str; N], ProtocolError> {
     let (mut values, mut parts) = ([""; N], text.split(','));
     for (value, name) in values.iter_mut().zip(names) {
         *value = parts.next().and_then(|part| part.strip_prefix(name)).ok_or(MALFORMED)?;
@@ -218,12 +225,12 @@ mod tests {
     #[test]
     fn another_implementation_needs_the_right_password_and_cannot_replay() {
         // The soft hyphen is one of the characters that SASLprep takes out.
-        let keys = Keys::new(&"pen\u{ad}cil".into(), Salt::random());
+        let keys = ScramKeys::new(&"pen\u{ad}cil".into(), ScramSalt::random());
         for (password, is_right) in [("pencil", true), ("pen", false)] {
             let mut client = ScramSha256::new(password.as_bytes(), ChannelBinding::unrequested());
-            let [server, other] =
-                [(); 2].map(|()| Server::new(&keys, ScramBinding::Unsupported, client.message()).unwrap());
-            client.update(server.first.as_bytes()).unwrap();
+            let [server, other] = [(); 2]
+                .map(|()| ScramServer::new(&keys, ScramBinding::Unsupported, client.message()).unwrap());
+            client.update(server.server_first.as_bytes()).unwrap();
             assert_eq!(other.finish(&keys, client.message()), None);
             let last = server.finish(&keys, client.message());
             assert_eq!(last.is_some_and(|last| client.finish(last.as_bytes()).is_ok()), is_right);
@@ -232,11 +239,11 @@ mod tests {
 
     #[test]
     fn channel_binding_needs_the_same_certificate_and_cannot_be_stripped() {
-        let keys = Keys::new(&"pencil".into(), Salt::random());
+        let keys = ScramKeys::new(&"pencil".into(), ScramSalt::random());
         let authenticates = |theirs: ChannelBinding, ours: ScramBinding<'_>| {
             let mut client = ScramSha256::new(b"pencil", theirs);
-            let Ok(server) = Server::new(&keys, ours, client.message()) else { return false };
-            client.update(server.first.as_bytes()).unwrap();
+            let Ok(server) = ScramServer::new(&keys, ours, client.message()) else { return false };
+            client.update(server.server_first.as_bytes()).unwrap();
             server.finish(&keys, client.message()).is_some()
         };
         let bound = |hash: &[u8]| ChannelBinding::tls_server_end_point(hash.to_vec());
@@ -250,9 +257,10 @@ mod tests {
 
     #[test]
     fn an_upstream_can_neither_choose_the_nonce_nor_keep_the_gate_hashing() {
-        let client = Client::new(ScramBinding::Unsupported);
-        let challenge =
-            |nonce: &str, count: u32| client.challenge(format!("r={nonce}x,s=AAAA,i={count}").as_bytes());
+        let client = ScramClient::new(ScramBinding::Unsupported);
+        let challenge = |nonce: &str, count: u32| {
+            client.parse_challenge(format!("r={nonce}x,s=AAAA,i={count}").as_bytes())
+        };
         assert!(challenge(&client.nonce, 4096).is_ok());
         assert!(challenge("other", 4096).is_err());
         assert!(challenge(&client.nonce, u32::MAX).is_err());

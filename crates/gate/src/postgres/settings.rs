@@ -16,15 +16,15 @@ use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 use serde::Deserialize;
 
 use super::failover::LastPrimary;
-use crate::session::{Listener, Login, LoginSource, TlsConfigError, upstream_tls};
+use crate::session::{ListenerConfig, LoginSource, TlsConfigError, UpstreamLogin, upstream_tls_config};
 
-const PORT: u16 = 5432;
+const DEFAULT_PORT: u16 = 5432;
 /// The TCP connect timeout for a host when there are others to try.
 const FAILOVER_DIAL_TIMEOUT: Duration = Duration::from_secs(3);
 
 #[derive(Clone, Debug, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "camelCase")]
-pub struct Settings {
+pub struct PostgresSettings {
     /// `host:port`, or a comma-separated list of them. Overrides the target's servers.
     pub upstream: Option<String>,
     /// By default `disable` for a loopback address without `cacert`, and otherwise `verify-full`.
@@ -69,7 +69,7 @@ pub enum PostgresSettingsError {
 
 /// Where and how the upstream is reached.
 #[derive(Clone)]
-pub(super) struct Route {
+pub(super) struct UpstreamRoute {
     pub host: String,
     pub port: u16,
     pub tls: Option<Arc<ClientConfig>>,
@@ -78,14 +78,14 @@ pub(super) struct Route {
     pub dial_timeout: Option<Duration>,
 }
 
-impl Route {
+impl UpstreamRoute {
     pub fn address(&self) -> String {
         let Self { host, port, .. } = self;
         if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
     }
 }
 
-impl Default for Settings {
+impl Default for PostgresSettings {
     fn default() -> Self {
         Self {
             upstream: None,
@@ -98,19 +98,23 @@ impl Default for Settings {
     }
 }
 
-impl Settings {
+impl PostgresSettings {
     /// Validates the settings, and resolves relative paths against `folder`.
     ///
     /// # Errors
     ///
     /// If a field is invalid. The error names the field.
-    pub fn check(&mut self, listener: &Listener, folder: &Path) -> Result<(), PostgresSettingsError> {
+    pub fn validate(
+        &mut self,
+        listener: &ListenerConfig,
+        folder: &Path,
+    ) -> Result<(), PostgresSettingsError> {
         if matches!(listener.login, LoginSource::None) {
             return Err(PostgresSettingsError::MissingLogin);
         }
         if let Some(upstream) = &self.upstream {
-            let servers = servers(upstream).ok_or(PostgresSettingsError::InvalidUpstream)?;
-            if servers.iter().any(|(host, port)| listener.is_at(host, *port)) {
+            let servers = parse_servers(upstream).ok_or(PostgresSettingsError::InvalidUpstream)?;
+            if servers.iter().any(|(host, port)| listener.listens_on(host, *port)) {
                 return Err(PostgresSettingsError::UpstreamIsListener);
             }
         }
@@ -119,42 +123,42 @@ impl Settings {
                 return Err(PostgresSettingsError::UnusedCacert);
             }
             *cacert = folder.join(&*cacert);
-            self.tls().map_err(PostgresSettingsError::InvalidCacert)?;
+            self.tls_config().map_err(PostgresSettingsError::InvalidCacert)?;
         }
         Ok(())
     }
 
     /// Returns at least one route: those in `upstream`, or else the target's host followed by its standbys.
-    pub(super) fn routes(&self, login: &Login) -> Result<Vec<Route>, PostgresSettingsError> {
+    pub(super) fn routes(&self, login: &UpstreamLogin) -> Result<Vec<UpstreamRoute>, PostgresSettingsError> {
         if let Some(engine) = login.field("engine").filter(|engine| *engine != "postgres") {
             return Err(PostgresSettingsError::WrongEngine { engine: engine.to_owned() });
         }
-        let port = login.field("port").and_then(|port| port.parse().ok()).unwrap_or(PORT);
+        let port = login.field("port").and_then(|port| port.parse().ok()).unwrap_or(DEFAULT_PORT);
         let servers = match &self.upstream {
-            Some(upstream) => servers(upstream),
+            Some(upstream) => parse_servers(upstream),
             None => login.field("host").map(|host| {
-                let standbys = login.field("standbys").and_then(servers).unwrap_or_default();
+                let standbys = login.field("standbys").and_then(parse_servers).unwrap_or_default();
                 [vec![(host, port)], standbys].concat()
             }),
         }
         .ok_or(PostgresSettingsError::MissingHost)?;
         let dial_timeout = (servers.len() > 1).then_some(FAILOVER_DIAL_TIMEOUT);
-        servers.into_iter().map(|(host, port)| self.route(host, port, dial_timeout)).collect()
+        servers.into_iter().map(|(host, port)| self.route_to(host, port, dial_timeout)).collect()
     }
 
-    fn route(
+    fn route_to(
         &self,
         host: &str,
         port: u16,
         dial_timeout: Option<Duration>,
-    ) -> Result<Route, PostgresSettingsError> {
+    ) -> Result<UpstreamRoute, PostgresSettingsError> {
         let is_loopback =
             host == "localhost" || host.parse().is_ok_and(|address: IpAddr| address.is_loopback());
         let default_mode =
             if is_loopback && self.cacert.is_none() { SslMode::Disable } else { SslMode::VerifyFull };
         let mode = self.sslmode.unwrap_or(default_mode);
-        let tls = (mode != SslMode::Disable).then(|| self.tls()).transpose()?;
-        Ok(Route {
+        let tls = (mode != SslMode::Disable).then(|| self.tls_config()).transpose()?;
+        Ok(UpstreamRoute {
             host: host.to_owned(),
             port,
             tls,
@@ -163,30 +167,32 @@ impl Settings {
         })
     }
 
-    fn tls(&self) -> Result<Arc<ClientConfig>, TlsConfigError> {
+    fn tls_config(&self) -> Result<Arc<ClientConfig>, TlsConfigError> {
         if let Some(config) = self.tls.get() {
             return Ok(Arc::clone(config));
         }
         let config = match self.sslmode {
-            Some(SslMode::Require) => unverified()?,
-            Some(SslMode::Disable | SslMode::VerifyFull) | None => upstream_tls(self.cacert.as_deref())?,
+            Some(SslMode::Require) => unverified_tls_config()?,
+            Some(SslMode::Disable | SslMode::VerifyFull) | None => {
+                upstream_tls_config(self.cacert.as_deref())?
+            }
         };
         Ok(Arc::clone(self.tls.get_or_init(|| Arc::new(config))))
     }
 }
 
-fn servers(text: &str) -> Option<Vec<(&str, u16)>> {
-    text.split(',').map(|server| host_and_port(server.trim())).collect()
+fn parse_servers(text: &str) -> Option<Vec<(&str, u16)>> {
+    text.split(',').map(|server| parse_host_and_port(server.trim())).collect()
 }
 
-fn host_and_port(text: &str) -> Option<(&str, u16)> {
+fn parse_host_and_port(text: &str) -> Option<(&str, u16)> {
     let (host, port) = text.rsplit_once(':')?;
     let host = host.trim_start_matches('[').trim_end_matches(']');
     ServerName::try_from(host).ok()?;
     Some((host, port.parse().ok().filter(|port| *port != 0)?))
 }
 
-fn unverified() -> Result<ClientConfig, rustls::Error> {
+fn unverified_tls_config() -> Result<ClientConfig, rustls::Error> {
     let provider = Arc::new(aws_lc_rs::default_provider());
     let verifier = Arc::new(AnyCertificate(provider.signature_verification_algorithms));
     let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions()?;

@@ -1,21 +1,21 @@
 //! The first packet of a connection.
 
-use super::wire::{Fields, Violation};
+use super::wire::{FieldReader, ProtocolError};
 
-pub(super) const VERSION: [u8; 4] = [0, 3, 0, 0];
+pub(super) const PROTOCOL_VERSION: [u8; 4] = [0, 3, 0, 0];
 /// The newest supported minor version. It differs from 3.0 only in allowing longer cancel keys.
 const NEWEST_MINOR: u16 = 2;
-pub(super) const CANCEL: [u8; 4] = 80_877_102_u32.to_be_bytes();
-pub(super) const TLS: [u8; 4] = 80_877_103_u32.to_be_bytes();
-const GSS: [u8; 4] = 80_877_104_u32.to_be_bytes();
+pub(super) const CANCEL_REQUEST_CODE: [u8; 4] = 80_877_102_u32.to_be_bytes();
+pub(super) const SSL_REQUEST_CODE: [u8; 4] = 80_877_103_u32.to_be_bytes();
+const GSS_REQUEST_CODE: [u8; 4] = 80_877_104_u32.to_be_bytes();
 /// The same limit as PostgreSQL's.
-pub(super) const PACKET_BYTES: usize = 10_000;
+pub(super) const MAX_PACKET_BYTES: usize = 10_000;
 
 /// A byte that is not part of UTF-8 text is kept as the private-use character at this offset.
-const RAW_BYTES: u32 = 0x10_FF00;
+const RAW_BYTE_OFFSET: u32 = 0x10_FF00;
 
 /// Parameters that drivers set on their own. None of them changes what a statement can access.
-const HARMLESS: [&str; 12] = [
+const HARMLESS_PARAMETERS: [&str; 12] = [
     "application_name",
     "client_encoding",
     "client_min_messages",
@@ -31,15 +31,15 @@ const HARMLESS: [&str; 12] = [
 ];
 
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Packet {
+pub(super) enum StartupPacket {
     Tls,
     Gss,
     Cancel(Vec<u8>),
-    Startup(Startup),
+    Startup(StartupMessage),
 }
 
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct Startup {
+pub(super) struct StartupMessage {
     pub user: String,
     /// May be empty.
     pub database: String,
@@ -51,28 +51,30 @@ pub(super) struct Startup {
     pub extensions: Vec<String>,
 }
 
-impl Packet {
+impl StartupPacket {
     /// Parses a packet without its length prefix.
-    pub fn read(body: &[u8]) -> Result<Self, Violation> {
-        let mut fields = Fields(body);
-        match fields.array()? {
-            TLS => Ok(Self::Tls),
-            GSS => Ok(Self::Gss),
-            CANCEL => Ok(Self::Cancel(fields.0.to_vec())),
-            [0, 3, minor @ ..] => Startup::read(fields, u16::from_be_bytes(minor)).map(Self::Startup),
-            _ => Err(Violation("the gate only supports version 3 of the protocol")),
+    pub fn parse(body: &[u8]) -> Result<Self, ProtocolError> {
+        let mut fields = FieldReader(body);
+        match fields.read_array()? {
+            SSL_REQUEST_CODE => Ok(Self::Tls),
+            GSS_REQUEST_CODE => Ok(Self::Gss),
+            CANCEL_REQUEST_CODE => Ok(Self::Cancel(fields.0.to_vec())),
+            [0, 3, minor @ ..] => StartupMessage::parse(fields, u16::from_be_bytes(minor)).map(Self::Startup),
+            _ => Err(ProtocolError("the gate only supports version 3 of the protocol")),
         }
     }
 }
 
-impl Startup {
-    fn read(mut fields: Fields<'_>, minor_version: u16) -> Result<Self, Violation> {
+impl StartupMessage {
+    fn parse(mut fields: FieldReader<'_>, minor_version: u16) -> Result<Self, ProtocolError> {
         let mut startup = Self { minor_version, ..Self::default() };
-        let mut text = || fields.text().map(from_bytes);
+        let mut text = || fields.read_cstr().map(from_bytes);
         loop {
             let name = text()?;
             match name.as_str() {
-                "" if startup.user.is_empty() => return Err(Violation("the startup packet names no user")),
+                "" if startup.user.is_empty() => {
+                    return Err(ProtocolError("the startup packet names no user"));
+                }
                 "" => return Ok(startup),
                 "user" => startup.user = text()?,
                 "database" => startup.database = text()?,
@@ -98,7 +100,7 @@ impl Startup {
     }
 
     /// Returns the body of a NegotiateProtocolVersion message, if the caller requests more than the gate supports.
-    pub fn negotiation(&self) -> Option<Vec<u8>> {
+    pub fn negotiation_message(&self) -> Option<Vec<u8>> {
         if self.minor_version <= NEWEST_MINOR && self.extensions.is_empty() {
             return None;
         }
@@ -110,18 +112,18 @@ impl Startup {
     }
 
     /// Returns the equivalent `SET` statements, so that a caller cannot set at startup what it may not set later.
-    pub fn as_statements(&self) -> Result<Vec<String>, Violation> {
+    pub fn as_statements(&self) -> Result<Vec<String>, ProtocolError> {
         let mut settings = Vec::new();
         for (name, value) in &self.parameters {
             match name.as_str() {
-                "options" => settings.extend(options(value)?),
+                "options" => settings.extend(parse_options(value)?),
                 _ => settings.push((name.clone(), value.clone())),
             }
         }
         let statement = |(name, value): (String, String)| {
             let name = name.to_ascii_lowercase();
             let set = format!("SET \"{}\" = '{}'", name.replace('"', "\"\""), value.replace('\'', "''"));
-            (!HARMLESS.contains(&name.as_str())).then_some(set)
+            (!HARMLESS_PARAMETERS.contains(&name.as_str())).then_some(set)
         };
         Ok(settings.into_iter().filter_map(statement).collect())
     }
@@ -130,8 +132,9 @@ impl Startup {
 /// Startup packets have no declared encoding. This keeps every byte, so that [`to_bytes`] gives the server what was
 /// sent.
 fn from_bytes(bytes: &[u8]) -> String {
-    let raw =
-        |byte: &u8| char::from_u32(RAW_BYTES + u32::from(*byte)).expect("within the last plane of Unicode");
+    let raw = |byte: &u8| {
+        char::from_u32(RAW_BYTE_OFFSET + u32::from(*byte)).expect("within the last plane of Unicode")
+    };
     let mut text = String::new();
     for chunk in bytes.utf8_chunks() {
         for character in chunk.valid().chars() {
@@ -158,11 +161,11 @@ pub(super) fn to_bytes(text: &str) -> Vec<u8> {
 
 /// Returns the raw byte that a character encodes. It is never ASCII, so that no text can turn into a separator.
 fn raw_byte(character: char) -> Option<u8> {
-    u8::try_from(u32::from(character).checked_sub(RAW_BYTES)?).ok().filter(|byte| !byte.is_ascii())
+    u8::try_from(u32::from(character).checked_sub(RAW_BYTE_OFFSET)?).ok().filter(|byte| !byte.is_ascii())
 }
 
 /// Splits `options` as the server does: at white space, unless a backslash is before it.
-fn options(text: &str) -> Result<Vec<(String, String)>, Violation> {
+fn parse_options(text: &str) -> Result<Vec<(String, String)>, ProtocolError> {
     let (mut words, mut characters) = (vec![String::new()], text.chars());
     while let Some(character) = characters.next() {
         let last = words.len() - 1;
@@ -180,7 +183,7 @@ fn options(text: &str) -> Result<Vec<(String, String)>, Violation> {
         };
         let (name, value) = setting
             .and_then(|setting| setting.split_once('='))
-            .ok_or(Violation("the gate only accepts `-c name=value` in `options`"))?;
+            .ok_or(ProtocolError("the gate only accepts `-c name=value` in `options`"))?;
         settings.push((name.replace('-', "_"), value.to_owned()));
     }
     Ok(settings)
@@ -190,15 +193,15 @@ fn options(text: &str) -> Result<Vec<(String, String)>, Violation> {
 mod tests {
     use super::*;
 
-    fn read(minor: u8, pairs: &str) -> Result<Startup, Violation> {
+    fn read(minor: u8, pairs: &str) -> Result<StartupMessage, ProtocolError> {
         let body = [&[0, 3, 0, minor], pairs.replace('|', "\0").as_bytes(), &[0, 0]].concat();
-        let Packet::Startup(startup) = Packet::read(&body)? else { panic!("another packet") };
+        let StartupPacket::Startup(startup) = StartupPacket::parse(&body)? else { panic!("another packet") };
         Ok(startup)
     }
 
     #[test]
     fn only_versions_beyond_3_2_and_extensions_are_negotiated() {
-        let negotiation = |minor, pairs| read(minor, pairs).unwrap().negotiation();
+        let negotiation = |minor, pairs| read(minor, pairs).unwrap().negotiation_message();
         assert_eq!(negotiation(2, "user|task"), None);
         assert_eq!(negotiation(3, "user|task").unwrap(), [0, 3, 0, 2, 0, 0, 0, 0]);
         assert_eq!(negotiation(0, "user|task|_pq_.x|1").unwrap(), b"\0\x03\0\0\0\0\0\x01_pq_.x\0");

@@ -16,13 +16,13 @@ use tokio::{
 use tokio_rustls::TlsConnector;
 
 use super::{
-    buffer::{Buffer, Peer},
-    scram::{self, Keys, Salt, ScramBinding},
-    settings::Route,
+    buffer::{BufferedPeer, MessageBuffer},
+    scram::{self, ScramBinding, ScramKeys, ScramSalt},
+    settings::UpstreamRoute,
     startup,
-    wire::{self, Fields, HEADER_BYTES, SqlError, Violation},
+    wire::{self, FieldReader, HEADER_BYTES, ProtocolError, SqlError},
 };
-use crate::session::{Login, channel_binding};
+use crate::session::{UpstreamLogin, channel_binding};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 const CANCEL_TIMEOUT: Duration = Duration::from_secs(2);
@@ -30,11 +30,11 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Firewalls drop idle connections.
 const KEEPALIVE: TcpKeepalive = TcpKeepalive::new().with_time(Duration::from_secs(30));
 /// Maximum size of one message during authentication.
-const LOGIN_BYTES: usize = 16 << 10;
+const MAX_LOGIN_MESSAGE_BYTES: usize = 16 << 10;
 /// Maximum total size of the responses to one of the gate's own batches.
-const ANSWER_BYTES: usize = 256 << 20;
+const MAX_RESPONSE_BYTES: usize = 256 << 20;
 /// How many salted passwords a listener caches.
-const KEPT_KEYS: usize = 64;
+const MAX_CACHED_KEYS: usize = 64;
 
 #[derive(Debug, thiserror::Error)]
 pub(super) enum UpstreamError {
@@ -48,7 +48,7 @@ pub(super) enum UpstreamError {
 impl UpstreamError {
     /// Whether the upstream rejected the login. PgBouncer reports every rejection with the code of a protocol
     /// violation.
-    pub fn is_about_the_login(&self) -> bool {
+    pub fn is_authentication_failure(&self) -> bool {
         matches!(self, Self::Sql(SqlError { code, message, .. })
             if code.starts_with("28") || code == "08P01" && message.contains("authentication failed"))
     }
@@ -59,55 +59,55 @@ impl UpstreamError {
     }
 }
 
-impl From<Violation> for UpstreamError {
-    fn from(violation: Violation) -> Self {
+impl From<ProtocolError> for UpstreamError {
+    fn from(violation: ProtocolError) -> Self {
         Self::Io(violation.into())
     }
 }
 
 /// The column values of a row. NULL is represented as an empty value.
-pub(super) type Row = Vec<Vec<u8>>;
+pub(super) type ResultRow = Vec<Vec<u8>>;
 
-pub(super) struct Upstream {
-    pub peer: Peer,
-    pub canceller: Canceller,
+pub(super) struct UpstreamConnection {
+    pub peer: BufferedPeer,
+    pub canceller: QueryCanceller,
     /// Parameter changes and notifications that arrived while the gate ran its own statements.
-    pub aside: Buffer,
+    pub deferred: MessageBuffer,
 }
 
-impl Upstream {
+impl UpstreamConnection {
     pub async fn connect(
-        route: Route,
-        salted: &SaltedPasswords,
-        login: &Login,
+        route: UpstreamRoute,
+        salted: &ScramKeyCache,
+        login: &UpstreamLogin,
         database: &str,
         parameters: &[(String, String)],
     ) -> Result<Self, UpstreamError> {
-        let mut packet = startup::VERSION.to_vec();
+        let mut packet = startup::PROTOCOL_VERSION.to_vec();
         let others = parameters.iter().map(|(name, value)| (name.as_str(), value.as_str()));
         for (name, value) in [("user", login.username()), ("database", database)].into_iter().chain(others) {
             packet.extend([startup::to_bytes(name), vec![0], startup::to_bytes(value), vec![0]].concat());
         }
         let connect = async {
             let (mut peer, binding) = dial(&route).await?;
-            peer.output.packet(&[&packet, &[0]]);
+            peer.output.put_packet(&[&packet, &[0]]);
             authenticate(&mut peer, salted, login, route.is_trusted, binding.as_deref()).await?;
-            let canceller = Canceller { route, key: Vec::new() };
-            let mut upstream = Self { peer, canceller, aside: Buffer::default() };
-            upstream.answer().await?;
+            let canceller = QueryCanceller { route, key: Vec::new() };
+            let mut upstream = Self { peer, canceller, deferred: MessageBuffer::default() };
+            upstream.read_until_ready().await?;
             Ok(upstream)
         };
         timeout(CONNECT_TIMEOUT, connect).await.map_err(io::Error::from)?
     }
 
     /// The value of a boolean parameter, if the server has reported it since the login.
-    pub fn is_reported_on(&self, name: &str) -> Option<bool> {
-        let mut rest = self.aside.bytes();
+    pub fn reported_bool(&self, name: &str) -> Option<bool> {
+        let mut rest = self.deferred.bytes();
         loop {
-            let (tag, length) = wire::header(rest).ok()??;
-            let mut fields = Fields(rest.get(HEADER_BYTES..length)?);
-            if tag == b'S' && fields.text() == Ok(name.as_bytes()) {
-                return Some(fields.text() == Ok(b"on"));
+            let (tag, length) = wire::parse_header(rest).ok()??;
+            let mut fields = FieldReader(rest.get(HEADER_BYTES..length)?);
+            if tag == b'S' && fields.read_cstr() == Ok(name.as_bytes()) {
+                return Some(fields.read_cstr() == Ok(b"on"));
             }
             rest = &rest[length..];
         }
@@ -115,37 +115,37 @@ impl Upstream {
 
     /// Runs a quick query on a connection that no caller has used yet, and returns its first value.
     pub async fn query_value(&mut self, sql: &str) -> Result<Vec<u8>, UpstreamError> {
-        self.peer.output.message(b'Q', &[sql.as_bytes(), &[0]]);
-        let rows = timeout(CONNECT_TIMEOUT, self.answer()).await.map_err(io::Error::from)??;
+        self.peer.output.put_message(b'Q', &[sql.as_bytes(), &[0]]);
+        let rows = timeout(CONNECT_TIMEOUT, self.read_until_ready()).await.map_err(io::Error::from)??;
         Ok(rows.into_iter().flatten().next().unwrap_or_default())
     }
 
     /// Ends the buffered batch with a Sync, and returns its rows.
-    pub async fn sync(&mut self) -> Result<Vec<Row>, UpstreamError> {
-        self.peer.output.message(b'S', &[]);
-        self.answer().await
+    pub async fn sync(&mut self) -> Result<Vec<ResultRow>, UpstreamError> {
+        self.peer.output.put_message(b'S', &[]);
+        self.read_until_ready().await
     }
 
     /// Reads up to the next ReadyForQuery.
-    pub async fn answer(&mut self) -> Result<Vec<Row>, UpstreamError> {
-        let (mut rows, mut failure, mut remaining) = (Vec::new(), None::<SqlError>, ANSWER_BYTES);
+    pub async fn read_until_ready(&mut self) -> Result<Vec<ResultRow>, UpstreamError> {
+        let (mut rows, mut failure, mut remaining) = (Vec::new(), None::<SqlError>, MAX_RESPONSE_BYTES);
         loop {
-            let (tag, body) = self.peer.receive(remaining).await?;
+            let (tag, body) = self.peer.receive_message(remaining).await?;
             remaining -= body.len();
             match tag {
                 b'Z' => return failure.map_or(Ok(rows), |error| Err(error.into())),
-                b'E' => match SqlError::read(&body) {
+                b'E' => match SqlError::parse(&body) {
                     error if error.is_fatal => return Err(error.into()),
                     error => failure = Some(error),
                 },
                 b'D' => {
-                    let mut fields = Fields(&body);
-                    let values =
-                        (0..fields.count()?).map(|_| Ok(fields.value()?.unwrap_or_default().to_vec()));
-                    rows.push(values.collect::<Result<Row, Violation>>()?);
+                    let mut fields = FieldReader(&body);
+                    let values = (0..fields.read_count()?)
+                        .map(|_| Ok(fields.read_value()?.unwrap_or_default().to_vec()));
+                    rows.push(values.collect::<Result<ResultRow, ProtocolError>>()?);
                 }
                 b'K' => self.canceller.key = body,
-                b'S' | b'A' => self.aside.message(tag, &[&body]),
+                b'S' | b'A' => self.deferred.put_message(tag, &[&body]),
                 _ => {}
             }
         }
@@ -153,15 +153,15 @@ impl Upstream {
 
     /// Sends Terminate and closes the connection, so that the server does not log it as lost.
     pub async fn close(mut self) {
-        self.peer.output.message(b'X', &[]);
-        self.peer.farewell(None).await;
+        self.peer.output.put_message(b'X', &[]);
+        self.peer.shut_down(None).await;
     }
 
     /// Like [`Self::close`], but waits until the server closes its side. The session then no longer counts toward
     /// connection limits.
     pub async fn close_and_wait(mut self) {
-        self.peer.output.message(b'X', &[]);
-        let closed = async { while self.peer.receive(LOGIN_BYTES).await.is_ok() {} };
+        self.peer.output.put_message(b'X', &[]);
+        let closed = async { while self.peer.receive_message(MAX_LOGIN_MESSAGE_BYTES).await.is_ok() {} };
         if timeout(CLOSE_TIMEOUT, closed).await.is_err() {
             tracing::debug!("the upstream did not close a connection in time");
         }
@@ -170,18 +170,18 @@ impl Upstream {
 
 /// Cancels the running query of one upstream connection.
 #[derive(Clone)]
-pub(super) struct Canceller {
-    route: Route,
+pub(super) struct QueryCanceller {
+    route: UpstreamRoute,
     /// The process id and its secret.
     pub key: Vec<u8>,
 }
 
-impl Canceller {
+impl QueryCanceller {
     pub async fn cancel(&self) {
         let cancel = async {
             let (mut peer, _) = dial(&self.route).await?;
-            peer.output.packet(&[&startup::CANCEL, &self.key]);
-            peer.write().await?;
+            peer.output.put_packet(&[&startup::CANCEL_REQUEST_CODE, &self.key]);
+            peer.flush().await?;
             // The server responds by closing the connection. PgBouncer drops the request if the sender disconnects
             // first.
             peer.read().await.ok();
@@ -197,11 +197,11 @@ impl Canceller {
 
 /// Caches the most recent SCRAM keys, by the hash of their password.
 #[derive(Default)]
-pub(super) struct SaltedPasswords(Mutex<Vec<([u8; 32], Arc<Keys>)>>);
+pub(super) struct ScramKeyCache(Mutex<Vec<([u8; 32], Arc<ScramKeys>)>>);
 
-impl SaltedPasswords {
+impl ScramKeyCache {
     /// Returns the keys for a password and salt. Concurrent connections wait for a single derivation.
-    async fn keys(&self, password: &SecretString, salt: &Salt) -> io::Result<Arc<Keys>> {
+    async fn get_or_derive(&self, password: &SecretString, salt: &ScramSalt) -> io::Result<Arc<ScramKeys>> {
         let hash: [u8; 32] = Sha256::digest(password.expose_secret()).into();
         let mut cache = self.0.lock().await;
         if let Some((_, keys)) =
@@ -210,21 +210,21 @@ impl SaltedPasswords {
             return Ok(Arc::clone(keys));
         }
         let (password, salt) = (password.clone(), salt.clone());
-        let keys = Arc::new(tokio::task::spawn_blocking(move || Keys::new(&password, salt)).await?);
-        cache.truncate(KEPT_KEYS - 1);
+        let keys = Arc::new(tokio::task::spawn_blocking(move || ScramKeys::new(&password, salt)).await?);
+        cache.truncate(MAX_CACHED_KEYS - 1);
         cache.insert(0, (hash, Arc::clone(&keys)));
         Ok(keys)
     }
 }
 
 /// Opens a connection, with TLS if configured. Also returns its channel binding data, if any.
-async fn dial(route: &Route) -> io::Result<(Peer, Option<Vec<u8>>)> {
+async fn dial(route: &UpstreamRoute) -> io::Result<(BufferedPeer, Option<Vec<u8>>)> {
     let connect = TcpStream::connect((route.host.as_str(), route.port));
     let mut stream = timeout(route.dial_timeout.unwrap_or(CONNECT_TIMEOUT), connect).await??;
     stream.set_nodelay(true)?;
     SockRef::from(&stream).set_tcp_keepalive(&KEEPALIVE)?;
-    let Some(config) = &route.tls else { return Ok((Peer::new(stream), None)) };
-    stream.write_all(&[8_u32.to_be_bytes(), startup::TLS].concat()).await?;
+    let Some(config) = &route.tls else { return Ok((BufferedPeer::new(stream), None)) };
+    stream.write_all(&[8_u32.to_be_bytes(), startup::SSL_REQUEST_CODE].concat()).await?;
     if stream.read_u8().await? != b'S' {
         return Err(io::Error::other(
             "it offers no TLS; enable TLS on the server, or set `postgres.sslmode`",
@@ -233,69 +233,70 @@ async fn dial(route: &Route) -> io::Result<(Peer, Option<Vec<u8>>)> {
     let name = ServerName::try_from(route.host.clone()).map_err(io::Error::other)?;
     let stream = TlsConnector::from(Arc::clone(config)).connect(name, stream).await?;
     let binding = stream.get_ref().1.peer_certificates().and_then(|chain| channel_binding(chain.first()?));
-    Ok((Peer::new(stream), binding))
+    Ok((BufferedPeer::new(stream), binding))
 }
 
 async fn authenticate(
-    peer: &mut Peer,
-    salted: &SaltedPasswords,
-    login: &Login,
+    peer: &mut BufferedPeer,
+    salted: &ScramKeyCache,
+    login: &UpstreamLogin,
     is_trusted: bool,
     binding: Option<&[u8]>,
 ) -> Result<(), UpstreamError> {
     let password = login.password().expose_secret().as_bytes();
-    match request(peer).await? {
+    match read_auth_request(peer).await? {
         (0, _) => return Ok(()),
         (3 | 5, _) if !is_trusted => {
-            return Err(Violation(
+            return Err(ProtocolError(
                 "it asks for the password without SCRAM, which needs `sslmode: verify-full`",
             )
             .into());
         }
-        (3, _) => peer.output.message(b'p', &[password, &[0]]),
+        (3, _) => peer.output.put_message(b'p', &[password, &[0]]),
         (5, salt) => {
-            let hash = md5_hash(login.username().as_bytes(), password, Fields(&salt).array()?);
-            peer.output.message(b'p', &[hash.as_bytes(), &[0]]);
+            let hash = md5_hash(login.username().as_bytes(), password, FieldReader(&salt).read_array()?);
+            peer.output.put_message(b'p', &[hash.as_bytes(), &[0]]);
         }
         (10, offered) if offered.split(|byte| *byte == 0).any(|name| name == scram::MECHANISM) => {
             let offers_binding = offered.split(|byte| *byte == 0).any(|name| name == scram::MECHANISM_PLUS);
             let binding = ScramBinding::new(binding, offers_binding);
-            let client = scram::Client::new(binding);
-            let first = client.first();
+            let client = scram::ScramClient::new(binding);
+            let first = client.first_message();
             let length = (first.len() as u32).to_be_bytes();
-            peer.output.message(b'p', &[binding.mechanism(), &[0], &length, first.as_bytes()]);
-            let challenge = client.challenge(&expect(peer, 11).await?)?;
-            let (last, proof) = challenge.answer(&*salted.keys(login.password(), &challenge.salt).await?);
-            peer.output.message(b'p', &[last.as_bytes()]);
-            if expect(peer, 12).await? != proof.as_bytes() {
-                return Err(Violation("it cannot prove that it knows the password").into());
+            peer.output.put_message(b'p', &[binding.mechanism(), &[0], &length, first.as_bytes()]);
+            let challenge = client.parse_challenge(&expect_auth_request(peer, 11).await?)?;
+            let (last, proof) =
+                challenge.final_messages(&*salted.get_or_derive(login.password(), &challenge.salt).await?);
+            peer.output.put_message(b'p', &[last.as_bytes()]);
+            if expect_auth_request(peer, 12).await? != proof.as_bytes() {
+                return Err(ProtocolError("it cannot prove that it knows the password").into());
             }
         }
         _ => {
-            return Err(Violation(
+            return Err(ProtocolError(
                 "it requests an authentication method other than SCRAM-SHA-256, md5 or password",
             )
             .into());
         }
     }
-    expect(peer, 0).await.map(drop)
+    expect_auth_request(peer, 0).await.map(drop)
 }
 
-async fn expect(peer: &mut Peer, step: u32) -> Result<Vec<u8>, UpstreamError> {
-    match request(peer).await? {
+async fn expect_auth_request(peer: &mut BufferedPeer, step: u32) -> Result<Vec<u8>, UpstreamError> {
+    match read_auth_request(peer).await? {
         (found, data) if found == step => Ok(data),
-        _ => Err(Violation("it skipped an authentication step").into()),
+        _ => Err(ProtocolError("it skipped an authentication step").into()),
     }
 }
 
 /// The number and data of the next authentication request.
-async fn request(peer: &mut Peer) -> Result<(u32, Vec<u8>), UpstreamError> {
-    match peer.receive(LOGIN_BYTES).await? {
+async fn read_auth_request(peer: &mut BufferedPeer) -> Result<(u32, Vec<u8>), UpstreamError> {
+    match peer.receive_message(MAX_LOGIN_MESSAGE_BYTES).await? {
         (b'R', body) => {
-            let mut fields = Fields(&body);
-            Ok((u32::from_be_bytes(fields.array()?), fields.0.to_vec()))
+            let mut fields = FieldReader(&body);
+            Ok((u32::from_be_bytes(fields.read_array()?), fields.0.to_vec()))
         }
-        (b'E', body) => Err(SqlError::read(&body).into()),
-        _ => Err(Violation("it does not respond like a PostgreSQL server").into()),
+        (b'E', body) => Err(SqlError::parse(&body).into()),
+        _ => Err(ProtocolError("it does not respond like a PostgreSQL server").into()),
     }
 }

@@ -5,12 +5,12 @@ use std::{path::Path, sync::Arc};
 use futures::{StreamExt as _, stream};
 
 use super::{
-    Settings, database_of,
-    databases::{Destination, LoadDatabasesError, UsedDatabases},
-    failover,
-    upstream::{SaltedPasswords, UpstreamError},
+    PostgresSettings,
+    databases::{DatabaseDestination, LoadDatabasesError, UsedDatabases},
+    default_database, failover,
+    upstream::{ScramKeyCache, UpstreamError},
 };
-use crate::session::{Listener, Login, LoginFailure};
+use crate::session::{ListenerConfig, UpstreamLogin, VerifyLoginError};
 
 /// Test connections that one listener opens at the same time.
 const PARALLEL_LOGINS: usize = 2;
@@ -25,16 +25,16 @@ pub struct VerifiedListener {
 }
 
 struct ListenerVerifier {
-    listener: Listener,
-    settings: Settings,
+    listener: ListenerConfig,
+    settings: PostgresSettings,
     databases: Arc<UsedDatabases>,
-    salted: SaltedPasswords,
+    scram_keys: ScramKeyCache,
 }
 
 impl LoginVerifier {
     /// Reads the callers' databases from the state directory.
     pub(crate) fn for_listeners<'a>(
-        listeners: impl Iterator<Item = (&'a Listener, &'a Settings)>,
+        listeners: impl Iterator<Item = (&'a ListenerConfig, &'a PostgresSettings)>,
         state: &Path,
     ) -> Result<Self, LoadDatabasesError> {
         let mut verifiers = Vec::new();
@@ -44,7 +44,7 @@ impl LoginVerifier {
                     listener: listener.clone(),
                     settings: settings.clone(),
                     databases: Arc::new(UsedDatabases::load(state, &listener.name)?),
-                    salted: SaltedPasswords::default(),
+                    scram_keys: ScramKeyCache::default(),
                 });
             }
         }
@@ -60,8 +60,8 @@ impl LoginVerifier {
     pub async fn verify(
         &self,
         credential: &str,
-        login: &Login,
-    ) -> Result<Vec<VerifiedListener>, LoginFailure> {
+        login: &UpstreamLogin,
+    ) -> Result<Vec<VerifiedListener>, VerifyLoginError> {
         let (mut verified, mut problems) = (Vec::new(), Vec::new());
         for verifier in &self.0 {
             if verifier.listener.credential() == Some(credential) {
@@ -71,7 +71,7 @@ impl LoginVerifier {
         }
         let works_elsewhere = verified.iter().any(|it| !it.databases.is_empty());
         match problems.into_iter().next() {
-            Some(message) => Err(LoginFailure { message, works_elsewhere }),
+            Some(message) => Err(VerifyLoginError { message, works_elsewhere }),
             None => Ok(verified),
         }
     }
@@ -83,7 +83,7 @@ impl LoginVerifier {
 
 impl ListenerVerifier {
     /// Returns the databases where the login works, and adds a problem for each of the others.
-    async fn verify(&self, login: &Login, problems: &mut Vec<String>) -> Vec<String> {
+    async fn verify(&self, login: &UpstreamLogin, problems: &mut Vec<String>) -> Vec<String> {
         let attempts = self.databases.all().into_iter().map(|destination| self.log_in(login, destination));
         let attempts: Vec<_> = attempts.collect();
         let mut outcomes: Vec<_> = stream::iter(attempts).buffered(PARALLEL_LOGINS).collect().await;
@@ -95,11 +95,11 @@ impl ListenerVerifier {
             !is_dropped
         });
         if outcomes.is_empty() {
-            let own = Destination { database: database_of(login).to_owned(), replication: None };
+            let own = DatabaseDestination { database: default_database(login).to_owned(), replication: None };
             outcomes.push(self.log_in(login, own).await);
         }
         let mut working = Vec::new();
-        for (Destination { database, replication }, outcome) in outcomes {
+        for (DatabaseDestination { database, replication }, outcome) in outcomes {
             let purpose = if replication.is_some() { " (replication)" } else { "" };
             match outcome {
                 Ok(()) => working.push(format!("{}{purpose}", database.escape_debug())),
@@ -115,15 +115,22 @@ impl ListenerVerifier {
 
     async fn log_in(
         &self,
-        login: &Login,
-        destination: Destination,
-    ) -> (Destination, Result<(), UpstreamError>) {
+        login: &UpstreamLogin,
+        destination: DatabaseDestination,
+    ) -> (DatabaseDestination, Result<(), UpstreamError>) {
         let mut parameters = vec![("application_name".to_owned(), "revolve gate".to_owned())];
         parameters.extend(destination.replication.clone().map(|mode| ("replication".to_owned(), mode)));
         let attempt = async {
             let (own, database) = (Some(&self.listener), &destination.database);
-            let mut upstream =
-                failover::connect(&self.settings, &self.salted, own, login, database, &parameters).await?;
+            let mut upstream = failover::connect_to_primary(
+                &self.settings,
+                &self.scram_keys,
+                own,
+                login,
+                database,
+                &parameters,
+            )
+            .await?;
             // A pooler may accept a login without trying it at the server. Replication connections take SHOW too.
             upstream.query_value("SHOW server_version").await?;
             upstream.close_and_wait().await;

@@ -2,20 +2,20 @@
 
 use std::hash::{DefaultHasher, Hasher as _};
 
-use super::buffer::Buffer;
-use crate::{Cause, Refusal};
+use super::buffer::MessageBuffer;
+use crate::{Refusal, RefusalCause};
 
 pub(super) const HEADER_BYTES: usize = 5;
 /// PostgreSQL's maximum message size.
-const MESSAGE_BYTES: usize = 1 << 30;
+const MAX_MESSAGE_BYTES: usize = 1 << 30;
 /// PostgreSQL only compares this many bytes of statement and portal names.
-const NAME_BYTES: usize = 63;
+const MAX_NAME_BYTES: usize = 63;
 
 pub(super) const FEATURE_NOT_SUPPORTED: &str = "0A000";
 pub(super) const LOCK_NOT_AVAILABLE: &str = "55P03";
 
 /// The name of the gate's own statement and portal.
-pub(super) const OWN: &[u8] = b"revolve gate";
+pub(super) const OWN_NAME: &[u8] = b"revolve gate";
 
 /// The process id and secret that the gate gives a caller for cancel requests.
 pub(super) type CancelKey = [u8; 8];
@@ -23,68 +23,71 @@ pub(super) type CancelKey = [u8; 8];
 /// The peer violated the protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
-pub(super) struct Violation(pub &'static str);
+pub(super) struct ProtocolError(pub &'static str);
 
 /// The tag of the first message, and its length with the header. `None` while the header is incomplete.
-pub(super) fn header(bytes: &[u8]) -> Result<Option<(u8, usize)>, Violation> {
+pub(super) fn parse_header(bytes: &[u8]) -> Result<Option<(u8, usize)>, ProtocolError> {
     let Some(&[tag, length @ ..]) = bytes.first_chunk::<HEADER_BYTES>() else { return Ok(None) };
     match u32::from_be_bytes(length) as usize {
-        length @ 4..=MESSAGE_BYTES => Ok(Some((tag, length + 1))),
-        _ => Err(Violation("a message has an impossible length")),
+        length @ 4..=MAX_MESSAGE_BYTES => Ok(Some((tag, length + 1))),
+        _ => Err(ProtocolError("a message has an impossible length")),
     }
 }
 
 /// A cursor over the unread part of a message body.
 #[derive(Clone, Copy)]
-pub(super) struct Fields<'a>(pub &'a [u8]);
+pub(super) struct FieldReader<'a>(pub &'a [u8]);
 
-impl<'a> Fields<'a> {
-    const SHORT: Violation = Violation("a message ends too early");
+impl<'a> FieldReader<'a> {
+    const TRUNCATED: ProtocolError = ProtocolError("a message ends too early");
 
-    pub fn text(&mut self) -> Result<&'a [u8], Violation> {
-        let end = memchr::memchr(0, self.0).ok_or(Self::SHORT)?;
-        Ok(&self.bytes(end + 1)?[..end])
+    pub fn read_cstr(&mut self) -> Result<&'a [u8], ProtocolError> {
+        let end = memchr::memchr(0, self.0).ok_or(Self::TRUNCATED)?;
+        Ok(&self.read_bytes(end + 1)?[..end])
     }
 
-    pub fn bytes(&mut self, count: usize) -> Result<&'a [u8], Violation> {
-        let (taken, rest) = self.0.split_at_checked(count).ok_or(Self::SHORT)?;
+    pub fn read_bytes(&mut self, count: usize) -> Result<&'a [u8], ProtocolError> {
+        let (taken, rest) = self.0.split_at_checked(count).ok_or(Self::TRUNCATED)?;
         self.0 = rest;
         Ok(taken)
     }
 
-    pub fn array<const N: usize>(&mut self) -> Result<[u8; N], Violation> {
-        self.bytes(N)?.try_into().map_err(|_| Self::SHORT)
+    pub fn read_array<const N: usize>(&mut self) -> Result<[u8; N], ProtocolError> {
+        self.read_bytes(N)?.try_into().map_err(|_| Self::TRUNCATED)
     }
 
-    pub fn count(&mut self) -> Result<usize, Violation> {
-        Ok(u16::from_be_bytes(self.array()?).into())
+    pub fn read_count(&mut self) -> Result<usize, ProtocolError> {
+        Ok(u16::from_be_bytes(self.read_array()?).into())
     }
 
     /// A column or parameter; `None` is NULL.
-    pub fn value(&mut self) -> Result<Option<&'a [u8]>, Violation> {
-        let length = usize::try_from(i32::from_be_bytes(self.array()?));
-        length.ok().map(|length| self.bytes(length)).transpose()
+    pub fn read_value(&mut self) -> Result<Option<&'a [u8]>, ProtocolError> {
+        let length = usize::try_from(i32::from_be_bytes(self.read_array()?));
+        length.ok().map(|length| self.read_bytes(length)).transpose()
     }
 
     /// Iterates over the available parameters of a Bind. The cursor must be just past the portal and statement names.
-    pub fn parameters(mut self) -> impl Iterator<Item = Option<&'a [u8]>> {
-        let count = self.count().and_then(|formats| self.bytes(2 * formats)).and_then(|_| self.count());
-        (0..count.unwrap_or(0)).map_while(move |_| self.value().ok())
+    pub fn bind_parameters(mut self) -> impl Iterator<Item = Option<&'a [u8]>> {
+        let count = self
+            .read_count()
+            .and_then(|formats| self.read_bytes(2 * formats))
+            .and_then(|_| self.read_count());
+        (0..count.unwrap_or(0)).map_while(move |_| self.read_value().ok())
     }
 }
 
 /// The name of a statement or portal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Name {
+pub(super) struct PreparedName {
     length: u8,
-    bytes: [u8; NAME_BYTES],
+    bytes: [u8; MAX_NAME_BYTES],
 }
 
-impl Name {
-    pub const UNNAMED: Self = Self { length: 0, bytes: [0; NAME_BYTES] };
+impl PreparedName {
+    pub const UNNAMED: Self = Self { length: 0, bytes: [0; MAX_NAME_BYTES] };
 
     pub fn new(name: &[u8]) -> Self {
-        let (length, mut bytes) = (name.len().min(NAME_BYTES), [0; NAME_BYTES]);
+        let (length, mut bytes) = (name.len().min(MAX_NAME_BYTES), [0; MAX_NAME_BYTES]);
         bytes[..length].copy_from_slice(&name[..length]);
         Self { length: length as u8, bytes }
     }
@@ -98,7 +101,7 @@ impl Name {
     }
 }
 
-impl std::hash::Hash for Name {
+impl std::hash::Hash for PreparedName {
     fn hash<H: std::hash::Hasher>(&self, hasher: &mut H) {
         hasher.write(self.as_bytes());
     }
@@ -111,11 +114,11 @@ pub(super) struct RowShape(u64);
 
 impl RowShape {
     /// Hashes the body of a RowDescription or NoData message.
-    pub fn of(description: &[u8]) -> Self {
-        let (mut fields, mut hasher) = (Fields(description), DefaultHasher::new());
-        hasher.write(fields.bytes(2).unwrap_or_default());
-        while let Ok(name) = fields.text()
-            && let Ok(column) = fields.array::<18>()
+    pub fn from_description(description: &[u8]) -> Self {
+        let (mut fields, mut hasher) = (FieldReader(description), DefaultHasher::new());
+        hasher.write(fields.read_bytes(2).unwrap_or_default());
+        while let Ok(name) = fields.read_cstr()
+            && let Ok(column) = fields.read_array::<18>()
         {
             hasher.write(name);
             hasher.write_u8(0);
@@ -160,9 +163,9 @@ impl SqlError {
     }
 
     /// Parses the available fields of a body that may be truncated.
-    pub fn read(body: &[u8]) -> Self {
-        let (mut error, mut fields) = (Self::default(), Fields(body));
-        while let Ok([kind, value @ ..]) = fields.text() {
+    pub fn parse(body: &[u8]) -> Self {
+        let (mut error, mut fields) = (Self::default(), FieldReader(body));
+        while let Ok([kind, value @ ..]) = fields.read_cstr() {
             let text = || String::from_utf8_lossy(value).into_owned();
             match kind {
                 b'S' | b'V' => error.is_fatal = matches!(value, b"FATAL" | b"PANIC"),
@@ -179,35 +182,38 @@ impl SqlError {
 impl From<Refusal> for SqlError {
     fn from(refusal: Refusal) -> Self {
         let code = match refusal.cause {
-            Cause::Unproven => "28P01",
-            Cause::Malformed | Cause::Forbidden | Cause::NeedsApproval | Cause::Limit => "42501",
-            Cause::Ended => "57P01",
-            Cause::Unavailable => "57P03",
+            RefusalCause::Unauthenticated => "28P01",
+            RefusalCause::Malformed
+            | RefusalCause::Forbidden
+            | RefusalCause::NeedsApproval
+            | RefusalCause::LimitExceeded => "42501",
+            RefusalCause::Ended => "57P01",
+            RefusalCause::Unavailable => "57P03",
         };
         Self::fatal(code, refusal.message, refusal.remedy)
     }
 }
 
-impl From<Violation> for SqlError {
-    fn from(violation: Violation) -> Self {
+impl From<ProtocolError> for SqlError {
+    fn from(violation: ProtocolError) -> Self {
         Self::fatal("08P01", violation.0, "")
     }
 }
 
-impl Buffer {
-    pub fn message(&mut self, tag: u8, parts: &[&[u8]]) {
+impl MessageBuffer {
+    pub fn put_message(&mut self, tag: u8, parts: &[&[u8]]) {
         self.put(&[tag]);
-        self.packet(parts);
+        self.put_packet(parts);
     }
 
     /// Writes a message without a tag, like the first one of a connection.
-    pub fn packet(&mut self, parts: &[&[u8]]) {
+    pub fn put_packet(&mut self, parts: &[&[u8]]) {
         let length = 4 + parts.iter().map(|part| part.len()).sum::<usize>();
         self.put(&(length as u32).to_be_bytes());
         parts.iter().for_each(|part| self.put(part));
     }
 
-    pub fn error(&mut self, error: &SqlError) {
+    pub fn put_error(&mut self, error: &SqlError) {
         let severity = if error.is_fatal { "FATAL" } else { "ERROR" };
         let SqlError { code, message, hint, routine, .. } = error;
         let fields = [
@@ -224,25 +230,25 @@ impl Buffer {
             body.extend(text.bytes().filter(|byte| *byte != 0));
             body.push(0);
         }
-        self.message(b'E', &[&body, &[0]]);
+        self.put_message(b'E', &[&body, &[0]]);
     }
 
     /// Writes the messages that run one statement without touching the caller's unnamed statement and portal. Each of
-    /// these [`OWN_MESSAGES`] messages gets a response.
-    pub fn own_statement(&mut self, sql: &[u8], parameters: &[&[u8]]) {
+    /// these [`OWN_STATEMENT_MESSAGES`] messages gets a response.
+    pub fn put_own_statement(&mut self, sql: &[u8], parameters: &[&[u8]]) {
         let mut values = (parameters.len() as u16).to_be_bytes().to_vec();
         for parameter in parameters {
             values.extend((parameter.len() as u32).to_be_bytes());
             values.extend(*parameter);
         }
         // An error may have left the previous statement open.
-        self.message(b'C', &[b"S", OWN, &[0]]);
-        self.message(b'P', &[OWN, &[0], sql, &[0; 3]]);
-        self.message(b'B', &[OWN, &[0], OWN, &[0; 3], &values, &[0; 2]]);
-        self.message(b'E', &[OWN, &[0; 5]]);
-        self.message(b'C', &[b"P", OWN, &[0]]);
-        self.message(b'C', &[b"S", OWN, &[0]]);
+        self.put_message(b'C', &[b"S", OWN_NAME, &[0]]);
+        self.put_message(b'P', &[OWN_NAME, &[0], sql, &[0; 3]]);
+        self.put_message(b'B', &[OWN_NAME, &[0], OWN_NAME, &[0; 3], &values, &[0; 2]]);
+        self.put_message(b'E', &[OWN_NAME, &[0; 5]]);
+        self.put_message(b'C', &[b"P", OWN_NAME, &[0]]);
+        self.put_message(b'C', &[b"S", OWN_NAME, &[0]]);
     }
 }
 
-pub(super) const OWN_MESSAGES: usize = 6;
+pub(super) const OWN_STATEMENT_MESSAGES: usize = 6;

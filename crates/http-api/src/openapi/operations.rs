@@ -2,42 +2,53 @@
 
 use api::{document::FeedMessage, endpoint::Endpoint};
 use axum::http::{Method, StatusCode};
-use node::transport::API;
+use node::transport::API_PREFIX;
 use serde_json::{Map, Value, json};
 
 use super::{
-    refusals::Refusals,
-    route::{JSON, Route, text},
-    schemas::Schemas,
+    refusals::RefusalSet,
+    route::{JSON, OpenApiRoute, string_schema},
+    schemas::SchemaRegistry,
 };
-use crate::{
-    feed, files,
-    operation::{Answers, Operation},
-};
+use crate::downloads;
+use crate::feed;
+use crate::operation::HttpOperation;
+use crate::operation::ResponseKind;
 
 const OK: StatusCode = StatusCode::OK;
 
-pub(super) fn route(operation: &Operation, schemas: &mut Schemas) -> Route {
+pub(super) fn operation_route(operation: &HttpOperation, schemas: &mut SchemaRegistry) -> OpenApiRoute {
     let Endpoint { name, method, path, summary, .. } = &operation.endpoint;
-    let route = Route::new(method.as_str(), path, name, summary);
-    let route =
-        with_request(route, operation, schemas).with("x-former-operationId", path_id(operation).into());
+    let route = OpenApiRoute::new(method.as_str(), path, name, summary);
+    let route = with_request(route, operation, schemas)
+        .with_field("x-former-operationId", legacy_operation_id(operation).into());
     let generator = &mut schemas.responses;
-    let route = match operation.answers {
-        Answers::Nothing => route.answers_empty(StatusCode::NO_CONTENT),
-        Answers::Document(describe) => route.answers(OK, JSON, describe(generator).into()),
-        Answers::Resource(kind) => route.answers(OK, JSON, kind.resource_schema(generator).into()),
-        Answers::Page(kind) => route.answers(OK, JSON, kind.page_schema(generator).into()),
-        Answers::File => route.answers(OK, files::BYTES, json!({ "type": "string", "format": "binary" })),
+    let route = match operation.response_kind {
+        ResponseKind::NoContent => route.with_empty_response(StatusCode::NO_CONTENT),
+        ResponseKind::Document(describe) => route.with_response(OK, JSON, describe(generator).into()),
+        ResponseKind::Resource(kind) => route.with_response(OK, JSON, kind.resource_schema(generator).into()),
+        ResponseKind::Page(kind) => route.with_response(OK, JSON, kind.page_schema(generator).into()),
+        ResponseKind::File => {
+            route.with_response(OK, downloads::OCTET_STREAM, json!({ "type": "string", "format": "binary" }))
+        }
     };
-    with_headers(route, &operation.endpoint, schemas).refuses(Refusals::of_endpoint(&operation.endpoint))
+    with_headers(route, &operation.endpoint, schemas)
+        .with_refusals(RefusalSet::of_endpoint(&operation.endpoint))
 }
 
 /// Adds the request's fields to the route. Fields named in the path become path parameters. The others become the body
 /// for POST, and query parameters otherwise.
-fn with_request(mut route: Route, operation: &Operation, schemas: &mut Schemas) -> Route {
+fn with_request(
+    mut route: OpenApiRoute,
+    operation: &HttpOperation,
+    schemas: &mut SchemaRegistry,
+) -> OpenApiRoute {
     let has_body = operation.endpoint.method == Method::POST;
-    let mut schema = if has_body { schemas.body(operation.asks) } else { schemas.parameters(operation.asks) };
+    let mut schema = if has_body {
+        schemas.body_schema(operation.request_schema)
+    } else {
+        schemas.parameters_schema(operation.request_schema)
+    };
     let required = schema["required"].as_array().cloned().unwrap_or_default();
     let (mut fields, mut required_fields) = (Map::new(), Vec::new());
     for (name, mut field) in schema["properties"].as_object().cloned().unwrap_or_default() {
@@ -52,7 +63,7 @@ fn with_request(mut route: Route, operation: &Operation, schemas: &mut Schemas) 
             required_fields.extend(is_required.then(|| name.clone()));
             fields.insert(name, field);
         } else {
-            route = route.parameter("query", &name, is_required, never_null(field));
+            route = route.parameter("query", &name, is_required, without_null_type(field));
         }
     }
     if fields.is_empty() {
@@ -65,7 +76,7 @@ fn with_request(mut route: Route, operation: &Operation, schemas: &mut Schemas) 
 }
 
 /// Removes `null` from a parameter's type, because an optional parameter is omitted instead of being null.
-fn never_null(mut parameter: Value) -> Value {
+fn without_null_type(mut parameter: Value) -> Value {
     let types = parameter["type"].as_array();
     if let Some(name) = types.and_then(|types| types.iter().find(|name| *name != "null")).cloned() {
         parameter["type"] = name;
@@ -74,23 +85,24 @@ fn never_null(mut parameter: Value) -> Value {
 }
 
 /// Adds the request headers that an operation reads, and the alternative responses that they select.
-fn with_headers(route: Route, endpoint: &Endpoint, schemas: &mut Schemas) -> Route {
+fn with_headers(route: OpenApiRoute, endpoint: &Endpoint, schemas: &mut SchemaRegistry) -> OpenApiRoute {
     match endpoint.name.as_str() {
         "read_feed" => {
-            let mut stream = text(
+            let mut stream = string_schema(
                 "Server-Sent Events with the revision as `id`: `event`, `snapshot` and `heartbeat` hold a \
                  `FeedMessage`, and a last `problem` says why the stream ends",
             );
             stream["x-event-data"] = schemas.responses.subschema_for::<FeedMessage>().into();
-            route.parameter("header", "Last-Event-ID", false, text("For a stream; replaces `after`")).answers(
-                OK,
-                feed::EVENT_STREAM,
-                stream,
-            )
+            route
+                .parameter("header", "Last-Event-ID", false, string_schema("For a stream; replaces `after`"))
+                .with_response(OK, feed::EVENT_STREAM, stream)
         }
-        "get_feed_snapshot" => route.answers(OK, feed::JWT, text("The snapshot as a signed JWT")).with_etag(),
+        "get_feed_snapshot" => {
+            route.with_response(OK, feed::JWT, string_schema("The snapshot as a signed JWT")).with_etag()
+        }
         _ if endpoint.takes_idempotency_key => {
-            let key = text("Repeating a request with the same key within a day has no further effect");
+            let key =
+                string_schema("Repeating a request with the same key within a day has no further effect");
             route.parameter("header", "Idempotency-Key", false, key)
         }
         _ => route,
@@ -98,8 +110,12 @@ fn with_headers(route: Route, endpoint: &Endpoint, schemas: &mut Schemas) -> Rou
 }
 
 /// Returns an id derived from the method and the path, such as `post-credentials-name-release`.
-fn path_id(operation: &Operation) -> String {
-    let path =
-        operation.endpoint.path.trim_start_matches(API).replace(['{', '}'], "").replace(['/', '.'], "-");
+fn legacy_operation_id(operation: &HttpOperation) -> String {
+    let path = operation
+        .endpoint
+        .path
+        .trim_start_matches(API_PREFIX)
+        .replace(['{', '}'], "")
+        .replace(['/', '.'], "-");
     format!("{}-{path}", operation.endpoint.method.as_str().to_lowercase())
 }

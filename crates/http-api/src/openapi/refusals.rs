@@ -7,35 +7,38 @@ use axum::http::StatusCode;
 use model::refusal::Code::{self, *};
 use node::{consensus::ConsensusError, error::CallError};
 
-use crate::{feed, operation, problem::Problem};
+use crate::{feed, operation, problem::ProblemResponse};
 
 #[derive(Default)]
-pub(super) struct Refusals(BTreeSet<(StatusCode, String)>);
+pub(super) struct RefusalSet(BTreeSet<(StatusCode, String)>);
 
-impl Refusals {
+impl RefusalSet {
     pub(super) fn of_endpoint(endpoint: &Endpoint) -> Self {
-        let mut refusals =
-            if endpoint.commits { Self::of_write(&endpoint.errors) } else { Self::of_read(&endpoint.errors) };
-        if endpoint.path == feed::FEED {
+        let mut refusals = if endpoint.commits {
+            Self::for_write(&endpoint.errors)
+        } else {
+            Self::for_read(&endpoint.errors)
+        };
+        if endpoint.path == feed::FEED_PATH {
             refusals = refusals.with_error(&CallError::HistoryGone { starts_after: 0 });
         }
-        if endpoint.uses_keys { refusals.with_keys() } else { refusals }
+        if endpoint.uses_keys { refusals.with_key_errors() } else { refusals }
     }
 
     /// The errors of every authenticated call, plus `codes`.
-    pub(super) fn of_read(codes: &[Code]) -> Self {
+    pub(super) fn for_read(codes: &[Code]) -> Self {
         Self::default()
-            .and(&[InvalidRequest, Unauthenticated, TokenDead, PermissionDenied])
+            .with_codes(&[InvalidRequest, Unauthenticated, TokenDead, PermissionDenied])
             .with_error(&CallError::Overloaded(""))
             .with_error(&CallError::ShuttingDown)
             .with_error(&CallError::Internal(String::new()))
             .with_error(&ConsensusError::NoLeader.into())
-            .and(codes)
+            .with_codes(codes)
     }
 
     /// The errors of every call that commits a change, plus `codes`.
-    pub(super) fn of_write(codes: &[Code]) -> Self {
-        Self::of_read(codes)
+    pub(super) fn for_write(codes: &[Code]) -> Self {
+        Self::for_read(codes)
             .with_error(&ConsensusError::TooLarge(0).into())
             .with_error(&ConsensusError::Unsupported(String::new()).into())
             .with_error(&ConsensusError::DiskFull.into())
@@ -44,24 +47,24 @@ impl Refusals {
 
     /// The errors that the OpenAPI document defines once, as shared responses.
     pub(super) fn shared() -> Self {
-        Self::of_write(&[]).with_body()
+        Self::for_write(&[]).with_body_errors()
     }
 
-    pub(super) fn and(self, codes: &[Code]) -> Self {
+    pub(super) fn with_codes(self, codes: &[Code]) -> Self {
         codes.iter().fold(self, |all, code| all.with_error(&CallError::refused(*code, "")))
     }
 
-    pub(super) fn with_body(self) -> Self {
-        self.with(operation::body_too_long()).with(operation::incomplete_body(""))
+    pub(super) fn with_body_errors(self) -> Self {
+        self.with_problem(operation::body_too_long()).with_problem(operation::incomplete_body(""))
     }
 
     /// Adds the error of calls that seal, unseal or sign something.
-    pub(super) fn with_keys(self) -> Self {
+    pub(super) fn with_key_errors(self) -> Self {
         self.with_error(&CallError::Keys(String::new()))
     }
 
-    pub(super) fn with(mut self, problem: Problem) -> Self {
-        self.0.insert((problem.status(), problem.document().code));
+    pub(super) fn with_problem(mut self, problem: ProblemResponse) -> Self {
+        self.0.insert((problem.status(), problem.into_document().code));
         self
     }
 
@@ -74,6 +77,6 @@ impl Refusals {
     }
 
     fn with_error(self, error: &CallError) -> Self {
-        self.with(error.to_status("").into())
+        self.with_problem(error.to_status("").into())
     }
 }

@@ -3,120 +3,125 @@
 use axum::http::StatusCode;
 use serde_json::{Map, Value, json};
 
-use super::{refusals::Refusals, schemas::reference};
+use super::{refusals::RefusalSet, schemas::schema_ref};
 
 pub(super) const JSON: &str = "application/json";
 
-pub(super) struct Route {
+pub(super) struct OpenApiRoute {
     method: String,
     path: String,
-    described: Value,
+    definition: Value,
 }
 
-impl Route {
+impl OpenApiRoute {
     /// `name` is a verb and a noun, such as `release_credential`.
     pub(super) fn new(method: &str, path: &str, name: &str, summary: &str) -> Self {
         let described = json!({ "operationId": camel_case(name), "summary": summary, "parameters": [] });
-        Self { method: method.to_lowercase(), path: path.to_owned(), described }
+        Self { method: method.to_lowercase(), path: path.to_owned(), definition: described }
     }
 
-    pub(super) fn with(mut self, field: &str, value: Value) -> Self {
-        self.described[field] = value;
+    pub(super) fn with_field(mut self, field: &str, value: Value) -> Self {
+        self.definition[field] = value;
         self
     }
 
     pub(super) fn without_token(self) -> Self {
-        self.with("security", json!([]))
+        self.with_field("security", json!([]))
     }
 
     /// `location` is `path`, `query` or `header`.
     pub(super) fn parameter(mut self, location: &str, name: &str, required: bool, schema: Value) -> Self {
         let parameters =
-            self.described["parameters"].as_array_mut().expect("`parameters` is initialized as an array");
+            self.definition["parameters"].as_array_mut().expect("`parameters` is initialized as an array");
         parameters.push(json!({ "name": name, "in": location, "required": required, "schema": schema }));
         self
     }
 
     pub(super) fn body(self, media_type: &str, required: bool, schema: Value) -> Self {
-        self.with(
+        self.with_field(
             "requestBody",
             json!({ "required": required, "content": { media_type: { "schema": schema } } }),
         )
     }
 
     /// Adds a response. A status may have several media types; client generators use the first.
-    pub(super) fn answers(self, status: StatusCode, media_type: &str, schema: Value) -> Self {
-        let mut route = self.answers_empty(status);
-        route.response(status)["content"][media_type] = json!({ "schema": schema });
+    pub(super) fn with_response(self, status: StatusCode, media_type: &str, schema: Value) -> Self {
+        let mut route = self.with_empty_response(status);
+        route.response_mut(status)["content"][media_type] = json!({ "schema": schema });
         route
     }
 
-    pub(super) fn answers_empty(mut self, status: StatusCode) -> Self {
-        self.response(status)["description"] = reason(status).into();
+    pub(super) fn with_empty_response(mut self, status: StatusCode) -> Self {
+        self.response_mut(status)["description"] = reason_phrase(status).into();
         self
     }
 
     /// Adds a header to the 200 response.
-    pub(super) fn answers_header(mut self, name: &str, description: &str) -> Self {
-        self.response(StatusCode::OK)["headers"][name] = json!({ "schema": text(description) });
+    pub(super) fn with_response_header(mut self, name: &str, description: &str) -> Self {
+        self.response_mut(StatusCode::OK)["headers"][name] = json!({ "schema": string_schema(description) });
         self
     }
 
     pub(super) fn with_etag(self) -> Self {
-        self.parameter("header", "If-None-Match", false, text("The `ETag` of the copy that the caller has"))
-            .answers_header("ETag", "Changes with the content")
-            .answers_empty(StatusCode::NOT_MODIFIED)
+        self.parameter(
+            "header",
+            "If-None-Match",
+            false,
+            string_schema("The `ETag` of the copy that the caller has"),
+        )
+        .with_response_header("ETag", "Changes with the content")
+        .with_empty_response(StatusCode::NOT_MODIFIED)
     }
 
     /// Adds the errors as problem documents, with the possible codes for each status.
-    pub(super) fn refuses(mut self, refusals: Refusals) -> Self {
-        let shared = Refusals::shared().by_status();
-        for (status, codes) in self.with_those_of_body(refusals).by_status() {
-            *self.response(status) = if shared.get(&status) == Some(&codes) {
+    pub(super) fn with_refusals(mut self, refusals: RefusalSet) -> Self {
+        let shared = RefusalSet::shared().by_status();
+        for (status, codes) in self.add_body_errors(refusals).by_status() {
+            *self.response_mut(status) = if shared.get(&status) == Some(&codes) {
                 json!({ "$ref": format!("#/components/responses/{}", shared_name(status)) })
             } else {
-                problem(status, &codes)
+                problem_response(status, &codes)
             };
         }
         self
     }
 
     /// Adds the statuses of the errors, for a standard that defines its own error format.
-    pub(super) fn refuses_as(self, refusals: Refusals, media_type: &str, schema: &Value) -> Self {
-        let statuses = self.with_those_of_body(refusals).by_status().into_keys();
-        statuses.fold(self, |route, status| route.answers(status, media_type, schema.clone()))
+    pub(super) fn with_refusals_as(self, refusals: RefusalSet, media_type: &str, schema: &Value) -> Self {
+        let statuses = self.add_body_errors(refusals).by_status().into_keys();
+        statuses.fold(self, |route, status| route.with_response(status, media_type, schema.clone()))
     }
 
     pub(super) fn add_to(self, paths: &mut Map<String, Value>) {
-        paths.entry(self.path).or_insert_with(|| json!({}))[self.method] = self.described;
+        paths.entry(self.path).or_insert_with(|| json!({}))[self.method] = self.definition;
     }
 
-    fn with_those_of_body(&self, refusals: Refusals) -> Refusals {
-        if matches!(self.method.as_str(), "get" | "delete") { refusals } else { refusals.with_body() }
+    fn add_body_errors(&self, refusals: RefusalSet) -> RefusalSet {
+        if matches!(self.method.as_str(), "get" | "delete") { refusals } else { refusals.with_body_errors() }
     }
 
-    fn response(&mut self, status: StatusCode) -> &mut Value {
-        &mut self.described["responses"][status.as_str()]
+    fn response_mut(&mut self, status: StatusCode) -> &mut Value {
+        &mut self.definition["responses"][status.as_str()]
     }
 }
 
 /// Returns the error responses that most routes refer to.
 pub(super) fn shared_responses() -> Map<String, Value> {
-    let shared = Refusals::shared().by_status().into_iter();
-    shared.map(|(status, codes)| (shared_name(status), problem(status, &codes))).collect()
+    let shared = RefusalSet::shared().by_status().into_iter();
+    shared.map(|(status, codes)| (shared_name(status), problem_response(status, &codes))).collect()
 }
 
-pub(super) fn text(description: &str) -> Value {
+pub(super) fn string_schema(description: &str) -> Value {
     json!({ "type": "string", "description": description })
 }
 
 /// Describes a problem response. The codes are listed next to the `$ref`, so that validators check both, while client
 /// generators keep a single type that also accepts future codes.
-fn problem(status: StatusCode, codes: &[String]) -> Value {
-    let mut schema = reference("Problem");
+fn problem_response(status: StatusCode, codes: &[String]) -> Value {
+    let mut schema = schema_ref("Problem");
     schema["properties"] = json!({ "code": { "enum": codes } });
     let mut response = json!({
-        "description": format!("{}: `{}`", reason(status), codes.join("`, `")),
+        "description": format!("{}: `{}`", reason_phrase(status), codes.join("`, `")),
         "content": { "application/problem+json": { "schema": schema } },
     });
     if matches!(status, StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE) {
@@ -127,10 +132,10 @@ fn problem(status: StatusCode, codes: &[String]) -> Value {
 }
 
 fn shared_name(status: StatusCode) -> String {
-    reason(status).replace(' ', "")
+    reason_phrase(status).replace(' ', "")
 }
 
-fn reason(status: StatusCode) -> &'static str {
+fn reason_phrase(status: StatusCode) -> &'static str {
     status.canonical_reason().unwrap_or_default()
 }
 

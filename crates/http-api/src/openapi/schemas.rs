@@ -9,20 +9,20 @@ use schemars::{
 };
 use serde_json::{Map, Value, json};
 
-use crate::operation::Describe;
+use crate::operation::SchemaFn;
 
 const COMPONENTS: &str = "/components/schemas";
-const INPUT: &str = "Input";
+const INPUT_SUFFIX: &str = "Input";
 /// The schemas of the routes that other standards define.
-const STANDARDS: &str = include_str!("standards.json");
+const STANDARD_SCHEMAS: &str = include_str!("standards.json");
 
-pub(super) struct Schemas {
+pub(super) struct SchemaRegistry {
     pub(super) responses: SchemaGenerator,
     bodies: SchemaGenerator,
     parameters: SchemaGenerator,
 }
 
-impl Schemas {
+impl SchemaRegistry {
     pub(super) fn new() -> Self {
         let settings = || SchemaSettings::draft2020_12().with(|it| it.definitions_path = COMPONENTS.into());
         let mut responses = settings().for_serialize().into_generator();
@@ -34,22 +34,23 @@ impl Schemas {
         }
     }
 
-    pub(super) fn body(&mut self, describe: Describe) -> Value {
-        for_request(describe(&mut self.bodies))
+    pub(super) fn body_schema(&mut self, describe: SchemaFn) -> Value {
+        to_request_schema(describe(&mut self.bodies))
     }
 
     /// Returns an object schema whose properties are the parameters.
-    pub(super) fn parameters(&mut self, describe: Describe) -> Value {
-        for_request(describe(&mut self.parameters))
+    pub(super) fn parameters_schema(&mut self, describe: SchemaFn) -> Value {
+        to_request_schema(describe(&mut self.parameters))
     }
 
     pub(super) fn into_components(mut self) -> Map<String, Value> {
-        let mut all: Map<String, Value> = serde_json::from_str(STANDARDS).expect("the file is a JSON object");
-        for (name, schema) in named(&mut self.responses) {
-            all.insert(name, for_response(schema));
+        let mut all: Map<String, Value> =
+            serde_json::from_str(STANDARD_SCHEMAS).expect("the file is a JSON object");
+        for (name, schema) in take_named_schemas(&mut self.responses) {
+            all.insert(name, to_response_schema(schema));
         }
-        for (name, schema) in named(&mut self.bodies) {
-            all.insert(format!("{name}{INPUT}"), for_request(schema));
+        for (name, schema) in take_named_schemas(&mut self.bodies) {
+            all.insert(format!("{name}{INPUT_SUFFIX}"), to_request_schema(schema));
         }
         // A node cannot read the caller's files, so `{file: …}` is refused here.
         all["SecretRefInput"] = json!({
@@ -62,16 +63,16 @@ impl Schemas {
     }
 }
 
-pub(super) fn reference(name: &str) -> Value {
+pub(super) fn schema_ref(name: &str) -> Value {
     json!({ "$ref": format!("#{COMPONENTS}/{name}") })
 }
 
-fn named(generator: &mut SchemaGenerator) -> impl Iterator<Item = (String, Schema)> + use<> {
+fn take_named_schemas(generator: &mut SchemaGenerator) -> impl Iterator<Item = (String, Schema)> + use<> {
     let definitions = generator.take_definitions(false).into_iter();
     definitions.map(|(name, schema)| (name, schema.try_into().expect("a definition is a schema")))
 }
 
-fn for_request(mut schema: Schema) -> Value {
+fn to_request_schema(mut schema: Schema) -> Value {
     for step in [drop_empty_default, allow_null_in_enum, refer_to_input] {
         RecursiveTransform(step).transform(&mut schema);
     }
@@ -79,7 +80,7 @@ fn for_request(mut schema: Schema) -> Value {
 }
 
 /// Removes defaults, which mean nothing in a response, and allows additional fields, which a later version may add.
-fn for_response(mut schema: Schema) -> Value {
+fn to_response_schema(mut schema: Schema) -> Value {
     let mut steps = RecursiveTransform(|schema: &mut Schema| {
         schema.remove("default");
         allow_null_in_enum(schema);
@@ -104,6 +105,6 @@ fn allow_null_in_enum(schema: &mut Schema) {
 
 fn refer_to_input(schema: &mut Schema) {
     if let Some(Value::String(target)) = schema.get_mut("$ref") {
-        target.push_str(INPUT);
+        target.push_str(INPUT_SUFFIX);
     }
 }

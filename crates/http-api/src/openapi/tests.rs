@@ -9,14 +9,15 @@ use model::refusal::Code;
 use validate::{resolve, validate};
 
 use super::*;
-use crate::{monitoring, tests::Api};
+use crate::{monitoring, tests::TestApi};
 
 const METHODS: [&str; 5] = ["GET", "POST", "PUT", "PATCH", "DELETE"];
 
 #[test]
 fn every_default_is_allowed_by_its_own_schema() {
     for root in [description(), api::document::schema().to_value()] {
-        let schemas: Vec<_> = parts(&root).into_iter().filter(|part| part.get("default").is_some()).collect();
+        let schemas: Vec<_> =
+            nested_values(&root).into_iter().filter(|part| part.get("default").is_some()).collect();
         assert!(!schemas.is_empty());
         for schema in schemas {
             assert_eq!(validate(&root, schema, &schema["default"]), Ok(()), "{schema}");
@@ -29,7 +30,7 @@ fn every_default_is_allowed_by_its_own_schema() {
 #[test]
 fn every_schema_is_used_under_a_name_that_does_not_depend_on_others() {
     let description = description();
-    let references = parts(&description).into_iter().filter_map(|part| part["$ref"].as_str());
+    let references = nested_values(&description).into_iter().filter_map(|part| part["$ref"].as_str());
     let used: BTreeSet<_> = references.filter_map(|it| it.strip_prefix("#/components/schemas/")).collect();
     let schemas = description["components"]["schemas"].as_object().unwrap();
     assert_eq!(used, schemas.keys().map(String::as_str).collect());
@@ -40,12 +41,12 @@ fn every_schema_is_used_under_a_name_that_does_not_depend_on_others() {
 
 #[tokio::test]
 async fn the_description_has_the_routes_of_the_router_and_no_others() {
-    let api = Api::new();
+    let api = TestApi::new();
     let mut served: BTreeSet<_> =
         paths(&monitoring::handlers()).into_iter().map(|path| ("GET", path)).collect();
-    for path in paths(&crate::api(&api.node.context)) {
+    for path in paths(&crate::api_router(&api.node.context)) {
         for method in METHODS {
-            let response = api.respond("admin", method, &filled(&path, "nothing"), None, &[]).await;
+            let response = api.request("admin", method, &fill_path(&path, "nothing"), None, &[]).await;
             if response.status() != StatusCode::METHOD_NOT_ALLOWED {
                 served.insert((method, path.clone()));
             }
@@ -78,14 +79,14 @@ fn every_error_code_has_a_route() {
 /// Calls every route without a token, with the wrong role and with the right one, for existing and missing resources.
 #[tokio::test]
 async fn every_response_is_described() {
-    let (api, description) = (Api::new(), description());
+    let (api, description) = (TestApi::new(), description());
     api.hold();
     let mut codes = BTreeSet::new();
     let of_node = paths(&monitoring::handlers());
     for (method, path) in routes(&description).into_iter().filter(|(_, path)| !of_node.contains(path)) {
         let described = &description["paths"][&path][method.to_lowercase()];
         let names = ["nothing", "No%20Name", "orders-db", "gate", "rev-1", "rot-9", "grant-9"];
-        let targets: BTreeSet<_> = names.iter().map(|name| filled(&path, name)).collect();
+        let targets: BTreeSet<_> = names.iter().map(|name| fill_path(&path, name)).collect();
         // The check of a credential would connect to its database, which this test does not run.
         for target in targets.iter().filter(|target| !target.ends_with("orders-db/check")) {
             // With a reason, the call would succeed and revoke or remove the fixtures.
@@ -93,8 +94,8 @@ async fn every_response_is_described() {
             for (token, reason) in [("", ""), ("gate", ""), ("admin", ""), ("admin", reason)] {
                 let body = (method == "POST").then(|| json!({ "reason": reason }));
                 let body = body.filter(|_| described["requestBody"].to_string().contains("\"reason\""));
-                let response = api.respond(token, method, target, body, &[]).await;
-                let checked = check(&description, described, response).await;
+                let response = api.request(token, method, target, body, &[]).await;
+                let checked = check_response(&description, described, response).await;
                 let checked =
                     checked.unwrap_or_else(|error| panic!("{method} {target} by `{token}`: {error}"));
                 codes.extend(checked["code"].as_str().map(str::to_owned));
@@ -108,15 +109,15 @@ async fn every_response_is_described() {
 
 #[tokio::test]
 async fn the_documents_of_other_standards_are_described() {
-    let (api, description) = (Api::new(), description());
+    let (api, description) = (TestApi::new(), description());
     let call = async |token, method: &str, path: &str, name: &str, body: Value| {
         let described = &description["paths"][path][method.to_lowercase()];
         for form in described["requestBody"]["content"].as_object().unwrap().values() {
             assert_eq!(validate(&description, &form["schema"], &body), Ok(()), "{method} {path}");
         }
-        let response = api.respond(token, method, &filled(path, name), Some(body), &[]).await;
+        let response = api.request(token, method, &fill_path(path, name), Some(body), &[]).await;
         assert!(response.status().is_success(), "{method} {path}: {}", response.status());
-        check(&description, described, response)
+        check_response(&description, described, response)
             .await
             .unwrap_or_else(|error| panic!("{method} {path}: {error}"))
     };
@@ -141,21 +142,22 @@ async fn the_fields_of_a_declaration_may_come_in_any_order() {
         "spec": { "owner": "team-edge", "subscription": { "all": true } },
         "metadata": { "name": "edge" }, "kind": "Consumer", "apiVersion": "revolve/v1",
     });
-    let (status, body) =
-        Api::new().ask("operator", "POST", "/v1/apply", Some(json!({ "resources": [consumer] }))).await;
+    let (status, body) = TestApi::new()
+        .request_json("operator", "POST", "/v1/apply", Some(json!({ "resources": [consumer] })))
+        .await;
     assert_eq!(status, StatusCode::OK, "{body}");
 }
 
 #[tokio::test]
 async fn a_path_that_is_not_utf_8_is_refused_as_a_problem() {
-    let api = Api::new();
+    let api = TestApi::new();
     for path in ["/v1/credentials/%FF", "/v1/status-lists/%FF"] {
-        assert_eq!(api.ask("admin", "GET", path, None).await.1["code"], "unknown_path");
+        assert_eq!(api.request_json("admin", "GET", path, None).await.1["code"], "unknown_path");
     }
 }
 
 /// Checks that a response's status, media type and body match the description, and returns its JSON.
-async fn check(description: &Value, described: &Value, response: Response) -> Result<Value, String> {
+async fn check_response(description: &Value, described: &Value, response: Response) -> Result<Value, String> {
     let status = response.status();
     let media_type = response.headers().get("content-type").map(|it| it.to_str().unwrap().to_owned());
     let body = to_bytes(response.into_body(), usize::MAX).await.unwrap();
@@ -174,7 +176,7 @@ async fn check(description: &Value, described: &Value, response: Response) -> Re
 }
 
 fn description() -> Value {
-    describe(&crate::operations::all())
+    build_document(&crate::operations::all_operations())
 }
 
 /// Returns all routes, with reads first and deletions last.
@@ -192,13 +194,13 @@ fn paths<State>(router: &axum::Router<State>) -> BTreeSet<String> {
     quoted.map(str::to_owned).collect()
 }
 
-fn filled(path: &str, name: &str) -> String {
+fn fill_path(path: &str, name: &str) -> String {
     path.split('/').map(|part| if part.starts_with('{') { name } else { part }).collect::<Vec<_>>().join("/")
 }
 
 /// Returns a value and all values nested in it.
-fn parts(value: &Value) -> Vec<&Value> {
+fn nested_values(value: &Value) -> Vec<&Value> {
     let fields = value.as_object().into_iter().flat_map(Map::values);
     let inner = fields.chain(value.as_array().into_iter().flatten());
-    inner.flat_map(parts).chain([value]).collect()
+    inner.flat_map(nested_values).chain([value]).collect()
 }

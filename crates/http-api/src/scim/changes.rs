@@ -9,7 +9,7 @@ use super::{attribute_name, error::ScimError};
 pub(super) fn from_resource(body: &Map<String, Value>) -> Result<UserChanges, ScimError> {
     check_schemas(body)?;
     let mut changes = UserChanges { external_id: Some(String::new()), ..UserChanges::default() };
-    body.iter().try_for_each(|(name, value)| set(&mut changes, name, value))?;
+    body.iter().try_for_each(|(name, value)| set_attribute(&mut changes, name, value))?;
     Ok(changes)
 }
 
@@ -19,7 +19,7 @@ pub(super) fn from_replacement(body: &Map<String, Value>) -> Result<UserChanges,
     if changes.name.is_some() {
         Ok(changes)
     } else if changes.active == ActiveChange::Deactivate
-        || !body.is_empty() && field(body, "schemas").is_none()
+        || !body.is_empty() && find_attribute(body, "schemas").is_none()
     {
         Ok(UserChanges { active: changes.active, ..UserChanges::default() })
     } else {
@@ -30,20 +30,23 @@ pub(super) fn from_replacement(body: &Map<String, Value>) -> Result<UserChanges,
 /// Parses the operations of a patch in order (RFC 7644 section 3.5.2).
 pub(super) fn from_patch(body: &Map<String, Value>) -> Result<UserChanges, ScimError> {
     check_schemas(body)?;
-    let operations = field(body, "Operations").and_then(Value::as_array);
+    let operations = find_attribute(body, "Operations").and_then(Value::as_array);
     let mut changes = UserChanges::default();
-    for operation in operations.ok_or_else(|| malformed("`Operations` is missing"))? {
-        let operation = operation.as_object().ok_or_else(|| malformed("an operation must be an object"))?;
-        let text = |name| match field(operation, name) {
+    for operation in operations.ok_or_else(|| invalid_syntax("`Operations` is missing"))? {
+        let operation =
+            operation.as_object().ok_or_else(|| invalid_syntax("an operation must be an object"))?;
+        let text = |name| match find_attribute(operation, name) {
             None | Some(Value::Null) => Ok(None),
             Some(Value::String(text)) => Ok(Some(text.as_str())),
-            Some(_) => Err(malformed(&format!("`{name}` must be a string"))),
+            Some(_) => Err(invalid_syntax(&format!("`{name}` must be a string"))),
         };
         let path = text("path")?.unwrap_or_default();
         match text("op")?.unwrap_or("replace").to_ascii_lowercase().as_str() {
-            "add" | "replace" => set(&mut changes, path, field(operation, "value").unwrap_or(&Value::Null))?,
-            "remove" => remove(&mut changes, path)?,
-            _ => return Err(malformed("`op` must be `add`, `replace` or `remove`")),
+            "add" | "replace" => {
+                set_attribute(&mut changes, path, find_attribute(operation, "value").unwrap_or(&Value::Null))?
+            }
+            "remove" => remove_attribute(&mut changes, path)?,
+            _ => return Err(invalid_syntax("`op` must be `add`, `replace` or `remove`")),
         }
     }
     Ok(changes)
@@ -54,17 +57,17 @@ pub(super) fn missing_user_name() -> ScimError {
 }
 
 fn check_schemas(body: &Map<String, Value>) -> Result<(), ScimError> {
-    match field(body, "schemas") {
+    match find_attribute(body, "schemas") {
         None => Ok(()),
         Some(Value::Array(schemas)) if schemas.iter().all(Value::is_string) => Ok(()),
-        Some(_) => Err(malformed("`schemas` must be a list of strings")),
+        Some(_) => Err(invalid_syntax("`schemas` must be a list of strings")),
     }
 }
 
-fn set(changes: &mut UserChanges, path: &str, value: &Value) -> Result<(), ScimError> {
+fn set_attribute(changes: &mut UserChanges, path: &str, value: &Value) -> Result<(), ScimError> {
     match (attribute_name(path).as_str(), value) {
         ("", Value::Object(attributes)) => {
-            attributes.iter().try_for_each(|(name, value)| set(changes, name, value))?;
+            attributes.iter().try_for_each(|(name, value)| set_attribute(changes, name, value))?;
         }
         ("", _) => return Err(invalid_value("without a `path`, `value` must be an object of attributes")),
         ("username", Value::String(name)) if !name.trim().is_empty() => {
@@ -85,7 +88,7 @@ fn set(changes: &mut UserChanges, path: &str, value: &Value) -> Result<(), ScimE
     Ok(())
 }
 
-fn remove(changes: &mut UserChanges, path: &str) -> Result<(), ScimError> {
+fn remove_attribute(changes: &mut UserChanges, path: &str) -> Result<(), ScimError> {
     match attribute_name(path).as_str() {
         "" => return Err(ScimError::bad_request("noTarget", "`remove` needs a `path`")),
         "username" => return Err(ScimError::bad_request("mutability", "`userName` cannot be removed")),
@@ -97,11 +100,11 @@ fn remove(changes: &mut UserChanges, path: &str) -> Result<(), ScimError> {
 }
 
 /// Looks up an attribute by name, ignoring case as SCIM requires.
-fn field<'a>(object: &'a Map<String, Value>, name: &str) -> Option<&'a Value> {
+fn find_attribute<'a>(object: &'a Map<String, Value>, name: &str) -> Option<&'a Value> {
     object.iter().find(|(key, _)| key.eq_ignore_ascii_case(name)).map(|(_, value)| value)
 }
 
-fn malformed(detail: &str) -> ScimError {
+fn invalid_syntax(detail: &str) -> ScimError {
     ScimError::bad_request("invalidSyntax", detail)
 }
 

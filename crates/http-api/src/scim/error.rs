@@ -8,31 +8,31 @@ use model::refusal::Code;
 use serde_json::json;
 
 use super::MEDIA_TYPE;
-use crate::problem::Problem;
+use crate::problem::ProblemResponse;
 
 const ERROR_SCHEMA: &str = "urn:ietf:params:scim:api:messages:2.0:Error";
 
-/// A [`Problem`] that is sent with SCIM's error body, but keeps its status and headers.
+/// A [`ProblemResponse`] that is sent with SCIM's error body, but keeps its status and headers.
 #[derive(Debug)]
 pub struct ScimError {
-    problem: Problem,
+    problem: ProblemResponse,
     scim_type: Option<&'static str>,
 }
 
 impl ScimError {
     pub fn bad_request(scim_type: &'static str, detail: impl Into<String>) -> Self {
-        Self { problem: Problem::malformed(detail), scim_type: Some(scim_type) }
+        Self { problem: ProblemResponse::malformed(detail), scim_type: Some(scim_type) }
     }
 
-    pub(super) fn of_unread_request(problem: Problem) -> Self {
+    pub(super) fn from_request_problem(problem: ProblemResponse) -> Self {
         let scim_type = (problem.status() == StatusCode::BAD_REQUEST).then_some("invalidSyntax");
         Self { problem, scim_type }
     }
 }
 
-impl From<Problem> for ScimError {
-    fn from(problem: Problem) -> Self {
-        let scim_type = if problem.clone().document().code == Code::AlreadyExists.as_str() {
+impl From<ProblemResponse> for ScimError {
+    fn from(problem: ProblemResponse) -> Self {
+        let scim_type = if problem.clone().into_document().code == Code::AlreadyExists.as_str() {
             Some("uniqueness")
         } else {
             (problem.status() == StatusCode::BAD_REQUEST).then_some("invalidValue")
@@ -43,7 +43,7 @@ impl From<Problem> for ScimError {
 
 impl IntoResponse for ScimError {
     fn into_response(self) -> Response {
-        let (status, detail) = (self.problem.status(), self.problem.clone().document().detail);
+        let (status, detail) = (self.problem.status(), self.problem.clone().into_document().detail);
         let mut error = json!({ "schemas": [ERROR_SCHEMA], "status": status.as_str(), "detail": detail });
         if let Some(scim_type) = self.scim_type {
             error["scimType"] = scim_type.into();

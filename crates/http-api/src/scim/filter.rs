@@ -9,18 +9,18 @@ const MAX_COMPARISONS: usize = 20;
 
 /// Alternatives joined by `or`, each of which is a list of comparisons joined by `and`.
 #[derive(Debug)]
-pub struct Filter(Vec<Vec<Comparison>>);
+pub struct UserFilter(Vec<Vec<FilterComparison>>);
 
 #[derive(Debug)]
-struct Comparison {
-    attribute: Attribute,
-    operator: Operator,
+struct FilterComparison {
+    attribute: FilterAttribute,
+    operator: FilterOperator,
     /// In lower case, unless the attribute is case-sensitive.
     value: String,
 }
 
 #[derive(Clone, Copy, Debug)]
-enum Attribute {
+enum FilterAttribute {
     Id,
     ExternalId,
     UserName,
@@ -28,7 +28,7 @@ enum Attribute {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Operator {
+enum FilterOperator {
     Equal,
     NotEqual,
     Contains,
@@ -37,11 +37,11 @@ enum Operator {
     Present,
 }
 
-impl Filter {
+impl UserFilter {
     pub fn parse(mut text: &str) -> Result<Self, ScimError> {
         let (mut alternatives, mut comparisons) = (Vec::new(), Vec::new());
         for _ in 0..MAX_COMPARISONS {
-            comparisons.push(Comparison::parse(&mut text)?);
+            comparisons.push(FilterComparison::parse(&mut text)?);
             match take_word(&mut text).to_ascii_lowercase().as_str() {
                 "and" => {}
                 "or" => alternatives.push(std::mem::take(&mut comparisons)),
@@ -49,10 +49,10 @@ impl Filter {
                     alternatives.push(comparisons);
                     return Ok(Self(alternatives));
                 }
-                _ => return Err(invalid("join comparisons with `and` or `or`")),
+                _ => return Err(invalid_filter("join comparisons with `and` or `or`")),
             }
         }
-        Err(invalid(&format!("use at most {MAX_COMPARISONS} comparisons")))
+        Err(invalid_filter(&format!("use at most {MAX_COMPARISONS} comparisons")))
     }
 
     pub fn matches(&self, state: &State, user: &DirectoryUser) -> bool {
@@ -60,51 +60,53 @@ impl Filter {
     }
 }
 
-impl Comparison {
+impl FilterComparison {
     fn parse(text: &mut &str) -> Result<Self, ScimError> {
         let attribute = match attribute_name(take_word(text)).as_str() {
-            "id" => Attribute::Id,
-            "externalid" => Attribute::ExternalId,
-            "username" => Attribute::UserName,
-            "active" => Attribute::Active,
+            "id" => FilterAttribute::Id,
+            "externalid" => FilterAttribute::ExternalId,
+            "username" => FilterAttribute::UserName,
+            "active" => FilterAttribute::Active,
             _ => {
-                return Err(invalid(
+                return Err(invalid_filter(
                     "compare `userName`, `externalId`, `id` or `active`, without parentheses",
                 ));
             }
         };
         let operator = match take_word(text).to_ascii_lowercase().as_str() {
-            "eq" => Operator::Equal,
-            "ne" => Operator::NotEqual,
-            "co" => Operator::Contains,
-            "sw" => Operator::StartsWith,
-            "ew" => Operator::EndsWith,
-            "pr" => Operator::Present,
-            _ => return Err(invalid("use the operator `eq`, `ne`, `co`, `sw`, `ew` or `pr`")),
+            "eq" => FilterOperator::Equal,
+            "ne" => FilterOperator::NotEqual,
+            "co" => FilterOperator::Contains,
+            "sw" => FilterOperator::StartsWith,
+            "ew" => FilterOperator::EndsWith,
+            "pr" => FilterOperator::Present,
+            _ => return Err(invalid_filter("use the operator `eq`, `ne`, `co`, `sw`, `ew` or `pr`")),
         };
-        let value = if operator == Operator::Present { String::new() } else { take_value(text)? };
+        let value = if operator == FilterOperator::Present { String::new() } else { take_value(text)? };
         let value = match attribute {
-            Attribute::Id | Attribute::ExternalId => value,
-            Attribute::UserName | Attribute::Active => value.to_lowercase(),
+            FilterAttribute::Id | FilterAttribute::ExternalId => value,
+            FilterAttribute::UserName | FilterAttribute::Active => value.to_lowercase(),
         };
         Ok(Self { attribute, operator, value })
     }
 
     fn matches(&self, state: &State, user: &DirectoryUser) -> bool {
         let actual = match self.attribute {
-            Attribute::Id => user.id.clone(),
-            Attribute::ExternalId => user.external_id.clone(),
-            Attribute::UserName => user.name.to_lowercase(),
-            Attribute::Active => users::is_active(state, user).map(|it| it.to_string()).unwrap_or_default(),
+            FilterAttribute::Id => user.id.clone(),
+            FilterAttribute::ExternalId => user.external_id.clone(),
+            FilterAttribute::UserName => user.name.to_lowercase(),
+            FilterAttribute::Active => {
+                users::is_active(state, user).map(|it| it.to_string()).unwrap_or_default()
+            }
         };
         match self.operator {
-            Operator::NotEqual => actual != self.value,
+            FilterOperator::NotEqual => actual != self.value,
             _ if actual.is_empty() => false,
-            Operator::Equal => actual == self.value,
-            Operator::Contains => actual.contains(&self.value),
-            Operator::StartsWith => actual.starts_with(&self.value),
-            Operator::EndsWith => actual.ends_with(&self.value),
-            Operator::Present => true,
+            FilterOperator::Equal => actual == self.value,
+            FilterOperator::Contains => actual.contains(&self.value),
+            FilterOperator::StartsWith => actual.starts_with(&self.value),
+            FilterOperator::EndsWith => actual.ends_with(&self.value),
+            FilterOperator::Present => true,
         }
     }
 }
@@ -121,17 +123,19 @@ fn take_word<'a>(text: &mut &'a str) -> &'a str {
 fn take_value(text: &mut &str) -> Result<String, ScimError> {
     let trimmed = text.trim_start();
     if trimmed.is_empty() {
-        return Err(invalid("a value is missing"));
+        return Err(invalid_filter("a value is missing"));
     }
     if !trimmed.starts_with('"') {
         return Ok(take_word(text).to_owned());
     }
     let mut strings = serde_json::Deserializer::from_str(trimmed).into_iter::<String>();
-    let Some(Ok(value)) = strings.next() else { return Err(invalid("a value is not a valid JSON string")) };
+    let Some(Ok(value)) = strings.next() else {
+        return Err(invalid_filter("a value is not a valid JSON string"));
+    };
     *text = trimmed.get(strings.byte_offset()..).unwrap_or_default();
     Ok(value)
 }
 
-fn invalid(advice: &str) -> ScimError {
+fn invalid_filter(advice: &str) -> ScimError {
     ScimError::bad_request("invalidFilter", format!("`filter` is not supported: {advice}"))
 }

@@ -24,17 +24,17 @@ use node::{auth::permission::Action, service::context::ServiceContext};
 use search::UserSearch;
 use serde_json::{Value, json};
 
-use crate::{operation::json, problem::Problem, signals::AuthorizedRequest};
+use crate::{operation::json_response, problem::ProblemResponse, signals::AuthorizedRequest};
 
 /// The base path that a directory is configured with.
-pub(super) const BASE: &str = "/v1/scim";
+pub(super) const BASE_PATH: &str = "/v1/scim";
 pub(super) const MEDIA_TYPE: &str = "application/scim+json";
 const USER_SCHEMA: &str = "urn:ietf:params:scim:schemas:core:2.0:User";
 const LIST_SCHEMA: &str = "urn:ietf:params:scim:api:messages:2.0:ListResponse";
 /// The maximum number of users in one response.
-const PAGE: usize = 1_000;
+const MAX_PAGE_SIZE: usize = 1_000;
 
-type Context = State<Arc<ServiceContext>>;
+type ContextState = State<Arc<ServiceContext>>;
 type ScimResult = Result<Response, ScimError>;
 
 pub fn routes(context: &Arc<ServiceContext>) -> Router {
@@ -50,68 +50,72 @@ pub fn routes(context: &Arc<ServiceContext>) -> Router {
         ("Schemas", "GET", get(discovery::list_schemas)),
         ("Schemas/{id}", "GET", get(discovery::get_schema)),
     ];
-    let mut router = Router::new()
-        .route(&format!("{BASE}/{{*rest}}"), any(async || ScimError::from(Problem::unknown_path())));
+    let mut router = Router::new().route(
+        &format!("{BASE_PATH}/{{*rest}}"),
+        any(async || ScimError::from(ProblemResponse::unknown_path())),
+    );
     for (path, allowed, methods) in routes {
-        let method_not_allowed = move || std::future::ready(ScimError::from(Problem::method(allowed)));
-        router = router.route(&format!("{BASE}/{path}"), methods.fallback(method_not_allowed));
+        let method_not_allowed =
+            move || std::future::ready(ScimError::from(ProblemResponse::method_not_allowed(allowed)));
+        router = router.route(&format!("{BASE_PATH}/{path}"), methods.fallback(method_not_allowed));
     }
     router.with_state(Arc::clone(context))
 }
 
-pub(super) fn unknown_user() -> Problem {
+pub(super) fn unknown_user() -> ProblemResponse {
     let remedy = "search with `/Users?filter=userName eq \"…\"`";
-    Problem::new(StatusCode::NOT_FOUND, "unknown_user", "there is no such user", remedy)
+    ProblemResponse::new(StatusCode::NOT_FOUND, "unknown_user", "there is no such user", remedy)
 }
 
-async fn list_users(State(context): Context, request: Request) -> ScimResult {
+async fn list_users(State(context): ContextState, request: Request) -> ScimResult {
     let request = authorize(&context, request, Action::Read).await?;
     respond_to_search(&request, &UserSearch::from_query(&request.query)?).await
 }
 
-async fn search_users(State(context): Context, request: Request) -> ScimResult {
+async fn search_users(State(context): ContextState, request: Request) -> ScimResult {
     let request = authorize(&context, request, Action::Read).await?;
     respond_to_search(&request, &UserSearch::from_body(&request.body)?).await
 }
 
-async fn get_user(State(context): Context, Path(id): Path<String>, request: Request) -> ScimResult {
+async fn get_user(State(context): ContextState, Path(id): Path<String>, request: Request) -> ScimResult {
     let request = authorize(&context, request, Action::Read).await?;
     let user = find_user(&request, &id).await?;
     respond_with_user(&request, StatusCode::OK, &user)
 }
 
-async fn create_user(State(context): Context, request: Request) -> ScimResult {
+async fn create_user(State(context): ContextState, request: Request) -> ScimResult {
     let request = authorize(&context, request, Action::ManageIdentity).await?;
     let mut changes = changes::from_resource(&request.body)?;
     let name = changes.name.take().ok_or_else(changes::missing_user_name)?;
-    let state = request.checked(request.call.current_state().await)?;
-    let user = users::change(&request, users::new_user(&state, name), UserOperation::Create, changes).await?;
+    let state = request.or_problem(request.call.current_state().await)?;
+    let user =
+        users::commit_change(&request, users::new_user(&state, name), UserOperation::Create, changes).await?;
     let mut response = respond_with_user(&request, StatusCode::CREATED, &user)?;
     let location = HeaderValue::from_str(&users::location(&request.issuer, &user)).ok();
     response.headers_mut().extend(location.map(|location| (header::LOCATION, location)));
     Ok(response)
 }
 
-async fn replace_user(State(context): Context, Path(id): Path<String>, request: Request) -> ScimResult {
+async fn replace_user(State(context): ContextState, Path(id): Path<String>, request: Request) -> ScimResult {
     let request = authorize(&context, request, Action::ManageIdentity).await?;
     let user = find_user(&request, &id).await?;
     let changes = changes::from_replacement(&request.body)?;
-    let user = users::change(&request, user, UserOperation::Update, changes).await?;
+    let user = users::commit_change(&request, user, UserOperation::Update, changes).await?;
     respond_with_user(&request, StatusCode::OK, &user)
 }
 
-async fn patch_user(State(context): Context, Path(id): Path<String>, request: Request) -> ScimResult {
+async fn patch_user(State(context): ContextState, Path(id): Path<String>, request: Request) -> ScimResult {
     let request = authorize(&context, request, Action::ManageIdentity).await?;
     let user = find_user(&request, &id).await?;
     let changes = changes::from_patch(&request.body)?;
-    let user = users::change(&request, user, UserOperation::Update, changes).await?;
+    let user = users::commit_change(&request, user, UserOperation::Update, changes).await?;
     respond_with_user(&request, StatusCode::OK, &user)
 }
 
-async fn delete_user(State(context): Context, Path(id): Path<String>, request: Request) -> ScimResult {
+async fn delete_user(State(context): ContextState, Path(id): Path<String>, request: Request) -> ScimResult {
     let request = authorize(&context, request, Action::ManageIdentity).await?;
     let user = find_user(&request, &id).await?;
-    users::change(&request, user, UserOperation::Delete, UserChanges::default()).await?;
+    users::commit_change(&request, user, UserOperation::Delete, UserChanges::default()).await?;
     Ok(StatusCode::NO_CONTENT.into_response())
 }
 
@@ -120,17 +124,17 @@ async fn authorize(
     request: Request,
     action: Action,
 ) -> Result<AuthorizedRequest, ScimError> {
-    AuthorizedRequest::new(context, request, action).await.map_err(ScimError::of_unread_request)
+    AuthorizedRequest::new(context, request, action).await.map_err(ScimError::from_request_problem)
 }
 
-async fn find_user(request: &AuthorizedRequest, id: &str) -> Result<DirectoryUser, Problem> {
-    let state = request.checked(request.call.current_state().await)?;
+async fn find_user(request: &AuthorizedRequest, id: &str) -> Result<DirectoryUser, ProblemResponse> {
+    let state = request.or_problem(request.call.current_state().await)?;
     users::find(&state, id).ok_or_else(unknown_user)
 }
 
 async fn respond_to_search(request: &AuthorizedRequest, search: &UserSearch) -> ScimResult {
     let filter = search.filter()?;
-    let state = request.checked(request.call.current_state().await)?;
+    let state = request.or_problem(request.call.current_state().await)?;
     let found = users::list(&state, |user| filter.as_ref().is_none_or(|it| it.matches(&state, user)));
     let page = found.iter().skip(search.start_index() - 1).take(search.count());
     let page: Vec<Value> =
@@ -152,7 +156,7 @@ fn respond_with_list(page: &[Value], start_index: usize, total: usize) -> Respon
 }
 
 fn respond(status: StatusCode, document: &Value) -> Response {
-    let mut response = json(status, document);
+    let mut response = json_response(status, document);
     response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(MEDIA_TYPE));
     response
 }

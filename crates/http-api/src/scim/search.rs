@@ -3,7 +3,7 @@
 use serde::Deserialize;
 use serde_json::{Map, Value};
 
-use super::{PAGE, attribute_name, error::ScimError, filter::Filter};
+use super::{MAX_PAGE_SIZE, attribute_name, error::ScimError, filter::UserFilter};
 
 #[derive(Deserialize)]
 #[serde(default, rename_all = "camelCase")]
@@ -46,8 +46,8 @@ impl UserSearch {
             .map_err(|error| ScimError::bad_request("invalidSyntax", format!("invalid search: {error}")))
     }
 
-    pub(super) fn filter(&self) -> Result<Option<Filter>, ScimError> {
-        (!self.filter.is_empty()).then(|| Filter::parse(&self.filter)).transpose()
+    pub(super) fn filter(&self) -> Result<Option<UserFilter>, ScimError> {
+        (!self.filter.is_empty()).then(|| UserFilter::parse(&self.filter)).transpose()
     }
 
     /// Counted from 1. Values out of range are adjusted, not refused (RFC 7644 section 3.4.2.4).
@@ -56,7 +56,7 @@ impl UserSearch {
     }
 
     pub(super) fn count(&self) -> usize {
-        usize::try_from(self.count.max(0)).unwrap_or(usize::MAX).min(PAGE)
+        usize::try_from(self.count.max(0)).unwrap_or(usize::MAX).min(MAX_PAGE_SIZE)
     }
 
     /// Keeps only the requested attributes. Requesting a part of `meta` returns all of it.

@@ -3,30 +3,36 @@ use model::{
     command::{RaiseLevel, RecordDeparture},
     level::Level,
 };
-use node::testing::Node;
+use node::testing::TestNode;
 
 use super::*;
-use crate::tests::Api;
+use crate::tests::TestApi;
 
 /// The id that releases before 0.4.0 gave `ada@corp`.
 const ADA: &str = "Users/YWRhQGNvcnA";
 
-fn api_at(level: Level) -> Api {
-    let api = Api::over(Node::start());
+fn api_at(level: Level) -> TestApi {
+    let api = TestApi::from_node(TestNode::start());
     api.node.cluster.apply("system", RaiseLevel { to: level }.into()).unwrap();
     api
 }
 
-async fn send(api: &Api, method: &str, path: &str, body: Value) -> (StatusCode, Value) {
-    api.ask("operator", method, &format!("{BASE}/{path}"), Some(body).filter(|it| !it.is_null())).await
+async fn send(api: &TestApi, method: &str, path: &str, body: Value) -> (StatusCode, Value) {
+    api.request_json(
+        "operator",
+        method,
+        &format!("{BASE_PATH}/{path}"),
+        Some(body).filter(|it| !it.is_null()),
+    )
+    .await
 }
 
-async fn patch(api: &Api, user: &str, path: &str, value: Value) -> (StatusCode, Value) {
+async fn patch(api: &TestApi, user: &str, path: &str, value: Value) -> (StatusCode, Value) {
     send(api, "PATCH", user, json!({ "Operations": [{ "op": "Replace", "path": path, "value": value }] }))
         .await
 }
 
-async fn search(api: &Api, query: &[(&str, &str)]) -> Value {
+async fn search(api: &TestApi, query: &[(&str, &str)]) -> Value {
     send(api, "GET", &format!("Users?{}", serde_urlencoded::to_string(query).unwrap()), Value::Null).await.1
 }
 
@@ -35,7 +41,7 @@ fn names(list: &Value) -> Vec<&str> {
     users.iter().map(|user| user["userName"].as_str().unwrap()).collect()
 }
 
-fn has_left(api: &Api, name: &str) -> bool {
+fn has_left(api: &TestApi, name: &str) -> bool {
     api.node.context.consensus.local().has_left(name)
 }
 
@@ -157,18 +163,21 @@ async fn searches_filter_and_page() {
 #[tokio::test]
 async fn only_an_unlimited_operator_or_one_limited_to_scim_changes_users() {
     let api = api_at(Level::FOURTH);
-    api.node.issue_within("staging", Role::Operator, None, None, &["staging"]);
-    api.node.issue_within("directory", Role::Operator, None, None, &["scim"]);
-    let path = format!("{BASE}/{ADA}");
-    let anonymous = api.respond("", "GET", &path, None, &[]).await;
+    api.node.issue_token_for_environments("staging", Role::Operator, None, None, &["staging"]);
+    api.node.issue_token_for_environments("directory", Role::Operator, None, None, &["scim"]);
+    let path = format!("{BASE_PATH}/{ADA}");
+    let anonymous = api.request("", "GET", &path, None, &[]).await;
     assert_eq!(anonymous.status(), StatusCode::UNAUTHORIZED);
     assert!(anonymous.headers().contains_key(header::WWW_AUTHENTICATE));
     for token in ["auditor", "staging"] {
-        assert_eq!(api.ask(token, "DELETE", &path, None).await.0, StatusCode::FORBIDDEN);
+        assert_eq!(api.request_json(token, "DELETE", &path, None).await.0, StatusCode::FORBIDDEN);
     }
-    assert_eq!(api.ask("directory", "DELETE", &path, None).await.0, StatusCode::NO_CONTENT);
+    assert_eq!(api.request_json("directory", "DELETE", &path, None).await.0, StatusCode::NO_CONTENT);
     let back = json!({ "owner": "ada@corp", "returned": true, "reason": "why" });
-    assert_eq!(api.ask("directory", "POST", "/v1/owners/leave", Some(back)).await.0, StatusCode::FORBIDDEN);
+    assert_eq!(
+        api.request_json("directory", "POST", "/v1/owners/leave", Some(back)).await.0,
+        StatusCode::FORBIDDEN
+    );
 }
 
 #[tokio::test]

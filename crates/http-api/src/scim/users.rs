@@ -19,25 +19,25 @@ use model::{
     command::{ChangeDirectoryUser, RecordDeparture},
     level::Level,
 };
-use node::{consensus::ConsensusError, error::CallError, service::call::Call};
+use node::{consensus::ConsensusError, error::CallError, service::call::ApiCall};
 use serde_json::{Value, json};
 
-use super::{BASE, USER_SCHEMA};
-use crate::{problem::Problem, signals::AuthorizedRequest};
+use super::{BASE_PATH, USER_SCHEMA};
+use crate::{problem::ProblemResponse, signals::AuthorizedRequest};
 
 pub(super) fn find(state: &State, id: &str) -> Option<DirectoryUser> {
     let stored = state.directory_users();
     if let Some(user) = stored.get(&id.to_owned()) {
         return user.deleted.is_none().then(|| user.clone());
     }
-    let name = name_in_id(id)?;
+    let name = decode_base64_id(id)?;
     let mut holders = stored.values().filter(|user| user.has_had_name(&name)).peekable();
     if holders.peek().is_none() {
-        return Some(first_holder(&name));
+        return Some(user_with_base64_id(&name));
     }
     // Each spelling of a name has its own id.
     let is_first_holder =
-        |user: &DirectoryUser| name_in_id(&user.id).is_some_and(|it| is_same_name(&it, &name));
+        |user: &DirectoryUser| decode_base64_id(&user.id).is_some_and(|it| is_same_name(&it, &name));
     holders.find(|user| user.deleted.is_none() && is_first_holder(user)).cloned()
 }
 
@@ -54,7 +54,7 @@ pub(super) fn list(state: &State, matches: impl Fn(&DirectoryUser) -> bool) -> V
         stored.values().flat_map(DirectoryUser::names).map(str::to_lowercase).collect();
     for name in owners.chain(leavers).chain(state.sign_in_addresses()).chain(addresses) {
         if seen.insert(name.to_lowercase()) {
-            let user = first_holder(name);
+            let user = user_with_base64_id(name);
             if !stored.contains(&user.id) && matches(&user) {
                 found.insert(name.to_lowercase(), Cow::Owned(user));
             }
@@ -67,7 +67,7 @@ pub(super) fn list(state: &State, matches: impl Fn(&DirectoryUser) -> bool) -> V
 
 /// Chooses the id of a user who is about to be created.
 pub(super) fn new_user(state: &State, name: String) -> DirectoryUser {
-    let (user, stored) = (first_holder(&name), state.directory_users());
+    let (user, stored) = (user_with_base64_id(&name), state.directory_users());
     let has_predecessor = stored.contains(&user.id)
         || stored.values().any(|other| other.has_had_name(&name))
         || state.departure_of(&name).is_some_and(Departure::is_from_directory);
@@ -79,20 +79,20 @@ pub(super) fn new_user(state: &State, name: String) -> DirectoryUser {
 }
 
 /// Commits a change, and returns the user as it is afterwards.
-pub(super) async fn change(
+pub(super) async fn commit_change(
     request: &AuthorizedRequest,
     user: DirectoryUser,
     operation: UserOperation,
     changes: UserChanges,
-) -> Result<DirectoryUser, Problem> {
+) -> Result<DirectoryUser, ProblemResponse> {
     let call = &request.call;
-    call.note_object("owner", &user.name);
+    call.record_object("owner", &user.name);
     if call.local_state().level() < Level::FOURTH {
-        request.checked(change_without_storing(call, &user, operation, &changes).await)?;
+        request.or_problem(change_without_storing(call, &user, operation, &changes).await)?;
     } else if operation != UserOperation::Update || changes != UserChanges::default() {
         let command =
             ChangeDirectoryUser { id: user.id.clone(), name: user.name.clone(), operation, changes };
-        request.checked(call.propose(command).await)?;
+        request.or_problem(call.propose(command).await)?;
     }
     Ok(call.local_state().directory_users().get(&user.id).cloned().unwrap_or(user))
 }
@@ -100,7 +100,7 @@ pub(super) async fn change(
 /// Applies a change below feature level 4, where only departures are stored. A rename is refused, so that the directory
 /// retries it after the upgrade.
 async fn change_without_storing(
-    call: &Call,
+    call: &ApiCall,
     user: &DirectoryUser,
     operation: UserOperation,
     changes: &UserChanges,
@@ -131,7 +131,7 @@ pub(super) fn is_active(state: &State, user: &DirectoryUser) -> Option<bool> {
 }
 
 pub(super) fn location(issuer: &str, user: &DirectoryUser) -> String {
-    format!("{issuer}{BASE}/Users/{}", user.id)
+    format!("{issuer}{BASE_PATH}/Users/{}", user.id)
 }
 
 pub(super) fn to_resource(state: &State, issuer: &str, user: &DirectoryUser) -> Value {
@@ -148,11 +148,11 @@ pub(super) fn to_resource(state: &State, issuer: &str, user: &DirectoryUser) -> 
     resource
 }
 
-fn first_holder(name: &str) -> DirectoryUser {
+fn user_with_base64_id(name: &str) -> DirectoryUser {
     DirectoryUser::new(BASE64.encode(name), name.to_owned())
 }
 
-fn name_in_id(id: &str) -> Option<String> {
+fn decode_base64_id(id: &str) -> Option<String> {
     let name = String::from_utf8(BASE64.decode(id).ok()?).ok()?;
     (!name.trim().is_empty() && !name.contains(char::is_control)).then_some(name)
 }

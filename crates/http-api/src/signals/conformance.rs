@@ -5,10 +5,10 @@
 use axum::body::{Body, to_bytes};
 use jsonwebtoken::{Algorithm, DecodingKey, Validation, decode, decode_header, jwk::JwkSet};
 use model::{command::RevokeToken, time::Span};
-use node::service::feed::test_receiver::{Receiver, posting_node};
+use node::service::feed::test_receiver::{TestReceiver, posting_node};
 
 use super::*;
-use crate::tests::Api;
+use crate::tests::TestApi;
 
 const ISSUER: &str = "https://revolve.example";
 const VERIFICATION: &str = "https://schemas.openid.net/secevent/ssf/event-type/verification";
@@ -23,14 +23,14 @@ async fn the_metadata_has_what_the_caep_profile_requires() {
     for name in ["jwks_uri", "configuration_endpoint", "status_endpoint", "verification_endpoint"] {
         assert!(suite.url(name).starts_with("https://"), "{name}");
     }
-    assert_eq!(metadata["delivery_methods_supported"], json!([PUSH, POLL]));
+    assert_eq!(metadata["delivery_methods_supported"], json!([PUSH_METHOD, POLL_METHOD]));
     assert_eq!(metadata["authorization_schemes"], json!([{ "spec_urn": "urn:ietf:rfc:6749" }]));
     assert_eq!(metadata["default_subjects"], "ALL");
     let server = suite.send("", "GET", "/.well-known/oauth-authorization-server", "").await.body;
     let mut members = metadata.values().chain(server.as_object().unwrap().values());
     assert!(members.all(|value| *value != json!([])), "empty lists are left out");
 
-    suite.create(json!({ "method": POLL })).await;
+    suite.create(json!({ "method": POLL_METHOD })).await;
     let keys = suite.send("", "GET", suite.url("jwks_uri"), "").await.body;
     for key in keys["keys"].as_array().unwrap() {
         assert!(key["kid"].is_string() && key.get("d").is_none(), "{key}");
@@ -41,39 +41,47 @@ async fn the_metadata_has_what_the_caep_profile_requires() {
 
 #[tokio::test]
 async fn a_stream_is_created_read_changed_and_deleted() {
-    let (suite, endpoint) = (Suite::start().await, Receiver::start(202, "").await);
+    let (suite, endpoint) = (Suite::start().await, TestReceiver::start(202, "").await);
     let (streams, status) = (suite.url("configuration_endpoint"), suite.url("status_endpoint"));
-    for (delivery, method) in
-        [(Value::Null, POLL), (json!({ "method": POLL }), POLL), (push(&endpoint), PUSH)]
-    {
-        assert_eq!(suite.ask("GET", streams, Value::Null).await, (200, json!([])));
+    for (delivery, method) in [
+        (Value::Null, POLL_METHOD),
+        (json!({ "method": POLL_METHOD }), POLL_METHOD),
+        (push(&endpoint), PUSH_METHOD),
+    ] {
+        assert_eq!(suite.send_json("GET", streams, Value::Null).await, (200, json!([])));
         let stream = suite.create(delivery.clone()).await;
         let id = stream["stream_id"].as_str().unwrap();
         assert_eq!((&stream["iss"], &stream["aud"]), (&json!(ISSUER), &json!("gate")));
         assert_eq!((&stream["delivery"]["method"], &stream["events_delivered"]), (&json!(method), &caep()));
-        assert_eq!(suite.ask("POST", streams, configuration(delivery.clone())).await.0, 409);
-        assert_eq!(suite.ask("GET", &named(streams, id), Value::Null).await, (200, stream.clone()));
+        assert_eq!(suite.send_json("POST", streams, configuration(delivery.clone())).await.0, 409);
+        assert_eq!(
+            suite.send_json("GET", &with_stream_id(streams, id), Value::Null).await,
+            (200, stream.clone())
+        );
         for method in ["PATCH", "PUT"] {
             let mut requested = configuration(delivery.clone());
             (requested["stream_id"], requested["description"]) = (id.into(), method.into());
-            let (code, changed) = suite.ask(method, streams, requested).await;
+            let (code, changed) = suite.send_json(method, streams, requested).await;
             assert_eq!(
                 (code, &changed["description"], &changed["iss"]),
                 (200, &json!(method), &json!(ISSUER))
             );
         }
-        assert_eq!(suite.ask("GET", &named(status, id), Value::Null).await.1["status"], "enabled");
+        assert_eq!(
+            suite.send_json("GET", &with_stream_id(status, id), Value::Null).await.1["status"],
+            "enabled"
+        );
         for requested in ["enabled", "paused", "disabled"] {
             suite.set_status(&stream, requested).await;
         }
-        assert_eq!(suite.ask("DELETE", &named(streams, id), Value::Null).await.0, 204);
+        assert_eq!(suite.send_json("DELETE", &with_stream_id(streams, id), Value::Null).await.0, 204);
     }
 }
 
 #[tokio::test]
 async fn every_endpoint_rejects_bad_tokens_malformed_bodies_and_unknown_streams() {
     let suite = Suite::start().await;
-    let stream = suite.create(json!({ "method": POLL })).await;
+    let stream = suite.create(json!({ "method": POLL_METHOD })).await;
     let body = json!({ "stream_id": stream["stream_id"], "status": "paused" }).to_string();
     let (own, read_only) = (suite.bearer(), format!("Bearer {}", suite.token("ssf.read").await));
     let invalid = r#"Bearer realm="revolve", error="invalid_token""#;
@@ -101,20 +109,26 @@ async fn every_endpoint_rejects_bad_tokens_malformed_bodies_and_unknown_streams(
         }
     }
     let streams = suite.url("configuration_endpoint");
-    assert_eq!(suite.ask("POST", suite.url("verification_endpoint"), json!({ "state": "s" })).await.0, 400);
     assert_eq!(
-        suite.ask("DELETE", &named(streams, stream["stream_id"].as_str().unwrap()), Value::Null).await.0,
+        suite.send_json("POST", suite.url("verification_endpoint"), json!({ "state": "s" })).await.0,
+        400
+    );
+    assert_eq!(
+        suite
+            .send_json("DELETE", &with_stream_id(streams, stream["stream_id"].as_str().unwrap()), Value::Null)
+            .await
+            .0,
         204
     );
     for (method, url, _) in suite.endpoints(&stream).into_iter().skip(1) {
         assert_eq!(suite.send(&own, method, &url, &body).await.status, 404, "{method} {url}");
     }
-    assert_ne!(suite.create(json!({ "method": POLL })).await["delivery"], stream["delivery"]);
+    assert_ne!(suite.create(json!({ "method": POLL_METHOD })).await["delivery"], stream["delivery"]);
 }
 
 #[tokio::test]
 async fn requested_scopes_are_granted_and_give_no_access_to_secrets() {
-    let (suite, endpoint) = (Suite::start().await, Receiver::start(202, "").await);
+    let (suite, endpoint) = (Suite::start().await, TestReceiver::start(202, "").await);
     let both = "ssf.manage ssf.read";
     for (requested, granted) in
         [("ssf.read", "ssf.read"), ("ssf.manage+other", "ssf.manage"), ("ssf.read+ssf.manage", both)]
@@ -134,7 +148,7 @@ async fn requested_scopes_are_granted_and_give_no_access_to_secrets() {
     assert_eq!(stream["delivery"]["authorization_header"], PUSH_SECRET);
     let read_only = format!("Bearer {}", suite.token("ssf.read").await);
     let read = suite.send(&read_only, "GET", suite.url("configuration_endpoint"), "").await.body;
-    assert_eq!(read[0]["delivery"], json!({ "method": PUSH, "endpoint_url": endpoint.url }));
+    assert_eq!(read[0]["delivery"], json!({ "method": PUSH_METHOD, "endpoint_url": endpoint.url }));
 }
 
 #[tokio::test]
@@ -155,7 +169,7 @@ async fn an_access_token_expires_after_an_hour_or_when_the_client_secret_is_revo
 #[tokio::test]
 async fn verifications_are_delivered_by_every_kind_of_poll() {
     let suite = Suite::start().await;
-    let stream = suite.create(json!({ "method": POLL })).await;
+    let stream = suite.create(json!({ "method": POLL_METHOD })).await;
     let next = async |state: &str, poll: Value| {
         suite.verify(&stream, state).await;
         let [claims] = suite.poll(&stream, poll).await.try_into().unwrap();
@@ -177,7 +191,7 @@ async fn verifications_are_delivered_by_every_kind_of_poll() {
 #[tokio::test]
 async fn a_paused_stream_holds_a_verification_and_a_disabled_one_drops_it() {
     let (suite, now) = (Suite::start().await, json!({ "returnImmediately": true }));
-    let stream = suite.create(json!({ "method": POLL })).await;
+    let stream = suite.create(json!({ "method": POLL_METHOD })).await;
     for (status, expected) in [("paused", vec!["meanwhile", "afterwards"]), ("disabled", vec!["afterwards"])]
     {
         suite.set_status(&stream, status).await;
@@ -196,26 +210,25 @@ async fn a_paused_stream_holds_a_verification_and_a_disabled_one_drops_it() {
 async fn verifications_are_pushed_with_the_receivers_authorization_or_none() {
     let suite = Suite::start().await;
     for authorization in [Some(PUSH_SECRET), None] {
-        let endpoint = Receiver::start(202, "").await;
-        let delivery =
-            json!({ "method": PUSH, "endpoint_url": endpoint.url, "authorization_header": authorization });
+        let endpoint = TestReceiver::start(202, "").await;
+        let delivery = json!({ "method": PUSH_METHOD, "endpoint_url": endpoint.url, "authorization_header": authorization });
         let stream = suite.create(delivery).await;
         suite.verify(&stream, "pushed").await;
-        let posted = endpoint.posted(1).await.remove(0);
+        let posted = endpoint.wait_for_requests(1).await.remove(0);
         assert_eq!(posted.headers.get("authorization").map(String::as_str), authorization);
         assert_eq!(posted.headers["content-type"], "application/secevent+jwt");
         assert_verification(&suite.verified(&posted.body).await, &stream, "pushed");
-        let url = named(suite.url("configuration_endpoint"), stream["stream_id"].as_str().unwrap());
-        assert_eq!(suite.ask("DELETE", &url, Value::Null).await.0, 204);
+        let url = with_stream_id(suite.url("configuration_endpoint"), stream["stream_id"].as_str().unwrap());
+        assert_eq!(suite.send_json("DELETE", &url, Value::Null).await.0, 204);
     }
 }
 
 #[tokio::test]
 async fn events_have_the_members_that_caep_requires() {
-    for kind in [EventType::CredentialChange, EventType::SessionRevoked] {
+    for kind in [SignalEventType::CredentialChange, SignalEventType::SessionRevoked] {
         let suite = Suite::start().await;
         let body = json!({ "events_requested": [kind.uri()] });
-        let stream = suite.ask("POST", suite.url("configuration_endpoint"), body).await.1;
+        let stream = suite.send_json("POST", suite.url("configuration_endpoint"), body).await.1;
         suite.api.hold();
         let [claims] = suite.poll(&stream, json!({})).await.try_into().unwrap();
         assert_eq!(
@@ -228,7 +241,7 @@ async fn events_have_the_members_that_caep_requires() {
             (&claims["iat"], &json!("admin"))
         );
         assert_eq!(event["reason_admin"], json!({ "en": "credential-revoked: hold" }));
-        if kind == EventType::CredentialChange {
+        if kind == SignalEventType::CredentialChange {
             assert_eq!(
                 (&event["credential_type"], &event["change_type"]),
                 (&json!("password"), &json!("revoke"))
@@ -239,7 +252,7 @@ async fn events_have_the_members_that_caep_requires() {
 
 /// The receiver of the consumer `gate`, with a token for `ssf.manage`.
 struct Suite {
-    api: Api,
+    api: TestApi,
     metadata: Value,
     token: String,
 }
@@ -252,7 +265,8 @@ struct Reply {
 
 impl Suite {
     async fn start() -> Self {
-        let mut suite = Self { api: Api::over(posting_node()), metadata: Value::Null, token: String::new() };
+        let mut suite =
+            Self { api: TestApi::from_node(posting_node()), metadata: Value::Null, token: String::new() };
         suite.metadata = suite.send("", "GET", "/.well-known/ssf-configuration", "").await.body;
         suite.token = suite.token("ssf.manage").await;
         suite
@@ -268,11 +282,11 @@ impl Suite {
         let id = stream["stream_id"].as_str().unwrap();
         vec![
             ("POST", streams.to_owned(), true),
-            ("GET", named(streams, id), false),
+            ("GET", with_stream_id(streams, id), false),
             ("PATCH", streams.to_owned(), true),
             ("PUT", streams.to_owned(), true),
-            ("DELETE", named(streams, id), true),
-            ("GET", named(status, id), false),
+            ("DELETE", with_stream_id(streams, id), true),
+            ("GET", with_stream_id(status, id), false),
             ("POST", status.to_owned(), true),
             ("POST", self.url("verification_endpoint").to_owned(), true),
             ("POST", stream["delivery"]["endpoint_url"].as_str().unwrap().to_owned(), false),
@@ -304,24 +318,24 @@ impl Suite {
 
     async fn create(&self, delivery: Value) -> Value {
         let (status, stream) =
-            self.ask("POST", self.url("configuration_endpoint"), configuration(delivery)).await;
+            self.send_json("POST", self.url("configuration_endpoint"), configuration(delivery)).await;
         assert_eq!(status, 201, "{stream}");
         stream
     }
 
     async fn set_status(&self, stream: &Value, status: &str) {
         let body = json!({ "stream_id": stream["stream_id"], "status": status, "reason": "a test" });
-        assert_eq!(self.ask("POST", self.url("status_endpoint"), body.clone()).await, (200, body));
+        assert_eq!(self.send_json("POST", self.url("status_endpoint"), body.clone()).await, (200, body));
     }
 
     async fn verify(&self, stream: &Value, state: &str) {
         let body = json!({ "stream_id": stream["stream_id"], "state": state });
-        assert_eq!(self.ask("POST", self.url("verification_endpoint"), body).await.0, 204);
+        assert_eq!(self.send_json("POST", self.url("verification_endpoint"), body).await.0, 204);
     }
 
     async fn poll(&self, stream: &Value, body: Value) -> Vec<Value> {
         let (status, response) =
-            self.ask("POST", stream["delivery"]["endpoint_url"].as_str().unwrap(), body).await;
+            self.send_json("POST", stream["delivery"]["endpoint_url"].as_str().unwrap(), body).await;
         assert_eq!(status, 200, "{response}");
         let mut all = Vec::new();
         for (jti, token) in response["sets"].as_object().unwrap() {
@@ -350,7 +364,7 @@ impl Suite {
         claims
     }
 
-    async fn ask(&self, method: &str, url: &str, body: Value) -> (u16, Value) {
+    async fn send_json(&self, method: &str, url: &str, body: Value) -> (u16, Value) {
         let body = if body.is_null() { String::new() } else { body.to_string() };
         let response = self.send(&self.bearer(), method, url, &body).await;
         (response.status, response.body)
@@ -373,7 +387,8 @@ impl Suite {
 }
 
 fn configuration(delivery: Value) -> Value {
-    let events = [EventType::SessionRevoked.uri(), EventType::CredentialChange.uri(), UNSUPPORTED];
+    let events =
+        [SignalEventType::SessionRevoked.uri(), SignalEventType::CredentialChange.uri(), UNSUPPORTED];
     let mut body = json!({ "description": "a test", "events_requested": events });
     if !delivery.is_null() {
         body["delivery"] = delivery;
@@ -381,15 +396,15 @@ fn configuration(delivery: Value) -> Value {
     body
 }
 
-fn push(endpoint: &Receiver) -> Value {
-    json!({ "method": PUSH, "endpoint_url": endpoint.url, "authorization_header": PUSH_SECRET })
+fn push(endpoint: &TestReceiver) -> Value {
+    json!({ "method": PUSH_METHOD, "endpoint_url": endpoint.url, "authorization_header": PUSH_SECRET })
 }
 
 fn caep() -> Value {
-    json!([EventType::CredentialChange.uri(), EventType::SessionRevoked.uri()])
+    json!([SignalEventType::CredentialChange.uri(), SignalEventType::SessionRevoked.uri()])
 }
 
-fn named(url: &str, id: &str) -> String {
+fn with_stream_id(url: &str, id: &str) -> String {
     format!("{url}?stream_id={id}")
 }
 

@@ -7,15 +7,15 @@ use model::{
     command::ChangeStream,
     name::ConsumerName,
     refusal::Code,
-    resource::signals::{Delivery, Stream, StreamChange, StreamSettings, StreamStatus},
+    resource::signals::{SignalsStream, StreamChange, StreamDelivery, StreamSettings, StreamStatus},
     sealed::associated,
 };
 use node::{
-    auth::scope::Scope,
+    auth::scope::TokenScope,
     error::CallError,
     service::{
-        call::Call,
-        feed::{own_consumer, signals::delivered},
+        call::ApiCall,
+        feed::{caller_consumer, signals::delivered_event_types},
     },
 };
 use secrecy::SecretString;
@@ -23,120 +23,136 @@ use tokio::time::timeout;
 use workers::channel::set;
 
 /// How long a request waits for the signing key to be created. Only a cluster's first receiver has to wait.
-const KEY_WITHIN: Duration = Duration::from_secs(10);
+const SIGNING_KEY_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(crate) struct StreamRequest {
     pub(crate) issuer: String,
     pub(crate) events: Vec<String>,
     pub(crate) description: String,
     /// `None` for poll delivery.
-    pub(crate) push: Option<Push>,
+    pub(crate) push: Option<PushEndpoint>,
 }
 
-pub(crate) struct Push {
+pub(crate) struct PushEndpoint {
     pub(crate) url: String,
     pub(crate) authorization: Option<SecretString>,
 }
 
 /// Returns the caller's consumer, and its stream if it has created one.
-pub(crate) async fn stream_of(call: &Call) -> Result<(ConsumerName, Option<Stream>), CallError> {
-    let consumer = own_consumer(&call.caller)?;
-    call.note_object("consumer", consumer.as_str());
+pub(crate) async fn caller_stream(
+    call: &ApiCall,
+) -> Result<(ConsumerName, Option<SignalsStream>), CallError> {
+    let consumer = caller_consumer(&call.caller)?;
+    call.record_object("consumer", consumer.as_str());
     let state = call.current_state().await?;
     let stream = state.consumers().get(&consumer).and_then(|row| row.channel.stream().cloned());
     Ok((consumer, stream))
 }
 
-/// Like [`stream_of`], but the stream must have this id. Another consumer's stream is reported as unknown.
-pub(crate) async fn find(call: &Call, id: &str) -> Result<(ConsumerName, Stream), CallError> {
-    let (consumer, stream) = stream_of(call).await?;
+/// Like [`caller_stream`], but the stream must have this id. Another consumer's stream is reported as unknown.
+pub(crate) async fn find_stream(
+    call: &ApiCall,
+    id: &str,
+) -> Result<(ConsumerName, SignalsStream), CallError> {
+    let (consumer, stream) = caller_stream(call).await?;
     let unknown = || CallError::refused(Code::UnknownStream, format!("there is no stream `{id}`"));
     Ok((consumer, stream.filter(|stream| stream.id == id).ok_or_else(unknown)?))
 }
 
-pub(crate) async fn create(call: &Call, request: StreamRequest) -> Result<(ConsumerName, Stream), CallError> {
-    let (consumer, _) = stream_of(call).await?;
+pub(crate) async fn create_stream(
+    call: &ApiCall,
+    request: StreamRequest,
+) -> Result<(ConsumerName, SignalsStream), CallError> {
+    let (consumer, _) = caller_stream(call).await?;
     let id = format!("{:032x}", rand::random::<u128>());
-    let stream = put(call, &consumer, id, request).await?;
+    let stream = put_stream(call, &consumer, id, request).await?;
     Ok((consumer, stream))
 }
 
-pub(crate) async fn replace(call: &Call, id: &str, request: StreamRequest) -> Result<Stream, CallError> {
-    let (consumer, stream) = find(call, id).await?;
-    put(call, &consumer, stream.id, request).await
+pub(crate) async fn replace_stream(
+    call: &ApiCall,
+    id: &str,
+    request: StreamRequest,
+) -> Result<SignalsStream, CallError> {
+    let (consumer, stream) = find_stream(call, id).await?;
+    put_stream(call, &consumer, stream.id, request).await
 }
 
-pub(crate) async fn remove(call: &Call, id: &str) -> Result<(), CallError> {
-    change(call, id, StreamChange::Remove).await
+pub(crate) async fn remove_stream(call: &ApiCall, id: &str) -> Result<(), CallError> {
+    change_stream(call, id, StreamChange::Remove).await
 }
 
-pub(crate) async fn set_status(
-    call: &Call,
+pub(crate) async fn set_stream_status(
+    call: &ApiCall,
     id: &str,
     status: StreamStatus,
     reason: String,
 ) -> Result<(), CallError> {
-    change(call, id, StreamChange::Status { status, reason }).await
+    change_stream(call, id, StreamChange::Status { status, reason }).await
 }
 
 /// Requests a verification event, which shows the receiver that its stream works.
-pub(crate) async fn verify(call: &Call, id: &str, state: Option<String>) -> Result<(), CallError> {
-    let (_, stream) = find(call, id).await?;
+pub(crate) async fn request_verification(
+    call: &ApiCall,
+    id: &str,
+    state: Option<String>,
+) -> Result<(), CallError> {
+    let (_, stream) = find_stream(call, id).await?;
     // A disabled stream drops its events (SSF 1.0 section 8.1.2.1).
     if stream.status == StreamStatus::Disabled {
         return Ok(());
     }
-    if stream.verifications.len() >= model::caps::VERIFICATIONS {
+    if stream.verifications.len() >= model::caps::MAX_PENDING_VERIFICATIONS {
         return Err(CallError::Overloaded("unacknowledged verifications for this stream"));
     }
-    change(call, id, StreamChange::Verify { state }).await
+    change_stream(call, id, StreamChange::Verify { state }).await
 }
 
 /// Returns the authorization header for push requests. The receiver may read this secret back, except with the scope
 /// `ssf.read`.
-pub(crate) fn authorization(
-    call: &Call,
+pub(crate) fn push_authorization(
+    call: &ApiCall,
     consumer: &ConsumerName,
-    stream: &Stream,
+    stream: &SignalsStream,
 ) -> Result<Option<SecretString>, CallError> {
-    let Delivery::Push { authorization: Some(sealed), .. } = &stream.settings.delivery else {
+    let StreamDelivery::Push { authorization: Some(sealed), .. } = &stream.settings.delivery else {
         return Ok(None);
     };
-    if call.caller.scope == Some(Scope::Read) {
+    if call.caller.scope == Some(TokenScope::Read) {
         return Ok(None);
     }
     let state = call.local_state();
     Ok(Some(call.context.keys.open(&state, sealed, &associated::stream(consumer))?))
 }
 
-async fn change(call: &Call, id: &str, change: StreamChange) -> Result<(), CallError> {
-    let (consumer, stream) = find(call, id).await?;
+async fn change_stream(call: &ApiCall, id: &str, change: StreamChange) -> Result<(), CallError> {
+    let (consumer, stream) = find_stream(call, id).await?;
     call.propose(ChangeStream { consumer, stream: stream.id, change }).await.map(drop)
 }
 
-async fn put(
-    call: &Call,
+async fn put_stream(
+    call: &ApiCall,
     consumer: &ConsumerName,
     id: String,
     request: StreamRequest,
-) -> Result<Stream, CallError> {
-    if delivered(&request.events).is_empty() {
+) -> Result<SignalsStream, CallError> {
+    if delivered_event_types(&request.events).is_empty() {
         let problem = "contains no supported event type; omit it to receive all types";
         return Err(FieldError::new("events_requested", problem).into());
     }
     let delivery = match request.push {
-        None => Delivery::Poll,
-        Some(Push { url, authorization }) => {
-            let checked = call.context.limits.reach.check_url(&url);
+        None => StreamDelivery::Poll,
+        Some(PushEndpoint { url, authorization }) => {
+            let checked = call.context.limits.allowed_addresses.check_url(&url);
             checked.map_err(|error| FieldError::new("delivery.endpoint_url", error))?;
             let seal = |secret: SecretString| {
-                set::header(&secret)
+                set::sensitive_header(&secret)
                     .map_err(|error| FieldError::new("delivery.authorization_header", error))?;
                 let sealed =
                     call.context.keys.seal(&call.local_state(), &secret, &associated::stream(consumer));
                 sealed.map_err(CallError::from)
             };
-            Delivery::Push { url, authorization: authorization.map(seal).transpose()? }
+            StreamDelivery::Push { url, authorization: authorization.map(seal).transpose()? }
         }
     };
     let settings = StreamSettings {
@@ -147,14 +163,14 @@ async fn put(
     };
     let change = StreamChange::Put(settings);
     call.propose(ChangeStream { consumer: consumer.clone(), stream: id.clone(), change }).await?;
-    key_is_there(call).await?;
+    wait_for_signing_key(call).await?;
     let state = call.current_state().await?;
     let gone = || CallError::refused(Code::Conflict, "the stream was removed during this request");
     stream_in(&state, consumer, &id).cloned().ok_or_else(gone)
 }
 
 /// Waits until a signing key exists, so that a receiver that fetches the public keys next will find it.
-async fn key_is_there(call: &Call) -> Result<(), CallError> {
+async fn wait_for_signing_key(call: &ApiCall) -> Result<(), CallError> {
     let mut progress = call.context.consensus.watch();
     let created = async {
         loop {
@@ -165,7 +181,9 @@ async fn key_is_there(call: &Call) -> Result<(), CallError> {
             progress.changed().await.map_err(|_| CallError::ShuttingDown)?;
         }
     };
-    timeout(KEY_WITHIN, created).await.unwrap_or_else(|_| Err(node::keys::KeyError::NoSigningKey.into()))
+    timeout(SIGNING_KEY_TIMEOUT, created)
+        .await
+        .unwrap_or_else(|_| Err(node::keys::KeyError::NoSigningKey.into()))
 }
 
 /// Returns the consumer's stream if it has this id.
@@ -173,6 +191,6 @@ pub(super) fn stream_in<'a>(
     state: &'a model::State,
     consumer: &ConsumerName,
     id: &str,
-) -> Option<&'a Stream> {
+) -> Option<&'a SignalsStream> {
     state.consumers().get(consumer)?.channel.stream().filter(|stream| stream.id == id)
 }

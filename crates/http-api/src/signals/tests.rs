@@ -13,39 +13,43 @@ use node::service::feed::{test_receiver, test_receiver::posting_node};
 use serde_json::{Value, json};
 
 use super::*;
-use crate::tests::Api;
+use crate::tests::TestApi;
 
 const VERIFICATION: &str = "https://schemas.openid.net/secevent/ssf/event-type/verification";
 const UPDATED: &str = "https://schemas.openid.net/secevent/ssf/event-type/stream-updated";
 
 /// The receiver of the consumer `gate`.
 struct Receiver {
-    api: Api,
+    api: TestApi,
     id: String,
 }
 
 impl Receiver {
     /// Creates a receiver with a poll stream.
     async fn new() -> Self {
-        Self::with(Api::new(), json!({})).await
+        Self::with_stream(TestApi::new(), json!({})).await
     }
 
-    async fn pushed_to(endpoint: &test_receiver::Receiver, events: &[&str], level: Level) -> Self {
+    async fn pushed_to(endpoint: &test_receiver::TestReceiver, events: &[&str], level: Level) -> Self {
         let node = posting_node();
         node.cluster.apply("test", RaiseLevel { to: level }.into()).unwrap();
-        let delivery = json!({ "method": PUSH, "endpoint_url": endpoint.url });
-        Self::with(Api::over(node), json!({ "delivery": delivery, "events_requested": events })).await
+        let delivery = json!({ "method": PUSH_METHOD, "endpoint_url": endpoint.url });
+        Self::with_stream(
+            TestApi::from_node(node),
+            json!({ "delivery": delivery, "events_requested": events }),
+        )
+        .await
     }
 
-    async fn with(api: Api, configuration: Value) -> Self {
-        let (status, stream) = api.ask("gate", "POST", STREAMS, Some(configuration)).await;
+    async fn with_stream(api: TestApi, configuration: Value) -> Self {
+        let (status, stream) = api.request_json("gate", "POST", STREAMS_PATH, Some(configuration)).await;
         assert_eq!(status, StatusCode::CREATED, "{stream}");
         Self { api, id: stream["stream_id"].as_str().unwrap().to_owned() }
     }
 
-    async fn ask(&self, method: &str, path: &str, body: Value) -> (u16, Value) {
+    async fn request_json(&self, method: &str, path: &str, body: Value) -> (u16, Value) {
         let body = Some(body).filter(|body| !body.is_null());
-        let (status, response) = self.api.ask("gate", method, path, body).await;
+        let (status, response) = self.api.request_json("gate", method, path, body).await;
         (status.as_u16(), response)
     }
 
@@ -53,7 +57,8 @@ impl Receiver {
     async fn poll(&self, body: Value) -> (Vec<(String, Value)>, bool) {
         let mut body = body;
         body["returnImmediately"] = true.into();
-        let (status, response) = self.ask("POST", &format!("{STREAMS}/{}/events", self.id), body).await;
+        let (status, response) =
+            self.request_json("POST", &format!("{STREAMS_PATH}/{}/events", self.id), body).await;
         assert_eq!(status, 200, "{response}");
         let mut sets: Vec<(String, Value)> = response["sets"]
             .as_object()
@@ -66,11 +71,14 @@ impl Receiver {
     }
 
     async fn set_status(&self, status: &str) {
-        assert_eq!(self.ask("POST", STATUS, json!({ "stream_id": self.id, "status": status })).await.0, 200);
+        assert_eq!(
+            self.request_json("POST", STATUS_PATH, json!({ "stream_id": self.id, "status": status })).await.0,
+            200
+        );
     }
 
     /// Emits one event, by creating a hold or lifting the current one.
-    fn tell(&self) {
+    fn emit_event(&self) {
         let state = self.api.node.context.consensus.local();
         match state.revocations().values().find(|row| row.lifted.is_none()) {
             None => self.api.hold(),
@@ -104,7 +112,7 @@ fn ids(sets: &[(String, Value)]) -> Vec<&str> {
 async fn acknowledged_events_count_as_received_and_rejected_ones_as_failed() {
     let receiver = Receiver::new().await;
     for _ in 0..4 {
-        receiver.tell();
+        receiver.emit_event();
     }
     let (sets, more) = receiver.poll(json!({ "maxEvents": 2 })).await;
     assert_eq!((ids(&sets), more), (vec!["event-1", "event-2"], true));
@@ -113,7 +121,7 @@ async fn acknowledged_events_count_as_received_and_rejected_ones_as_failed() {
     assert_eq!((&claims["iss"], &claims["aud"]), (&json!("https://revolve.example"), &json!("gate")));
     assert_eq!(claims["sub_id"]["sub"], "credential/orders-db/version/1");
     assert!(claims.get("sub").is_none() && claims.get("exp").is_none());
-    let event = &claims["events"][EventType::CredentialChange.uri()];
+    let event = &claims["events"][SignalEventType::CredentialChange.uri()];
     assert_eq!((&event["change_type"], &event["revolve"]["revision"]), (&json!("revoke"), &json!(1)));
 
     // Delivered events are not repeated immediately, and ids that were never delivered are ignored.
@@ -134,52 +142,59 @@ async fn acknowledged_events_count_as_received_and_rejected_ones_as_failed() {
 #[tokio::test]
 async fn a_stream_is_managed_as_the_framework_says() {
     let receiver = Receiver::new().await;
-    let named = format!("{STREAMS}?stream_id={}", receiver.id);
-    let (_, shown) = receiver.ask("GET", &named, Value::Null).await;
-    assert_eq!(shown["delivery"]["method"], POLL);
-    assert_eq!(shown["events_delivered"], json!(EventType::ALL.map(EventType::uri)));
-    assert_eq!(receiver.ask("GET", STREAMS, Value::Null).await, (200, json!([shown])));
-    assert_eq!(receiver.ask("POST", STREAMS, json!({})).await.0, 409, "a consumer has only one stream");
+    let named = format!("{STREAMS_PATH}?stream_id={}", receiver.id);
+    let (_, shown) = receiver.request_json("GET", &named, Value::Null).await;
+    assert_eq!(shown["delivery"]["method"], POLL_METHOD);
+    assert_eq!(shown["events_delivered"], json!(SignalEventType::ALL.map(SignalEventType::uri)));
+    assert_eq!(receiver.request_json("GET", STREAMS_PATH, Value::Null).await, (200, json!([shown])));
+    assert_eq!(
+        receiver.request_json("POST", STREAMS_PATH, json!({})).await.0,
+        409,
+        "a consumer has only one stream"
+    );
 
-    let only = json!([EventType::SessionRevoked.uri(), "https://e.example/unknown"]);
+    let only = json!([SignalEventType::SessionRevoked.uri(), "https://e.example/unknown"]);
     let change =
         json!({ "stream_id": receiver.id, "iss": shown["iss"], "aud": ["gate"], "events_requested": only });
-    let (status, changed) = receiver.ask("PATCH", STREAMS, change.clone()).await;
+    let (status, changed) = receiver.request_json("PATCH", STREAMS_PATH, change.clone()).await;
     assert_eq!((status, &changed["events_requested"]), (200, &only));
-    assert_eq!(changed["events_delivered"], json!([EventType::SessionRevoked.uri()]));
+    assert_eq!(changed["events_delivered"], json!([SignalEventType::SessionRevoked.uri()]));
     let described = json!({ "stream_id": receiver.id, "description": "ours" });
-    assert_eq!(receiver.ask("PATCH", STREAMS, described.clone()).await.1["events_requested"], only);
-    let (_, replaced) = receiver.ask("PUT", STREAMS, described).await;
+    assert_eq!(
+        receiver.request_json("PATCH", STREAMS_PATH, described.clone()).await.1["events_requested"],
+        only
+    );
+    let (_, replaced) = receiver.request_json("PUT", STREAMS_PATH, described).await;
     assert_eq!((&replaced["description"], replaced.get("events_requested")), (&json!("ours"), None));
     for wrong in [
         json!({ "stream_id": receiver.id, "iss": "https://else.example" }),
         json!({ "stream_id": receiver.id, "events_requested": ["https://e.example/unknown"] }),
-        json!({ "stream_id": receiver.id, "delivery": { "method": PUSH, "endpoint_url": "https://127.0.0.1/" } }),
+        json!({ "stream_id": receiver.id, "delivery": { "method": PUSH_METHOD, "endpoint_url": "https://127.0.0.1/" } }),
         json!({ "stream_id": receiver.id, "delivery": { "method": "fax" } }),
         json!({ "description": "whose?" }),
     ] {
-        assert_eq!(receiver.ask("PATCH", STREAMS, wrong.clone()).await.0, 400, "{wrong}");
+        assert_eq!(receiver.request_json("PATCH", STREAMS_PATH, wrong.clone()).await.0, 400, "{wrong}");
     }
 
     for status in ["paused", "disabled", "enabled"] {
         let body = json!({ "stream_id": receiver.id, "status": status, "reason": "drill" });
-        assert_eq!(receiver.ask("POST", STATUS, body.clone()).await, (200, body.clone()));
-        let named = format!("{STATUS}?stream_id={}", receiver.id);
-        assert_eq!(receiver.ask("GET", &named, Value::Null).await, (200, body));
+        assert_eq!(receiver.request_json("POST", STATUS_PATH, body.clone()).await, (200, body.clone()));
+        let named = format!("{STATUS_PATH}?stream_id={}", receiver.id);
+        assert_eq!(receiver.request_json("GET", &named, Value::Null).await, (200, body));
     }
     let unknown = json!({ "stream_id": "other", "status": "paused" });
-    assert_eq!(receiver.ask("POST", STATUS, unknown.clone()).await.0, 404);
-    assert_eq!(receiver.ask("POST", VERIFICATIONS, unknown.clone()).await.0, 404);
+    assert_eq!(receiver.request_json("POST", STATUS_PATH, unknown.clone()).await.0, 404);
+    assert_eq!(receiver.request_json("POST", VERIFICATIONS_PATH, unknown.clone()).await.0, 404);
     assert_eq!(
-        receiver.api.ask("", "POST", STATUS, Some(unknown.clone())).await.0,
+        receiver.api.request_json("", "POST", STATUS_PATH, Some(unknown.clone())).await.0,
         401,
         "authentication comes first"
     );
-    assert_eq!(receiver.api.ask("operator", "POST", STATUS, Some(unknown)).await.0, 403);
+    assert_eq!(receiver.api.request_json("operator", "POST", STATUS_PATH, Some(unknown)).await.0, 403);
 
-    assert_eq!(receiver.ask("DELETE", &named, Value::Null).await.0, 204);
-    assert_eq!(receiver.ask("DELETE", &named, Value::Null).await.0, 404);
-    assert_eq!(receiver.ask("GET", STREAMS, Value::Null).await, (200, json!([])));
+    assert_eq!(receiver.request_json("DELETE", &named, Value::Null).await.0, 204);
+    assert_eq!(receiver.request_json("DELETE", &named, Value::Null).await.0, 404);
+    assert_eq!(receiver.request_json("GET", STREAMS_PATH, Value::Null).await, (200, json!([])));
 }
 
 #[tokio::test]
@@ -187,9 +202,9 @@ async fn a_paused_stream_delays_events_and_a_disabled_one_resumes_with_a_snapsho
     let receiver = Receiver::new().await;
     let status = async |status: &str| receiver.set_status(status).await;
     status("paused").await;
-    receiver.tell();
+    receiver.emit_event();
     let verify = json!({ "stream_id": receiver.id, "state": "s" });
-    assert_eq!(receiver.ask("POST", VERIFICATIONS, verify.clone()).await.0, 204);
+    assert_eq!(receiver.request_json("POST", VERIFICATIONS_PATH, verify.clone()).await.0, 204);
     assert!(receiver.poll(json!({})).await.0.is_empty());
     status("enabled").await;
     let (sets, _) = receiver.poll(json!({})).await;
@@ -201,8 +216,8 @@ async fn a_paused_stream_delays_events_and_a_disabled_one_resumes_with_a_snapsho
     assert!(receiver.row().channel.stream().unwrap().verifications.is_empty());
 
     status("disabled").await;
-    assert_eq!(receiver.ask("POST", VERIFICATIONS, verify).await.0, 204);
-    receiver.tell();
+    assert_eq!(receiver.request_json("POST", VERIFICATIONS_PATH, verify).await.0, 204);
+    receiver.emit_event();
     status("enabled").await;
     let (sets, _) = receiver.poll(json!({})).await;
     assert_eq!(ids(&sets), ["snapshot-2"]);
@@ -210,7 +225,7 @@ async fn a_paused_stream_delays_events_and_a_disabled_one_resumes_with_a_snapsho
     assert_eq!((&updated["status"], &updated["revolve"]["revision"]), (&json!("enabled"), &json!(2)));
     receiver.poll(json!({ "ack": [sets[0].0] })).await;
     assert_eq!(receiver.row().received.cursor(), 2);
-    receiver.tell();
+    receiver.emit_event();
     assert_eq!(ids(&receiver.poll(json!({})).await.0), ["event-3"]);
 }
 
@@ -227,7 +242,7 @@ async fn each_reenabling_of_a_stream_sends_a_snapshot_with_a_new_id() {
         seen_ids.push(sets[0].0.clone());
         receiver.poll(json!({ "ack": [sets[0].0] })).await;
     }
-    receiver.tell();
+    receiver.emit_event();
     assert_eq!(ids(&receiver.poll(json!({})).await.0), ["event-1"]);
 }
 
@@ -235,7 +250,7 @@ async fn each_reenabling_of_a_stream_sends_a_snapshot_with_a_new_id() {
 async fn an_acknowledgement_from_before_a_restore_or_subscription_change_is_ignored() {
     let receiver = Receiver::new().await;
     let apply = |command| receiver.api.node.cluster.apply("test", command).unwrap();
-    receiver.tell();
+    receiver.emit_event();
     let (before, _) = receiver.poll(json!({})).await;
     let (backup, ledger) = Default::default();
     apply(RecordRestore { backup_at: Time(1), backup, ledger, accepted_loss: None }.into());
@@ -272,16 +287,16 @@ async fn an_acknowledgement_from_before_a_restore_or_subscription_change_is_igno
 #[tokio::test]
 async fn an_event_rejected_with_invalid_key_stays_outstanding() {
     let receiver = Receiver::new().await;
-    receiver.tell();
+    receiver.emit_event();
     receiver.poll(json!({})).await;
     receiver.poll(json!({ "setErrs": { receiver.jti("event-1"): { "err": "invalid_key" } } })).await;
     let row = receiver.row();
-    assert_eq!((row.received.cursor(), row.why_untold().as_str()), (0, "invalid_key"));
+    assert_eq!((row.received.cursor(), row.delivery_problem().as_str()), (0, "invalid_key"));
 }
 
 #[tokio::test]
 async fn a_leak_is_polled_as_caep_and_risc_and_acknowledging_either_is_enough() {
-    let (caep, risc) = (EventType::CredentialChange.uri(), EventType::CredentialCompromise.uri());
+    let (caep, risc) = (SignalEventType::CredentialChange.uri(), SignalEventType::CredentialCompromise.uri());
     for (supported, max_events) in [(caep, 1), (caep, 10), (risc, 1), (risc, 10)] {
         let receiver = Receiver::new().await;
         receiver.api.revoke(ReasonCode::KeyCompromise);
@@ -309,13 +324,13 @@ async fn a_leak_is_polled_as_caep_and_risc_and_acknowledging_either_is_enough() 
 
 #[tokio::test]
 async fn a_leak_is_pushed_as_caep_and_risc_and_only_a_proxy_error_is_retried() {
-    let endpoint = test_receiver::Receiver::start(202, "").await;
-    endpoint.answer_with(&[(400, r#"{"err": "invalid_request"}"#), (400, "<html>"), (202, "")]);
+    let endpoint = test_receiver::TestReceiver::start(202, "").await;
+    endpoint.respond_with(&[(400, r#"{"err": "invalid_request"}"#), (400, "<html>"), (202, "")]);
     let receiver = Receiver::pushed_to(&endpoint, &[], Level::NEWEST).await;
     receiver.api.revoke(ReasonCode::KeyCompromise);
-    let row = test_receiver::row(&receiver.api.node, |row| row.received.cursor() == 1).await;
+    let row = test_receiver::wait_for_consumer(&receiver.api.node, |row| row.received.cursor() == 1).await;
     let delivered: Vec<Value> =
-        endpoint.posted(3).await.iter().map(|it| claims(&it.body)["jti"].clone()).collect();
+        endpoint.wait_for_requests(3).await.iter().map(|it| claims(&it.body)["jti"].clone()).collect();
     assert_eq!(delivered, ["event-1", "compromise-1", "compromise-1"].map(|id| json!(receiver.jti(id))));
     assert!(row.failed.is_empty(), "{row:?}");
 }
@@ -323,15 +338,16 @@ async fn a_leak_is_pushed_as_caep_and_risc_and_only_a_proxy_error_is_retried() {
 #[tokio::test]
 async fn only_requested_events_are_pushed_and_http_410_disables_the_stream() {
     for level in [Level::SECOND, Level::THIRD] {
-        let endpoint = test_receiver::Receiver::start(410, "").await;
-        let receiver = Receiver::pushed_to(&endpoint, &[EventType::CredentialCompromise.uri()], level).await;
+        let endpoint = test_receiver::TestReceiver::start(410, "").await;
+        let receiver =
+            Receiver::pushed_to(&endpoint, &[SignalEventType::CredentialCompromise.uri()], level).await;
         receiver.api.hold();
         receiver.api.revoke(ReasonCode::KeyCompromise);
         let is_disabled = |row: &Consumer| row.channel.stream().unwrap().status == StreamStatus::Disabled;
-        let row = test_receiver::row(&receiver.api.node, is_disabled).await;
-        assert!(row.why_untold().ends_with("(HTTP 410)"), "{row:?}");
+        let row = test_receiver::wait_for_consumer(&receiver.api.node, is_disabled).await;
+        assert!(row.delivery_problem().ends_with("(HTTP 410)"), "{row:?}");
         assert_eq!(row.is_gone, level == Level::THIRD);
-        let delivered = claims(&endpoint.posted(1).await[0].body);
+        let delivered = claims(&endpoint.wait_for_requests(1).await[0].body);
         assert_eq!(
             delivered["jti"],
             receiver.jti("event-2"),
@@ -343,10 +359,10 @@ async fn only_requested_events_are_pushed_and_http_410_disables_the_stream() {
 #[tokio::test]
 async fn a_long_poll_returns_as_soon_as_there_is_an_event() {
     let receiver = Receiver::new().await;
-    let path = format!("{STREAMS}/{}/events", receiver.id);
-    let (response, ()) = tokio::join!(receiver.ask("POST", &path, json!({})), async {
+    let path = format!("{STREAMS_PATH}/{}/events", receiver.id);
+    let (response, ()) = tokio::join!(receiver.request_json("POST", &path, json!({})), async {
         tokio::task::yield_now().await;
-        receiver.tell();
+        receiver.emit_event();
     });
     assert!(response.1["sets"].get(receiver.jti("event-1")).is_some(), "{response:?}");
     assert!(response.1.get("moreAvailable").is_none());
@@ -354,13 +370,13 @@ async fn a_long_poll_returns_as_soon_as_there_is_an_event() {
 
 #[tokio::test]
 async fn a_status_list_is_served_with_an_etag_and_changes_with_a_hold() {
-    let api = Api::new();
+    let api = TestApi::new();
     let path = "/v1/status-lists/orders-db";
     let uri = "https://revolve.example/v1/status-lists/orders-db";
-    let found = api.ask("gate", "GET", "/v1/status-lists", None).await;
+    let found = api.request_json("gate", "GET", "/v1/status-lists", None).await;
     assert_eq!(found, (StatusCode::OK, json!({ "status_lists": [uri] })));
     let read = async |tag: &str| {
-        let response = api.respond("gate", "GET", path, None, &[("if-none-match", tag)]).await;
+        let response = api.request("gate", "GET", path, None, &[("if-none-match", tag)]).await;
         let tag = response.headers()["etag"].to_str().unwrap().to_owned();
         let status = response.status();
         let body = axum::body::to_bytes(response.into_body(), usize::MAX).await.unwrap();
@@ -374,7 +390,7 @@ async fn a_status_list_is_served_with_an_etag_and_changes_with_a_hold() {
     let (status, _, held) = read(&tag).await;
     assert_eq!(status, 200);
     assert_ne!(claims(&held)["status_list"], list["status_list"]);
-    assert_eq!(api.ask("gate", "GET", "/v1/status-lists/none", None).await.0, 404);
-    assert_eq!(api.ask("gate", "GET", &format!("{path}?time=1"), None).await.0, 501);
-    assert_eq!(api.ask("", "GET", path, None).await.0, 401);
+    assert_eq!(api.request_json("gate", "GET", "/v1/status-lists/none", None).await.0, 404);
+    assert_eq!(api.request_json("gate", "GET", &format!("{path}?time=1"), None).await.0, 501);
+    assert_eq!(api.request_json("", "GET", path, None).await.0, 401);
 }

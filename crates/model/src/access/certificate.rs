@@ -7,13 +7,13 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     State,
-    access::scope::Scope,
+    access::scope::ChangeScope,
     apply::{Apply, check, refuse},
     caps,
     cluster::key::RootKeyState,
     feed::event::ReasonCode,
     name::{CertificateName, NodeId},
-    outcome::{CommandEffect, Outcome},
+    outcome::{CommandEffect, CommandOutcome},
     refusal::{Code, Refusal},
     table::Row,
     time::Time,
@@ -25,20 +25,20 @@ const SERIAL_BYTES: usize = 20;
 /// A certificate serial in lower-case hexadecimal.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
-pub struct Serial(Arc<str>);
+pub struct CertificateSerial(Arc<str>);
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("`{0}` is not a serial: use up to 20 bytes in hexadecimal, such as `4f0c6a`")]
 pub struct SerialError(String);
 
-impl Serial {
+impl CertificateSerial {
     #[must_use]
     pub fn as_str(&self) -> &str {
         &self.0
     }
 }
 
-impl FromStr for Serial {
+impl FromStr for CertificateSerial {
     type Err = SerialError;
 
     /// Also accepts the forms that other tools print: upper case, and colons between the bytes.
@@ -56,7 +56,7 @@ impl FromStr for Serial {
     }
 }
 
-impl TryFrom<String> for Serial {
+impl TryFrom<String> for CertificateSerial {
     type Error = SerialError;
 
     fn try_from(text: String) -> Result<Self, SerialError> {
@@ -64,13 +64,13 @@ impl TryFrom<String> for Serial {
     }
 }
 
-impl From<Serial> for String {
-    fn from(serial: Serial) -> Self {
+impl From<CertificateSerial> for String {
+    fn from(serial: CertificateSerial) -> Self {
         serial.0.as_ref().to_owned()
     }
 }
 
-impl fmt::Display for Serial {
+impl fmt::Display for CertificateSerial {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.pad(&self.0)
     }
@@ -78,17 +78,17 @@ impl fmt::Display for Serial {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Certificate {
-    pub serial: Serial,
+    pub serial: CertificateSerial,
     /// `None` if the certificate was issued offline and only revoked here.
     pub name: Option<CertificateName>,
     pub recorded: Time,
     /// `None` if unknown.
     pub expires: Option<Time>,
-    pub revoked: Option<RevokedAs>,
+    pub revoked: Option<RevocationDetails>,
 }
 
 impl Row for Certificate {
-    type Key = Serial;
+    type Key = CertificateSerial;
     const TAG: u8 = 20;
 }
 
@@ -96,7 +96,7 @@ impl Row for Certificate {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RevokedNode {
     pub node: NodeId,
-    pub revoked: RevokedAs,
+    pub revoked: RevocationDetails,
 }
 
 impl Row for RevokedNode {
@@ -105,20 +105,20 @@ impl Row for RevokedNode {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RevokedAs {
+pub struct RevocationDetails {
     pub at: Time,
     pub code: ReasonCode,
     pub reason: String,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Party {
-    Certificate(Serial),
+pub enum CertificateSubject {
+    Certificate(CertificateSerial),
     /// A node, including every certificate that it holds or issues to itself.
     Node(NodeId),
 }
 
-impl fmt::Display for Party {
+impl fmt::Display for CertificateSubject {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Certificate(serial) => write!(f, "certificate/{serial}"),
@@ -129,14 +129,14 @@ impl fmt::Display for Party {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RecordCertificate {
-    pub serial: Serial,
+    pub serial: CertificateSerial,
     pub name: CertificateName,
     pub expires: Time,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RevokeCertificate {
-    pub party: Party,
+    pub party: CertificateSubject,
     pub code: ReasonCode,
     pub reason: String,
 }
@@ -150,11 +150,11 @@ impl Apply for RecordCertificate {
         format!("for {}", self.name)
     }
 
-    fn scopes<'a>(&'a self, _: &'a State) -> Vec<Scope<'a>> {
+    fn scopes<'a>(&'a self, _: &'a State) -> Vec<ChangeScope<'a>> {
         Vec::new()
     }
 
-    fn apply(&self, state: &mut State, _: &str) -> Outcome {
+    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
         if self.expires <= state.now() {
             return refuse(Code::OutOfRange, "the certificate would have ended already");
         }
@@ -183,16 +183,16 @@ impl Apply for RevokeCertificate {
         format!("{}: {}", self.code.as_str(), self.reason)
     }
 
-    fn apply(&self, state: &mut State, _: &str) -> Outcome {
-        check::text("reason", &self.reason, Code::TextRequired)?;
+    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
+        check::required_text("reason", &self.reason, Code::TextRequired)?;
         if matches!(self.code, ReasonCode::Hold | ReasonCode::BreakGlassEnded) {
             let message = format!("a certificate is not revoked for `{}`", self.code.as_str());
             return refuse(Code::InvalidRequest, message);
         }
-        let revoked = RevokedAs { at: state.now(), code: self.code, reason: self.reason.clone() };
+        let revoked = RevocationDetails { at: state.now(), code: self.code, reason: self.reason.clone() };
         match &self.party {
-            Party::Certificate(serial) => state.revoke_serial(serial, revoked),
-            Party::Node(node) => {
+            CertificateSubject::Certificate(serial) => state.revoke_serial(serial, revoked),
+            CertificateSubject::Node(node) => {
                 if !state.nodes.contains(node) {
                     return refuse(Code::UnknownNode, format!("there is no `{node}`"));
                 }
@@ -209,7 +209,7 @@ impl Apply for RevokeCertificate {
 impl State {
     /// When the active root key replaced another. Older certificates and backups belong to a former key.
     #[must_use]
-    pub fn root_key_replaced(&self) -> Option<Time> {
+    pub fn root_key_replaced_at(&self) -> Option<Time> {
         let find = |state| self.root_keys.values().find(|row| row.state == state);
         find(RootKeyState::Leaving).or_else(|| find(RootKeyState::Retired))?;
         find(RootKeyState::Active).map(|row| row.since)
@@ -218,7 +218,7 @@ impl State {
     /// Clients with a valid certificate from a former authority, and none from the active one.
     #[must_use]
     pub fn outdated_clients(&self, now: Time) -> BTreeSet<&CertificateName> {
-        let Some(replaced) = self.root_key_replaced() else { return BTreeSet::new() };
+        let Some(replaced) = self.root_key_replaced_at() else { return BTreeSet::new() };
         let names = |is_old: bool| -> BTreeSet<_> {
             let valid =
                 self.certificates.values().filter(|row| row.revoked.is_none() && row.expires > Some(now));
@@ -231,7 +231,7 @@ impl State {
     }
 
     /// An unrecorded certificate can be revoked too, because the holder of the root key can issue certificates offline.
-    fn revoke_serial(&mut self, serial: &Serial, revoked: RevokedAs) -> Outcome {
+    fn revoke_serial(&mut self, serial: &CertificateSerial, revoked: RevocationDetails) -> CommandOutcome {
         match self.certificates.get(serial) {
             Some(row) if row.revoked.is_some() => return Ok(CommandEffect::Unchanged),
             Some(_) => {
@@ -254,20 +254,20 @@ impl State {
 
     /// At the limit, drops certificates that expired long ago. They are refused as expired anyway.
     fn make_room_for_certificate(&mut self) -> Result<(), Refusal> {
-        if self.certificates.len() < caps::CERTIFICATES {
+        if self.certificates.len() < caps::MAX_CERTIFICATES {
             return Ok(());
         }
         let now = self.now();
         let is_expired = |row: &&Certificate| {
-            row.expires.is_some_and(|end| end.plus(caps::CERTIFICATE_KEPT_AFTER_END) < now)
+            row.expires.is_some_and(|end| end.plus(caps::EXPIRED_CERTIFICATE_RETENTION) < now)
         };
-        let expired: Vec<Serial> =
+        let expired: Vec<CertificateSerial> =
             self.certificates.values().filter(is_expired).map(|row| row.serial.clone()).collect();
         for serial in &expired {
             self.certificates.remove(serial);
         }
-        if self.certificates.len() >= caps::CERTIFICATES {
-            let message = format!("there are {} certificates, and no more are kept", caps::CERTIFICATES);
+        if self.certificates.len() >= caps::MAX_CERTIFICATES {
+            let message = format!("there are {} certificates, and no more are kept", caps::MAX_CERTIFICATES);
             return refuse(Code::TooLong, message);
         }
         Ok(())
@@ -280,9 +280,9 @@ mod tests {
 
     #[test]
     fn serials_parse_with_upper_case_and_colons() {
-        assert_eq!("4F:0C:6A".parse::<Serial>().unwrap().to_string(), "4f0c6a");
+        assert_eq!("4F:0C:6A".parse::<CertificateSerial>().unwrap().to_string(), "4f0c6a");
         for bad in ["", "4", "4g", "node-1", &"ab".repeat(21)] {
-            assert!(bad.parse::<Serial>().is_err(), "{bad}");
+            assert!(bad.parse::<CertificateSerial>().is_err(), "{bad}");
         }
     }
 }

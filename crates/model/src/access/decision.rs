@@ -15,20 +15,20 @@ use crate::{
 };
 
 /// Separates the actor and the parts of the decision. It cannot occur in a name or in JSON.
-const PART: char = '\u{1d}';
+const DECISION_SEPARATOR: char = '\u{1d}';
 const HOUR_MS: u64 = 3_600_000;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Decision {
+pub struct PolicyDecision {
     /// The [`State::policy_version`] used for the evaluation.
-    pub policies: u64,
-    pub verdict: Verdict,
+    pub policy_version: u64,
+    pub verdict: DecisionVerdict,
     /// The request as JSON, so that it can be evaluated against other policies.
     pub request: String,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Verdict {
+pub enum DecisionVerdict {
     /// `by` names the policies that allow the request. It is empty if the role alone allows it.
     Allowed {
         by: String,
@@ -53,59 +53,62 @@ impl Row for RecordedRequest {
     const TAG: u8 = 78;
 }
 
-pub(crate) fn undecided(actor: &str) -> &str {
-    actor.split_once(PART).map_or(actor, |(actor, _)| actor)
+pub(crate) fn strip_decision(actor: &str) -> &str {
+    actor.split_once(DECISION_SEPARATOR).map_or(actor, |(actor, _)| actor)
 }
 
-impl Decision {
+impl PolicyDecision {
     #[must_use]
     pub fn attach(&self, actor: &str) -> String {
         let (sign, text) = match &self.verdict {
-            Verdict::Allowed { by } => ('+', by),
-            Verdict::Denied { why } => ('-', why),
+            DecisionVerdict::Allowed { by } => ('+', by),
+            DecisionVerdict::Denied { why } => ('-', why),
         };
         let text: String = text.chars().filter(|c| !c.is_control()).collect();
-        format!("{actor}{PART}{:x}{PART}{sign}{text}{PART}{}", self.policies, self.request)
+        format!(
+            "{actor}{DECISION_SEPARATOR}{:x}{DECISION_SEPARATOR}{sign}{text}{DECISION_SEPARATOR}{}",
+            self.policy_version, self.request
+        )
     }
 
     /// Splits an actor from its attached decision, if any.
     pub(crate) fn detach(actor: &str) -> (&str, Option<Self>) {
-        let Some((actor, rest)) = actor.split_once(PART) else { return (actor, None) };
+        let Some((actor, rest)) = actor.split_once(DECISION_SEPARATOR) else { return (actor, None) };
         let parse = || {
-            let mut parts = rest.splitn(3, PART);
+            let mut parts = rest.splitn(3, DECISION_SEPARATOR);
             let policies = u64::from_str_radix(parts.next()?, 16).ok()?;
             let text = parts.next()?;
             let verdict = match text.split_at_checked(1)? {
-                ("+", by) => Verdict::Allowed { by: by.to_owned() },
-                (_, why) => Verdict::Denied { why: why.to_owned() },
+                ("+", by) => DecisionVerdict::Allowed { by: by.to_owned() },
+                (_, why) => DecisionVerdict::Denied { why: why.to_owned() },
             };
-            Some(Self { policies, verdict, request: parts.next()?.to_owned() })
+            Some(Self { policy_version: policies, verdict, request: parts.next()?.to_owned() })
         };
         (actor, parse())
     }
 
     /// Refuses the command if the request was denied or the policies have changed since the evaluation.
     pub(crate) fn check(&self, state: &State) -> Result<(), Refusal> {
-        if self.policies != state.policy_version() {
+        if self.policy_version != state.policy_version() {
             return refuse(Code::PoliciesChanged, "the policies have changed while this was judged");
         }
         match &self.verdict {
-            Verdict::Allowed { .. } => Ok(()),
-            Verdict::Denied { why } => refuse(Code::DeniedByPolicy, why.clone()),
+            DecisionVerdict::Allowed { .. } => Ok(()),
+            DecisionVerdict::Denied { why } => refuse(Code::DeniedByPolicy, why.clone()),
         }
     }
 
     /// Describes the policies that allowed the request.
-    pub(crate) fn by(&self) -> &str {
+    pub(crate) fn allowed_by(&self) -> &str {
         match &self.verdict {
-            Verdict::Allowed { by } => by,
-            Verdict::Denied { .. } => "",
+            DecisionVerdict::Allowed { by } => by,
+            DecisionVerdict::Denied { .. } => "",
         }
     }
 
-    /// The names of those policies, which appear in backticks in [`Self::by`].
+    /// The names of those policies, which appear in backticks in [`Self::allowed_by`].
     pub(crate) fn policy_names(&self) -> Vec<String> {
-        self.by().split('`').skip(1).step_by(2).map(str::to_owned).collect()
+        self.allowed_by().split('`').skip(1).step_by(2).map(str::to_owned).collect()
     }
 }
 
@@ -113,20 +116,20 @@ impl State {
     /// A hash of the policies, which changes whenever they do.
     #[must_use]
     pub fn policy_version(&self) -> u64 {
-        first_number(&self.policies.digest().to_bytes())
+        leading_u64(&self.policies.digest().to_bytes())
     }
 
     /// Records the request, so that new policies can be tested against it.
-    pub(crate) fn note_asked(&mut self, decision: Decision) {
+    pub(crate) fn record_request(&mut self, decision: PolicyDecision) {
         let at = self.now();
         let hash: [u8; 32] = Sha256::digest(&decision.request).into();
-        let key = (at.0 / HOUR_MS, first_number(&hash));
-        let denied = matches!(decision.verdict, Verdict::Denied { .. });
+        let key = (at.0 / HOUR_MS, leading_u64(&hash));
+        let denied = matches!(decision.verdict, DecisionVerdict::Denied { .. });
         if self.asked.get(&key).is_some_and(|row| row.denied == denied) {
             return;
         }
         self.asked.put(key, RecordedRequest { at, request: decision.request, denied });
-        let surplus = self.asked.len().saturating_sub(caps::ASKED);
+        let surplus = self.asked.len().saturating_sub(caps::MAX_RECORDED_REQUESTS);
         let oldest: Vec<_> = self.asked.keys().take(surplus).copied().collect();
         for key in oldest {
             self.asked.remove(&key);
@@ -134,7 +137,7 @@ impl State {
     }
 }
 
-fn first_number(bytes: &[u8; 32]) -> u64 {
+fn leading_u64(bytes: &[u8; 32]) -> u64 {
     bytes.as_chunks().0.first().map_or(0, |first| u64::from_le_bytes(*first))
 }
 
@@ -144,14 +147,15 @@ mod tests {
 
     #[test]
     fn a_decision_round_trips_through_the_actor() {
-        for verdict in
-            [Verdict::Allowed { by: "a, b".into() }, Verdict::Denied { why: "`night` forbids it".into() }]
-        {
-            let decision = Decision { policies: 0xbeef, verdict, request: r#"{"a":1}"#.into() };
+        for verdict in [
+            DecisionVerdict::Allowed { by: "a, b".into() },
+            DecisionVerdict::Denied { why: "`night` forbids it".into() },
+        ] {
+            let decision = PolicyDecision { policy_version: 0xbeef, verdict, request: r#"{"a":1}"#.into() };
             let actor = "ada\u{1f}laptop";
-            assert_eq!(Decision::detach(&decision.attach(actor)), (actor, Some(decision)));
+            assert_eq!(PolicyDecision::detach(&decision.attach(actor)), (actor, Some(decision)));
         }
-        assert_eq!(Decision::detach("ada"), ("ada", None));
-        assert_eq!(Decision::detach("ada\u{1d}damaged"), ("ada", None));
+        assert_eq!(PolicyDecision::detach("ada"), ("ada", None));
+        assert_eq!(PolicyDecision::detach("ada\u{1d}damaged"), ("ada", None));
     }
 }

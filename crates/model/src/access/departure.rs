@@ -5,16 +5,16 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     State,
-    access::{directory::is_same_name, leaver::Leaver, token::Token},
+    access::{directory::is_same_name, leaver::DepartedPerson, token::Token},
     apply::{Apply, check, refuse},
     caps,
     finding::Kind,
     level::Level,
     name::{CredentialName, TokenName},
-    outcome::{CommandEffect, Outcome},
+    outcome::{CommandEffect, CommandOutcome},
     process::{
         grant::{Grant, GrantEnd},
-        rotation::Cause,
+        rotation::RotationCause,
     },
     refusal::{Code, Refusal},
     resource::credential::{Credential, VersionState},
@@ -86,10 +86,10 @@ impl Apply for RecordDeparture {
         format!("{}: {}", if self.has_left { "has left" } else { "is back" }, self.reason)
     }
 
-    fn apply(&self, state: &mut State, actor: &str) -> Outcome {
-        check::text("owner", &self.owner, Code::OwnerRequired)?;
-        check::text("reason", &self.reason, Code::TextRequired)?;
-        let leaver = state.leaver(&self.owner, state.directory_user_known_as(&self.owner));
+    fn apply(&self, state: &mut State, actor: &str) -> CommandOutcome {
+        check::required_text("owner", &self.owner, Code::OwnerRequired)?;
+        check::required_text("reason", &self.reason, Code::TextRequired)?;
+        let leaver = state.resolve_leaver(&self.owner, state.directory_user_known_as(&self.owner));
         if !self.has_left {
             return Ok(state.record_return(&leaver, |_| true));
         }
@@ -124,20 +124,25 @@ impl State {
     }
 
     /// Records `departure` under each name of the leaver, and revokes their access. A refusal changes nothing.
-    pub(super) fn record_departure(&mut self, leaver: &Leaver, departure: &Departure) -> Outcome {
+    pub(super) fn record_departure(
+        &mut self,
+        leaver: &DepartedPerson,
+        departure: &Departure,
+    ) -> CommandOutcome {
         let digest_before = self.content_digest();
         let new_names: Vec<String> = leaver.names.iter().filter(|it| !self.has_left(it)).cloned().collect();
         let is_new = !new_names.is_empty();
         let is_fourth_level = self.level() >= Level::FOURTH;
         if is_new {
-            let limit = if is_fourth_level { caps::DEPARTURES } else { caps::DEPARTURES_BELOW_LEVEL_4 };
-            check::count("owners who have left", self.departures.len() + new_names.len(), limit)?;
+            let limit =
+                if is_fourth_level { caps::MAX_DEPARTURES } else { caps::MAX_DEPARTURES_BELOW_LEVEL_4 };
+            check::max_count("owners who have left", self.departures.len() + new_names.len(), limit)?;
         }
         if is_fourth_level {
-            self.shut_out(leaver, departure, is_new)?;
-            self.take_over_from_directory(leaver, departure);
+            self.revoke_leaver_access(leaver, departure, is_new)?;
+            self.replace_directory_departure(leaver, departure);
         } else if is_new && self.level() >= Level::THIRD {
-            self.shut_out(&Leaver::with_names(new_names.clone()), departure, is_new)?;
+            self.revoke_leaver_access(&DepartedPerson::with_names(new_names.clone()), departure, is_new)?;
         }
         for owner in new_names {
             self.departures.put(owner.to_lowercase(), Departure { owner, ..departure.clone() });
@@ -155,7 +160,7 @@ impl State {
     /// Lifts the leaver's departures for which `may_lift` returns true.
     pub(super) fn record_return(
         &mut self,
-        leaver: &Leaver,
+        leaver: &DepartedPerson,
         may_lift: impl Fn(&Departure) -> bool,
     ) -> CommandEffect {
         let mut effect = CommandEffect::Unchanged;
@@ -169,7 +174,7 @@ impl State {
     }
 
     /// A later departure replaces a directory's, so that the directory cannot lift what a person has confirmed.
-    fn take_over_from_directory(&mut self, leaver: &Leaver, departure: &Departure) {
+    fn replace_directory_departure(&mut self, leaver: &DepartedPerson, departure: &Departure) {
         for name in &leaver.names {
             let replaced = self.departure_of(name).filter(|it| it.is_from_directory());
             if let Some(old) = replaced.filter(|it| it.source != departure.source) {
@@ -187,10 +192,12 @@ impl State {
     }
 
     fn rotate_exposed(&mut self) {
-        let exposed = self.credentials.values().filter(|row| self.exposed_to(row).is_some());
+        let exposed = self.credentials.values().filter(|row| self.exposing_departure(row).is_some());
         // Leave a rotation for an earlier departure alone, so that it keeps its overlap.
         let is_idle = |row: &&Credential| {
-            row.rotation.and_then(|id| self.rotations.get(&id)).is_none_or(|it| it.cause != Cause::Departure)
+            row.rotation
+                .and_then(|id| self.rotations.get(&id))
+                .is_none_or(|it| it.cause != RotationCause::Departure)
         };
         for name in exposed.filter(is_idle).map(|row| row.name.clone()).collect::<Vec<_>>() {
             self.rotate_if_exposed(&name);
@@ -198,7 +205,11 @@ impl State {
     }
 
     /// Splits the tokens under a leaver's names into those to revoke and those to keep.
-    fn tokens_to_end(&self, leaver: &Leaver, departure: &Departure) -> (Vec<TokenName>, Vec<TokenName>) {
+    fn partition_leaver_tokens(
+        &self,
+        leaver: &DepartedPerson,
+        departure: &Departure,
+    ) -> (Vec<TokenName>, Vec<TokenName>) {
         let is_directory_itself = |token: &Token| {
             departure.is_from_directory()
                 && token.acts_under_own_name()
@@ -217,10 +228,15 @@ impl State {
 
     /// Revokes a person's tokens and ends the break-glass grants that they requested. A repeated departure records a
     /// finding only if it revokes something.
-    fn shut_out(&mut self, leaver: &Leaver, departure: &Departure, is_new: bool) -> Result<(), Refusal> {
+    fn revoke_leaver_access(
+        &mut self,
+        leaver: &DepartedPerson,
+        departure: &Departure,
+        is_new: bool,
+    ) -> Result<(), Refusal> {
         let (now, person) = (self.now(), &departure.owner);
-        let (ending, kept) = self.tokens_to_end(leaver, departure);
-        let is_lasting = |row: &Token| row.is_lasting_admin(now);
+        let (ending, kept) = self.partition_leaver_tokens(leaver, departure);
+        let is_lasting = |row: &Token| row.is_non_expiring_admin(now);
         let admin_remains = self.tokens.values().any(|row| is_lasting(row) && !ending.contains(&row.name));
         if !admin_remains && self.tokens.values().any(is_lasting) {
             let message = format!("`{person}` has the last admin token that does not expire");
@@ -236,7 +252,8 @@ impl State {
         let grants: Vec<Grant> = self.grants.values().filter(is_requested_by_leaver).cloned().collect();
         let end = GrantEnd::Ended { by: departure.by.clone() };
         // Fails only if the grant has already ended.
-        let ended = grants.into_iter().filter_map(|grant| self.finish_early(grant, end.clone()).ok()).count();
+        let ended =
+            grants.into_iter().filter_map(|grant| self.end_grant_early(grant, end.clone()).ok()).count();
         let is_issued_by_leaver =
             |row: &&Token| row.is_live(now) && leaver.acted_as(self, &row.issued_by, row.issued);
         let issued: Vec<&str> =
@@ -258,14 +275,14 @@ impl State {
                     issued.join(", ")
                 );
             }
-            self.note_finding(Kind::PersonLeft, format!("owner/{person}"), text, Vec::new());
+            self.record_finding(Kind::PersonLeft, format!("owner/{person}"), text, Vec::new());
         }
         Ok(())
     }
 
     /// Finds a leaver who knows a working value of this credential: they read it, or owned the login before its
     /// first rotation.
-    pub(crate) fn exposed_to(&self, row: &Credential) -> Option<&Departure> {
+    pub(crate) fn exposing_departure(&self, row: &Credential) -> Option<&Departure> {
         if self.departures.is_empty() || self.level() < Level::THIRD {
             return None;
         }
@@ -281,12 +298,12 @@ impl State {
             });
             let is_untouched =
                 self.versions_of(&row.name).all(|it| it.verified.is_none() && it.revoked_revision.is_none());
-            (is_adopted || is_untouched || self.has_user_without_turn(row)).then_some(owner)
+            (is_adopted || is_untouched || self.has_unrotated_user(row)).then_some(owner)
         })
     }
 
     /// Whether one of two alternating users still has its password from before Revolve managed it.
-    fn has_user_without_turn(&self, row: &Credential) -> bool {
+    fn has_unrotated_user(&self, row: &Credential) -> bool {
         let was_rotated = |user: &str| {
             self.versions_of(&row.name).any(|it| it.principal == user && Some(it.number) <= row.current)
         };
@@ -296,18 +313,19 @@ impl State {
     /// Starts a rotation when a leaver knows the value. It does not override a pause, a hold or a rotation
     /// exception; the finding `secret-exposed` reports those cases.
     pub(crate) fn rotate_if_exposed(&mut self, name: &CredentialName) {
-        let Some(row) = self.credentials.get(name).filter(|row| self.exposed_to(row).is_some()) else {
+        let Some(row) = self.credentials.get(name).filter(|row| self.exposing_departure(row).is_some())
+        else {
             return;
         };
         let is_held_back = self.schedule_of(name).is_some_and(|it| it.paused.is_some())
             || row.unrotated.as_ref().is_some_and(|it| it.ends > self.now())
             || self.is_held(name, self.next_version(name))
             || self.is_observing();
-        match self.rotation_in_the_way(name) {
-            Some(id) => self.resume_deferred(id),
+        match self.blocking_rotation(name) {
+            Some(id) => self.resume_deferred_rotation(id),
             None if is_held_back => {}
             None => {
-                self.next_rotation(name, Cause::Departure, self.policy_of(name));
+                self.start_next_rotation(name, RotationCause::Departure, self.rotation_policy_of(name));
             }
         }
     }

@@ -4,14 +4,14 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     departure::{DIRECTORY_REASON, Departure, DepartureSource},
-    scope::Scope,
+    scope::ChangeScope,
 };
 use crate::{
     State,
     apply::{Apply, check, refuse},
     caps,
     level::Level,
-    outcome::{CommandEffect, Outcome},
+    outcome::{CommandEffect, CommandOutcome},
     refusal::{Code, Refusal},
     table::Row,
     time::Time,
@@ -142,11 +142,11 @@ impl Apply for ChangeDirectoryUser {
         overruling.map(|it| format!("the departure that {} recorded stays", it.by)).unwrap_or_default()
     }
 
-    fn scopes<'a>(&'a self, _: &'a State) -> Vec<Scope<'a>> {
-        vec![Scope::Directory]
+    fn scopes<'a>(&'a self, _: &'a State) -> Vec<ChangeScope<'a>> {
+        vec![ChangeScope::Directory]
     }
 
-    fn apply(&self, state: &mut State, actor: &str) -> Outcome {
+    fn apply(&self, state: &mut State, actor: &str) -> CommandOutcome {
         let before = self.user_before(state)?;
         let user = self.user_after(before.clone(), state)?;
         let is_renamed = !is_same_name(&before.name, &user.name);
@@ -157,7 +157,7 @@ impl Apply for ChangeDirectoryUser {
         let evicted = if is_new { self.user_to_evict(state)? } else { None };
 
         let (digest_before, had_left) = (state.content_digest(), state.has_left(&user.name));
-        let leaver = state.leaver(&user.name, Some(&user));
+        let leaver = state.resolve_leaver(&user.name, Some(&user));
         let inherited = state.departure_of(&before.name).filter(|_| is_renamed).cloned();
         if let Some(departure) = self.departure(&user, inherited, state.now(), actor) {
             state.record_departure(&leaver, &departure)?;
@@ -166,7 +166,14 @@ impl Apply for ChangeDirectoryUser {
         }
         if state.has_left(&user.name) != had_left {
             let detail = format!("{}: {DIRECTORY_REASON}", if had_left { "is back" } else { "has left" });
-            state.record(digest_before, actor, "owner.leave", format!("owner/{}", user.name), detail, None);
+            state.append_audit_record(
+                digest_before,
+                actor,
+                "owner.leave",
+                format!("owner/{}", user.name),
+                detail,
+                None,
+            );
         }
 
         if let Some(id) = evicted {
@@ -199,7 +206,7 @@ impl ChangeDirectoryUser {
         match state.directory_users.get(&self.id) {
             Some(row) if !is_created && row.deleted.is_none() => Ok(row.clone()),
             None if is_created || !state.directory_users.values().any(|row| row.has_had_name(&self.name)) => {
-                check::text("id", &self.id, Code::TextRequired)?;
+                check::required_text("id", &self.id, Code::TextRequired)?;
                 check_name(&self.name)?;
                 Ok(DirectoryUser::new(self.id.clone(), self.name.clone()))
             }
@@ -216,21 +223,21 @@ impl ChangeDirectoryUser {
             user.earlier_names.push(EarlierName { name: earlier, until: state.now(), is_taken: false });
             user.earlier_names.retain(|it| !is_same_name(&it.name, name));
         }
-        if user.earlier_names.len() > caps::EARLIER_NAMES {
+        if user.earlier_names.len() > caps::MAX_EARLIER_NAMES {
             // Keep every name that has a valid token, or the token would outlive a departure.
             let is_unused = |it: &EarlierName| state.live_tokens_of(&it.name).is_empty();
             let Some(unused) = user.earlier_names.iter().position(is_unused) else {
                 let message = format!(
                     "`{}` has tokens under {} earlier names; revoke those of one name first",
                     self.name,
-                    caps::EARLIER_NAMES
+                    caps::MAX_EARLIER_NAMES
                 );
                 return refuse(Code::TooLong, message);
             };
             user.earlier_names.remove(unused);
         }
         if let Some(external_id) = &self.changes.external_id {
-            check::at_most("externalId", external_id, caps::DIRECTORY_TEXT_BYTES)?;
+            check::max_length("externalId", external_id, caps::DIRECTORY_TEXT_BYTES)?;
             user.external_id.clone_from(external_id);
         }
         user.active = match self.changes.active {
@@ -247,13 +254,14 @@ impl ChangeDirectoryUser {
     /// does not prevent offboarding.
     fn user_to_evict(&self, state: &State) -> Result<Option<String>, Refusal> {
         let count = state.directory_users.len();
-        if count < caps::DIRECTORY_USERS {
+        if count < caps::MAX_DIRECTORY_USERS {
             return Ok(None);
         }
         let deleted = state.directory_users.values().filter_map(|row| Some((row.deleted?, &row.id))).min();
         if deleted.is_none() {
-            let limit = if self.is_leaving() { 2 * caps::DIRECTORY_USERS } else { caps::DIRECTORY_USERS };
-            check::count("directory users", count + 1, limit)?;
+            let limit =
+                if self.is_leaving() { 2 * caps::MAX_DIRECTORY_USERS } else { caps::MAX_DIRECTORY_USERS };
+            check::max_count("directory users", count + 1, limit)?;
         }
         Ok(deleted.map(|(_, id)| id.clone()))
     }
@@ -296,8 +304,8 @@ fn may_lift(user: &DirectoryUser, departure: &Departure) -> bool {
 }
 
 fn check_name(name: &str) -> Result<(), Refusal> {
-    check::text("userName", name, Code::TextRequired)?;
-    check::at_most("userName", name, caps::DIRECTORY_TEXT_BYTES)
+    check::required_text("userName", name, Code::TextRequired)?;
+    check::max_length("userName", name, caps::DIRECTORY_TEXT_BYTES)
 }
 
 impl State {

@@ -4,26 +4,26 @@ use std::collections::BTreeSet;
 
 use super::{
     directory::{DirectoryUser, EarlierName, is_same_name},
-    token::{Role, Terms, Token},
+    token::{Role, Token, TokenTerms},
 };
 use crate::{State, time::Time};
 
 /// The names of one person.
-pub(super) struct Leaver {
+pub(super) struct DepartedPerson {
     /// The name that was reported comes first.
     pub(super) names: Vec<String>,
     /// Names that now belong to another person, each with the time until which it was the leaver's.
-    passed_on: Vec<(String, Time)>,
+    reassigned_names: Vec<(String, Time)>,
 }
 
-impl Leaver {
+impl DepartedPerson {
     pub(super) const fn with_names(names: Vec<String>) -> Self {
-        Self { names, passed_on: Vec::new() }
+        Self { names, reassigned_names: Vec::new() }
     }
 
     /// Whether `name` belonged to the leaver at time `at`.
     pub(super) fn acted_as(&self, state: &State, name: &str, at: Time) -> bool {
-        match self.passed_on.iter().find(|(passed_on, _)| is_same_name(passed_on, name)) {
+        match self.reassigned_names.iter().find(|(passed_on, _)| is_same_name(passed_on, name)) {
             Some((_, until)) => at <= *until,
             None => self.names.iter().any(|own| state.is_same_person(name, own)),
         }
@@ -41,8 +41,8 @@ impl State {
     /// The valid tokens whose principal is any name of this owner, whether a person or a machine holds them. Tokens
     /// that workloads obtained by exchanging a proof are excluded.
     #[must_use]
-    pub fn tokens_named_after(&self, owner: &str) -> Vec<&Token> {
-        let mut tokens = self.leaver(owner, self.directory_user_known_as(owner)).live_tokens(self);
+    pub fn tokens_of_owner(&self, owner: &str) -> Vec<&Token> {
+        let mut tokens = self.resolve_leaver(owner, self.directory_user_known_as(owner)).live_tokens(self);
         tokens.retain(|token| !token.is_exchanged_by_workload());
         tokens
     }
@@ -54,7 +54,7 @@ impl State {
     }
 
     /// Collects all names of the person called `name`, from their sign-ins and the renames of their directory user.
-    pub(super) fn leaver(&self, name: &str, user: Option<&DirectoryUser>) -> Leaver {
+    pub(super) fn resolve_leaver(&self, name: &str, user: Option<&DirectoryUser>) -> DepartedPerson {
         let mut own = vec![name];
         let mut passed_on = Vec::new();
         if let Some(user) = user {
@@ -78,7 +78,7 @@ impl State {
         let mut seen: BTreeSet<String> = passed_on.iter().map(|(name, _)| name.to_lowercase()).collect();
         let mut names: Vec<String> = own.iter().flat_map(|name| self.names_of(name)).collect();
         names.retain(|name| seen.insert(name.to_lowercase()));
-        Leaver { names, passed_on }
+        DepartedPerson { names, reassigned_names: passed_on }
     }
 
     pub(super) fn has_successor(&self, user: &DirectoryUser, earlier: &EarlierName) -> bool {
@@ -94,7 +94,7 @@ impl State {
             // A cluster's first token and spare admin tokens act under their own names and have fixed lifetimes.
             Role::Admin => {
                 !token.acts_under_own_name()
-                    || token.terms != Terms::Fixed
+                    || token.terms != TokenTerms::Fixed
                     || self.has_known_person(token)
                     || self.identities.values().any(|row| is_same_name(&row.owner, principal))
             }

@@ -5,13 +5,13 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    decision::Decision,
-    token::{Role, Terms, Token},
+    decision::PolicyDecision,
+    token::{Role, Token, TokenTerms},
 };
 use crate::{
     State,
-    apply::SYSTEM,
-    command::who,
+    apply::SYSTEM_ACTOR_NAME,
+    command::split_actor,
     name::{ConsumerName, GrantId, IdentityName},
     table::Row,
 };
@@ -33,7 +33,7 @@ pub const RUN_CLAIMS: [&str; 12] = [
 ];
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Origin {
+pub struct RequestOrigin {
     /// The principal that requested the lease, or started or declared the task.
     pub by: String,
     /// A description of how the principal authenticated.
@@ -46,24 +46,24 @@ pub struct Origin {
     pub gate: Option<ConsumerName>,
 }
 
-/// The prefix of [`Origin::proof`] for a workload's JWT or certificate.
+/// The prefix of [`RequestOrigin::describe_proof`] for a workload's JWT or certificate.
 const WORKLOAD_PROOF: &str = "workload proof";
 
-impl Origin {
+impl RequestOrigin {
     /// Whether a workload authenticated with a JWT or a certificate.
     #[must_use]
     pub fn is_exchanged(&self) -> bool {
         self.proof.starts_with(WORKLOAD_PROOF)
     }
 
-    pub(crate) fn through(self, gate: Option<&ConsumerName>) -> Self {
+    pub(crate) fn through_gate(self, gate: Option<&ConsumerName>) -> Self {
         let Some(gate) = gate else { return self };
         Self { proof: format!("{}, through gate {gate}", self.proof), gate: Some(gate.clone()), ..self }
     }
 }
 
 /// Only the origins of leases are stored as rows. Each is kept as long as its lease.
-impl Row for Origin {
+impl Row for RequestOrigin {
     type Key = GrantId;
     const TAG: u8 = 140;
 }
@@ -75,21 +75,21 @@ pub(crate) struct Requester<'a> {
     pub(crate) has_token: bool,
     /// Also `None` if the token expired and was removed while the command was in flight.
     token: Option<Token>,
-    decision: Option<Decision>,
+    decision: Option<PolicyDecision>,
 }
 
 impl<'a> Requester<'a> {
     /// Parses the full actor of a command, including its token and policy decision.
-    pub(crate) fn of(state: &State, actor: &'a str) -> Self {
-        let (actor, decision) = Decision::detach(actor);
-        let (principal, name) = who(actor);
+    pub(crate) fn from_actor(state: &State, actor: &'a str) -> Self {
+        let (actor, decision) = PolicyDecision::detach(actor);
+        let (principal, name) = split_actor(actor);
         let token = name.and_then(|name| state.tokens.get(&name.parse().ok()?)).cloned();
         Self { principal, has_token: name.is_some(), token, decision }
     }
 
     /// The cluster itself, which is bound to no run.
     pub(crate) const fn cluster() -> Self {
-        Self { principal: SYSTEM, has_token: false, token: None, decision: None }
+        Self { principal: SYSTEM_ACTOR_NAME, has_token: false, token: None, decision: None }
     }
 
     pub(crate) fn consumer(&self) -> Option<&ConsumerName> {
@@ -107,26 +107,26 @@ impl<'a> Requester<'a> {
 
     /// Looks up a claim of the sender's proof, by name or by JSON pointer.
     pub(crate) fn claim(&self, name: &str) -> Option<&String> {
-        let Terms::Exchanged { claims, .. } = &self.token.as_ref()?.terms else { return None };
+        let TokenTerms::Exchanged { claims, .. } = &self.token.as_ref()?.terms else { return None };
         let plain = name.strip_prefix('/').filter(|rest| !rest.contains('/'));
         claims.get(plain.unwrap_or(name))
     }
 
     /// Builds the origin to record. `bound` names claims to keep in addition to [`RUN_CLAIMS`].
-    pub(crate) fn origin<'b>(&self, bound: impl IntoIterator<Item = &'b String>) -> Origin {
+    pub(crate) fn origin<'b>(&self, bound: impl IntoIterator<Item = &'b String>) -> RequestOrigin {
         let names = RUN_CLAIMS.map(str::to_owned).into_iter().chain(bound.into_iter().cloned());
         let claims = names.filter_map(|name| self.claim(&name).cloned().map(|value| (name, value)));
-        Origin {
+        RequestOrigin {
             by: self.principal.to_owned(),
-            proof: self.token.as_ref().map_or_else(|| "not recorded".to_owned(), proof),
+            proof: self.token.as_ref().map_or_else(|| "not recorded".to_owned(), describe_proof),
             claims: claims.collect(),
-            policies: self.decision.as_ref().map(Decision::policy_names).unwrap_or_default(),
+            policies: self.decision.as_ref().map(PolicyDecision::policy_names).unwrap_or_default(),
             gate: None,
         }
     }
 }
 
-fn proof(token: &Token) -> String {
+fn describe_proof(token: &Token) -> String {
     match (token.is_exchanged(), token.role == Role::Workload) {
         (true, true) => format!("{WORKLOAD_PROOF}: {}", token.reason),
         (true, false) => format!("{}: {}", token.issued_by, token.reason),
@@ -137,7 +137,7 @@ fn proof(token: &Token) -> String {
 impl State {
     /// Returns `None` for a lease from before feature level 3, or one that a restore recovered from the ledger.
     #[must_use]
-    pub fn origin_of(&self, lease: GrantId) -> Option<&Origin> {
+    pub fn origin_of(&self, lease: GrantId) -> Option<&RequestOrigin> {
         self.origins.get(&lease)
     }
 }

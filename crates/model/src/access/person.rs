@@ -47,10 +47,10 @@ pub struct ProviderAccount {
 
 impl Person {
     fn name(&self) -> String {
-        name_of(&self.address, self.holder)
+        principal_name(&self.address, self.holder)
     }
 
-    fn has(&self, account: &ProviderAccount) -> bool {
+    fn has_account(&self, account: &ProviderAccount) -> bool {
         self.accounts.get(&account.provider) == Some(&account.subject)
     }
 
@@ -63,17 +63,17 @@ impl State {
     /// The principal of an account: its address, or `ADDRESS#2` if another account had that address before.
     #[must_use]
     pub fn principal_of(&self, account: &ProviderAccount) -> String {
-        name_of(&account.address, self.holder_of(account))
+        principal_name(&account.address, self.address_holder_number(account))
     }
 
     /// The name under which this account's departure is recorded, if any.
     #[must_use]
-    pub fn left_as(&self, account: &ProviderAccount) -> Option<String> {
+    pub fn departure_name_of(&self, account: &ProviderAccount) -> Option<String> {
         // A successor's departure under an earlier address does not concern this person.
         let user = self.directory_user_known_as(&account.address);
         let is_reassigned =
             |name: &str| user.and_then(|it| it.earlier_name(name)).is_some_and(|it| it.is_taken);
-        let names = self.people.values().filter(|row| row.has(account)).map(Person::name);
+        let names = self.people.values().filter(|row| row.has_account(account)).map(Person::name);
         let names = names.filter(|name| !is_reassigned(name));
         names.chain([account.address.clone(), self.principal_of(account)]).find(|name| self.has_left(name))
     }
@@ -84,7 +84,7 @@ impl State {
         if one == other || self.level() < Level::SECOND {
             return one == other;
         }
-        let (one, other) = (plain(one), plain(other));
+        let (one, other) = (normalize_name(one), normalize_name(other));
         let rows = self.people.get(&one).zip(self.people.get(&other));
         one == other || rows.is_some_and(|(one, other)| one.shares_account_with(other))
     }
@@ -99,8 +99,8 @@ impl State {
 
     /// Returns `name`, followed by all other names of the people who have it as their name or address.
     pub(crate) fn names_of(&self, name: &str) -> Vec<String> {
-        let key = plain(name);
-        let is_match = |(own, row): &(&String, &Person)| **own == key || plain(&row.address) == key;
+        let key = normalize_name(name);
+        let is_match = |(own, row): &(&String, &Person)| **own == key || normalize_name(&row.address) == key;
         let matching: Vec<&Person> = self.people.iter().filter(is_match).map(|(_, row)| row).collect();
         let others = self
             .people
@@ -129,21 +129,25 @@ impl State {
     }
 
     /// Binds `principal` to the account that signs in with it.
-    pub(super) fn note_person(&mut self, principal: &str, account: &ProviderAccount) -> Result<(), Refusal> {
-        check::text("subject", &account.subject, Code::TextRequired)?;
-        let holder = self.holder_of(account);
-        if name_of(&account.address, holder) != principal {
+    pub(super) fn record_sign_in(
+        &mut self,
+        principal: &str,
+        account: &ProviderAccount,
+    ) -> Result<(), Refusal> {
+        check::required_text("subject", &account.subject, Code::TextRequired)?;
+        let holder = self.address_holder_number(account);
+        if principal_name(&account.address, holder) != principal {
             return refuse(Code::Conflict, format!("another account has just signed in as `{principal}`"));
         }
-        let key = plain(principal);
+        let key = normalize_name(principal);
         let mut names: BTreeSet<&String> =
-            self.people.iter().filter(|(_, row)| row.has(account)).map(|(name, _)| name).collect();
+            self.people.iter().filter(|(_, row)| row.has_account(account)).map(|(name, _)| name).collect();
         names.insert(&key);
-        check::count("addresses of one account", names.len(), caps::ADDRESSES)?;
+        check::max_count("addresses of one account", names.len(), caps::MAX_ACCOUNT_ADDRESSES)?;
         let mut accounts = self.people.get(&key).map(|row| row.accounts.clone()).unwrap_or_default();
         accounts.insert(account.provider.clone(), account.subject.clone());
         self.people.put(key, Person { address: account.address.clone(), holder, accounts, seen: self.now() });
-        if self.people.len() > caps::PEOPLE
+        if self.people.len() > caps::MAX_PEOPLE
             && let Some(oldest) = self.people.iter().min_by_key(|(_, row)| row.seen).map(|it| it.0.clone())
         {
             self.people.remove(&oldest);
@@ -151,10 +155,10 @@ impl State {
         Ok(())
     }
 
-    fn holder_of(&self, account: &ProviderAccount) -> u32 {
-        let address = plain(&account.address);
-        let holders = || self.people.values().filter(|row| plain(&row.address) == address);
-        if let Some(own) = holders().find(|row| row.has(account)) {
+    fn address_holder_number(&self, account: &ProviderAccount) -> u32 {
+        let address = normalize_name(&account.address);
+        let holders = || self.people.values().filter(|row| normalize_name(&row.address) == address);
+        if let Some(own) = holders().find(|row| row.has_account(account)) {
             return own.holder;
         }
         let mut holder = match holders().max_by_key(|row| row.holder) {
@@ -164,17 +168,17 @@ impl State {
             None => 1,
         };
         // An address may itself end in `#2`.
-        while self.people.contains(&name_of(&address, holder)) {
+        while self.people.contains(&principal_name(&address, holder)) {
             holder += 1;
         }
         holder
     }
 }
 
-fn name_of(address: &str, holder: u32) -> String {
+fn principal_name(address: &str, holder: u32) -> String {
     if holder == 1 { address.to_owned() } else { format!("{address}#{holder}") }
 }
 
-fn plain(name: &str) -> String {
+fn normalize_name(name: &str) -> String {
     name.split_whitespace().collect::<String>().to_lowercase()
 }

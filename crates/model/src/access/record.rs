@@ -6,12 +6,12 @@ use crate::{
     State,
     apply::Apply,
     name::{ConsumerName, CredentialName},
-    outcome::{CommandEffect, Outcome},
+    outcome::{CommandEffect, CommandOutcome},
     refusal::{Code, Refusal},
 };
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RecordRead {
+pub struct RecordSecretRead {
     pub credential: CredentialName,
     pub version: u32,
     /// The consumer that read it, if it was one.
@@ -38,7 +38,7 @@ pub struct EdgeRefusal {
     pub count: u32,
 }
 
-impl Apply for RecordRead {
+impl Apply for RecordSecretRead {
     fn object(&self) -> String {
         format!("credential/{}", self.credential)
     }
@@ -47,10 +47,10 @@ impl Apply for RecordRead {
         format!("version {}", self.version)
     }
 
-    fn apply(&self, state: &mut State, actor: &str) -> Outcome {
-        let version = state.known_version(&self.credential, self.version)?;
+    fn apply(&self, state: &mut State, actor: &str) -> CommandOutcome {
+        let version = state.require_version(&self.credential, self.version)?;
         if state.restoration.get(&0).is_some_and(|row| row.accepted_loss.is_some()) {
-            state.check_confirmed("the secret may have been replaced by one that is lost")?;
+            state.check_restore_confirmed("the secret may have been replaced by one that is lost")?;
         }
         if version.sealed.is_none() || !version.state.is_live() {
             let message =
@@ -59,15 +59,15 @@ impl Apply for RecordRead {
         }
         if let Some(reader) = &self.reader {
             state.check_read(&self.credential, reader)?;
-            state.note_read_from(&self.credential, reader, &self.address);
+            state.record_read_address(&self.credential, reader, &self.address);
         }
         if let Some(row) = state.credentials.get(&self.credential) {
             let identity = row.identity.clone();
-            state.note_use(&identity);
+            state.record_identity_use(&identity);
         }
         match &self.reader {
-            Some(reader) => state.note_reader(&self.credential, reader),
-            None => state.note_read_by(&self.credential, self.version, actor),
+            Some(reader) => state.record_read_by_consumer(&self.credential, reader),
+            None => state.record_read_by_person(&self.credential, self.version, actor),
         }
         Ok(CommandEffect::Unchanged)
     }
@@ -82,11 +82,11 @@ impl Apply for RecordRefusals {
         false
     }
 
-    fn apply(&self, state: &mut State, _: &str) -> Outcome {
+    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
         let digest = state.content_digest();
         for refusal in &self.refusals {
             let times = if refusal.count > 1 { format!("{} times", refusal.count) } else { String::new() };
-            state.record(
+            state.append_audit_record(
                 digest,
                 &refusal.actor,
                 &refusal.action,

@@ -35,13 +35,16 @@ impl Role {
 }
 
 impl std::str::FromStr for Role {
-    type Err = UnknownRole;
+    type Err = UnknownRoleError;
 
-    fn from_str(text: &str) -> Result<Self, UnknownRole> {
-        Self::ALL.into_iter().find(|role| role.as_str() == text).ok_or_else(|| UnknownRole(text.to_owned()))
+    fn from_str(text: &str) -> Result<Self, UnknownRoleError> {
+        Self::ALL
+            .into_iter()
+            .find(|role| role.as_str() == text)
+            .ok_or_else(|| UnknownRoleError(text.to_owned()))
     }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("`{0}` is not a role; use one of {all}", all = Role::ALL.map(Role::as_str).join(", "))]
-pub struct UnknownRole(String);
+pub struct UnknownRoleError(String);

@@ -4,7 +4,7 @@ use crate::{
     State,
     access::token::Token,
     command::Command,
-    feed::event::Subject,
+    feed::event::RevocationSubject,
     name::{ConsumerName, CredentialName, GrantId, IdentityName, RotationId, ScheduleName, TargetName},
     resource::{
         consumer::{PutConsumer, Subscription},
@@ -13,7 +13,7 @@ use crate::{
 };
 
 /// The ownership of something that a command changes.
-pub enum Scope<'a> {
+pub enum ChangeScope<'a> {
     Identity(&'a IdentityName),
     Credential(&'a CredentialName),
     Target(&'a TargetName),
@@ -37,13 +37,13 @@ impl Token {
         self.environments.is_empty() && self.owners.is_empty()
     }
 
-    fn covers(&self, row: &Identity) -> bool {
-        is_in(&self.environments, &row.environment) && is_in(&self.owners, &row.owner)
+    fn covers_identity(&self, row: &Identity) -> bool {
+        matches_filter(&self.environments, &row.environment) && matches_filter(&self.owners, &row.owner)
     }
 }
 
 /// Ignores case. An empty list matches everything.
-pub(crate) fn is_in(list: &[String], text: &str) -> bool {
+pub(crate) fn matches_filter(list: &[String], text: &str) -> bool {
     list.is_empty() || list.iter().any(|one| one.to_lowercase() == text.to_lowercase())
 }
 
@@ -51,84 +51,86 @@ impl State {
     /// Describes what `command` would change outside the scope of `token`. The command itself refuses unknown
     /// resources.
     #[must_use]
-    pub fn beyond(&self, token: &Token, command: &Command) -> Option<String> {
+    pub fn scope_violation(&self, token: &Token, command: &Command) -> Option<String> {
         if token.is_unlimited() {
             return None;
         }
-        command.scopes(self).into_iter().find_map(|scope| self.outside(token, &scope))
+        command.scopes(self).into_iter().find_map(|scope| self.describe_if_out_of_scope(token, &scope))
     }
 
     /// Whether all credentials at a target are within the token's scope.
     #[must_use]
-    pub fn reaches_target(&self, token: &Token, target: &TargetName) -> bool {
-        token.is_unlimited() || self.outside(token, &Scope::Target(target)).is_none()
+    pub fn is_target_in_scope(&self, token: &Token, target: &TargetName) -> bool {
+        token.is_unlimited() || self.describe_if_out_of_scope(token, &ChangeScope::Target(target)).is_none()
     }
 
-    fn outside(&self, token: &Token, scope: &Scope<'_>) -> Option<String> {
-        let is_outside = |row: &Identity| !token.covers(row);
+    fn describe_if_out_of_scope(&self, token: &Token, scope: &ChangeScope<'_>) -> Option<String> {
+        let is_outside = |row: &Identity| !token.covers_identity(row);
         let ownership = |row: &Identity| format!("of {} in {}", row.owner, row.environment);
         let identity_of = |name: &CredentialName| {
             self.credentials.get(name).and_then(|row| self.identities.get(&row.identity))
         };
         match scope {
-            Scope::Identity(name) => self
+            ChangeScope::Identity(name) => self
                 .identities
                 .get(name)
                 .filter(|row| is_outside(row))
                 .map(|row| format!("identity `{name}` {}", ownership(row))),
-            Scope::Credential(name) => identity_of(name)
+            ChangeScope::Credential(name) => identity_of(name)
                 .filter(|row| is_outside(row))
                 .map(|row| format!("credential `{name}` {}", ownership(row))),
             // A target is in scope only if everything at it is.
-            Scope::Target(name) => {
+            ChangeScope::Target(name) => {
                 let mut identities = self.index.credentials_at(name).filter_map(identity_of).peekable();
                 let is_out = identities.peek().is_none() || identities.any(is_outside);
                 is_out.then(|| format!("target `{name}`, where others have credentials as well"))
             }
-            Scope::Shared(description) => Some((*description).to_owned()),
-            Scope::Declared(row) => {
+            ChangeScope::Shared(description) => Some((*description).to_owned()),
+            ChangeScope::Declared(row) => {
                 is_outside(row).then(|| format!("identity `{}` {}", row.name, ownership(row)))
             }
-            Scope::Consumer(put) => (!is_in(&token.owners, &put.owner))
+            ChangeScope::Consumer(put) => (!matches_filter(&token.owners, &put.owner))
                 .then(|| format!("consumer `{}` of {}", put.name, put.owner)),
-            Scope::Directory => (!token.owners.is_empty()
-                || !is_in(&token.environments, DIRECTORY_ENVIRONMENT))
+            ChangeScope::Directory => (!token.owners.is_empty()
+                || !matches_filter(&token.environments, DIRECTORY_ENVIRONMENT))
             .then(|| {
                 format!("directory users, which needs a token with `--environment {DIRECTORY_ENVIRONMENT}`")
             }),
         }
     }
 
-    pub(crate) fn scopes_of_schedule(&self, name: &ScheduleName) -> Vec<Scope<'_>> {
-        self.schedules.get(name).map(|row| Scope::Credential(&row.credential)).into_iter().collect()
+    pub(crate) fn scopes_of_schedule(&self, name: &ScheduleName) -> Vec<ChangeScope<'_>> {
+        self.schedules.get(name).map(|row| ChangeScope::Credential(&row.credential)).into_iter().collect()
     }
 
-    pub(crate) fn scopes_of_rotation(&self, id: RotationId) -> Vec<Scope<'_>> {
-        self.rotations.get(&id).map(|row| Scope::Credential(&row.credential)).into_iter().collect()
+    pub(crate) fn scopes_of_rotation(&self, id: RotationId) -> Vec<ChangeScope<'_>> {
+        self.rotations.get(&id).map(|row| ChangeScope::Credential(&row.credential)).into_iter().collect()
     }
 
-    pub(crate) fn scopes_of_grant(&self, id: GrantId) -> Vec<Scope<'_>> {
-        self.grants.get(&id).map(|row| Scope::Target(&row.target)).into_iter().collect()
+    pub(crate) fn scopes_of_grant(&self, id: GrantId) -> Vec<ChangeScope<'_>> {
+        self.grants.get(&id).map(|row| ChangeScope::Target(&row.target)).into_iter().collect()
     }
 
-    pub(crate) fn scopes_of_consumer(&self, name: &ConsumerName) -> Vec<Scope<'_>> {
+    pub(crate) fn scopes_of_consumer(&self, name: &ConsumerName) -> Vec<ChangeScope<'_>> {
         self.consumers.get(name).map_or_else(Vec::new, |row| scopes_of_subscription(&row.subscription))
     }
 
-    pub(crate) fn scopes_of_subject<'a>(&'a self, subject: &'a Subject) -> Vec<Scope<'a>> {
+    pub(crate) fn scopes_of_subject<'a>(&'a self, subject: &'a RevocationSubject) -> Vec<ChangeScope<'a>> {
         match subject {
-            Subject::Credential(name) | Subject::Version(name, _) => vec![Scope::Credential(name)],
-            Subject::Identity(name) => vec![Scope::Identity(name)],
-            Subject::Credentials(names) => names.iter().map(Scope::Credential).collect(),
-            Subject::Grant(id) => self.scopes_of_grant(*id),
+            RevocationSubject::Credential(name) | RevocationSubject::Version(name, _) => {
+                vec![ChangeScope::Credential(name)]
+            }
+            RevocationSubject::Identity(name) => vec![ChangeScope::Identity(name)],
+            RevocationSubject::Credentials(names) => names.iter().map(ChangeScope::Credential).collect(),
+            RevocationSubject::Grant(id) => self.scopes_of_grant(*id),
         }
     }
 }
 
-pub(crate) fn scopes_of_subscription(subscription: &Subscription) -> Vec<Scope<'_>> {
+pub(crate) fn scopes_of_subscription(subscription: &Subscription) -> Vec<ChangeScope<'_>> {
     if subscription.all {
-        return vec![Scope::Shared("a subscription to everything")];
+        return vec![ChangeScope::Shared("a subscription to everything")];
     }
-    let credentials = subscription.credentials.iter().map(Scope::Credential);
-    credentials.chain(subscription.targets.iter().map(Scope::Target)).collect()
+    let credentials = subscription.credentials.iter().map(ChangeScope::Credential);
+    credentials.chain(subscription.targets.iter().map(ChangeScope::Target)).collect()
 }

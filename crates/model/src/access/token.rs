@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-pub use super::role::{Role, UnknownRole};
-use super::worker::{REPLICA_IDLE, REPLICA_USE_NOTED_EVERY};
+pub use super::role::{Role, UnknownRoleError};
+use super::worker::{REPLICA_IDLE_TIMEOUT, REPLICA_USE_RECORD_INTERVAL};
 use crate::{
     State,
     access::person::ProviderAccount,
@@ -14,7 +14,7 @@ use crate::{
     finding::Kind,
     level::Level,
     name::{ConsumerName, IdentityName, NetworkName, TokenName},
-    outcome::{CommandEffect, Outcome},
+    outcome::{CommandEffect, CommandOutcome},
     refusal::{Code, Refusal},
     table::Row,
     time::Time,
@@ -45,12 +45,12 @@ pub struct Token {
     pub renewed: Option<Time>,
     /// The identity under which the holder obtains leases.
     pub identity: Option<IdentityName>,
-    pub terms: Terms,
+    pub terms: TokenTerms,
 }
 
 /// How a token was obtained, and how its expiry behaves.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Terms {
+pub enum TokenTerms {
     #[default]
     Fixed,
     /// Each use extends the expiry, up to [`caps::TOKEN_MAX`].
@@ -71,10 +71,10 @@ pub enum Terms {
     WorkerReplica { network: NetworkName, invitation: TokenName },
 }
 
-impl Terms {
+impl TokenTerms {
     /// Whether each use extends the expiry.
     #[must_use]
-    pub const fn slides(&self) -> bool {
+    pub const fn has_sliding_expiry(&self) -> bool {
         matches!(self, Self::Sliding | Self::Worker { .. } | Self::WorkerReplica { .. })
     }
 
@@ -124,32 +124,32 @@ impl Token {
     /// The groups of a person who has signed in.
     #[must_use]
     pub fn groups(&self) -> &[String] {
-        if let Terms::SignedIn { groups, .. } = &self.terms { groups } else { &[] }
+        if let TokenTerms::SignedIn { groups, .. } = &self.terms { groups } else { &[] }
     }
 
     /// Whether this is a valid admin token that does not expire as long as it is used.
-    pub(crate) fn is_lasting_admin(&self, now: Time) -> bool {
+    pub(crate) fn is_non_expiring_admin(&self, now: Time) -> bool {
         self.role == Role::Admin
             && self.is_live(now)
-            && (self.expires.is_none() || self.terms == Terms::Sliding)
+            && (self.expires.is_none() || self.terms == TokenTerms::Sliding)
     }
 
     /// The expiry after a renewal at `now`. Consumer tokens and exchanged workload tokens renew in the last third
     /// of their lifetime, by their original TTL.
     #[must_use]
-    pub fn renewal(&self, now: Time) -> Option<Time> {
-        if self.terms.slides() {
+    pub fn renewed_expiry(&self, now: Time) -> Option<Time> {
+        if self.terms.has_sliding_expiry() {
             let (idle, record_interval) = match self.terms.invitation() {
-                Some(_) => (REPLICA_IDLE, REPLICA_USE_NOTED_EVERY),
-                None => (caps::TOKEN_IDLE, caps::TOKEN_USE_NOTED_EVERY),
+                Some(_) => (REPLICA_IDLE_TIMEOUT, REPLICA_USE_RECORD_INTERVAL),
+                None => (caps::TOKEN_IDLE_TIMEOUT, caps::TOKEN_USE_RECORD_INTERVAL),
             };
             let renewed = now.plus(idle).min(self.issued.plus(caps::TOKEN_MAX));
             let is_due = now.since(self.renewed.unwrap_or(self.issued)) >= record_interval;
             return (is_due && self.is_live(now) && Some(renewed) > self.expires).then_some(renewed);
         }
         let renewed_for = match self.role {
-            Role::Consumer => caps::TOKEN_RENEWED_FOR,
-            Role::Workload if self.is_exchanged() => caps::LEASE_IN_ALL,
+            Role::Consumer => caps::TOKEN_RENEWAL_WINDOW,
+            Role::Workload if self.is_exchanged() => caps::LEASE_LIFETIME_MAX,
             Role::Workload
             | Role::Admin
             | Role::Operator
@@ -171,16 +171,16 @@ impl Token {
     #[must_use]
     pub fn is_exchanged(&self) -> bool {
         let name = self.name.as_str();
-        self.role == Role::Workload && name.starts_with(EXCHANGED)
-            || name.starts_with(SIGNED_IN) && self.issued_by.starts_with("sign-in/")
+        self.role == Role::Workload && name.starts_with(EXCHANGED_TOKEN_PREFIX)
+            || name.starts_with(SIGN_IN_TOKEN_PREFIX) && self.issued_by.starts_with("sign-in/")
     }
 }
 
 /// Name prefix of exchanged workload tokens. The initial expiry follows it, so names sort by expiry.
-pub const EXCHANGED: &str = "exchanged.";
+pub const EXCHANGED_TOKEN_PREFIX: &str = "exchanged.";
 
 /// Name prefix of sign-in tokens, which sort by expiry in the same way.
-pub const SIGNED_IN: &str = "signed-in.";
+pub const SIGN_IN_TOKEN_PREFIX: &str = "signed-in.";
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct IssueToken {
@@ -198,7 +198,7 @@ pub struct IssueToken {
     pub owners: Vec<String>,
     /// The identity under which the holder obtains leases.
     pub identity: Option<IdentityName>,
-    pub terms: Terms,
+    pub terms: TokenTerms,
 }
 
 /// Extends a token that is about to expire.
@@ -215,7 +215,7 @@ pub struct RevokeToken {
 
 impl Apply for IssueToken {
     fn level(&self) -> Level {
-        if matches!(self.terms, Terms::ReusableInvitation { .. } | Terms::WorkerReplica { .. }) {
+        if matches!(self.terms, TokenTerms::ReusableInvitation { .. } | TokenTerms::WorkerReplica { .. }) {
             Level::FOURTH
         } else if matches!(self.role, Role::Backup | Role::Worker) {
             Level::THIRD
@@ -237,10 +237,10 @@ impl Apply for IssueToken {
         format!("{} for {}{network}{reusable}{reason}", self.role.as_str(), self.principal)
     }
 
-    fn apply(&self, state: &mut State, actor: &str) -> Outcome {
-        check::text("principal", &self.principal, Code::TextRequired)?;
+    fn apply(&self, state: &mut State, actor: &str) -> CommandOutcome {
+        check::required_text("principal", &self.principal, Code::TextRequired)?;
         check::optional_text("reason", &self.reason)?;
-        state.forget_exchanged_tokens();
+        state.prune_exchanged_tokens();
         let replaces_worker = self.replaces_worker(state);
         if state.tokens.contains(&self.name) && !replaces_worker {
             return refuse(Code::AlreadyExists, format!("a token named `{}` exists or existed", self.name));
@@ -256,14 +256,14 @@ impl Apply for IssueToken {
             return refuse(Code::OutOfRange, message);
         }
         for (field, texts) in [("environments", &self.environments), ("owners", &self.owners)] {
-            check::count(field, texts.len(), caps::LIST)?;
-            texts.iter().try_for_each(|text| check::text(field, text, Code::TextRequired))?;
+            check::max_count(field, texts.len(), caps::MAX_LIST_ENTRIES)?;
+            texts.iter().try_for_each(|text| check::required_text(field, text, Code::TextRequired))?;
         }
         if self.expires.is_some_and(|end| end <= state.now()) {
             return refuse(Code::OutOfRange, "the token would have expired already");
         }
-        if let Terms::SignedIn { account: Some(account), .. } = &self.terms {
-            state.note_person(&self.principal, account)?;
+        if let TokenTerms::SignedIn { account: Some(account), .. } = &self.terms {
+            state.record_sign_in(&self.principal, account)?;
         }
         if replaces_worker {
             state.revoke_worker(&self.name, actor, "replaced by a new invitation")?;
@@ -285,7 +285,7 @@ impl Apply for IssueToken {
             identity: self.identity.clone(),
             terms: self.terms.clone(),
         };
-        state.note_proof(&token);
+        state.detect_proof_reuse(&token);
         state.tokens.put(self.name.clone(), token);
         Ok(CommandEffect::Changed)
     }
@@ -305,14 +305,14 @@ impl IssueToken {
             environments: Vec::new(),
             owners: Vec::new(),
             identity: None,
-            terms: Terms::Fixed,
+            terms: TokenTerms::Fixed,
         }
     }
 
     /// Checks that a consumer token names its consumer, a workload token its identity, and other tokens neither.
     fn check_binding(&self, state: &State) -> Result<(), Refusal> {
         match (&self.consumer, self.role) {
-            (Some(consumer), Role::Consumer) => drop(state.known_consumer(consumer)?.name.clone()),
+            (Some(consumer), Role::Consumer) => drop(state.require_consumer(consumer)?.name.clone()),
             (
                 None,
                 Role::Admin
@@ -335,7 +335,7 @@ impl IssueToken {
             }
         }
         match (&self.identity, self.role) {
-            (Some(identity), Role::Workload) => drop(state.known_identity(identity)?.name.clone()),
+            (Some(identity), Role::Workload) => drop(state.require_identity(identity)?.name.clone()),
             (None, Role::Workload) => {
                 return refuse(Code::IdentityBinding, "a token with role `workload` must name its identity");
             }
@@ -351,28 +351,29 @@ impl IssueToken {
 
 impl State {
     /// Records a finding if a proof is presented from a second address while the token for the first is still valid.
-    fn note_proof(&mut self, token: &Token) {
-        let (Terms::Exchanged { proof, from, .. }, Some(identity)) = (&token.terms, &token.identity) else {
+    fn detect_proof_reuse(&mut self, token: &Token) {
+        let (TokenTerms::Exchanged { proof, from, .. }, Some(identity)) = (&token.terms, &token.identity)
+        else {
             return;
         };
-        let before = self.tokens.range(..token.name.clone()).rev().take(caps::EXCHANGED_LOOKED_AT);
-        let after = self.tokens.range(token.name.clone()..).take(caps::EXCHANGED_LOOKED_AT);
+        let before = self.tokens.range(..token.name.clone()).rev().take(caps::EXCHANGED_TOKEN_SCAN_LIMIT);
+        let after = self.tokens.range(token.name.clone()..).take(caps::EXCHANGED_TOKEN_SCAN_LIMIT);
         let other = before.chain(after).find_map(|(_, row)| match &row.terms {
-            Terms::Exchanged { proof: same, from: other, .. } if same == proof && other != from => {
+            TokenTerms::Exchanged { proof: same, from: other, .. } if same == proof && other != from => {
                 Some(other)
             }
-            Terms::Exchanged { .. }
-            | Terms::SignedIn { .. }
-            | Terms::Fixed
-            | Terms::Sliding
-            | Terms::Invitation { .. }
-            | Terms::Worker { .. }
-            | Terms::ReusableInvitation { .. }
-            | Terms::WorkerReplica { .. } => None,
+            TokenTerms::Exchanged { .. }
+            | TokenTerms::SignedIn { .. }
+            | TokenTerms::Fixed
+            | TokenTerms::Sliding
+            | TokenTerms::Invitation { .. }
+            | TokenTerms::Worker { .. }
+            | TokenTerms::ReusableInvitation { .. }
+            | TokenTerms::WorkerReplica { .. } => None,
         });
         if let Some(other) = other {
             let text = format!("one proof of identity `{identity}` was shown from {other} and from {from}");
-            self.note_finding(
+            self.record_finding(
                 Kind::CredentialReused,
                 format!("identity/{identity}"),
                 text,
@@ -382,14 +383,14 @@ impl State {
     }
 
     /// Removes expired workload and sign-in tokens, because every exchange creates one.
-    fn forget_exchanged_tokens(&mut self) {
+    fn prune_exchanged_tokens(&mut self) {
         let now = self.now();
         let first = |prefix: &str| {
             let from: TokenName = prefix.parse().expect("the prefix is a valid name");
-            self.tokens.range(from..).take(caps::EXCHANGED_LOOKED_AT)
+            self.tokens.range(from..).take(caps::EXCHANGED_TOKEN_SCAN_LIMIT)
         };
-        let ended: Vec<TokenName> = first(EXCHANGED)
-            .chain(first(SIGNED_IN))
+        let ended: Vec<TokenName> = first(EXCHANGED_TOKEN_PREFIX)
+            .chain(first(SIGN_IN_TOKEN_PREFIX))
             .filter(|(_, row)| row.is_exchanged() && !row.is_live(now))
             .map(|(name, _)| name.clone())
             .collect();
@@ -420,16 +421,21 @@ impl Apply for RecoverAdmin {
         format!("the root key gave {} admin access: {}", self.principal, self.reason)
     }
 
-    fn apply(&self, state: &mut State, actor: &str) -> Outcome {
-        check::text("reason", &self.reason, Code::TextRequired)?;
+    fn apply(&self, state: &mut State, actor: &str) -> CommandOutcome {
+        check::required_text("reason", &self.reason, Code::TextRequired)?;
         if state.tokens.get(&self.name).is_some_and(|row| row.hash == self.hash) {
             return Ok(CommandEffect::Unchanged);
         }
         let Self { name, principal, hash, reason } = self.clone();
-        let expires = Some(state.now().plus(caps::TOKEN_IDLE));
-        IssueToken { reason, expires, terms: Terms::Sliding, ..IssueToken::admin(name, principal, hash) }
-            .apply(state, actor)?;
-        state.note_finding(Kind::AdminRecovered, self.object(), self.detail(), Vec::new());
+        let expires = Some(state.now().plus(caps::TOKEN_IDLE_TIMEOUT));
+        IssueToken {
+            reason,
+            expires,
+            terms: TokenTerms::Sliding,
+            ..IssueToken::admin(name, principal, hash)
+        }
+        .apply(state, actor)?;
+        state.record_finding(Kind::AdminRecovered, self.object(), self.detail(), Vec::new());
         Ok(CommandEffect::Changed)
     }
 }
@@ -441,12 +447,12 @@ impl Apply for RenewToken {
         format!("token/{}", self.name)
     }
 
-    fn apply(&self, state: &mut State, _: &str) -> Outcome {
+    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
         let now = state.now();
         let Some(token) = state.tokens.get(&self.name) else {
             return refuse(Code::UnknownToken, format!("there is no token `{}`", self.name));
         };
-        let Some(expiry) = token.renewal(now) else { return Ok(CommandEffect::Unchanged) };
+        let Some(expiry) = token.renewed_expiry(now) else { return Ok(CommandEffect::Unchanged) };
         let renewed = Token { expires: Some(expiry), renewed: Some(now), ..token.clone() };
         state.tokens.put(self.name.clone(), renewed);
         Ok(CommandEffect::Changed)
@@ -462,8 +468,8 @@ impl Apply for RevokeToken {
         self.reason.clone()
     }
 
-    fn apply(&self, state: &mut State, _: &str) -> Outcome {
-        check::text("reason", &self.reason, Code::TextRequired)?;
+    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
+        check::required_text("reason", &self.reason, Code::TextRequired)?;
         let now = state.now();
         let Some(token) = state.tokens.get(&self.name) else {
             return refuse(Code::UnknownToken, format!("there is no token `{}`", self.name));
@@ -473,7 +479,7 @@ impl Apply for RevokeToken {
         }
         let is_admin = |token: &Token| token.role == Role::Admin && token.is_live(now);
         let has_other_admin =
-            state.tokens.values().any(|other| other.name != self.name && other.is_lasting_admin(now));
+            state.tokens.values().any(|other| other.name != self.name && other.is_non_expiring_admin(now));
         if is_admin(token) && !has_other_admin {
             let message = format!("`{}` is the last admin token that does not expire", self.name);
             return refuse(Code::LastAdmin, message);

@@ -4,15 +4,15 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::token::{IssueToken, RevokeToken, Role, Terms, Token};
+use super::token::{IssueToken, RevokeToken, Role, Token, TokenTerms};
 use crate::{
     State,
-    apply::{Apply, SYSTEM, list, refuse},
+    apply::{Apply, SYSTEM_ACTOR_NAME, join_with_spaces, refuse},
     caps,
     command::StampedCommand,
     level::Level,
     name::{NetworkName, NodeId, TokenName},
-    outcome::{CommandEffect, Outcome},
+    outcome::{CommandEffect, CommandOutcome},
     refusal::{Code, Refusal},
     table::Row,
     time::{Span, Time},
@@ -28,21 +28,21 @@ const REPLICAS_MAX: u32 = 256;
 /// Length of the random part of a replica's name, which is `INVITATION.SUFFIX`.
 pub const REPLICA_SUFFIX_BYTES: usize = 8;
 /// How long a replica's token stays valid after its last recorded use.
-pub(super) const REPLICA_IDLE: Span = Span::hours(24);
-pub(super) const REPLICA_USE_NOTED_EVERY: Span = Span::hours(4);
+pub(super) const REPLICA_IDLE_TIMEOUT: Span = Span::hours(24);
+pub(super) const REPLICA_USE_RECORD_INTERVAL: Span = Span::hours(4);
 /// How long a new replica may take to connect before another one can take its place.
-const REPLICA_CONNECTS_WITHIN: Span = Span::seconds(30);
+const REPLICA_CONNECT_TIMEOUT: Span = Span::seconds(30);
 
 /// A private network. The row exists as long as a target refers to the network or one of its workers is connected.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Network {
+pub struct WorkerNetwork {
     /// The workers that are connected to each node. Nodes without one are left out.
     pub workers: BTreeMap<NodeId, BTreeSet<TokenName>>,
     /// When a node last got its first worker or lost its last one.
     pub changed: Time,
 }
 
-impl Row for Network {
+impl Row for WorkerNetwork {
     type Key = NetworkName;
     const TAG: u8 = 110;
 }
@@ -70,23 +70,23 @@ impl Apply for EnrollWorker {
         format!("token/{}", self.name)
     }
 
-    fn apply(&self, state: &mut State, _: &str) -> Outcome {
+    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
         let now = state.now();
-        if let Some((replica, invitation)) = self.replica(state) {
+        if let Some((replica, invitation)) = self.replica_token(state) {
             state.make_room_for_replica(&invitation)?;
             state.tokens.put(self.name.clone(), replica);
             return Ok(CommandEffect::Changed);
         }
-        let Some(token @ Token { terms: Terms::Invitation { network }, .. }) =
+        let Some(token @ Token { terms: TokenTerms::Invitation { network }, .. }) =
             state.tokens.get(&self.name).filter(|token| token.is_live(now))
         else {
             return refuse(Code::TokenDead, format!("`{}` is no invitation that is still open", self.name));
         };
         let enrolled = Token {
             hash: self.hash,
-            expires: Some(now.plus(caps::TOKEN_IDLE)),
+            expires: Some(now.plus(caps::TOKEN_IDLE_TIMEOUT)),
             renewed: Some(now),
-            terms: Terms::Worker { network: network.clone() },
+            terms: TokenTerms::Worker { network: network.clone() },
             ..token.clone()
         };
         state.tokens.put(self.name.clone(), enrolled);
@@ -96,19 +96,22 @@ impl Apply for EnrollWorker {
 
 impl EnrollWorker {
     /// The new worker's token and its invitation, if the name is free and belongs to a valid reusable invitation.
-    fn replica(&self, state: &State) -> Option<(Token, Token)> {
+    fn replica_token(&self, state: &State) -> Option<(Token, Token)> {
         let now = state.now();
         let (prefix, _) =
             self.name.as_str().rsplit_once('.').filter(|_| !state.tokens.contains(&self.name))?;
         let invitation =
             state.tokens.get(&prefix.parse::<TokenName>().ok()?).filter(|token| token.is_live(now))?;
-        let Terms::ReusableInvitation { network, .. } = &invitation.terms else { return None };
+        let TokenTerms::ReusableInvitation { network, .. } = &invitation.terms else { return None };
         let replica = Token {
             name: self.name.clone(),
             hash: self.hash,
             issued: now,
-            expires: Some(now.plus(REPLICA_IDLE)),
-            terms: Terms::WorkerReplica { network: network.clone(), invitation: invitation.name.clone() },
+            expires: Some(now.plus(REPLICA_IDLE_TIMEOUT)),
+            terms: TokenTerms::WorkerReplica {
+                network: network.clone(),
+                invitation: invitation.name.clone(),
+            },
             ..invitation.clone()
         };
         Some((replica, invitation.clone()))
@@ -123,10 +126,10 @@ impl Apply for ReportWorkers {
     }
 
     fn detail(&self) -> String {
-        list(self.workers.values().flatten())
+        join_with_spaces(self.workers.values().flatten())
     }
 
-    fn apply(&self, state: &mut State, _: &str) -> Outcome {
+    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
         if state.workers_at(self.node) == self.workers {
             return Ok(CommandEffect::Unchanged);
         }
@@ -135,7 +138,7 @@ impl Apply for ReportWorkers {
             state.networks.keys().chain(self.workers.keys()).cloned().collect();
         for name in names {
             let old = state.networks.get(&name).cloned();
-            let mut row = old.unwrap_or(Network { workers: BTreeMap::new(), changed: now });
+            let mut row = old.unwrap_or(WorkerNetwork { workers: BTreeMap::new(), changed: now });
             let had_workers = row.workers.remove(&self.node).is_some();
             let reported = self.workers.get(&name).filter(|workers| !workers.is_empty());
             row.workers.extend(reported.map(|workers| (self.node, workers.clone())));
@@ -144,7 +147,7 @@ impl Apply for ReportWorkers {
             }
             state.networks.put(name, row);
         }
-        state.note_network(None);
+        state.sync_networks(None);
         Ok(CommandEffect::Changed)
     }
 }
@@ -154,7 +157,7 @@ impl IssueToken {
     pub(super) fn check_invitation(&self, state: &State) -> Result<(), Refusal> {
         match (self.role == Role::Worker, self.terms.network()) {
             (false, None) => Ok(()),
-            (true, Some(_)) if matches!(self.terms, Terms::Invitation { .. }) => {
+            (true, Some(_)) if matches!(self.terms, TokenTerms::Invitation { .. }) => {
                 if self.expires.is_some_and(|end| end.since(state.now()) <= caps::JOIN_TOKEN_MAX) {
                     return Ok(());
                 }
@@ -226,7 +229,7 @@ impl State {
             return Ok(());
         }
         let command = RevokeToken { name: name.clone(), reason: reason.to_owned() }.into();
-        self.apply_by_itself(&StampedCommand { at: self.now(), actor: actor.to_owned(), command }).map(drop)
+        self.apply_follow_up(&StampedCommand { at: self.now(), actor: actor.to_owned(), command }).map(drop)
     }
 
     /// Prunes expired and revoked replicas. If the invitation is at its limit, first revokes the disconnected replica
@@ -237,7 +240,7 @@ impl State {
         let max = invitation.terms.max_workers().unwrap_or_default();
         if live.len() >= max as usize {
             let disconnected = live.into_iter().filter(|token| {
-                now.since(token.issued) >= REPLICA_CONNECTS_WITHIN
+                now.since(token.issued) >= REPLICA_CONNECT_TIMEOUT
                     && self.nodes_of_worker(token).next().is_none()
             });
             let Some(disconnected) =
@@ -248,7 +251,7 @@ impl State {
             };
             self.revoke_worker(
                 &disconnected,
-                SYSTEM,
+                SYSTEM_ACTOR_NAME,
                 "it was disconnected, and a new worker needed its place",
             )?;
         }
@@ -262,10 +265,10 @@ impl State {
     }
 
     /// Adds the network that a target refers to, and removes networks that have neither a target nor a worker.
-    pub(crate) fn note_network(&mut self, named: Option<&NetworkName>) {
+    pub(crate) fn sync_networks(&mut self, named: Option<&NetworkName>) {
         if let Some(name) = named.filter(|name| !self.networks.contains(name)) {
             let changed = self.now();
-            self.networks.put(name.clone(), Network { workers: BTreeMap::new(), changed });
+            self.networks.put(name.clone(), WorkerNetwork { workers: BTreeMap::new(), changed });
         }
         let is_named = |name| self.targets.values().any(|target| target.network.as_ref() == Some(name));
         let unused = self.networks.iter().filter(|(name, row)| row.workers.is_empty() && !is_named(*name));

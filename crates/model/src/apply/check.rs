@@ -15,7 +15,7 @@ use crate::{
 };
 
 /// Checks a required text field: it must not be blank or too long.
-pub(crate) fn text(field: &str, value: &str, missing: Code) -> Result<(), Refusal> {
+pub(crate) fn required_text(field: &str, value: &str, missing: Code) -> Result<(), Refusal> {
     if value.trim().is_empty() {
         return refuse(missing, format!("`{field}` is empty"));
     }
@@ -24,10 +24,10 @@ pub(crate) fn text(field: &str, value: &str, missing: Code) -> Result<(), Refusa
 
 /// Checks a text field that may be empty.
 pub(crate) fn optional_text(field: &str, value: &str) -> Result<(), Refusal> {
-    at_most(field, value, caps::TEXT_BYTES)
+    max_length(field, value, caps::TEXT_BYTES)
 }
 
-pub(crate) fn at_most(field: &str, value: &str, max_bytes: usize) -> Result<(), Refusal> {
+pub(crate) fn max_length(field: &str, value: &str, max_bytes: usize) -> Result<(), Refusal> {
     if value.len() > max_bytes {
         let message = format!("`{field}` has {} bytes, more than {max_bytes}", value.len());
         return refuse(Code::TooLong, message);
@@ -38,7 +38,7 @@ pub(crate) fn at_most(field: &str, value: &str, max_bytes: usize) -> Result<(), 
     Ok(())
 }
 
-pub(crate) fn count(field: &str, count: usize, limit: usize) -> Result<(), Refusal> {
+pub(crate) fn max_count(field: &str, count: usize, limit: usize) -> Result<(), Refusal> {
     if count > limit {
         return refuse(Code::TooLong, format!("`{field}` has {count} entries, more than {limit}"));
     }
@@ -46,7 +46,7 @@ pub(crate) fn count(field: &str, count: usize, limit: usize) -> Result<(), Refus
 }
 
 /// Checks that a duration is within `min..=max`.
-pub(crate) fn span(field: &str, value: Span, min: Span, max: Span) -> Result<(), Refusal> {
+pub(crate) fn span_in_range(field: &str, value: Span, min: Span, max: Span) -> Result<(), Refusal> {
     if value < min || value > max {
         return refuse(Code::OutOfRange, format!("`{field}` is {value}, outside {min} to {max}"));
     }
@@ -54,7 +54,7 @@ pub(crate) fn span(field: &str, value: Span, min: Span, max: Span) -> Result<(),
 }
 
 impl State {
-    pub(crate) fn known_identity(
+    pub(crate) fn require_identity(
         &self,
         name: &IdentityName,
     ) -> Result<&crate::resource::identity::Identity, Refusal> {
@@ -63,32 +63,32 @@ impl State {
             .ok_or_else(|| Refusal::new(Code::UnknownIdentity, format!("there is no identity `{name}`")))
     }
 
-    pub(crate) fn known_target(&self, name: &TargetName) -> Result<&Target, Refusal> {
+    pub(crate) fn require_target(&self, name: &TargetName) -> Result<&Target, Refusal> {
         self.targets
             .get(name)
             .ok_or_else(|| Refusal::new(Code::UnknownTarget, format!("there is no target `{name}`")))
     }
 
-    pub(crate) fn known_store(&self, name: &StoreName) -> Result<(), Refusal> {
+    pub(crate) fn require_store(&self, name: &StoreName) -> Result<(), Refusal> {
         if self.stores.contains(name) {
             return Ok(());
         }
         refuse(Code::UnknownStore, format!("there is no store `{name}`"))
     }
 
-    pub(crate) fn known_credential(&self, name: &CredentialName) -> Result<&Credential, Refusal> {
+    pub(crate) fn require_credential(&self, name: &CredentialName) -> Result<&Credential, Refusal> {
         self.credentials
             .get(name)
             .ok_or_else(|| Refusal::new(Code::UnknownCredential, format!("there is no credential `{name}`")))
     }
 
-    pub(crate) fn known_version(&self, name: &CredentialName, number: u32) -> Result<&Version, Refusal> {
+    pub(crate) fn require_version(&self, name: &CredentialName, number: u32) -> Result<&Version, Refusal> {
         self.versions.get(&(name.clone(), number)).ok_or_else(|| {
             Refusal::new(Code::UnknownVersion, format!("credential `{name}` has no version {number}"))
         })
     }
 
-    pub(crate) fn known_consumer(
+    pub(crate) fn require_consumer(
         &self,
         name: &ConsumerName,
     ) -> Result<&crate::resource::consumer::Consumer, Refusal> {
@@ -102,12 +102,12 @@ pub(crate) fn params(
     level: Level,
     params: &std::collections::BTreeMap<String, String>,
 ) -> Result<(), Refusal> {
-    check::count("params", params.len(), caps::PARAMS)?;
+    check::max_count("params", params.len(), caps::MAX_PARAMS)?;
     let max_bytes = if level >= Level::SECOND { caps::PARAM_BYTES } else { caps::TEXT_BYTES };
     for (key, value) in params {
-        check::text("params", key, Code::TextRequired)?;
+        check::required_text("params", key, Code::TextRequired)?;
         let is_ca_bundle = key == "ca_cert" && level >= Level::FOURTH;
-        at_most(key, value, if is_ca_bundle { caps::CA_CERT_BYTES } else { max_bytes })?;
+        max_length(key, value, if is_ca_bundle { caps::CA_CERT_BYTES } else { max_bytes })?;
     }
     Ok(())
 }

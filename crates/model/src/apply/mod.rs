@@ -4,28 +4,28 @@ use serde::{Serialize, de::DeserializeOwned};
 
 use crate::{
     State,
-    access::{decision::Decision, scope::Scope},
+    access::{decision::PolicyDecision, scope::ChangeScope},
     audit::{AuditHead, AuditRecord},
     caps,
-    command::{Command, StampedCommand, keyed, who},
+    command::{Command, StampedCommand, split_actor, split_idempotency_key},
     level::Level,
-    outcome::{CommandEffect, Outcome},
+    outcome::{CommandEffect, CommandOutcome},
     refusal::{Code, Refusal},
     state::Timer,
     table::{Row, Table},
 };
 
 pub(crate) mod check;
-mod once;
+mod idempotency;
 #[cfg(test)]
 mod tests;
 mod tick;
 
-pub use once::IdempotencyRecord;
+pub use idempotency::IdempotencyRecord;
 pub use tick::Tick;
 
 /// The actor of automatic changes.
-pub(crate) const SYSTEM: &str = "system";
+pub(crate) const SYSTEM_ACTOR_NAME: &str = "system";
 
 /// The behaviour of a command. Implement it beside the command's row, and list it in [`crate::command`].
 pub(crate) trait Apply: Serialize + DeserializeOwned + 'static {
@@ -61,8 +61,8 @@ pub(crate) trait Apply: Serialize + DeserializeOwned + 'static {
 
     /// The resources that the command changes, for checking scoped tokens. Only commands of operators and approvers can
     /// be in scope.
-    fn scopes<'a>(&'a self, _: &'a State) -> Vec<Scope<'a>> {
-        vec![Scope::Shared("the cluster")]
+    fn scopes<'a>(&'a self, _: &'a State) -> Vec<ChangeScope<'a>> {
+        vec![ChangeScope::Shared("the cluster")]
     }
 
     /// Whether an audit record is written automatically. A few commands write their own.
@@ -71,38 +71,41 @@ pub(crate) trait Apply: Serialize + DeserializeOwned + 'static {
     }
 
     /// Performs the transition, or refuses and leaves the state unchanged.
-    fn apply(&self, state: &mut State, actor: &str) -> Outcome;
+    fn apply(&self, state: &mut State, actor: &str) -> CommandOutcome;
 
     /// Writes further audit records when one is not enough.
-    fn record_more(&self, _: &mut State, _: &str, _: &Outcome) {}
+    fn record_more(&self, _: &mut State, _: &str, _: &CommandOutcome) {}
 }
 
-pub(crate) fn apply(state: &mut State, stamped: &StampedCommand) -> Outcome {
+pub(crate) fn apply(state: &mut State, stamped: &StampedCommand) -> CommandOutcome {
     state.counters.now = state.counters.now.max(stamped.at);
-    match keyed(&stamped.actor) {
+    match split_idempotency_key(&stamped.actor) {
         Some((actor, key)) => {
-            state.apply_once(&StampedCommand { actor: actor.to_owned(), ..stamped.clone() }, key)
+            state.apply_idempotent(&StampedCommand { actor: actor.to_owned(), ..stamped.clone() }, key)
         }
-        None => apply_plain(state, stamped),
+        None => apply_without_key(state, stamped),
     }
 }
 
-fn apply_plain(state: &mut State, stamped: &StampedCommand) -> Outcome {
+fn apply_without_key(state: &mut State, stamped: &StampedCommand) -> CommandOutcome {
     if let Command::IfGeneration(conditional) = &stamped.command
         && conditional.check(state).is_ok()
     {
         let command = Command::clone(&conditional.command);
-        return apply_plain(state, &StampedCommand { at: stamped.at, actor: stamped.actor.clone(), command });
+        return apply_without_key(
+            state,
+            &StampedCommand { at: stamped.at, actor: stamped.actor.clone(), command },
+        );
     }
-    let outcome = state.run(stamped);
-    state.state_in_ledger(stamped, || stamped.command.detail());
+    let outcome = state.apply_and_audit(stamped);
+    state.append_ledger_entries(stamped, || stamped.command.detail());
     outcome
 }
 
 impl State {
-    fn run(&mut self, stamped: &StampedCommand) -> Outcome {
+    fn apply_and_audit(&mut self, stamped: &StampedCommand) -> CommandOutcome {
         let command = &stamped.command;
-        let (actor, decision) = Decision::detach(&stamped.actor);
+        let (actor, decision) = PolicyDecision::detach(&stamped.actor);
         if !command.is_audited() {
             let outcome = command.apply(self, actor);
             // From feature level 3 on, a refusal is audited even if the command is not.
@@ -112,10 +115,10 @@ impl State {
         }
         let before = self.content_digest();
         let authorized = decision.as_ref().map_or(Ok(()), |decision| decision.check(self));
-        let caller = if command.needs_requester() { stamped.actor.as_str() } else { who(actor).0 };
+        let caller = if command.needs_requester() { stamped.actor.as_str() } else { split_actor(actor).0 };
         let outcome = authorized.and_then(|()| command.apply(self, caller));
         if command.removes() && outcome.is_ok() {
-            self.forget_labels(&command.object());
+            self.remove_labels(&command.object());
             self.remove_generation(&command.object());
         }
         if command.changes_declaration() && outcome == Ok(CommandEffect::Changed) {
@@ -124,9 +127,9 @@ impl State {
         let mut detail = command.detail();
         let refused = match &outcome {
             Ok(applied) => {
-                append(&mut detail, &command.context(self));
-                append(&mut detail, &effect(applied));
-                append(&mut detail, decision.as_ref().map_or("", Decision::by));
+                append_detail(&mut detail, &command.context(self));
+                append_detail(&mut detail, &describe_effect(applied));
+                append_detail(&mut detail, decision.as_ref().map_or("", PolicyDecision::allowed_by));
                 None
             }
             Err(refusal) => {
@@ -134,9 +137,9 @@ impl State {
                 Some(refusal.code.as_str())
             }
         };
-        self.record(before, actor, command.action(), command.object(), detail, refused);
+        self.append_audit_record(before, actor, command.action(), command.object(), detail, refused);
         if let Some(decision) = decision {
-            self.note_asked(decision);
+            self.record_request(decision);
         }
         command.record_more(self, actor, &outcome);
         outcome
@@ -145,16 +148,22 @@ impl State {
 
 impl State {
     /// Applies a command that another command triggers.
-    pub(crate) fn apply_by_itself(&mut self, stamped: &StampedCommand) -> Outcome {
-        apply_plain(self, stamped)
+    pub(crate) fn apply_follow_up(&mut self, stamped: &StampedCommand) -> CommandOutcome {
+        apply_without_key(self, stamped)
     }
 
     /// Writes an audit record of an automatic change.
-    pub(crate) fn record_effect(&mut self, before: [u8; 32], action: &str, object: String, detail: String) {
-        self.record(before, SYSTEM, action, object, detail, None);
+    pub(crate) fn audit_system_change(
+        &mut self,
+        before: [u8; 32],
+        action: &str,
+        object: String,
+        detail: String,
+    ) {
+        self.append_audit_record(before, SYSTEM_ACTOR_NAME, action, object, detail, None);
     }
 
-    pub(crate) fn record(
+    pub(crate) fn append_audit_record(
         &mut self,
         before: [u8; 32],
         actor: &str,
@@ -195,16 +204,16 @@ impl State {
     }
 
     /// Runs `write`, which changes a row that `timer` depends on, then updates the timer and the job indexes to match.
-    pub(crate) fn timed<T>(&mut self, timer: Timer, write: impl FnOnce(&mut Self) -> T) -> T {
-        let before = self.instant_of(&timer);
+    pub(crate) fn write_with_timer<T>(&mut self, timer: Timer, write: impl FnOnce(&mut Self) -> T) -> T {
+        let before = self.timer_due_at(&timer);
         if let Timer::Job(job) = timer {
-            self.forget_work(job);
+            self.remove_from_work_index(job);
         }
         let result = write(self);
-        let after = self.instant_of(&timer);
+        let after = self.timer_due_at(&timer);
         if let Timer::Job(job) = timer {
-            self.note_work(job);
-            if self.is_open(job) {
+            self.add_to_work_index(job);
+            if self.is_job_open(job) {
                 self.open.insert(job);
             } else {
                 self.open.remove(&job);
@@ -222,22 +231,24 @@ impl State {
     }
 }
 
-pub(crate) fn list<T: std::fmt::Display>(items: impl Iterator<Item = T>) -> String {
+pub(crate) fn join_with_spaces<T: std::fmt::Display>(items: impl Iterator<Item = T>) -> String {
     items.map(|item| item.to_string()).collect::<Vec<_>>().join(" ")
 }
 
-fn effect(applied: &CommandEffect) -> String {
+fn describe_effect(applied: &CommandEffect) -> String {
     match applied {
         CommandEffect::Changed | CommandEffect::Unchanged | CommandEffect::Answered { .. } => String::new(),
         CommandEffect::Started(id) => id.to_string(),
         CommandEffect::Begun { fence } => format!("attempt {fence}"),
-        CommandEffect::Revoked { id, revisions } => format!("{id}, revisions {}", list(revisions.iter())),
+        CommandEffect::Revoked { id, revisions } => {
+            format!("{id}, revisions {}", join_with_spaces(revisions.iter()))
+        }
         CommandEffect::Requested(id) => id.to_string(),
         CommandEffect::Admitted(id) => id.to_string(),
     }
 }
 
-fn append(detail: &mut String, more: &str) {
+fn append_detail(detail: &mut String, more: &str) {
     if !detail.is_empty() && !more.is_empty() {
         detail.push_str("; ");
     }
@@ -245,7 +256,7 @@ fn append(detail: &mut String, more: &str) {
 }
 
 /// Truncates `text` to at most `bytes` bytes, at a character boundary.
-pub(crate) fn clip(text: &str, bytes: usize) -> &str {
+pub(crate) fn truncate_str(text: &str, bytes: usize) -> &str {
     text.get(..text.floor_char_boundary(bytes)).unwrap_or_default()
 }
 
@@ -253,7 +264,7 @@ pub(crate) fn refuse<T>(code: Code, message: impl Into<String>) -> Result<T, Ref
     Err(Refusal::new(code, message))
 }
 
-pub(crate) fn put<V: Row + PartialEq>(table: &mut Table<V>, key: V::Key, row: V) -> CommandEffect {
+pub(crate) fn put_if_changed<V: Row + PartialEq>(table: &mut Table<V>, key: V::Key, row: V) -> CommandEffect {
     if table.get(&key) == Some(&row) {
         return CommandEffect::Unchanged;
     }

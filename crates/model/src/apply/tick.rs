@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     State,
     apply::Apply,
-    outcome::{CommandEffect, Outcome},
+    outcome::{CommandEffect, CommandOutcome},
     state::Timer,
     time::Time,
 };
@@ -23,17 +23,17 @@ impl Apply for Tick {
     }
 
     /// The loop terminates because each timer moves or ends when it fires.
-    fn apply(&self, state: &mut State, _: &str) -> Outcome {
+    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
         let now = state.now();
         let due: Vec<(Time, Timer)> = state.timers.iter().take_while(|(at, _)| *at <= now).cloned().collect();
         for (_, timer) in &due {
             match timer {
                 Timer::Schedule(name) => state.fire_schedule(name),
-                Timer::Event(revision) => state.escalate(*revision),
-                Timer::Waivers(consumer) => state.end_waivers(consumer),
+                Timer::Event(revision) => state.escalate_overdue_event(*revision),
+                Timer::Waivers(consumer) => state.expire_waivers(consumer),
                 Timer::ConsumerJob(key) => state.expire_job(key),
                 Timer::Instance(key) => state.expire_instance(key),
-                Timer::Job(job) => state.wake(*job, now),
+                Timer::Job(job) => state.handle_job_timer(*job, now),
             }
         }
         Ok(if due.is_empty() { CommandEffect::Unchanged } else { CommandEffect::Changed })

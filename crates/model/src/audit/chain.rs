@@ -7,25 +7,25 @@ use std::ops::RangeInclusive;
 
 use serde::{Deserialize, Serialize};
 
-use super::{AuditRecord, Text, hash_of_encoded};
+use super::{AuditFields, AuditRecord, hash_of_encoded};
 use crate::{
     table::{LoadError, Row as _},
     time::Time,
 };
 
-const UNREADABLE: LoadError = LoadError::Undecodable { table: AuditRecord::TAG };
+const UNDECODABLE: LoadError = LoadError::Undecodable { table: AuditRecord::TAG };
 const HASH_BYTES: usize = 32;
-/// The number of hashes at the end of an encoded record. See [`Hashes`].
-const HASHES: usize = 4;
+/// The number of hashes at the end of an encoded record. See [`RecordHashes`].
+const HASHES_PER_RECORD: usize = 4;
 
 /// The state before is stored, because it differs from the previous record's state after.
-const BEFORE: u8 = 1;
+const HAS_BEFORE_HASH: u8 = 1;
 /// The previous record's hash is stored.
-const PREVIOUS: u8 = 2;
+const HAS_PREVIOUS_HASH: u8 = 2;
 /// The record's own hash is stored.
-const OWN: u8 = 4;
+const HAS_OWN_HASH: u8 = 4;
 /// The record is stored unabridged.
-const WHOLE: u8 = 8;
+const UNABRIDGED: u8 = 8;
 
 #[derive(Default, Serialize, Deserialize)]
 struct CompactRecords<'a> {
@@ -33,11 +33,11 @@ struct CompactRecords<'a> {
     #[serde(borrow, with = "serde_bytes")]
     hashes: &'a [u8],
     #[serde(borrow)]
-    lines: Vec<Line<'a>>,
+    lines: Vec<CompactRecord<'a>>,
 }
 
 #[derive(Serialize, Deserialize)]
-struct Line<'a> {
+struct CompactRecord<'a> {
     /// The gap in sequence numbers between the previous record and this one.
     skipped: u64,
     /// Flags for the stored hashes. The state after is always stored, unless the record is unabridged.
@@ -48,29 +48,30 @@ struct Line<'a> {
 
 /// The four hashes at the end of a record.
 #[derive(Clone, Copy)]
-struct Hashes {
+struct RecordHashes {
     before: [u8; HASH_BYTES],
     after: [u8; HASH_BYTES],
     previous: [u8; HASH_BYTES],
     own: [u8; HASH_BYTES],
 }
 
-impl Hashes {
+impl RecordHashes {
     /// Splits an encoded record; `None` if it is malformed or its hash is wrong.
-    fn of(record: &[u8]) -> Option<(&[u8], Self)> {
-        let (text, hashes) = record.split_at_checked(record.len().checked_sub(HASHES * HASH_BYTES)?)?;
+    fn split_record(record: &[u8]) -> Option<(&[u8], Self)> {
+        let (text, hashes) =
+            record.split_at_checked(record.len().checked_sub(HASHES_PER_RECORD * HASH_BYTES)?)?;
         let mut hashes = hashes.as_chunks::<HASH_BYTES>().0.iter().copied();
         let mut next = || hashes.next();
         let hashes = Self { before: next()?, after: next()?, previous: next()?, own: next()? };
-        (hashes.follows(text)? == hashes.own).then_some((text, hashes))
+        (hashes.compute_hash(text)? == hashes.own).then_some((text, hashes))
     }
 
     /// Computes the record's hash; `None` if it is malformed.
-    fn follows(&self, text: &[u8]) -> Option<[u8; HASH_BYTES]> {
+    fn compute_hash(&self, text: &[u8]) -> Option<[u8; HASH_BYTES]> {
         hash_of_encoded(text, [&self.before, &self.after, &self.previous])
     }
 
-    fn join(&self, text: &[u8]) -> Vec<u8> {
+    fn encode_record(&self, text: &[u8]) -> Vec<u8> {
         [text, &self.before, &self.after, &self.previous, &self.own].concat()
     }
 }
@@ -80,29 +81,29 @@ pub(super) fn abridge<'a>(
     records: impl DoubleEndedIterator<Item = (&'a u64, &'a Vec<u8>)> + Clone,
 ) -> Vec<u8> {
     let (mut kept_hashes, mut lines) = (Vec::new(), Vec::new());
-    let mut last: Option<Hashes> = None;
+    let mut last: Option<RecordHashes> = None;
     let mut expected = 0;
     let newest = records.clone().next_back().map(|(sequence, _)| sequence);
     for (sequence, record) in records {
         let skipped = sequence.saturating_sub(expected);
         expected = sequence.saturating_add(1);
-        let Some((text, hashes)) = Hashes::of(record) else {
-            lines.push(Line { skipped, kept: WHOLE, text: record });
+        let Some((text, hashes)) = RecordHashes::split_record(record) else {
+            lines.push(CompactRecord { skipped, kept: UNABRIDGED, text: record });
             last = None;
             continue;
         };
         let mut kept = 0;
         let keep = [
-            (BEFORE, hashes.before, last.is_none_or(|last| last.after != hashes.before)),
+            (HAS_BEFORE_HASH, hashes.before, last.is_none_or(|last| last.after != hashes.before)),
             (0, hashes.after, true),
-            (PREVIOUS, hashes.previous, last.is_none_or(|last| last.own != hashes.previous)),
-            (OWN, hashes.own, Some(sequence) == newest),
+            (HAS_PREVIOUS_HASH, hashes.previous, last.is_none_or(|last| last.own != hashes.previous)),
+            (HAS_OWN_HASH, hashes.own, Some(sequence) == newest),
         ];
         for (bit, hash, _) in keep.into_iter().filter(|(_, _, keep)| *keep) {
             kept |= bit;
             kept_hashes.extend_from_slice(&hash);
         }
-        lines.push(Line { skipped, kept, text });
+        lines.push(CompactRecord { skipped, kept, text });
         last = Some(hashes);
     }
     postcard::to_stdvec(&CompactRecords { hashes: &kept_hashes, lines })
@@ -110,86 +111,86 @@ pub(super) fn abridge<'a>(
 }
 
 /// Restores the full records with their sequence numbers. Fails if they are damaged or the last hash does not match.
-pub(super) fn complete(abridged: &[u8]) -> Result<Vec<(u64, Vec<u8>)>, LoadError> {
+pub(super) fn expand_verified(abridged: &[u8]) -> Result<Vec<(u64, Vec<u8>)>, LoadError> {
     expand(abridged, true)
 }
 
 /// Restores the full records, and verifies the last hash only if `checked`.
 pub(super) fn expand(abridged: &[u8], checked: bool) -> Result<Vec<(u64, Vec<u8>)>, LoadError> {
-    let CompactRecords { hashes, lines } = postcard::from_bytes(abridged).map_err(|_| UNREADABLE)?;
-    let (hashes, []) = hashes.as_chunks::<HASH_BYTES>() else { return Err(UNREADABLE) };
+    let CompactRecords { hashes, lines } = postcard::from_bytes(abridged).map_err(|_| UNDECODABLE)?;
+    let (hashes, []) = hashes.as_chunks::<HASH_BYTES>() else { return Err(UNDECODABLE) };
     let mut kept_hashes = hashes.iter().copied();
     let mut records = Vec::with_capacity(lines.len());
-    let mut last: Option<Hashes> = None;
+    let mut last: Option<RecordHashes> = None;
     let mut expected = 0_u64;
-    for Line { skipped, kept, text } in lines {
-        let sequence = expected.checked_add(skipped).ok_or(UNREADABLE)?;
-        expected = sequence.checked_add(1).ok_or(UNREADABLE)?;
-        if kept == WHOLE {
+    for CompactRecord { skipped, kept, text } in lines {
+        let sequence = expected.checked_add(skipped).ok_or(UNDECODABLE)?;
+        expected = sequence.checked_add(1).ok_or(UNDECODABLE)?;
+        if kept == UNABRIDGED {
             records.push((sequence, text.to_vec()));
             last = None;
             continue;
         }
         let mut hash = |bit: u8, computed: Option<[u8; HASH_BYTES]>| {
             let hash = if bit == 0 || kept & bit != 0 { kept_hashes.next() } else { computed };
-            hash.ok_or(UNREADABLE)
+            hash.ok_or(UNDECODABLE)
         };
-        let before = hash(BEFORE, last.map(|last| last.after))?;
+        let before = hash(HAS_BEFORE_HASH, last.map(|last| last.after))?;
         let after = hash(0, None)?;
-        let previous = hash(PREVIOUS, last.map(|last| last.own))?;
-        let mut hashes = Hashes { before, after, previous, own: [0; HASH_BYTES] };
-        let computed = hashes.follows(text).ok_or(UNREADABLE)?;
-        hashes.own = hash(OWN, Some(computed))?;
+        let previous = hash(HAS_PREVIOUS_HASH, last.map(|last| last.own))?;
+        let mut hashes = RecordHashes { before, after, previous, own: [0; HASH_BYTES] };
+        let computed = hashes.compute_hash(text).ok_or(UNDECODABLE)?;
+        hashes.own = hash(HAS_OWN_HASH, Some(computed))?;
         if checked && hashes.own != computed {
-            return Err(UNREADABLE);
+            return Err(UNDECODABLE);
         }
-        records.push((sequence, hashes.join(text)));
+        records.push((sequence, hashes.encode_record(text)));
         last = Some(hashes);
     }
     Ok(records)
 }
 
 /// A summary of abridged records that needs no hashing.
-pub(super) struct Outline {
+pub(super) struct GroupOutline {
     /// The sequence numbers of the first and the last record.
     pub(super) sequences: RangeInclusive<u64>,
     pub(super) records: usize,
     /// The timestamp of the first record.
-    pub(super) began: Time,
+    pub(super) first_timestamp: Time,
     /// The encoded length of the records. Other data may follow them.
     pub(super) bytes: usize,
 }
 
 /// Checks that [`expand`] can read the start of `bytes`, without verifying hashes. Returns `None` if not, or if
 /// there is no record.
-pub(super) fn outline(bytes: &[u8]) -> Option<Outline> {
+pub(super) fn read_outline(bytes: &[u8]) -> Option<GroupOutline> {
     let (CompactRecords { hashes, lines }, rest) =
         postcard::take_from_bytes::<CompactRecords<'_>>(bytes).ok()?;
     let (mut next, mut first, mut needed) = (0_u64, None, 0);
     let mut has_predecessor = false;
-    for Line { skipped, kept, text } in &lines {
+    for CompactRecord { skipped, kept, text } in &lines {
         let sequence = next.checked_add(*skipped)?;
         next = sequence.checked_add(1)?;
-        let at = if *kept == WHOLE {
+        let at = if *kept == UNABRIDGED {
             crate::stored::decode::<AuditRecord>(text, AuditRecord::SINCE)?.at
         } else {
-            let kept_before = kept & (BEFORE | PREVIOUS);
-            if !has_predecessor && kept_before != BEFORE | PREVIOUS {
+            let kept_before = kept & (HAS_BEFORE_HASH | HAS_PREVIOUS_HASH);
+            if !has_predecessor && kept_before != HAS_BEFORE_HASH | HAS_PREVIOUS_HASH {
                 return None;
             }
-            needed += 1 + (kept & (BEFORE | PREVIOUS | OWN)).count_ones() as usize;
-            Text::of(text)?.at
+            needed += 1 + (kept & (HAS_BEFORE_HASH | HAS_PREVIOUS_HASH | HAS_OWN_HASH)).count_ones() as usize;
+            AuditFields::decode(text)?.at
         };
-        has_predecessor = *kept != WHOLE;
+        has_predecessor = *kept != UNABRIDGED;
         first.get_or_insert((sequence, at));
     }
     let (first, began) = first?;
     let bytes = bytes.len() - rest.len();
     let records = lines.len();
-    (hashes.len() == needed * HASH_BYTES).then_some(Outline {
+    (hashes.len() == needed * HASH_BYTES).then_some(GroupOutline {
         sequences: first..=next - 1,
         records,
-        began,
+        first_timestamp: began,
         bytes,
     })
 }
@@ -210,7 +211,7 @@ mod tests {
     fn a_chain_round_trips_and_stores_one_hash_per_record() {
         let records = chain(200);
         let abridged = abridge(records.iter());
-        assert_eq!(complete(&abridged).unwrap(), records.clone().into_iter().collect::<Vec<_>>());
+        assert_eq!(expand_verified(&abridged).unwrap(), records.clone().into_iter().collect::<Vec<_>>());
         let whole: usize = records.values().map(Vec::len).sum();
         // Each record saves three hashes and adds a few bytes of flags.
         assert!(abridged.len() < whole - 200 * 3 * HASH_BYTES + 200 * 4, "{} of {whole}", abridged.len());
@@ -225,8 +226,8 @@ mod tests {
         records.get_mut(&7).unwrap()[20] ^= 1;
         *records.get_mut(&9).unwrap() = b"no record".to_vec();
         let abridged = abridge(records.iter());
-        assert_eq!(complete(&abridged).unwrap(), records.into_iter().collect::<Vec<_>>());
-        assert!(complete(&abridge(BTreeMap::new().iter())).unwrap().is_empty());
+        assert_eq!(expand_verified(&abridged).unwrap(), records.into_iter().collect::<Vec<_>>());
+        assert!(expand_verified(&abridge(BTreeMap::new().iter())).unwrap().is_empty());
     }
 
     #[test]
@@ -237,7 +238,7 @@ mod tests {
         for byte in 0..abridged.len() {
             let mut changed = abridged.clone();
             changed[byte] ^= 1;
-            match complete(&changed) {
+            match expand_verified(&changed) {
                 Err(_) => {}
                 // The first sequence number is not covered here. It is a key, which the state digest covers.
                 Ok(records) => assert!(
@@ -247,7 +248,7 @@ mod tests {
             }
         }
         for length in 0..abridged.len() {
-            assert!(complete(&abridged[..length]).is_err(), "{length}");
+            assert!(expand_verified(&abridged[..length]).is_err(), "{length}");
         }
     }
 }

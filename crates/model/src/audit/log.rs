@@ -13,14 +13,14 @@ use imbl::OrdMap;
 use super::{AuditRecord, chain};
 use crate::{
     stored,
-    table::{Digest, LoadError, Record, RecordRef, Row as _, Table, encode},
+    table::{LoadError, Row as _, RowRecord, RowRecordRef, StateDigest, Table, encode},
     time::Time,
 };
 
 /// Records per group. Each group starts at a multiple of this number.
-const RECORDS: u64 = 64;
+const RECORDS_PER_GROUP: u64 = 64;
 /// The table tag of groups, which no row type uses. The key is the group number, big-endian.
-pub const GROUPS: u8 = u8::MAX;
+pub const AUDIT_GROUPS_TAG: u8 = u8::MAX;
 /// The first byte of a group abridged by [`chain`]. A complete group ends with the sum of its row digests, so
 /// loading need not compute them.
 const ABRIDGED: u8 = 253;
@@ -28,47 +28,48 @@ const ABRIDGED: u8 = 253;
 const DIGEST_BYTES: usize = 32;
 
 /// Packs encoded records, keyed by sequence number, into one possibly partial group per group number.
-pub fn in_groups(records: &BTreeMap<u64, Vec<u8>>) -> impl Iterator<Item = Record> {
+pub fn pack_audit_groups(records: &BTreeMap<u64, Vec<u8>>) -> impl Iterator<Item = RowRecord> {
     let mut next = 0;
     iter::from_fn(move || {
         let (first, _) = records.range(next..).next()?;
-        let number = first / RECORDS;
-        next = (number + 1) * RECORDS;
+        let number = first / RECORDS_PER_GROUP;
+        next = (number + 1) * RECORDS_PER_GROUP;
         let part = records.range(first..&next);
-        Some(record(number, [&[ABRIDGED][..], &chain::abridge(part)].concat()))
+        Some(group_record(number, [&[ABRIDGED][..], &chain::abridge(part)].concat()))
     })
 }
 
-fn record(number: u64, value: Vec<u8>) -> Record {
-    Record { table: GROUPS, key: number.to_be_bytes().into(), value: Some(value) }
+fn group_record(number: u64, value: Vec<u8>) -> RowRecord {
+    RowRecord { table: AUDIT_GROUPS_TAG, key: number.to_be_bytes().into(), value: Some(value) }
 }
 
 /// A closed group, which receives no more records.
-struct Group {
+struct AuditGroup {
     /// The persisted form.
     value: Box<[u8]>,
-    digest: Digest,
+    digest: StateDigest,
     records: usize,
-    began: Time,
+    first_timestamp: Time,
 }
 
-impl Group {
-    fn close(records: &BTreeMap<u64, Vec<u8>>, digest: Digest) -> Option<Self> {
+impl AuditGroup {
+    fn close(records: &BTreeMap<u64, Vec<u8>>, digest: StateDigest) -> Option<Self> {
         let value = [&[ABRIDGED][..], &chain::abridge(records.iter()), &digest.to_bytes()].concat();
-        let number = records.keys().next()? / RECORDS;
-        Self::read(number, &value)
+        let number = records.keys().next()? / RECORDS_PER_GROUP;
+        Self::decode(number, &value)
     }
 
-    /// Parses a group that [`Self::close`] wrote. It skips the hashes, because storage has its own checksum.
-    fn read(number: u64, value: &[u8]) -> Option<Self> {
-        let outline = chain::outline(value.strip_prefix(&[ABRIDGED])?)?;
+    /// Parses a group that [`Self::close_full_groups`] wrote. It skips the hashes, because storage has its own checksum.
+    fn decode(number: u64, value: &[u8]) -> Option<Self> {
+        let outline = chain::read_outline(value.strip_prefix(&[ABRIDGED])?)?;
         let digest = value.get(1 + outline.bytes..)?.try_into().ok()?;
-        let numbers = [*outline.sequences.start() / RECORDS, *outline.sequences.end() / RECORDS];
+        let numbers =
+            [*outline.sequences.start() / RECORDS_PER_GROUP, *outline.sequences.end() / RECORDS_PER_GROUP];
         (numbers == [number; 2]).then(|| Self {
             value: value.into(),
-            digest: Digest::from_bytes(digest),
+            digest: StateDigest::from_bytes(digest),
             records: outline.records,
-            began: outline.began,
+            first_timestamp: outline.first_timestamp,
         })
     }
 
@@ -89,10 +90,10 @@ impl Group {
 #[derive(Clone, Default)]
 pub struct AuditLog {
     /// All groups but the newest, by number.
-    groups: OrdMap<u64, Arc<Group>>,
+    groups: OrdMap<u64, Arc<AuditGroup>>,
     /// The summed digest of the closed groups. `grouped` counts their records.
-    digest: Digest,
-    grouped: usize,
+    digest: StateDigest,
+    grouped_count: usize,
     newest: Table<AuditRecord>,
 }
 
@@ -106,7 +107,9 @@ impl AuditLog {
     pub fn range(&self, range: impl RangeBounds<u64>) -> impl DoubleEndedIterator<Item = AuditRecord> {
         let bounds = (range.start_bound().cloned(), range.end_bound().cloned());
         let group = |bound: Bound<u64>| match bound {
-            Bound::Included(sequence) | Bound::Excluded(sequence) => Bound::Included(sequence / RECORDS),
+            Bound::Included(sequence) | Bound::Excluded(sequence) => {
+                Bound::Included(sequence / RECORDS_PER_GROUP)
+            }
             Bound::Unbounded => Bound::Unbounded,
         };
         let grouped = self.groups.range((group(bounds.0), group(bounds.1)));
@@ -122,14 +125,14 @@ impl AuditLog {
     }
 
     #[must_use]
-    pub fn began(&self) -> Option<Time> {
-        let grouped = self.groups.get_min().map(|(_, group)| group.began);
+    pub fn first_timestamp(&self) -> Option<Time> {
+        let grouped = self.groups.get_min().map(|(_, group)| group.first_timestamp);
         grouped.or_else(|| self.newest.values().next().map(|record| record.at))
     }
 
     #[must_use]
     pub fn len(&self) -> usize {
-        self.grouped + self.newest.len()
+        self.grouped_count + self.newest.len()
     }
 
     #[must_use]
@@ -139,7 +142,7 @@ impl AuditLog {
 
     /// The digest of all records. It does not depend on how they are grouped.
     #[must_use]
-    pub fn digest(&self) -> Digest {
+    pub fn digest(&self) -> StateDigest {
         let mut digest = self.digest;
         digest.add(self.newest.digest());
         digest
@@ -147,52 +150,52 @@ impl AuditLog {
 
     pub(crate) fn append(&mut self, record: AuditRecord) {
         self.newest.put(record.sequence, record);
-        self.close();
+        self.close_full_groups();
     }
 
     /// Closes all groups but the newest.
-    pub(crate) fn close(&mut self) {
-        while let Some(number) = self.first_ended() {
-            let sequences = number * RECORDS..(number + 1) * RECORDS;
+    pub(crate) fn close_full_groups(&mut self) {
+        while let Some(number) = self.first_closable_group() {
+            let sequences = number * RECORDS_PER_GROUP..(number + 1) * RECORDS_PER_GROUP;
             let sequences: Vec<_> = self.newest.range(sequences).map(|(sequence, _)| *sequence).collect();
-            let (mut records, mut digest) = (BTreeMap::new(), Digest::default());
+            let (mut records, mut digest) = (BTreeMap::new(), StateDigest::default());
             for sequence in sequences {
-                let Some((record, row)) = self.newest.release(&sequence) else { continue };
+                let Some((record, row)) = self.newest.take_untracked(&sequence) else { continue };
                 records.insert(sequence, stored::encode(&record, AuditRecord::SINCE));
                 digest.add(row);
             }
-            let group = Group::close(&records, digest).expect("a freshly encoded group is valid");
-            self.hold(number, Arc::new(group));
+            let group = AuditGroup::close(&records, digest).expect("a freshly encoded group is valid");
+            self.insert_group(number, Arc::new(group));
         }
     }
 
     /// The oldest group that is still stored as rows although a newer group has started.
-    fn first_ended(&self) -> Option<u64> {
+    fn first_closable_group(&self) -> Option<u64> {
         let mut sequences = self.newest.keys();
-        let first = sequences.next()? / RECORDS;
-        let last = sequences.next_back()? / RECORDS;
+        let first = sequences.next()? / RECORDS_PER_GROUP;
+        let last = sequences.next_back()? / RECORDS_PER_GROUP;
         (first < last).then_some(first)
     }
 
-    fn hold(&mut self, number: u64, group: Arc<Group>) -> bool {
+    fn insert_group(&mut self, number: u64, group: Arc<AuditGroup>) -> bool {
         self.digest.add(group.digest);
-        self.grouped += group.records;
+        self.grouped_count += group.records;
         let old = self.groups.insert(number, group);
         if let Some(old) = &old {
             self.digest.subtract(old.digest);
-            self.grouped -= old.records;
+            self.grouped_count -= old.records;
         }
         old.is_none()
     }
 
-    pub(crate) fn drain_touched(&mut self, into: &mut Vec<Record>) {
-        self.newest.drain_touched(into);
+    pub(crate) fn drain_changes(&mut self, into: &mut Vec<RowRecord>) {
+        self.newest.drain_changes(into);
     }
 
     /// All audit records as individual rows, in order.
-    pub(crate) fn records(&self) -> impl Iterator<Item = Record> {
+    pub(crate) fn records(&self) -> impl Iterator<Item = RowRecord> {
         let grouped = self.groups.values().flat_map(|group| group.rows());
-        let record = |(sequence, value)| Record {
+        let record = |(sequence, value)| RowRecord {
             table: AuditRecord::TAG,
             key: encode::<u64>(&sequence),
             value: Some(value),
@@ -201,39 +204,40 @@ impl AuditLog {
     }
 
     /// The closed groups in their stored form, followed by the newest records as individual rows.
-    pub(crate) fn groups(&self) -> impl Iterator<Item = Record> {
-        let groups = self.groups.iter().map(|(number, group)| record(*number, group.value.to_vec()));
+    pub(crate) fn groups(&self) -> impl Iterator<Item = RowRecord> {
+        let groups = self.groups.iter().map(|(number, group)| group_record(*number, group.value.to_vec()));
         groups.chain(self.newest.records())
     }
 
-    pub(crate) fn absorb(&mut self, other: Self) -> bool {
+    pub(crate) fn merge_rows(&mut self, other: Self) -> bool {
         let mut are_new = true;
         for (number, group) in other.groups {
-            are_new &= self.hold(number, group);
+            are_new &= self.insert_group(number, group);
         }
-        self.newest.absorb(other.newest) && are_new
+        self.newest.merge_rows(other.newest) && are_new
     }
 
     pub(crate) const fn has_tag(&self, tag: u8) -> bool {
-        self.newest.has_tag(tag) || tag == GROUPS
+        self.newest.has_tag(tag) || tag == AUDIT_GROUPS_TAG
     }
 
-    /// Adds a record written by [`Self::records`], [`Self::groups`] or [`Self::drain_touched`].
-    pub(crate) fn load(&mut self, record: RecordRef<'_>) -> Result<(), LoadError> {
-        if record.table != GROUPS {
+    /// Adds a record written by [`Self::records`], [`Self::groups`] or [`Self::drain_changes`].
+    pub(crate) fn load(&mut self, record: RowRecordRef<'_>) -> Result<(), LoadError> {
+        if record.table != AUDIT_GROUPS_TAG {
             return self.newest.load(record);
         }
-        let undecodable = LoadError::Undecodable { table: GROUPS };
+        let undecodable = LoadError::Undecodable { table: AUDIT_GROUPS_TAG };
         let number = record.key.try_into().map(u64::from_be_bytes).map_err(|_| undecodable.clone())?;
         let value = record.value.unwrap_or_default();
-        if let Some(group) = Group::read(number, value) {
-            self.hold(number, Arc::new(group));
+        if let Some(group) = AuditGroup::decode(number, value) {
+            self.insert_group(number, Arc::new(group));
             return Ok(());
         }
         // This is a partial group, so load its records as rows.
-        for (sequence, value) in chain::complete(value.strip_prefix(&[ABRIDGED]).ok_or(undecodable)?)? {
+        for (sequence, value) in chain::expand_verified(value.strip_prefix(&[ABRIDGED]).ok_or(undecodable)?)?
+        {
             let (table, key) = (AuditRecord::TAG, encode(&sequence));
-            self.newest.load(RecordRef { table, key: &key, value: Some(&value) })?;
+            self.newest.load(RowRecordRef { table, key: &key, value: Some(&value) })?;
         }
         Ok(())
     }
@@ -244,7 +248,7 @@ mod tests {
     use super::*;
     use crate::audit::tests::chain;
 
-    const LENGTH: u64 = 3 * RECORDS + 5;
+    const LENGTH: u64 = 3 * RECORDS_PER_GROUP + 5;
 
     fn log() -> (AuditLog, Table<AuditRecord>) {
         let (mut log, mut table) = (AuditLog::default(), Table::default());
@@ -256,7 +260,7 @@ mod tests {
         (log, table)
     }
 
-    fn part(records: impl IntoIterator<Item = Record>) -> Result<AuditLog, LoadError> {
+    fn part(records: impl IntoIterator<Item = RowRecord>) -> Result<AuditLog, LoadError> {
         let mut log = AuditLog::default();
         for record in records {
             log.load((&record).into())?;
@@ -264,9 +268,9 @@ mod tests {
         Ok(log)
     }
 
-    fn load(records: impl IntoIterator<Item = Record>) -> Result<AuditLog, LoadError> {
+    fn load(records: impl IntoIterator<Item = RowRecord>) -> Result<AuditLog, LoadError> {
         let mut log = part(records)?;
-        log.close();
+        log.close_full_groups();
         Ok(log)
     }
 
@@ -276,10 +280,13 @@ mod tests {
         assert!(log.values().eq(table.values().cloned()));
         assert!(log.values().rev().eq(table.values().rev().cloned()));
         assert!(log.records().eq(table.records()));
-        assert_eq!((log.len(), log.digest(), log.began()), (table.len(), table.digest(), Some(Time(1_000))));
+        assert_eq!(
+            (log.len(), log.digest(), log.first_timestamp()),
+            (table.len(), table.digest(), Some(Time(1_000)))
+        );
         for sequence in 0..=LENGTH + 1 {
             assert_eq!(log.get(sequence).as_ref(), table.get(&sequence));
-            for end in [sequence, sequence + 1, sequence + RECORDS, u64::MAX] {
+            for end in [sequence, sequence + 1, sequence + RECORDS_PER_GROUP, u64::MAX] {
                 let range = (Bound::Excluded(sequence), Bound::Included(end.max(sequence + 1)));
                 assert!(log.range(range).eq(table.range(range).map(|(_, record)| record.clone())));
             }
@@ -289,8 +296,8 @@ mod tests {
     #[test]
     fn drained_changes_are_the_appended_records() {
         let ((mut log, mut table), mut touched) = (log(), [Vec::new(), Vec::new()]);
-        log.drain_touched(&mut touched[0]);
-        table.drain_touched(&mut touched[1]);
+        log.drain_changes(&mut touched[0]);
+        table.drain_changes(&mut touched[1]);
         assert_eq!(touched[0], touched[1]);
     }
 
@@ -299,7 +306,7 @@ mod tests {
         let (log, table) = log();
         let without_digest = log.groups().map(|mut record| {
             let value = record.value.as_mut().unwrap();
-            if record.table == GROUPS {
+            if record.table == AUDIT_GROUPS_TAG {
                 value.truncate(value.len() - DIGEST_BYTES);
             }
             record
@@ -317,11 +324,11 @@ mod tests {
         let (_, table) = log();
         let mut records: BTreeMap<_, _> =
             table.iter().map(|(sequence, record)| (*sequence, encode(record))).collect();
-        let second = records.split_off(&(RECORDS + 20));
-        assert_eq!([in_groups(&records).count(), in_groups(&second).count()], [2, 3]);
-        let mut whole = part(in_groups(&records)).unwrap();
-        assert!(whole.absorb(part(in_groups(&second)).unwrap()));
-        whole.close();
+        let second = records.split_off(&(RECORDS_PER_GROUP + 20));
+        assert_eq!([pack_audit_groups(&records).count(), pack_audit_groups(&second).count()], [2, 3]);
+        let mut whole = part(pack_audit_groups(&records)).unwrap();
+        assert!(whole.merge_rows(part(pack_audit_groups(&second)).unwrap()));
+        whole.close_full_groups();
         assert_eq!(whole.digest(), table.digest());
         assert!(whole.values().eq(table.values().cloned()));
     }
@@ -331,7 +338,7 @@ mod tests {
         let (log, _) = log();
         for group in log.groups.values() {
             assert!(group.value.len() > DIGEST_BYTES);
-            assert_eq!(chain::complete(&group.value[1..]), Ok(group.rows()));
+            assert_eq!(chain::expand_verified(&group.value[1..]), Ok(group.rows()));
         }
     }
 

@@ -5,19 +5,20 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    CallGroup, CallTotals, Chain, ChainKey, Head, RunKey, RunKind, TaskCalls, runs_of, with_databases,
+    CallGroup, CallTotals, ChainKey, CommittedChain, RunChainHead, RunKey, RunKind, TaskCalls, run_key_range,
+    with_databases,
 };
 use crate::{
     State,
-    apply::{Apply, clip, refuse},
+    apply::{Apply, refuse, truncate_str},
     caps,
     level::Level,
     name::{ConsumerName, GrantId, IdentityName},
-    outcome::{CommandEffect, Outcome},
+    outcome::{CommandEffect, CommandOutcome},
     refusal::{Code, Refusal},
     stored,
     time::{Span, Time},
-    usage::listed,
+    usage::format_short_list,
 };
 
 /// Commits one segment. The node has already checked the chain's signature. All times are by the gate's clock.
@@ -68,8 +69,8 @@ impl Apply for CommitSegment {
         false
     }
 
-    fn apply(&self, state: &mut State, actor: &str) -> Outcome {
-        state.known_consumer(&self.gate)?;
+    fn apply(&self, state: &mut State, actor: &str) -> CommandOutcome {
+        state.require_consumer(&self.gate)?;
         let key = (self.gate.clone(), self.chain);
         let (number, hash) = state.chains.get(&key).map_or((0, [0; 32]), |row| (row.number, row.hash));
         if number > 0 && (number, hash) == (self.number, self.hash) {
@@ -78,22 +79,25 @@ impl Apply for CommitSegment {
         self.check_follows(number, hash)?;
         let (before, foreign) = (state.content_digest(), state.foreign_identities(self));
         if number == 0 {
-            state.forget_chains(&self.gate);
+            state.prune_chains(&self.gate);
         }
         let committed = state.now();
-        state.chains.put(key, Chain { number: self.number, hash: self.hash, sealed: self.sealed, committed });
+        state.chains.put(
+            key,
+            CommittedChain { number: self.number, hash: self.hash, sealed: self.sealed, committed },
+        );
         self.add_summaries(state);
         let mut notes = Vec::new();
         if self.number - number > 1 {
             notes.push(format!("segments {} to {} are lost at the gate", number + 1, self.number - 1));
         }
         if !foreign.is_empty() {
-            notes.push(format!("left out calls of {}, whom it has not let in", listed(&foreign)));
+            notes.push(format!("left out calls of {}, whom it has not let in", format_short_list(&foreign)));
         }
         if !notes.is_empty() {
             let chain: String = self.chain.iter().take(8).map(|byte| format!("{byte:02x}")).collect();
             let detail = format!("chain {chain}, segment {}: {}", self.number, notes.join("; "));
-            state.record(before, actor, "gate.record", self.object(), detail, None);
+            state.append_audit_record(before, actor, "gate.record", self.object(), detail, None);
         }
         Ok(CommandEffect::Changed)
     }
@@ -115,33 +119,35 @@ impl CommitSegment {
     fn add_summaries(&self, state: &mut State) {
         let mut changed = BTreeMap::new();
         for (index, summary) in
-            self.summaries.iter().enumerate().filter(|(_, it)| state.serves(&self.gate, it))
+            self.summaries.iter().enumerate().filter(|(_, it)| state.gate_may_record(&self.gate, it))
         {
-            let (key, run) = self.run_of(state, &changed, summary);
+            let (key, run) = self.find_run(state, &changed, summary);
             let stored = state.task_calls.get(&key);
             // After a chain was pruned, the gate commits it again from the start. Do not count those calls twice.
-            let is_counted = |head: &Head| head.chain == self.chain && head.last >= self.number;
+            let is_counted = |head: &RunChainHead| head.chain == self.chain && head.last >= self.number;
             let is_idle = summary.is_daily && summary.totals.calls() == 0;
             if stored.map_or(is_idle && !changed.contains_key(&key), |row| row.heads.iter().any(is_counted)) {
                 continue;
             }
-            let last = self.shifted(state, summary.last);
-            let row = changed.entry(key).or_insert_with(|| stored.cloned().unwrap_or_else(|| empty(run)));
+            let last = self.to_cluster_time(state, summary.last);
+            let row = changed
+                .entry(key)
+                .or_insert_with(|| stored.cloned().unwrap_or_else(|| empty_task_calls(run)));
             row.last = row.last.max(last);
-            self.add(summary, self.databases.get(index).map_or(&[], Vec::as_slice), row);
+            self.add_summary(summary, self.databases.get(index).map_or(&[], Vec::as_slice), row);
         }
         changed.into_iter().for_each(|(key, row)| state.put_calls(key, row));
-        state.forget_calls(caps::CALL_BYTES);
+        state.prune_calls(caps::CALL_BYTES);
     }
 
     /// Returns the run of the summary's lease, or else the run that was in progress at its first call.
-    fn run_of(
+    fn find_run(
         &self,
         state: &State,
         changed: &BTreeMap<RunKey, TaskCalls>,
         summary: &CallSummary,
     ) -> (RunKey, RunKind) {
-        let (identity, task) = (&summary.identity, clip(&summary.task, caps::TEXT_BYTES));
+        let (identity, task) = (&summary.identity, truncate_str(&summary.task, caps::TEXT_BYTES));
         let key = |started| (identity.clone(), task.to_owned(), started);
         if summary.is_daily {
             return (key(Time(summary.first.0 - summary.first.0 % Span::days(1).0)), RunKind::Daily);
@@ -149,26 +155,29 @@ impl CommitSegment {
         let grant = summary.lease.and_then(|id| state.grants.get(&id));
         let grant = grant
             .filter(|it| it.lease.as_ref().is_some_and(|it| it.identity == *identity && it.task == task));
-        let at = grant.map_or_else(|| self.shifted(state, summary.first), |grant| grant.requested);
-        if let Some(started) = state.declared_run(identity, task, at) {
+        let at = grant.map_or_else(|| self.to_cluster_time(state, summary.first), |grant| grant.requested);
+        if let Some(started) = state.declared_run_start(identity, task, at) {
             return (key(started), RunKind::Declared);
         }
-        let stored = state.task_calls.range(runs_of(identity, task));
-        let stored = stored.rev().find(|(key, row)| row.takes(key.2, at));
-        let new = changed.range(runs_of(identity, task)).rev().find(|(key, row)| row.takes(key.2, at));
+        let stored = state.task_calls.range(run_key_range(identity, task));
+        let stored = stored.rev().find(|(key, row)| row.includes_time(key.2, at));
+        let new = changed
+            .range(run_key_range(identity, task))
+            .rev()
+            .find(|(key, row)| row.includes_time(key.2, at));
         (key(new.or(stored).map_or(at, |(key, _)| key.2)), RunKind::Named)
     }
 
-    fn add(&self, summary: &CallSummary, databases: &[String], row: &mut TaskCalls) {
+    fn add_summary(&self, summary: &CallSummary, databases: &[String], row: &mut TaskCalls) {
         row.totals.add(&summary.totals);
         for (group, database) in with_databases(&summary.requests, databases) {
-            group.add_to(database, &mut row.requests, &mut row.databases);
+            group.merge_into(database, &mut row.requests, &mut row.databases);
         }
-        if summary.has_ended && row.closed.len() < caps::CALL_LEASES {
+        if summary.has_ended && row.closed.len() < caps::MAX_CLOSED_LEASES {
             row.closed.extend(summary.lease);
         }
-        if row.heads.len() < caps::CALL_HEADS && row.heads.iter().all(|head| head.chain != self.chain) {
-            row.heads.push(Head {
+        if row.heads.len() < caps::MAX_CHAIN_HEADS && row.heads.iter().all(|head| head.chain != self.chain) {
+            row.heads.push(RunChainHead {
                 gate: self.gate.clone(),
                 chain: self.chain,
                 first: self.number,
@@ -189,7 +198,7 @@ impl CommitSegment {
     }
 
     /// Converts a time from the gate's clock to the cluster's.
-    fn shifted(&self, state: &State, at: Time) -> Time {
+    fn to_cluster_time(&self, state: &State, at: Time) -> Time {
         Time(state.now().0.saturating_sub(self.sent.since(at).0))
     }
 }
@@ -198,16 +207,17 @@ impl State {
     /// The identities in the segment whose calls its gate is not allowed to record.
     #[must_use]
     pub fn foreign_identities(&self, segment: &CommitSegment) -> BTreeSet<IdentityName> {
-        let foreign = segment.summaries.iter().filter(|summary| !self.serves(&segment.gate, summary));
+        let foreign =
+            segment.summaries.iter().filter(|summary| !self.gate_may_record(&segment.gate, summary));
         foreign.map(|summary| summary.identity.clone()).collect()
     }
 
     /// Whether the gate may record this summary: it admitted the identity, holds leases for it, or uses its credential
     /// for a fixed password. A gate may always finish recording an open session.
-    fn serves(&self, gate: &ConsumerName, summary: &CallSummary) -> bool {
+    fn gate_may_record(&self, gate: &ConsumerName, summary: &CallSummary) -> bool {
         let (identity, task) = (&summary.identity, &summary.task);
         let Some(consumer) = self.consumers.get(gate) else { return false };
-        let newest = self.task_calls.range(runs_of(identity, task)).next_back();
+        let newest = self.task_calls.range(run_key_range(identity, task)).next_back();
         let lease = summary.lease.filter(|id| self.gate_of(*id) == Some(gate));
         let lease = lease.and_then(|id| self.grants.get(&id)?.lease.as_ref());
         let mut credentials = self.credentials.values().filter(|row| row.identity == *identity);
@@ -223,9 +233,10 @@ impl State {
     }
 
     /// Makes room for a new chain of `gate`, and drops the chains of removed consumers.
-    fn forget_chains(&mut self, gate: &ConsumerName) {
+    fn prune_chains(&mut self, gate: &ConsumerName) {
         let own = || self.chains.iter().filter(|(key, _)| key.0 == *gate);
-        let oldest = own().min_by_key(|(_, row)| row.committed).filter(|_| own().count() >= caps::CHAINS);
+        let oldest =
+            own().min_by_key(|(_, row)| row.committed).filter(|_| own().count() >= caps::MAX_CHAINS_PER_GATE);
         let orphaned = self.chains.keys().filter(|key| !self.consumers.contains(&key.0));
         for key in orphaned.chain(oldest.map(|(key, _)| key)).cloned().collect::<Vec<_>>() {
             self.chains.remove(&key);
@@ -233,7 +244,7 @@ impl State {
     }
 }
 
-fn empty(run: RunKind) -> TaskCalls {
+fn empty_task_calls(run: RunKind) -> TaskCalls {
     let (totals, closed) = (CallTotals::default(), BTreeSet::new());
     TaskCalls {
         run,

@@ -15,7 +15,7 @@ pub use self::{
 use crate::{
     State, caps,
     name::{ConsumerName, GrantId, IdentityName},
-    process::task_receipt::Retention,
+    process::task_receipt::ReceiptRetention,
     stored,
     table::Row,
     time::{Span, Time},
@@ -29,7 +29,7 @@ pub type RunKey = (IdentityName, String, Time);
 
 /// The last committed segment of a chain.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Chain {
+pub struct CommittedChain {
     pub number: u64,
     pub hash: [u8; 32],
     /// When the segment was sealed, by the gate's clock.
@@ -37,7 +37,7 @@ pub struct Chain {
     pub committed: Time,
 }
 
-impl Row for Chain {
+impl Row for CommittedChain {
     type Key = (ConsumerName, ChainKey);
     const TAG: u8 = 165;
 }
@@ -50,7 +50,7 @@ pub struct TaskCalls {
     pub last: Time,
     pub totals: CallTotals,
     pub requests: Vec<CallGroup>,
-    pub heads: Vec<Head>,
+    pub heads: Vec<RunChainHead>,
     /// The leases whose sessions have ended, with all their calls counted here.
     pub closed: BTreeSet<GrantId>,
     /// The database in which each of `requests` ran; read them with [`with_databases`]. A missing or empty entry means
@@ -66,7 +66,7 @@ impl Row for TaskCalls {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RunKind {
-    /// A run of an undeclared task. It ends when the task name goes unused for [`caps::RUN_PAUSE`].
+    /// A run of an undeclared task. It ends when the task name goes unused for [`caps::RUN_IDLE_TIMEOUT`].
     Named,
     Declared,
     /// One UTC day of calls made with a listener's fixed password.
@@ -75,7 +75,7 @@ pub enum RunKind {
 
 /// The segments of one chain that contain calls of a run. The last segment's hash covers the earlier ones.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Head {
+pub struct RunChainHead {
     pub gate: ConsumerName,
     pub chain: ChainKey,
     pub first: u64,
@@ -92,7 +92,7 @@ pub struct Head {
 
 /// The storage used by one identity's calls. Calls have their own budget, so that they never evict login records.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct CallRetention(pub Retention);
+pub struct CallRetention(pub ReceiptRetention);
 
 impl Row for CallRetention {
     type Key = IdentityName;
@@ -102,40 +102,42 @@ impl Row for CallRetention {
 impl State {
     /// The rows and bytes that gates have committed for the current run of a task.
     #[must_use]
-    pub fn gate_use(&self, identity: &IdentityName, task: &str, now: Time) -> (u64, u64) {
+    pub fn committed_gate_usage(&self, identity: &IdentityName, task: &str, now: Time) -> (u64, u64) {
         let now = now.max(self.now());
-        let row = match self.declared_run(identity, task, now) {
+        let row = match self.declared_run_start(identity, task, now) {
             Some(started) => self.task_calls.get(&(identity.clone(), task.to_owned(), started)),
             None => {
-                let newest = self.task_calls.range(runs_of(identity, task)).next_back();
-                newest.filter(|(key, row)| row.takes(key.2, now)).map(|(_, row)| row)
+                let newest = self.task_calls.range(run_key_range(identity, task)).next_back();
+                newest.filter(|(key, row)| row.includes_time(key.2, now)).map(|(_, row)| row)
             }
         };
         row.map_or((0, 0), |row| (row.totals.rows, row.totals.bytes))
     }
 
     /// The callers admitted without a lease: identity, task and gate, with the first and last time of admission.
-    pub fn admissions(&self) -> impl Iterator<Item = (&(IdentityName, String, ConsumerName), Time, Time)> {
+    pub fn gate_admissions(
+        &self,
+    ) -> impl Iterator<Item = (&(IdentityName, String, ConsumerName), Time, Time)> {
         self.gate_callers.iter().map(|(key, row)| (key, row.since, row.last))
     }
 
     /// Calls of `identity` may have been pruned for runs that began up to the returned time.
     #[must_use]
-    pub fn calls_forgotten_until(&self, identity: &IdentityName) -> Option<Time> {
+    pub fn calls_pruned_until(&self, identity: &IdentityName) -> Option<Time> {
         self.call_retentions.get(identity)?.0.forgotten_until
     }
 
     fn put_calls(&mut self, key: RunKey, row: TaskCalls) {
         let mut retention = self.call_retentions.get(&key.0).cloned().unwrap_or_default();
-        let before = self.task_calls.get(&key).map_or(0, |old| bytes(&key, old));
-        retention.0.bytes = retention.0.bytes.saturating_sub(before) + bytes(&key, &row);
+        let before = self.task_calls.get(&key).map_or(0, |old| encoded_size(&key, old));
+        retention.0.bytes = retention.0.bytes.saturating_sub(before) + encoded_size(&key, &row);
         self.call_retentions.put(key.0.clone(), retention);
         self.task_calls.put(key, row);
     }
 
     /// Prunes calls until they fit in `max_bytes`. Each pass drops the longest-idle tenth of the runs of the identity
     /// that uses the most storage.
-    pub(crate) fn forget_calls(&mut self, max_bytes: u64) {
+    pub(crate) fn prune_calls(&mut self, max_bytes: u64) {
         while self.call_retentions.values().map(|row| row.0.bytes).sum::<u64>() > max_bytes {
             let Some((identity, row)) = self.call_retentions.iter().max_by_key(|(_, row)| row.0.bytes) else {
                 return;
@@ -150,7 +152,7 @@ impl State {
             runs.sort();
             runs.truncate(runs.len().div_ceil(10));
             for (_, key) in runs {
-                let freed = self.task_calls.remove(&key).map_or(0, |row| bytes(&key, &row));
+                let freed = self.task_calls.remove(&key).map_or(0, |row| encoded_size(&key, &row));
                 retention.bytes = retention.bytes.saturating_sub(freed);
                 retention.forgotten_until = retention.forgotten_until.max(Some(key.2));
             }
@@ -171,15 +173,15 @@ impl TaskCalls {
     }
 
     /// Whether activity at time `at` belongs to this run of an undeclared task.
-    fn takes(&self, started: Time, at: Time) -> bool {
-        self.run == RunKind::Named && started.since(at).max(at.since(self.last)) <= caps::RUN_PAUSE
+    fn includes_time(&self, started: Time, at: Time) -> bool {
+        self.run == RunKind::Named && started.since(at).max(at.since(self.last)) <= caps::RUN_IDLE_TIMEOUT
     }
 }
 
-fn runs_of(identity: &IdentityName, task: &str) -> std::ops::RangeInclusive<RunKey> {
+fn run_key_range(identity: &IdentityName, task: &str) -> std::ops::RangeInclusive<RunKey> {
     (identity.clone(), task.to_owned(), Time(0))..=(identity.clone(), task.to_owned(), Time::MAX)
 }
 
-fn bytes(key: &RunKey, row: &TaskCalls) -> u64 {
+fn encoded_size(key: &RunKey, row: &TaskCalls) -> u64 {
     (crate::table::encode(key).len() + stored::encode(row, TaskCalls::SINCE).len()) as u64
 }

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{apply::clip, caps};
+use crate::{apply::truncate_str, caps};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum CallOutcome {
@@ -89,8 +89,8 @@ impl CallGroup {
     /// Merges this group into a matching entry of `groups`, or appends it if there is room. Approved, stopped and other
     /// calls have separate limits, as do the refusals of each rule, so a flood of one kind cannot hide the others.
     /// `databases` runs parallel to `groups`, as in [`super::TaskCalls::databases`].
-    pub fn add_to(&self, database: &str, groups: &mut Vec<Self>, databases: &mut Vec<String>) {
-        let (new, database) = (self.clipped(), clip(database, caps::NAME_BYTES));
+    pub fn merge_into(&self, database: &str, groups: &mut Vec<Self>, databases: &mut Vec<String>) {
+        let (new, database) = (self.truncated(), truncate_str(database, caps::NAME_BYTES));
         let same =
             with_databases(groups, databases).position(|(it, of)| it.key() == new.key() && of == database);
         if let Some(existing) = same.and_then(|at| groups.get_mut(at)) {
@@ -99,9 +99,9 @@ impl CallGroup {
             existing.bytes = existing.bytes.saturating_add(new.bytes);
             return;
         }
-        let same_category = || groups.iter().filter(|it| it.sort() == new.sort());
+        let same_category = || groups.iter().filter(|it| it.category() == new.category());
         let same_rule = same_category().filter(|it| it.is_stopped() && it.reason == new.reason).count();
-        if same_category().count() < caps::CALL_GROUPS && same_rule < caps::CALL_GROUPS_OF_RULE {
+        if same_category().count() < caps::MAX_CALL_GROUPS && same_rule < caps::MAX_CALL_GROUPS_PER_RULE {
             if !database.is_empty() {
                 databases.resize(groups.len(), String::new());
                 databases.push(database.to_owned());
@@ -110,11 +110,11 @@ impl CallGroup {
         }
     }
 
-    fn clipped(&self) -> Self {
-        let text = |text: &str| clip(text, caps::CALL_TEXT_BYTES).to_owned();
+    fn truncated(&self) -> Self {
+        let text = |text: &str| truncate_str(text, caps::CALL_TEXT_BYTES).to_owned();
         Self {
-            listener: clip(&self.listener, caps::NAME_BYTES).to_owned(),
-            protocol: clip(&self.protocol, caps::NAME_BYTES).to_owned(),
+            listener: truncate_str(&self.listener, caps::NAME_BYTES).to_owned(),
+            protocol: truncate_str(&self.protocol, caps::NAME_BYTES).to_owned(),
             what: text(&self.what),
             reason: text(&self.reason),
             approved_by: text(&self.approved_by),
@@ -129,7 +129,7 @@ impl CallGroup {
         )
     }
 
-    fn sort(&self) -> (bool, bool) {
+    fn category(&self) -> (bool, bool) {
         let is_approved = !self.approved_by.is_empty();
         (is_approved, !is_approved && self.is_stopped())
     }

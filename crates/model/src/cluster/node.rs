@@ -6,10 +6,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     State,
-    apply::{Apply, check, list, refuse},
+    apply::{Apply, check, join_with_spaces, refuse},
     level::Level,
     name::NodeId,
-    outcome::{CommandEffect, Outcome},
+    outcome::{CommandEffect, CommandOutcome},
     process::attempt::Job,
     refusal::Code,
     table::Row,
@@ -38,12 +38,14 @@ impl Row for Node {
 /// jobs. The hash includes the number of failed attempts, so that a job does not stay on a node that cannot complete
 /// it.
 #[must_use]
-pub fn assignee(job: Job, failures: u32, nodes: impl Iterator<Item = NodeId>) -> Option<NodeId> {
-    nodes.max_by_key(|node| mix(mix(job.number() ^ u64::from(failures).rotate_left(40)) ^ node.0))
+pub fn assign_node(job: Job, failures: u32, nodes: impl Iterator<Item = NodeId>) -> Option<NodeId> {
+    nodes.max_by_key(|node| {
+        splitmix64(splitmix64(job.unique_number() ^ u64::from(failures).rotate_left(40)) ^ node.0)
+    })
 }
 
 /// The finaliser of `SplitMix64` (Steele, Lea, Flood 2014): spreads every input bit over the output.
-const fn mix(x: u64) -> u64 {
+const fn splitmix64(x: u64) -> u64 {
     let x = x.wrapping_add(0x9e37_79b9_7f4a_7c15);
     let x = (x ^ (x >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     let x = (x ^ (x >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
@@ -91,7 +93,7 @@ impl ClusterChange {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RecordCollection {
+pub struct RecordDebugCollection {
     pub node: NodeId,
     pub reason: String,
 }
@@ -105,7 +107,7 @@ impl Apply for AnnounceNode {
         format!("{} at {}", self.version, self.client_address)
     }
 
-    fn apply(&self, state: &mut State, _: &str) -> Outcome {
+    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
         check::optional_text("clientAddress", &self.client_address)?;
         check::optional_text("version", &self.version)?;
         if let Some(removal) = state.removal_of(self.id) {
@@ -133,10 +135,10 @@ impl Apply for ReportReachable {
     }
 
     fn detail(&self) -> String {
-        list(self.nodes.iter())
+        join_with_spaces(self.nodes.iter())
     }
 
-    fn apply(&self, state: &mut State, _: &str) -> Outcome {
+    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
         let changed: Vec<_> = state
             .nodes
             .values()
@@ -164,8 +166,8 @@ impl Apply for ChangeCluster {
     }
 
     /// Only audits the request. The nodes carry it out.
-    fn apply(&self, state: &mut State, _: &str) -> Outcome {
-        check::text("reason", &self.reason, Code::TextRequired)?;
+    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
+        check::required_text("reason", &self.reason, Code::TextRequired)?;
         if !state.nodes.contains(&self.node) && state.admission_of(self.node).is_none() {
             return refuse(Code::UnknownNode, format!("there is no `{}`", self.node));
         }
@@ -176,7 +178,7 @@ impl Apply for ChangeCluster {
     }
 }
 
-impl Apply for RecordCollection {
+impl Apply for RecordDebugCollection {
     fn object(&self) -> String {
         format!("node/{}", self.node)
     }
@@ -186,8 +188,8 @@ impl Apply for RecordCollection {
     }
 
     /// Only audits the request.
-    fn apply(&self, state: &mut State, _: &str) -> Outcome {
-        check::text("reason", &self.reason, Code::TextRequired)?;
+    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
+        check::required_text("reason", &self.reason, Code::TextRequired)?;
         if !state.nodes.contains(&self.node) {
             return refuse(Code::UnknownNode, format!("there is no `{}`", self.node));
         }
@@ -205,8 +207,8 @@ mod tests {
         let all = [NodeId(1), NodeId(2), NodeId(3)];
         for id in 0..300 {
             let job = Job::Rotation(RotationId(id));
-            let before = assignee(job, 0, all.into_iter()).unwrap();
-            let after = assignee(job, 0, all.into_iter().filter(|node| *node != NodeId(3))).unwrap();
+            let before = assign_node(job, 0, all.into_iter()).unwrap();
+            let after = assign_node(job, 0, all.into_iter().filter(|node| *node != NodeId(3))).unwrap();
             assert!(before == after || before == NodeId(3));
         }
     }

@@ -7,14 +7,14 @@ use crate::{
     apply::{Apply, check, refuse},
     caps,
     level::Level,
-    outcome::{CommandEffect, Outcome},
+    outcome::{CommandEffect, CommandOutcome},
     refusal::Code,
     sealed::Ciphertext,
     table::Row,
     time::{Span, Time},
 };
 
-pub const FIRST: u32 = 1;
+pub const FIRST_SIGNING_KEY_ID: u32 = 1;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SigningKey {
@@ -27,7 +27,7 @@ impl Row for SigningKey {
     type Key = u32;
     const TAG: u8 = 33;
 
-    fn sealed(&self) -> Option<&Ciphertext> {
+    fn sealed_secret(&self) -> Option<&Ciphertext> {
         Some(&self.sealed)
     }
 }
@@ -41,17 +41,17 @@ impl Apply for AddSigningKey {
     const SINCE: Level = Level(2);
 
     fn object(&self) -> String {
-        format!("signing-key/{FIRST}")
+        format!("signing-key/{FIRST_SIGNING_KEY_ID}")
     }
 
     /// If several nodes create a key at once, the first wins.
-    fn apply(&self, state: &mut State, _: &str) -> Outcome {
+    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
         if !state.signing_keys.is_empty() {
             return Ok(CommandEffect::Unchanged);
         }
-        state.check_key(Some(&self.sealed))?;
+        state.check_data_key_usable(Some(&self.sealed))?;
         let row = SigningKey { sealed: self.sealed.clone(), created: state.now() };
-        state.signing_keys.put(FIRST, row);
+        state.signing_keys.put(FIRST_SIGNING_KEY_ID, row);
         Ok(CommandEffect::Changed)
     }
 }
@@ -76,9 +76,9 @@ impl Apply for RotateSigningKey {
         self.reason.clone()
     }
 
-    fn apply(&self, state: &mut State, _: &str) -> Outcome {
-        check::text("reason", &self.reason, Code::TextRequired)?;
-        state.check_key(Some(&self.sealed))?;
+    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
+        check::required_text("reason", &self.reason, Code::TextRequired)?;
+        state.check_data_key_usable(Some(&self.sealed))?;
         if self.id != state.next_signing_key() {
             return refuse(Code::Conflict, "the signing key was replaced meanwhile");
         }
@@ -94,7 +94,7 @@ impl Apply for RotateSigningKey {
 impl State {
     #[must_use]
     pub fn next_signing_key(&self) -> u32 {
-        self.signing_keys.keys().next_back().map_or(FIRST, |id| id.saturating_add(1))
+        self.signing_keys.keys().next_back().map_or(FIRST_SIGNING_KEY_ID, |id| id.saturating_add(1))
     }
 
     #[must_use]

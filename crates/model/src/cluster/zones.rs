@@ -7,12 +7,12 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     State,
-    apply::{Apply, list},
+    apply::{Apply, join_with_spaces},
     level::Level,
-    outcome::{CommandEffect, Outcome},
+    outcome::{CommandEffect, CommandOutcome},
     resource::schedule::Schedule,
     table::Row,
-    timing::{Clock, Timing, Zones},
+    timing::{CronRules, TimeZoneSource, Timing},
 };
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -30,7 +30,7 @@ impl Row for ZoneRules {
     const TAG: u8 = 32;
 }
 
-impl Zones for State {
+impl TimeZoneSource for State {
     fn rules(&self, zone: &str) -> Option<&[u8]> {
         self.zones.get(&zone.to_owned()).map(|rules| rules.data.as_slice())
     }
@@ -39,12 +39,12 @@ impl Zones for State {
 impl State {
     /// The rules for evaluating schedules.
     #[must_use]
-    pub fn clock(&self) -> Clock<'_> {
-        Clock { zones: self, repeats: self.level() >= Level::SECOND }
+    pub fn clock(&self) -> CronRules<'_> {
+        CronRules { zones: self, fires_in_repeated_hour: self.level() >= Level::SECOND }
     }
 
     /// The zones of schedules and freezes for which the cluster has no rules of `release` or a later one.
-    pub fn zones_behind<'a>(&'a self, release: &'a str) -> impl Iterator<Item = &'a str> {
+    pub fn outdated_zones<'a>(&'a self, release: &'a str) -> impl Iterator<Item = &'a str> {
         let of_freezes = self.freezes.values().map(|row| row.zone.as_str()).filter(|zone| *zone != "UTC");
         self.index.zones().chain(of_freezes).filter(move |zone| {
             self.zones.get(&(*zone).to_owned()).is_none_or(|rules| rules.release.as_str() < release)
@@ -76,11 +76,11 @@ impl Apply for SetZones {
     }
 
     fn detail(&self) -> String {
-        format!("time zones of {}: {}", self.release, list(self.rules.keys()))
+        format!("time zones of {}: {}", self.release, join_with_spaces(self.rules.keys()))
     }
 
     /// Newer rules move future fire times, but none that is already due.
-    fn apply(&self, state: &mut State, _: &str) -> Outcome {
+    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
         let (release, now) = (&self.release, state.now());
         let has_changed = |state: &State, zone: &String, data: &Vec<u8>| {
             state.zones.get(zone).is_none_or(|old| old.release < *release && old.data != *data)
@@ -98,11 +98,11 @@ impl Apply for SetZones {
         for name in moved {
             let Some(mut schedule) = state.schedules.get(&name).cloned() else { continue };
             if schedule.next.is_some_and(|next| next > now) {
-                schedule.next = schedule.next_by(state.clock(), now);
+                schedule.next = schedule.next_nominal_time(state.clock(), now);
                 state.write_schedule(schedule);
             }
         }
-        state.review_freezes();
+        state.recompute_freeze_periods();
         Ok(CommandEffect::Changed)
     }
 }

@@ -10,7 +10,7 @@ use crate::{
     time::Time,
 };
 
-pub use super::revocation::{LiftRevocation, Revoke};
+pub use super::revocation::{CreateRevocation, LiftRevocation};
 
 /// One numbered entry of the feed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -96,31 +96,31 @@ impl ReasonCode {
 
     /// Whether a new version is created to replace the revoked one.
     #[must_use]
-    pub const fn asks_for_repair(self) -> bool {
+    pub const fn needs_replacement(self) -> bool {
         matches!(self, Self::Unspecified | Self::KeyCompromise | Self::Superseded)
     }
 }
 
 impl std::str::FromStr for ReasonCode {
-    type Err = UnknownReasonCode;
+    type Err = UnknownReasonCodeError;
 
-    fn from_str(text: &str) -> Result<Self, UnknownReasonCode> {
+    fn from_str(text: &str) -> Result<Self, UnknownReasonCodeError> {
         Self::ALL
             .into_iter()
             .find(|code| code.as_str() == text)
-            .ok_or_else(|| UnknownReasonCode(text.to_owned()))
+            .ok_or_else(|| UnknownReasonCodeError(text.to_owned()))
     }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("`{0}` is not a reason code; use one of {all}", all = ReasonCode::ALL.map(ReasonCode::as_str).join(", "))]
-pub struct UnknownReasonCode(String);
+pub struct UnknownReasonCodeError(String);
 
 /// An immutable statement that something is no longer valid.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Revocation {
     pub id: RevocationId,
-    pub subject: Subject,
+    pub subject: RevocationSubject,
     pub code: ReasonCode,
     pub reason: String,
     pub by: String,
@@ -140,7 +140,7 @@ impl Row for Revocation {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Subject {
+pub enum RevocationSubject {
     /// Every live version of a credential.
     Credential(CredentialName),
     Version(CredentialName, u32),
@@ -152,9 +152,9 @@ pub enum Subject {
 }
 
 /// How many names of a set are displayed.
-const NAMED: usize = 3;
+const MAX_DISPLAYED_NAMES: usize = 3;
 
-impl std::fmt::Display for Subject {
+impl std::fmt::Display for RevocationSubject {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Self::Credential(name) => write!(f, "credential/{name}"),
@@ -162,9 +162,10 @@ impl std::fmt::Display for Subject {
             Self::Identity(name) => write!(f, "identity/{name}"),
             Self::Grant(id) => write!(f, "grant/{id}"),
             Self::Credentials(names) => {
-                let named: Vec<&str> = names.iter().take(NAMED).map(CredentialName::as_str).collect();
+                let named: Vec<&str> =
+                    names.iter().take(MAX_DISPLAYED_NAMES).map(CredentialName::as_str).collect();
                 write!(f, "credentials/{}", named.join(","))?;
-                match names.len().saturating_sub(NAMED) {
+                match names.len().saturating_sub(MAX_DISPLAYED_NAMES) {
                     0 => Ok(()),
                     more => write!(f, " and {more} more"),
                 }

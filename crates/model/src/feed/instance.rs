@@ -10,7 +10,7 @@ use crate::{
     feed::event::EventSubject,
     level::Level,
     name::{ConsumerName, CredentialName},
-    outcome::{CommandEffect, Outcome},
+    outcome::{CommandEffect, CommandOutcome},
     refusal::{Code, Refusal},
     resource::consumer::Consumer,
     state::Timer,
@@ -72,18 +72,18 @@ impl Apply for ReportInstance {
         false
     }
 
-    fn apply(&self, state: &mut State, _: &str) -> Outcome {
+    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
         check_instance_name(&self.instance)?;
-        check::count("credentials", self.credentials.len(), caps::INSTANCE_CREDENTIALS)?;
-        let consumer = state.known_consumer(&self.consumer)?;
+        check::max_count("credentials", self.credentials.len(), caps::MAX_INSTANCE_CREDENTIALS)?;
+        let consumer = state.require_consumer(&self.consumer)?;
         let key = (self.consumer.clone(), self.instance.clone());
         if !state.instances.contains(&key) {
             let running = state.running_instances(&self.consumer).count() + 1;
-            check::count("instances", running, caps::INSTANCES)?;
+            check::max_count("instances", running, caps::MAX_INSTANCES)?;
             let departed = consumer.departed.min(consumer.vacancies(running));
             state.consumers.update(&self.consumer, |row| row.departed = departed);
         }
-        state.keep_instance(key, self.credentials.clone());
+        state.refresh_instance(key, self.credentials.clone());
         Ok(CommandEffect::Changed)
     }
 }
@@ -99,9 +99,9 @@ impl Apply for RemoveInstance {
         format!("instance {}", self.instance)
     }
 
-    fn apply(&self, state: &mut State, _: &str) -> Outcome {
+    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
         check_instance_name(&self.instance)?;
-        let mut consumer = state.known_consumer(&self.consumer)?.clone();
+        let mut consumer = state.require_consumer(&self.consumer)?.clone();
         if !state.drop_instance(&(self.consumer.clone(), self.instance.clone())) {
             return Ok(CommandEffect::Unchanged);
         }
@@ -115,8 +115,8 @@ impl Apply for RemoveInstance {
 }
 
 fn check_instance_name(instance: &str) -> Result<(), Refusal> {
-    check::text("instance", instance, Code::TextRequired)?;
-    check::at_most("instance", instance, caps::INSTANCE_BYTES)
+    check::required_text("instance", instance, Code::TextRequired)?;
+    check::max_length("instance", instance, caps::INSTANCE_BYTES)
 }
 
 impl Consumer {
@@ -188,7 +188,7 @@ impl State {
     }
 
     /// Marks each of `revisions` as enforced by the consumer if no instance is still awaited for it.
-    pub(super) fn enforce_where_complete(
+    pub(super) fn mark_enforced_if_complete(
         &self,
         consumer: &mut Consumer,
         revisions: impl Iterator<Item = u64>,
@@ -201,7 +201,7 @@ impl State {
                 self.awaited_instances(consumer, revision) == AwaitedInstances::default()
             };
             if is_complete {
-                consumer.enforced.cover(revision, revision);
+                consumer.enforced.insert_range(revision, revision);
             }
         }
     }
@@ -209,10 +209,11 @@ impl State {
     /// Stores a consumer that may now expect fewer instances, and resumes the rotations that were waiting for them.
     pub(crate) fn recount_instances(&mut self, mut consumer: Consumer) {
         if self.level() >= Level::FOURTH && !consumer.instance_enforced.is_empty() {
-            let announced = self.awaited_news();
-            let outstanding: Vec<u64> = self.outstanding_of(&consumer).map(|event| event.revision).collect();
+            let announced = self.awaited_announcements();
+            let outstanding: Vec<u64> =
+                self.outstanding_events(&consumer).map(|event| event.revision).collect();
             let revisions = announced.iter().map(|(revision, ..)| *revision).chain(outstanding);
-            self.enforce_where_complete(&mut consumer, revisions);
+            self.mark_enforced_if_complete(&mut consumer, revisions);
             self.advance_cursors(&mut consumer, &announced);
         }
         self.consumers.put(consumer.name.clone(), consumer);
@@ -225,7 +226,7 @@ impl State {
         let Some(RunningInstance { expires, credentials }) = self.instances.get(key).cloned() else { return };
         // A late timer means that the cluster was unavailable, so the instance could not have connected.
         if self.now().since(expires) > caps::JOB_TIMER_LATE {
-            return self.keep_instance(key.clone(), credentials);
+            return self.refresh_instance(key.clone(), credentials);
         }
         self.drop_instance(key);
         if let Some(consumer) = self.consumers.get(&key.0).cloned() {
@@ -239,12 +240,12 @@ impl State {
         }
     }
 
-    fn keep_instance(&mut self, key: InstanceKey, credentials: Vec<CredentialName>) {
+    fn refresh_instance(&mut self, key: InstanceKey, credentials: Vec<CredentialName>) {
         let row = RunningInstance { expires: self.now().plus(caps::INSTANCE_TTL), credentials };
-        self.timed(Timer::Instance(key.clone()), |state| state.instances.put(key, row));
+        self.write_with_timer(Timer::Instance(key.clone()), |state| state.instances.put(key, row));
     }
 
     fn drop_instance(&mut self, key: &InstanceKey) -> bool {
-        self.timed(Timer::Instance(key.clone()), |state| state.instances.remove(key)).is_some()
+        self.write_with_timer(Timer::Instance(key.clone()), |state| state.instances.remove(key)).is_some()
     }
 }

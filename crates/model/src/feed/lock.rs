@@ -2,16 +2,16 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::revocation::{LiftRevocation, Revoke};
+use super::revocation::{CreateRevocation, LiftRevocation};
 use crate::{
     State,
-    access::scope::Scope,
+    access::scope::ChangeScope,
     apply::{Apply, check, refuse},
-    feed::event::{ReasonCode, Revocation, Subject},
+    feed::event::{ReasonCode, Revocation, RevocationSubject},
     level::Level,
     name::{CredentialName, IdentityName, RevocationId},
-    outcome::{CommandEffect, Outcome},
-    process::rotation::{Cause, Order},
+    outcome::{CommandEffect, CommandOutcome},
+    process::rotation::{RotationCause, RotationOrder},
     refusal::Code,
     resource::schedule::RotationPolicy,
     time::Time,
@@ -40,30 +40,30 @@ impl Apply for LockIdentity {
         self.reason.clone()
     }
 
-    fn scopes<'a>(&'a self, _: &'a State) -> Vec<Scope<'a>> {
-        vec![Scope::Identity(&self.name)]
+    fn scopes<'a>(&'a self, _: &'a State) -> Vec<ChangeScope<'a>> {
+        vec![ChangeScope::Identity(&self.name)]
     }
 
     /// A hold ends and blocks leases but leaves standing logins working, so this also revokes those.
-    fn apply(&self, state: &mut State, actor: &str) -> Outcome {
-        check::text("reason", &self.reason, Code::TextRequired)?;
-        state.known_identity(&self.name)?;
-        let revocation = |code| Revoke {
-            subject: Subject::Identity(self.name.clone()),
+    fn apply(&self, state: &mut State, actor: &str) -> CommandOutcome {
+        check::required_text("reason", &self.reason, Code::TextRequired)?;
+        state.require_identity(&self.name)?;
+        let revocation = |code| CreateRevocation {
+            subject: RevocationSubject::Identity(self.name.clone()),
             code,
             reason: self.reason.clone(),
             ack_within: RotationPolicy::default().ack_within,
         };
         let hold = state.revoke(actor, &revocation(ReasonCode::Hold), true)?;
         match state.revoke(actor, &revocation(ReasonCode::PrivilegeWithdrawn), false) {
-            Ok(withdrawal) => Ok(both(hold, withdrawal)),
+            Ok(withdrawal) => Ok(merge_revocation_effects(hold, withdrawal)),
             // The identity has no standing login.
             Err(_) => Ok(hold),
         }
     }
 }
 
-fn both(hold: CommandEffect, withdrawal: CommandEffect) -> CommandEffect {
+fn merge_revocation_effects(hold: CommandEffect, withdrawal: CommandEffect) -> CommandEffect {
     if let (CommandEffect::Revoked { id, revisions }, CommandEffect::Revoked { revisions: more, .. }) =
         (&hold, &withdrawal)
     {
@@ -83,16 +83,16 @@ impl Apply for UnlockIdentity {
         self.reason.clone()
     }
 
-    fn scopes<'a>(&'a self, _: &'a State) -> Vec<Scope<'a>> {
-        vec![Scope::Identity(&self.name)]
+    fn scopes<'a>(&'a self, _: &'a State) -> Vec<ChangeScope<'a>> {
+        vec![ChangeScope::Identity(&self.name)]
     }
 
     /// The credentials get new values, because the lock revoked the old ones permanently.
-    fn apply(&self, state: &mut State, actor: &str) -> Outcome {
-        check::text("reason", &self.reason, Code::TextRequired)?;
-        state.known_identity(&self.name)?;
-        let holds: Vec<RevocationId> = state.holds_on(&self.name).map(|row| row.id).collect();
-        let Some(since) = state.holds_on(&self.name).map(|row| row.at).min() else {
+    fn apply(&self, state: &mut State, actor: &str) -> CommandOutcome {
+        check::required_text("reason", &self.reason, Code::TextRequired)?;
+        state.require_identity(&self.name)?;
+        let holds: Vec<RevocationId> = state.identity_holds(&self.name).map(|row| row.id).collect();
+        let Some(since) = state.identity_holds(&self.name).map(|row| row.at).min() else {
             return refuse(Code::NotLocked, format!("identity `{}` is not locked", self.name));
         };
         for id in holds {
@@ -101,7 +101,7 @@ impl Apply for UnlockIdentity {
         let credentials = state.credentials.values().filter(|row| row.identity == self.name);
         let credentials: Vec<CredentialName> = credentials.map(|row| row.name.clone()).collect();
         for credential in credentials {
-            state.renew_after_lock(&credential, since);
+            state.rotate_after_unlock(&credential, since);
         }
         Ok(CommandEffect::Changed)
     }
@@ -111,17 +111,17 @@ impl State {
     /// Whether an active hold covers the whole identity.
     #[must_use]
     pub fn is_locked(&self, identity: &IdentityName) -> bool {
-        self.holds_on(identity).next().is_some()
+        self.identity_holds(identity).next().is_some()
     }
 
     /// The active holds that cover the whole identity.
-    pub(crate) fn holds_on(&self, identity: &IdentityName) -> impl Iterator<Item = &Revocation> {
-        let is_on = move |subject: &Subject| matches!(subject, Subject::Identity(name) if name == identity);
-        self.holds().filter(move |row| is_on(&row.subject))
+    pub(crate) fn identity_holds(&self, identity: &IdentityName) -> impl Iterator<Item = &Revocation> {
+        let is_on = move |subject: &RevocationSubject| matches!(subject, RevocationSubject::Identity(name) if name == identity);
+        self.active_holds().filter(move |row| is_on(&row.subject))
     }
 
     /// The credential's identity, if the credential has no live version and the identity's lock prevents a new one.
-    pub(crate) fn locks_out(&self, credential: &CredentialName) -> Option<&IdentityName> {
+    pub(crate) fn locked_identity_of(&self, credential: &CredentialName) -> Option<&IdentityName> {
         let has_live_version = self.versions_of(credential).any(|version| version.state.is_live());
         let identity = &self.credentials.get(credential)?.identity;
         (self.level() >= Level::SECOND && !has_live_version && self.is_locked(identity)).then_some(identity)
@@ -129,7 +129,7 @@ impl State {
 
     /// Starts a new version if the lock revoked the last one. A credential that was revoked before the lock stays
     /// revoked.
-    fn renew_after_lock(&mut self, credential: &CredentialName, since: Time) {
+    fn rotate_after_unlock(&mut self, credential: &CredentialName, since: Time) {
         let rotation = self.credentials.get(credential).and_then(|row| row.rotation);
         let revoked_at = self.versions_of(credential).next_back().and_then(|version| version.revoked);
         let has_live_version = self.versions_of(credential).any(|version| version.state.is_live());
@@ -137,10 +137,14 @@ impl State {
             return;
         }
         match rotation {
-            Some(id) => self.redirect(id, Order::RevokeFirst, "a new version follows, by the end of a lock"),
+            Some(id) => self.change_rotation_order(
+                id,
+                RotationOrder::RevokeFirst,
+                "a new version follows, by the end of a lock",
+            ),
             None => {
-                let policy = self.policy_of(credential);
-                self.next_rotation(credential, Cause::Revoked, policy);
+                let policy = self.rotation_policy_of(credential);
+                self.start_next_rotation(credential, RotationCause::Revoked, policy);
             }
         }
     }

@@ -4,12 +4,12 @@ use serde::{Deserialize, Serialize};
 
 /// A set of revisions: all up to `upto`, plus sorted, disjoint, inclusive ranges above it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Receipts {
+pub struct RevisionSet {
     upto: u64,
     above: Vec<(u64, u64)>,
 }
 
-impl Receipts {
+impl RevisionSet {
     #[must_use]
     pub const fn up_to(upto: u64) -> Self {
         Self { upto, above: Vec::new() }
@@ -33,7 +33,7 @@ impl Receipts {
     }
 
     /// Adds `from..=to`. Returns whether any revision was new.
-    pub fn cover(&mut self, from: u64, to: u64) -> bool {
+    pub fn insert_range(&mut self, from: u64, to: u64) -> bool {
         let from = from.max(self.upto + 1);
         if from > to || self.above.iter().any(|&(a, b)| a <= from && to <= b) {
             return false;
@@ -46,13 +46,13 @@ impl Receipts {
             end += 1;
         }
         self.above.splice(at..end, [merged]);
-        self.close_up(|next, _| Some(next));
+        self.advance_cursor(|next, _| Some(next));
         true
     }
 
     /// Advances the cursor over acknowledged revisions, and over gaps that contain no event for this consumer.
     /// `first_owed(from, to)` returns the first revision in `from..to` that the consumer must acknowledge.
-    pub fn close_up(&mut self, first_owed: impl Fn(u64, u64) -> Option<u64>) {
+    pub fn advance_cursor(&mut self, first_owed: impl Fn(u64, u64) -> Option<u64>) {
         while let Some(&(from, to)) = self.above.first() {
             let next = self.upto + 1;
             if from <= next {
@@ -77,26 +77,26 @@ mod tests {
 
     #[test]
     fn ranges_merge_and_the_cursor_moves_over_them() {
-        let mut receipts = Receipts::up_to(2);
-        assert!(receipts.cover(5, 6));
-        assert!(receipts.cover(8, 9));
-        assert!(!receipts.cover(5, 6), "a repeat is nothing new");
-        assert!(!receipts.cover(1, 2), "nor is what lies below the cursor");
-        assert!(receipts.cover(7, 7));
+        let mut receipts = RevisionSet::up_to(2);
+        assert!(receipts.insert_range(5, 6));
+        assert!(receipts.insert_range(8, 9));
+        assert!(!receipts.insert_range(5, 6), "a repeat is nothing new");
+        assert!(!receipts.insert_range(1, 2), "nor is what lies below the cursor");
+        assert!(receipts.insert_range(7, 7));
         assert_eq!(receipts.ranges(), [(5, 9)]);
         assert!(receipts.contains(6) && !receipts.contains(3));
-        assert!(receipts.cover(3, 4));
+        assert!(receipts.insert_range(3, 4));
         assert_eq!((receipts.cursor(), receipts.ranges().len()), (9, 0));
     }
 
     #[test]
     fn the_cursor_skips_revisions_that_are_not_for_the_consumer() {
-        let mut receipts = Receipts::up_to(0);
-        receipts.cover(4, 4);
-        receipts.close_up(|_, _| Some(2));
+        let mut receipts = RevisionSet::up_to(0);
+        receipts.insert_range(4, 4);
+        receipts.advance_cursor(|_, _| Some(2));
         assert_eq!(receipts.cursor(), 1, "2 is owed and open");
-        receipts.cover(2, 2);
-        receipts.close_up(|_, _| None);
+        receipts.insert_range(2, 2);
+        receipts.advance_cursor(|_, _| None);
         assert_eq!(receipts.cursor(), 4);
     }
 }

@@ -6,37 +6,37 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     State,
-    apply::{Apply, check, list, refuse},
+    apply::{Apply, check, join_with_spaces, refuse},
     caps,
     feed::event::{Event, EventKind, EventSubject, ReasonCode},
     level::Level,
     mutations::{Mutation, is_mutated},
     name::{ConsumerName, CredentialName, RevocationId, RotationId, TargetName},
-    outcome::{CommandEffect, Outcome},
+    outcome::{CommandEffect, CommandOutcome},
     refusal::{Code, Refusal},
-    resource::consumer::{Consumer, Receipts},
+    resource::consumer::{Consumer, RevisionSet},
     state::Timer,
     time::Span,
 };
 
 /// Records deliveries to many consumers in one command.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Deliver {
+pub struct RecordDelivery {
     /// Each consumer with the highest revision about to be delivered to it.
     pub upto: BTreeMap<ConsumerName, u64>,
 }
 
 /// Records acknowledgements from many consumers in one command.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Acknowledge {
+pub struct AcknowledgeEvents {
     /// The acknowledgements, in order of arrival.
-    pub answers: Vec<Answer>,
+    pub answers: Vec<ConsumerAck>,
     /// The instance that sent each acknowledgement. Empty if none names an instance.
     pub instances: Vec<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Answer {
+pub struct ConsumerAck {
     pub consumer: ConsumerName,
     pub receipt: Receipt,
     /// The acknowledged revisions, as inclusive ranges. For a webhook, a range that starts at 0 stands for a snapshot
@@ -64,18 +64,18 @@ pub enum Receipt {
     },
 }
 
-impl Apply for Deliver {
+impl Apply for RecordDelivery {
     fn object(&self) -> String {
         format!("{} consumers", self.upto.len())
     }
 
     fn detail(&self) -> String {
-        list(self.upto.iter().map(|(consumer, upto)| format!("{consumer}:{upto}")))
+        join_with_spaces(self.upto.iter().map(|(consumer, upto)| format!("{consumer}:{upto}")))
     }
 
-    fn apply(&self, state: &mut State, _: &str) -> Outcome {
+    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
         for (name, upto) in &self.upto {
-            state.known_consumer(name)?;
+            state.require_consumer(name)?;
             if *upto > state.revision() {
                 return refuse(Code::UnknownRevision, format!("revision {upto} does not exist yet"));
             }
@@ -91,9 +91,9 @@ impl Apply for Deliver {
     }
 }
 
-impl Apply for Acknowledge {
+impl Apply for AcknowledgeEvents {
     fn level(&self) -> Level {
-        let needed = |answer: &Answer| match answer.receipt {
+        let needed = |answer: &ConsumerAck| match answer.receipt {
             Receipt::Received | Receipt::Enforced | Receipt::Failed { .. } => Level::FIRST,
             Receipt::Undelivered { .. } => Level::SECOND,
             Receipt::Gone { .. } => Level::THIRD,
@@ -106,22 +106,22 @@ impl Apply for Acknowledge {
     }
 
     fn detail(&self) -> String {
-        list_answers(self)
+        describe_acks(self)
     }
 
-    fn record_more(&self, state: &mut State, actor: &str, outcome: &Outcome) {
+    fn record_more(&self, state: &mut State, actor: &str, outcome: &CommandOutcome) {
         if let Ok(CommandEffect::Answered { refused }) = outcome {
-            state.record_refused_answers(actor, self, refused);
+            state.audit_refused_acks(actor, self, refused);
         }
     }
 
     /// Applies the acknowledgements one by one. A refused one does not block the others.
-    fn apply(&self, state: &mut State, _: &str) -> Outcome {
+    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
         let mut refused = Vec::new();
-        let announced = state.awaited_news();
+        let announced = state.awaited_announcements();
         let instances = self.instances.iter().map(String::as_str).chain(std::iter::repeat(""));
         for ((index, answer), instance) in (0..).zip(&self.answers).zip(instances) {
-            if let Err(refusal) = state.take_answer(answer, instance, &announced) {
+            if let Err(refusal) = state.apply_ack(answer, instance, &announced) {
                 refused.push((index, refusal));
             }
         }
@@ -147,28 +147,29 @@ impl State {
         let deadline = now.plus(ack_within);
         let event =
             Event { revision, at: now, kind, about, target, reason, revocation, deadline, escalated: false };
-        self.timed(Timer::Event(revision), |state| state.events.put(revision, event));
-        if let Some(old) = revision.checked_sub(caps::FEED_EVENTS).filter(|old| self.events.contains(old)) {
-            self.escalate(old);
-            if let Some(event) = self.timed(Timer::Event(old), |state| state.events.remove(&old)) {
-                self.note_lost(&event);
+        self.write_with_timer(Timer::Event(revision), |state| state.events.put(revision, event));
+        if let Some(old) = revision.checked_sub(caps::MAX_FEED_EVENTS).filter(|old| self.events.contains(old))
+        {
+            self.escalate_overdue_event(old);
+            if let Some(event) = self.write_with_timer(Timer::Event(old), |state| state.events.remove(&old)) {
+                self.require_snapshots_for_pruned(&event);
             }
         }
         Some(revision)
     }
 
     /// Audits each refused acknowledgement under the consumer that it claimed to come from.
-    pub(crate) fn record_refused_answers(
+    pub(crate) fn audit_refused_acks(
         &mut self,
         actor: &str,
-        command: &Acknowledge,
+        command: &AcknowledgeEvents,
         refused: &[(u32, Refusal)],
     ) {
         for (index, refusal) in refused {
             let claimed = usize::try_from(*index).ok().and_then(|index| command.answers.get(index));
             let object = claimed.map(|answer| format!("consumer/{}", answer.consumer)).unwrap_or_default();
             let digest = self.content_digest();
-            self.record(
+            self.append_audit_record(
                 digest,
                 actor,
                 "feed.acknowledge",
@@ -180,7 +181,7 @@ impl State {
     }
 
     /// The events that running rotations wait for. Consumers must acknowledge them even after they are pruned.
-    pub(super) fn awaited_news(&self) -> Vec<(u64, CredentialName, TargetName)> {
+    pub(super) fn awaited_announcements(&self) -> Vec<(u64, CredentialName, TargetName)> {
         let announcement = |id: &RotationId| {
             let rotation = self.rotations.get(id)?;
             let credential = self.credentials.get(&rotation.credential)?;
@@ -189,30 +190,30 @@ impl State {
         self.announced.iter().filter_map(announcement).collect()
     }
 
-    fn take_answer(
+    fn apply_ack(
         &mut self,
-        answer: &Answer,
+        answer: &ConsumerAck,
         instance: &str,
         announced: &[(u64, CredentialName, TargetName)],
     ) -> Result<(), Refusal> {
-        let consumer = self.known_consumer(&answer.consumer)?.clone();
+        let consumer = self.require_consumer(&answer.consumer)?.clone();
         match &answer.receipt {
-            Receipt::Undelivered { detail } => self.note_undelivered(consumer, detail),
-            Receipt::Gone { detail, said_so } => self.note_gone(consumer, detail, *said_so),
+            Receipt::Undelivered { detail } => self.record_delivery_failure(consumer, detail),
+            Receipt::Gone { detail, said_so } => self.record_receiver_gone(consumer, detail, *said_so),
             Receipt::Received | Receipt::Enforced | Receipt::Failed { .. } => {
-                self.take_receipt(consumer, answer, instance, announced)
+                self.apply_receipt(consumer, answer, instance, announced)
             }
         }
     }
 
-    fn take_receipt(
+    fn apply_receipt(
         &mut self,
         mut consumer: Consumer,
-        answer: &Answer,
+        answer: &ConsumerAck,
         instance: &str,
         announced: &[(u64, CredentialName, TargetName)],
     ) -> Result<(), Refusal> {
-        check::count("ranges", answer.ranges.len(), caps::ACK_RANGES)?;
+        check::max_count("ranges", answer.ranges.len(), caps::MAX_ACK_RANGES)?;
         check_instance(&consumer, instance, &answer.receipt)?;
         if answer.ranges.is_empty() {
             return refuse(Code::InvalidRange, "no revision is named");
@@ -230,32 +231,34 @@ impl State {
             announced.iter().map(|(revision, ..)| *revision),
         );
         for &(first, last) in &answer.ranges {
-            self.measure(&mut consumer, &answer.receipt, last);
-            consumer.received.cover(first, last);
+            self.record_ack_latency(&mut consumer, &answer.receipt, last);
+            consumer.received.insert_range(first, last);
             match &answer.receipt {
                 Receipt::Received | Receipt::Undelivered { .. } | Receipt::Gone { .. } => {}
                 Receipt::Enforced if !self.is_only_instance(&consumer, instance) => {
                     let awaited = announced.iter().map(|(revision, ..)| *revision);
                     let awaited_in_range = awaited.filter(|revision| (first..=last).contains(revision));
                     let retained = self.events.range(first..=last).map(|(revision, _)| *revision);
-                    consumer.enforce_by(instance, first, last);
-                    self.enforce_where_complete(&mut consumer, awaited_in_range.chain(retained));
+                    consumer.record_instance_enforced(instance, first, last);
+                    self.mark_enforced_if_complete(&mut consumer, awaited_in_range.chain(retained));
                 }
                 Receipt::Enforced => {
-                    consumer.enforced.cover(first, last);
+                    consumer.enforced.insert_range(first, last);
                     consumer.failed.retain(|revision, _| !(first..=last).contains(revision));
                 }
                 Receipt::Failed { .. } if is_mutated(Mutation::CursorBack) => {
-                    consumer.enforced = Receipts::default();
+                    consumer.enforced = RevisionSet::default();
                 }
                 Receipt::Failed { detail } => {
                     let owed = self.events.range(first..=last).map(|(_, event)| event);
                     let open: Vec<u64> = owed
-                        .filter(|event| consumer.is_owed(event) && !consumer.has_settled(event.revision))
+                        .filter(|event| {
+                            consumer.is_recipient_of(event) && !consumer.has_settled(event.revision)
+                        })
                         .map(|event| event.revision)
                         .collect();
                     for revision in open {
-                        consumer.note_failure(revision, detail.clone());
+                        consumer.record_failed_receipt(revision, detail.clone());
                     }
                 }
             }
@@ -278,21 +281,24 @@ impl State {
     ) {
         let snapshot = consumer.clone();
         let first_owed = |from: u64, to: u64| {
-            let retained =
-                self.events.range(from..to).find(|(_, event)| snapshot.is_owed(event)).map(|(at, _)| *at);
+            let retained = self
+                .events
+                .range(from..to)
+                .find(|(_, event)| snapshot.is_recipient_of(event))
+                .map(|(at, _)| *at);
             let awaited = announced.iter().filter(|(revision, credential, target)| {
                 (from..to).contains(revision) && snapshot.subscription.covers_credential(credential, target)
             });
             awaited.map(|(revision, ..)| *revision).chain(retained).min()
         };
-        consumer.received.close_up(first_owed);
-        consumer.enforced.close_up(first_owed);
-        consumer.forget_instances();
+        consumer.received.advance_cursor(first_owed);
+        consumer.enforced.advance_cursor(first_owed);
+        consumer.prune_instance_receipts();
         consumer.waived = consumer.waived.split_off(&(consumer.enforced.cursor() + 1));
     }
 
     /// Records how long the consumer took to acknowledge event `last`, unless it had already done so.
-    fn measure(&self, consumer: &mut Consumer, receipt: &Receipt, last: u64) {
+    fn record_ack_latency(&self, consumer: &mut Consumer, receipt: &Receipt, last: u64) {
         let Some(event) = self.events.get(&last).filter(|_| self.level() >= Level::SECOND) else { return };
         let latency = self.now().since(event.at);
         if !consumer.received.contains(last) {
@@ -304,7 +310,7 @@ impl State {
     }
 
     fn check_range(&self, consumer: &Consumer, (first, last): (u64, u64)) -> Result<(), Refusal> {
-        let is_snapshot = first == 0 && consumer.channel.keeps_place();
+        let is_snapshot = first == 0 && consumer.channel.has_server_cursor();
         if first == 0 && !is_snapshot || first > last {
             return refuse(Code::InvalidRange, format!("`{first}-{last}` is not a range of revisions"));
         }
@@ -317,7 +323,8 @@ impl State {
                 format!("event {last} was never sent to consumer `{}`", consumer.name),
             );
         }
-        let foreign = first == last && self.events.get(&first).is_some_and(|event| !consumer.is_owed(event));
+        let foreign =
+            first == last && self.events.get(&first).is_some_and(|event| !consumer.is_recipient_of(event));
         if foreign {
             return refuse(
                 Code::NotSubscribed,
@@ -329,18 +336,19 @@ impl State {
 
     /// Audits, once, the required consumers that have not enforced an event by its deadline or by the time it is
     /// pruned.
-    pub(crate) fn escalate(&mut self, revision: u64) {
+    pub(crate) fn escalate_overdue_event(&mut self, revision: u64) {
         if self.events.get(&revision).is_none_or(|event| event.escalated) {
             return;
         }
-        let overdue: Vec<String> = self.missing_receipts(revision).map(|row| row.name.to_string()).collect();
+        let overdue: Vec<String> =
+            self.consumers_missing_receipt(revision).map(|row| row.name.to_string()).collect();
         let before = self.content_digest();
-        self.timed(Timer::Event(revision), |state| {
+        self.write_with_timer(Timer::Event(revision), |state| {
             state.events.update(&revision, |event| event.escalated = true)
         });
         if !overdue.is_empty() {
             let detail = format!("not enforced in time by {}", overdue.join(", "));
-            self.record_effect(before, "receipt.overdue", format!("event/{revision}"), detail);
+            self.audit_system_change(before, "receipt.overdue", format!("event/{revision}"), detail);
         }
     }
 }
@@ -358,7 +366,7 @@ fn check_instance(consumer: &Consumer, instance: &str, receipt: &Receipt) -> Res
     Ok(())
 }
 
-fn list_answers(command: &crate::command::Acknowledge) -> String {
+fn describe_acks(command: &crate::command::AcknowledgeEvents) -> String {
     let receipt = |receipt: &Receipt| match receipt {
         Receipt::Received => "received",
         Receipt::Enforced => "enforced",
@@ -374,7 +382,7 @@ fn list_answers(command: &crate::command::Acknowledge) -> String {
             .collect();
         texts.join(",")
     };
-    list(
+    join_with_spaces(
         command
             .answers
             .iter()

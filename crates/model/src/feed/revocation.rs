@@ -6,18 +6,20 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     State,
-    access::scope::Scope,
+    access::scope::ChangeScope,
     apply::{Apply, check, refuse},
     caps,
-    feed::event::{EventKind, EventSubject, ReasonCode, Revocation, Subject},
+    feed::event::{EventKind, EventSubject, ReasonCode, Revocation, RevocationSubject},
     level::Level,
     mutations::{Mutation, is_mutated},
     name::{CredentialName, RevocationId, RotationId},
-    outcome::{CommandEffect, Outcome},
+    outcome::{CommandEffect, CommandOutcome},
     process::{
         attempt::Step,
         grant::GrantEnd,
-        rotation::{Cause, Event, Order, Rotation, Stage, TargetChange, transition},
+        rotation::{
+            Rotation, RotationCause, RotationEvent, RotationOrder, RotationStage, TargetChange, transition,
+        },
     },
     refusal::{Code, Refusal},
     resource::{
@@ -28,8 +30,8 @@ use crate::{
 };
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Revoke {
-    pub subject: Subject,
+pub struct CreateRevocation {
+    pub subject: RevocationSubject,
     pub code: ReasonCode,
     pub reason: String,
     /// How long required consumers have to enforce it.
@@ -42,9 +44,9 @@ pub struct LiftRevocation {
     pub reason: String,
 }
 
-impl Apply for Revoke {
+impl Apply for CreateRevocation {
     fn level(&self) -> Level {
-        if matches!(self.subject, Subject::Credentials(_)) { Level::SECOND } else { Level::FIRST }
+        if matches!(self.subject, RevocationSubject::Credentials(_)) { Level::SECOND } else { Level::FIRST }
     }
 
     fn object(&self) -> String {
@@ -55,11 +57,11 @@ impl Apply for Revoke {
         format!("{}: {}", self.code.as_str(), self.reason)
     }
 
-    fn scopes<'a>(&'a self, state: &'a State) -> Vec<Scope<'a>> {
+    fn scopes<'a>(&'a self, state: &'a State) -> Vec<ChangeScope<'a>> {
         state.scopes_of_subject(&self.subject)
     }
 
-    fn apply(&self, state: &mut State, actor: &str) -> Outcome {
+    fn apply(&self, state: &mut State, actor: &str) -> CommandOutcome {
         state.revoke(actor, self, false)
     }
 }
@@ -73,12 +75,12 @@ impl Apply for LiftRevocation {
         self.reason.clone()
     }
 
-    fn scopes<'a>(&'a self, state: &'a State) -> Vec<Scope<'a>> {
+    fn scopes<'a>(&'a self, state: &'a State) -> Vec<ChangeScope<'a>> {
         state.revocations.get(&self.id).map_or_else(Vec::new, |row| state.scopes_of_subject(&row.subject))
     }
 
-    fn apply(&self, state: &mut State, actor: &str) -> Outcome {
-        check::text("reason", &self.reason, Code::TextRequired)?;
+    fn apply(&self, state: &mut State, actor: &str) -> CommandOutcome {
+        check::required_text("reason", &self.reason, Code::TextRequired)?;
         let Some(revocation) = state.revocations.get(&self.id).cloned() else {
             return refuse(Code::UnknownRevocation, format!("there is no revocation {}", self.id));
         };
@@ -90,7 +92,7 @@ impl Apply for LiftRevocation {
             return refuse(Code::AlreadyLifted, format!("{} was lifted already", self.id));
         }
         let now = state.now();
-        state.lift(self.id, now, actor);
+        state.lift_hold(self.id, now, actor);
         let first_event = revocation.revisions.first().and_then(|first| state.events.get(first));
         let within =
             first_event.map_or(RotationPolicy::default().ack_within, |event| event.deadline.since(event.at));
@@ -118,23 +120,24 @@ impl Apply for LiftRevocation {
 
 impl State {
     /// Records and enforces a revocation. With `always`, records it even if nothing is live.
-    pub(super) fn revoke(&mut self, actor: &str, command: &Revoke, always: bool) -> Outcome {
-        check::text("reason", &command.reason, Code::TextRequired)?;
-        check::span("ackWithin", command.ack_within, Span::seconds(1), caps::ACK_WITHIN_MAX)?;
+    pub(super) fn revoke(&mut self, actor: &str, command: &CreateRevocation, always: bool) -> CommandOutcome {
+        check::required_text("reason", &command.reason, Code::TextRequired)?;
+        check::span_in_range("ackWithin", command.ack_within, Span::seconds(1), caps::ACK_WITHIN_MAX)?;
         if command.code == ReasonCode::BreakGlassEnded {
             return refuse(Code::OutOfRange, "`break-glass-ended` is stated by the system alone");
         }
-        if let Subject::Grant(id) = command.subject {
+        if let RevocationSubject::Grant(id) = command.subject {
             return self.revoke_grant(id, actor, command);
         }
-        if let Subject::Credentials(names) = &command.subject {
-            check::count("credentials", names.len(), caps::LIST)?;
+        if let RevocationSubject::Credentials(names) = &command.subject {
+            check::max_count("credentials", names.len(), caps::MAX_LIST_ENTRIES)?;
         }
         let mut versions = self.live_versions(&command.subject)?;
-        let obsolete = self.unwanted_repairs(command);
-        let mut inherited = self.inherited_by(command);
-        self.check_spares_own_login(&versions)?;
-        inherited.retain(|(name, _)| !self.credentials.get(name).is_some_and(Credential::rotates_itself));
+        let obsolete = self.obsolete_replacements(command);
+        let mut inherited = self.inherited_users_revoked_by(command);
+        self.check_own_login_not_revoked(&versions)?;
+        inherited
+            .retain(|(name, _)| !self.credentials.get(name).is_some_and(Credential::is_admin_of_own_target));
         let is_hold = command.code == ReasonCode::Hold;
         let repeats = |row: &&Revocation| {
             row.subject == command.subject
@@ -142,13 +145,13 @@ impl State {
                 && (row.code == ReasonCode::Hold) == is_hold
         };
         let existing = self.revocations.values().rev().find(repeats).cloned();
-        inherited.retain(|(name, _)| versions.contains_key(name) || !self.was_ended_as_a_whole(name));
+        inherited.retain(|(name, _)| versions.contains_key(name) || !self.was_revoked_entirely(name));
         for (name, users) in &inherited {
             versions.entry(name.clone()).or_insert_with(|| self.add_inherited_versions(name, users));
         }
         // A revocation also blocks the leases of an identity that has no credential of its own.
-        let (leases, callers, may_lease) = if let Subject::Identity(name) = &command.subject {
-            (self.leases_of(name), self.open_callers_of(name), self.may_lease(name))
+        let (leases, callers, may_lease) = if let RevocationSubject::Identity(name) = &command.subject {
+            (self.leases_of(name), self.open_callers_of(name), self.has_lease_template(name))
         } else {
             (Vec::new(), Vec::new(), false)
         };
@@ -168,19 +171,23 @@ impl State {
             Some(existing) if versions.is_empty() => existing.revisions,
             Some(_) | None => Vec::new(),
         };
-        let (id, revisions) = self.state_revocation(actor, command, &versions, announced);
+        let (id, revisions) = self.record_revocation(actor, command, &versions, announced);
         if !is_hold {
             for (credential, numbers) in versions {
                 self.retire_now(&credential, numbers, command.code);
             }
         }
         for (credential, users) in inherited {
-            self.close_inherited(&credential, users);
+            self.queue_inherited_users(&credential, users);
         }
         for rotation in obsolete {
-            self.redirect(rotation, Order::RevokeOnly, "nothing is to follow, by a further revocation");
+            self.change_rotation_order(
+                rotation,
+                RotationOrder::RevokeOnly,
+                "nothing is to follow, by a further revocation",
+            );
         }
-        if let Subject::Identity(name) = &command.subject {
+        if let RevocationSubject::Identity(name) = &command.subject {
             self.end_tasks_of(name, &GrantEnd::Revoked);
             self.close_approvals(Some(name));
         }
@@ -190,9 +197,12 @@ impl State {
     }
 
     /// Refuses to revoke Revolve's own admin login. Revolve needs it to disable other logins, and could not replace it.
-    fn check_spares_own_login(&self, versions: &BTreeMap<CredentialName, Vec<u32>>) -> Result<(), Refusal> {
+    fn check_own_login_not_revoked(
+        &self,
+        versions: &BTreeMap<CredentialName, Vec<u32>>,
+    ) -> Result<(), Refusal> {
         let is_in_use = |(name, numbers): &(&CredentialName, &Vec<u32>)| {
-            let own = self.credentials.get(*name).filter(|row| row.rotates_itself());
+            let own = self.credentials.get(*name).filter(|row| row.is_admin_of_own_target());
             own.is_some_and(|row| numbers.iter().any(|number| Some(*number) >= row.current))
         };
         let Some(name) = versions.iter().find(is_in_use).map(|(name, _)| name.clone()) else { return Ok(()) };
@@ -207,14 +217,14 @@ impl State {
 
     /// Writes the revocation and its events, and marks the versions as revoked unless it is a hold. `announced` lists
     /// the events that already announce it.
-    fn state_revocation(
+    fn record_revocation(
         &mut self,
         actor: &str,
-        command: &Revoke,
+        command: &CreateRevocation,
         versions: &BTreeMap<CredentialName, Vec<u32>>,
         announced: Vec<u64>,
     ) -> (RevocationId, Vec<u64>) {
-        let id = self.next_revocation();
+        let id = self.next_revocation_id();
         let now = self.now();
         let mut revisions = announced;
         for (credential, numbers) in versions {
@@ -246,7 +256,7 @@ impl State {
         &mut self,
         id: RevocationId,
         actor: &str,
-        command: &Revoke,
+        command: &CreateRevocation,
         revisions: Vec<u64>,
     ) {
         let revocation = Revocation {
@@ -264,18 +274,18 @@ impl State {
     }
 
     pub(crate) fn write_revocation(&mut self, row: Revocation) {
-        self.index.note_revocation(&row);
+        self.index.update_hold(&row);
         self.end_fixed_passwords(&row);
         self.revocations.put(row.id, row);
     }
 
-    pub(crate) fn lift(&mut self, id: RevocationId, at: crate::time::Time, by: &str) {
+    pub(crate) fn lift_hold(&mut self, id: RevocationId, at: crate::time::Time, by: &str) {
         if let Some(row) = self.revocations.get(&id).cloned() {
             self.write_revocation(Revocation { lifted: Some((at, by.to_owned())), ..row });
         }
     }
 
-    pub(crate) fn next_revocation(&mut self) -> RevocationId {
+    pub(crate) fn next_revocation_id(&mut self) -> RevocationId {
         self.counters.revocations += 1;
         RevocationId(self.counters.revocations)
     }
@@ -287,14 +297,17 @@ impl State {
             self.credentials.update(credential, |row| row.current = None);
         }
         let has_live_version = self.versions_of(credential).any(|version| version.state.is_live());
-        let order =
-            if code.asks_for_repair() || has_live_version { Order::RevokeFirst } else { Order::RevokeOnly };
+        let order = if code.needs_replacement() || has_live_version {
+            RotationOrder::RevokeFirst
+        } else {
+            RotationOrder::RevokeOnly
+        };
         match row.rotation {
             Some(_) if is_mutated(Mutation::RevokedPromoted) => {}
-            Some(id) => self.reorder(id, order, numbers),
+            Some(id) => self.reorder_for_revocation(id, order, numbers),
             None => {
-                let policy = self.policy_of(credential);
-                let id = self.start_rotation(credential, Cause::Revoked, order, policy);
+                let policy = self.rotation_policy_of(credential);
+                let id = self.start_rotation(credential, RotationCause::Revoked, order, policy);
                 let Some(mut rotation) = self.rotations.get(&id).cloned() else { return };
                 rotation.retiring = numbers;
                 self.write_rotation(rotation);
@@ -303,12 +316,12 @@ impl State {
     }
 
     /// Reorders the running rotation: it retires the revoked versions first, and then continues.
-    fn reorder(&mut self, id: RotationId, order: Order, numbers: Vec<u32>) {
+    fn reorder_for_revocation(&mut self, id: RotationId, order: RotationOrder, numbers: Vec<u32>) {
         let Some(mut rotation) = self.rotations.get(&id).cloned() else { return };
         let cancelled = rotation.progress.attempt.take();
         let mut passed = rotation.passed;
         if cancelled.as_ref().is_some_and(|attempt| attempt.step == Step::Install) {
-            passed = passed.with(Stage::Uncertain);
+            passed = passed.with(RotationStage::Uncertain);
         }
         rotation.target_change = TargetChange::Possible;
         // An aborted rotation still ends as aborted only if the version that it restored is not revoked.
@@ -319,15 +332,21 @@ impl State {
         if rotation.to.is_some_and(|to| numbers.contains(&to)) {
             rotation.to = None;
             rotation.published_revision = None;
-            for stage in [Stage::Prepare, Stage::Install, Stage::Uncertain, Stage::Verify, Stage::Publish] {
+            for stage in [
+                RotationStage::Prepare,
+                RotationStage::Install,
+                RotationStage::Uncertain,
+                RotationStage::Verify,
+                RotationStage::Publish,
+            ] {
                 passed = passed.without(stage);
             }
         }
-        for stage in [Stage::Retire, Stage::Sever, Stage::ProveRefused] {
+        for stage in [RotationStage::Retire, RotationStage::Sever, RotationStage::ProveRefused] {
             passed = passed.without(stage);
         }
-        if passed.contains(Stage::Rollback) {
-            self.withdraw(&rotation);
+        if passed.contains(RotationStage::Rollback) {
+            self.withdraw_candidate(&rotation);
         }
         if !stays_reverted {
             rotation.from = rotation.from.filter(|from| !numbers.contains(from));
@@ -341,20 +360,22 @@ impl State {
         let retiring: Vec<u32> = rotation.retiring.iter().chain(others).copied().filter(is_revoked).collect();
         rotation.retiring = retiring;
         rotation.order = order;
-        let Ok((stage, passed)) = transition(rotation.stage, Event::Reordered, order, passed) else { return };
-        self.note(&mut rotation, "turned around by a revocation".to_owned());
-        rotation.progress.retry = rotation.progress.retry.after_calling_off(cancelled);
+        let Ok((stage, passed)) = transition(rotation.stage, RotationEvent::Reordered, order, passed) else {
+            return;
+        };
+        self.add_history_entry(&mut rotation, "turned around by a revocation".to_owned());
+        rotation.progress.retry = rotation.progress.retry.after_cancelling(cancelled);
         rotation.refuted = 0;
         rotation.drain_until = None;
         rotation.passed = passed;
-        self.enter(rotation, stage);
+        self.enter_rotation_stage(rotation, stage);
     }
 
     /// A rollback may have removed the candidate at the target, so withdraw it until it is published again.
-    fn withdraw(&mut self, rotation: &Rotation) {
+    fn withdraw_candidate(&mut self, rotation: &Rotation) {
         let Some(to) = rotation.to else { return };
         self.credentials.update(&rotation.credential, |row| row.current = row.current.filter(|it| *it != to));
-        self.change_versions(rotation, Some(to), |version| {
+        self.update_versions(rotation, Some(to), |version| {
             if version.state == VersionState::Active {
                 version.state = VersionState::Tainted;
             }
@@ -362,49 +383,56 @@ impl State {
     }
 
     /// The running rotations that would replace a revoked version, although `command` asks for no replacement.
-    fn unwanted_repairs(&self, command: &Revoke) -> Vec<RotationId> {
-        if command.code == ReasonCode::Hold || command.code.asks_for_repair() {
+    fn obsolete_replacements(&self, command: &CreateRevocation) -> Vec<RotationId> {
+        if command.code == ReasonCode::Hold || command.code.needs_replacement() {
             return Vec::new();
         }
         let repair = |row: &Credential| {
             let rotation = self.rotations.get(&row.rotation?)?;
             let has_live_version = self.versions_of(&row.name).any(|version| version.state.is_live());
-            (rotation.order == Order::RevokeFirst && !has_live_version).then_some(rotation.id)
+            (rotation.order == RotationOrder::RevokeFirst && !has_live_version).then_some(rotation.id)
         };
         match &command.subject {
-            Subject::Credential(name) => self.credentials.get(name).and_then(repair).into_iter().collect(),
-            Subject::Identity(name) => {
+            RevocationSubject::Credential(name) => {
+                self.credentials.get(name).and_then(repair).into_iter().collect()
+            }
+            RevocationSubject::Identity(name) => {
                 self.credentials.values().filter(|row| &row.identity == name).filter_map(repair).collect()
             }
-            Subject::Credentials(names) => {
+            RevocationSubject::Credentials(names) => {
                 names.iter().filter_map(|name| self.credentials.get(name).and_then(repair)).collect()
             }
-            Subject::Version(..) | Subject::Grant(_) => Vec::new(),
+            RevocationSubject::Version(..) | RevocationSubject::Grant(_) => Vec::new(),
         }
     }
 
     /// Changes a rotation's order. It still retires the old versions, and `order` decides whether a new one follows.
-    pub(super) fn redirect(&mut self, id: RotationId, order: Order, note: &str) {
+    pub(super) fn change_rotation_order(&mut self, id: RotationId, order: RotationOrder, note: &str) {
         let Some(mut rotation) = self.rotations.get(&id).cloned() else { return };
-        let Ok((stage, passed)) = transition(rotation.stage, Event::Reordered, order, rotation.passed) else {
+        let Ok((stage, passed)) =
+            transition(rotation.stage, RotationEvent::Reordered, order, rotation.passed)
+        else {
             return;
         };
-        self.note(&mut rotation, note.to_owned());
+        self.add_history_entry(&mut rotation, note.to_owned());
         if stage != rotation.stage {
-            rotation.progress.call_off();
+            rotation.progress.cancel_attempt();
         }
         (rotation.order, rotation.passed) = (order, passed);
-        self.enter(rotation, stage);
+        self.enter_rotation_stage(rotation, stage);
     }
 
-    pub(crate) fn policy_of(&self, credential: &CredentialName) -> RotationPolicy {
+    pub(crate) fn rotation_policy_of(&self, credential: &CredentialName) -> RotationPolicy {
         self.index
             .schedule_of(credential)
             .and_then(|name| self.schedules.get(name))
             .map_or_else(RotationPolicy::default, |schedule| schedule.policy.clone())
     }
 
-    fn live_versions(&self, subject: &Subject) -> Result<BTreeMap<CredentialName, Vec<u32>>, Refusal> {
+    fn live_versions(
+        &self,
+        subject: &RevocationSubject,
+    ) -> Result<BTreeMap<CredentialName, Vec<u32>>, Refusal> {
         let live = |credential: &CredentialName| -> Vec<u32> {
             self.versions_of(credential)
                 .filter(|version| version.state.is_live())
@@ -413,28 +441,28 @@ impl State {
         };
         let mut found = BTreeMap::new();
         match subject {
-            Subject::Credential(name) => {
-                self.known_credential(name)?;
+            RevocationSubject::Credential(name) => {
+                self.require_credential(name)?;
                 found.insert(name.clone(), live(name));
             }
-            Subject::Version(name, number) => {
-                self.known_credential(name)?;
-                let version: &Version = self.known_version(name, *number)?;
+            RevocationSubject::Version(name, number) => {
+                self.require_credential(name)?;
+                let version: &Version = self.require_version(name, *number)?;
                 found.insert(name.clone(), version.state.is_live().then_some(*number).into_iter().collect());
             }
-            Subject::Identity(name) => {
-                self.known_identity(name)?;
+            RevocationSubject::Identity(name) => {
+                self.require_identity(name)?;
                 for row in self.credentials.values().filter(|row| &row.identity == name) {
                     found.insert(row.name.clone(), live(&row.name));
                 }
             }
-            Subject::Credentials(names) => {
+            RevocationSubject::Credentials(names) => {
                 for name in names {
-                    self.known_credential(name)?;
+                    self.require_credential(name)?;
                     found.insert(name.clone(), live(name));
                 }
             }
-            Subject::Grant(_) => {}
+            RevocationSubject::Grant(_) => {}
         }
         found.retain(|_, numbers| !numbers.is_empty());
         Ok(found)

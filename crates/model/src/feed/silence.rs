@@ -4,12 +4,12 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     State,
-    access::scope::Scope,
+    access::scope::ChangeScope,
     apply::{Apply, check, refuse},
     caps,
     feed::event::{Event, EventKind},
     name::ConsumerName,
-    outcome::{CommandEffect, Outcome},
+    outcome::{CommandEffect, CommandOutcome},
     refusal::{Code, Refusal},
     resource::consumer::Consumer,
     state::Timer,
@@ -18,7 +18,7 @@ use crate::{
 
 /// A consumer's acknowledgement deadlines, and what happens when it misses them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Silence {
+pub struct SilencePolicy {
     /// The contact at the third party; may be empty.
     pub contact: String,
     /// Time to enforce a revocation or the end of a grant; 0 uses the event's deadline.
@@ -32,7 +32,7 @@ pub struct Silence {
     pub suspend_after: Span,
 }
 
-impl Silence {
+impl SilencePolicy {
     pub(crate) fn check(&self) -> Result<(), Refusal> {
         check::optional_text("silence.contact", &self.contact)?;
         for (field, span) in [
@@ -41,7 +41,7 @@ impl Silence {
             ("silence.escalateAfter", self.tell_after),
             ("silence.suspendAfter", self.suspend_after),
         ] {
-            check::span(field, span, Span(0), caps::ACK_WITHIN_MAX)?;
+            check::span_in_range(field, span, Span(0), caps::ACK_WITHIN_MAX)?;
         }
         Ok(())
     }
@@ -84,24 +84,24 @@ impl Apply for WaiveReceipt {
         }
     }
 
-    fn scopes<'a>(&'a self, state: &'a State) -> Vec<Scope<'a>> {
+    fn scopes<'a>(&'a self, state: &'a State) -> Vec<ChangeScope<'a>> {
         state.scopes_of_consumer(&self.consumer)
     }
 
-    fn apply(&self, state: &mut State, actor: &str) -> Outcome {
-        check::text("reason", &self.reason, Code::TextRequired)?;
-        check::span("lasts", self.lasts, Span(0), caps::ACK_WITHIN_MAX)?;
-        let consumer = state.known_consumer(&self.consumer)?;
+    fn apply(&self, state: &mut State, actor: &str) -> CommandOutcome {
+        check::required_text("reason", &self.reason, Code::TextRequired)?;
+        check::span_in_range("lasts", self.lasts, Span(0), caps::ACK_WITHIN_MAX)?;
+        let consumer = state.require_consumer(&self.consumer)?;
         if self.lasts.0 > 0 {
-            state.check_is_another(actor, consumer)?;
+            state.check_not_own_waiver(actor, consumer)?;
         }
         // A temporary waiver can be given a new expiry, or made permanent.
         let temporary =
             consumer.waived_until.keys().filter(|revision| !consumer.enforced.contains(**revision));
         let excused: Vec<u64> = if self.revision == 0 && self.lasts.0 > 0 {
-            state.outstanding_of(consumer).map(|event| event.revision).chain(temporary.copied()).collect()
+            state.outstanding_events(consumer).map(|event| event.revision).chain(temporary.copied()).collect()
         } else {
-            state.check_owed(consumer, self.revision)?;
+            state.check_event_is_for_consumer(consumer, self.revision)?;
             let is_open = |revision: &u64| {
                 !consumer.has_settled(*revision)
                     || consumer.has_failed_instance(*revision)
@@ -113,7 +113,7 @@ impl Apply for WaiveReceipt {
             return Ok(CommandEffect::Unchanged);
         }
         let until = state.now().plus(self.lasts);
-        state.timed(Timer::Waivers(self.consumer.clone()), |state| {
+        state.write_with_timer(Timer::Waivers(self.consumer.clone()), |state| {
             state.consumers.update(&self.consumer, |row| {
                 row.waived.extend(&excused);
                 row.instance_failures.retain(|_, failure| !excused.contains(&failure.revision));
@@ -130,7 +130,7 @@ impl Apply for WaiveReceipt {
 
 impl State {
     /// Refuses a waiver from the consumer's owner, or from a principal that holds one of its tokens.
-    fn check_is_another(&self, actor: &str, consumer: &Consumer) -> Result<(), Refusal> {
+    fn check_not_own_waiver(&self, actor: &str, consumer: &Consumer) -> Result<(), Refusal> {
         let holds_token = self.tokens.values().any(|token| {
             token.consumer.as_ref() == Some(&consumer.name)
                 && token.principal == actor
@@ -143,14 +143,14 @@ impl State {
         Ok(())
     }
 
-    fn check_owed(&self, consumer: &Consumer, revision: u64) -> Result<(), Refusal> {
+    fn check_event_is_for_consumer(&self, consumer: &Consumer, revision: u64) -> Result<(), Refusal> {
         let Some(event) = self.events.get(&revision) else {
             return refuse(
                 Code::UnknownRevision,
                 format!("there is no event {revision} in the kept history"),
             );
         };
-        if !consumer.is_owed(event) {
+        if !consumer.is_recipient_of(event) {
             let message = format!("event {revision} is not for consumer `{}`", consumer.name);
             return refuse(Code::NotSubscribed, message);
         }
@@ -158,10 +158,10 @@ impl State {
     }
 
     /// Removes a consumer's expired waivers. Events that it has not enforced in the meantime become outstanding again.
-    pub(crate) fn end_waivers(&mut self, name: &ConsumerName) {
+    pub(crate) fn expire_waivers(&mut self, name: &ConsumerName) {
         let (before, now) = (self.content_digest(), self.now());
         let mut reopened = Vec::new();
-        self.timed(Timer::Waivers(name.clone()), |state| {
+        self.write_with_timer(Timer::Waivers(name.clone()), |state| {
             state.consumers.update(name, |row| {
                 let expired = row.waived_until.iter().filter(|(_, until)| **until <= now);
                 let expired: Vec<u64> = expired.map(|(revision, _)| *revision).collect();
@@ -174,20 +174,25 @@ impl State {
             })
         });
         if !reopened.is_empty() {
-            let detail = format!("revisions {}", crate::apply::list(reopened.iter()));
-            self.record_effect(before, "feed.waiver.end", format!("consumer/{name}"), detail);
+            let detail = format!("revisions {}", crate::apply::join_with_spaces(reopened.iter()));
+            self.audit_system_change(before, "feed.waiver.end", format!("consumer/{name}"), detail);
         }
     }
 
     /// The oldest event for which the consumer is suspended.
     #[must_use]
-    pub fn suspended_for<'a>(&'a self, consumer: &'a Consumer, now: Time) -> Option<&'a Event> {
-        self.late_by(consumer, consumer.silence.suspend_after, now)
+    pub fn suspending_event<'a>(&'a self, consumer: &'a Consumer, now: Time) -> Option<&'a Event> {
+        self.first_event_overdue_by(consumer, consumer.silence.suspend_after, now)
     }
 
     /// The oldest outstanding event that is at least `span` past its deadline. Returns `None` if `span` is 0.
-    pub(crate) fn late_by<'a>(&'a self, consumer: &'a Consumer, span: Span, now: Time) -> Option<&'a Event> {
+    pub(crate) fn first_event_overdue_by<'a>(
+        &'a self,
+        consumer: &'a Consumer,
+        span: Span,
+        now: Time,
+    ) -> Option<&'a Event> {
         let is_late = |event: &&Event| consumer.deadline(event).plus(span) <= now;
-        if span.0 == 0 { None } else { self.outstanding_of(consumer).find(is_late) }
+        if span.0 == 0 { None } else { self.outstanding_events(consumer).find(is_late) }
     }
 }

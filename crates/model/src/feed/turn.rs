@@ -5,16 +5,16 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     State,
-    apply::{Apply, check, clip, refuse},
+    apply::{Apply, check, refuse, truncate_str},
     caps,
     feed::{
         event::{EventKind, EventSubject},
-        receipt::{Answer, Receipt},
+        receipt::{ConsumerAck, Receipt},
     },
     level::Level,
     name::ConsumerName,
-    outcome::{CommandEffect, Outcome},
-    process::rotation::{Rotation, Stage},
+    outcome::{CommandEffect, CommandOutcome},
+    process::rotation::{Rotation, RotationStage},
     refusal::Code,
     resource::consumer::Consumer,
     time::Time,
@@ -48,7 +48,7 @@ pub struct HaltingInstance<'a> {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum MayMove {
+pub enum SwitchPermission {
     Now,
     /// The instance may switch after it takes a free turn.
     WithTurn,
@@ -76,14 +76,14 @@ impl Apply for TakeTurn {
         false
     }
 
-    fn apply(&self, state: &mut State, _: &str) -> Outcome {
-        check::text("instance", &self.instance, Code::TextRequired)?;
+    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
+        check::required_text("instance", &self.instance, Code::TextRequired)?;
         if self.instance.len() > caps::INSTANCE_BYTES {
             let message = format!("`instance` is longer than {} bytes", caps::INSTANCE_BYTES);
             return refuse(Code::TooLong, message);
         }
-        let mut consumer = state.known_consumer(&self.consumer)?.clone();
-        if state.may_move(&consumer, &self.instance, self.revision) != MayMove::WithTurn {
+        let mut consumer = state.require_consumer(&self.consumer)?.clone();
+        if state.switch_permission(&consumer, &self.instance, self.revision) != SwitchPermission::WithTurn {
             return Ok(CommandEffect::Unchanged);
         }
         let since = state.now();
@@ -96,7 +96,7 @@ impl Apply for TakeTurn {
 
 impl Turn {
     fn is_overdue(&self, now: Time) -> bool {
-        now.since(self.since) > caps::TURN
+        now.since(self.since) > caps::TURN_TIMEOUT
     }
 }
 
@@ -122,13 +122,13 @@ impl Consumer {
 impl State {
     /// Whether an instance of a consumer may switch to the event's version now.
     #[must_use]
-    pub fn may_move(&self, consumer: &Consumer, instance: &str, revision: u64) -> MayMove {
-        if self.is_withdrawn(revision) {
-            return MayMove::Later;
+    pub fn switch_permission(&self, consumer: &Consumer, instance: &str, revision: u64) -> SwitchPermission {
+        if self.is_version_withdrawn(revision) {
+            return SwitchPermission::Later;
         }
         let is_for_event = |turn: &Turn| turn.revision == revision;
-        if !self.leaves_time(revision) || consumer.turns.get(instance).is_some_and(is_for_event) {
-            return MayMove::Now;
+        if !self.is_in_overlap(revision) || consumer.turns.get(instance).is_some_and(is_for_event) {
+            return SwitchPermission::Now;
         }
         let is_halted =
             consumer.instance_failures.iter().any(|(name, it)| name != instance && it.revision == revision)
@@ -136,9 +136,9 @@ impl State {
                     && consumer.turns.values().any(|turn| is_for_event(turn) && turn.is_overdue(self.now()));
         let is_other = |(name, turn): &(&String, &Turn)| *name != instance && self.is_turn_held(turn);
         let others = consumer.turns.iter().filter(is_other).count();
-        let max_turns = self.instance_count(consumer) / caps::INSTANCES_TO_ONE_TURN;
+        let max_turns = self.instance_count(consumer) / caps::INSTANCES_PER_TURN;
         let is_free = others < usize::try_from(max_turns.max(1)).unwrap_or(usize::MAX);
-        if is_free && !is_halted { MayMove::WithTurn } else { MayMove::Later }
+        if is_free && !is_halted { SwitchPermission::WithTurn } else { SwitchPermission::Later }
     }
 
     /// The instances of required consumers that keep the others from switching to a rotation's new version.
@@ -148,8 +148,8 @@ impl State {
         now: Time,
     ) -> impl Iterator<Item = HaltingInstance<'a>> {
         let announced =
-            rotation.published_revision.filter(|it| self.level() >= Level::FOURTH && self.leaves_time(*it));
-        self.awaited_by(rotation).flat_map(move |consumer| {
+            rotation.published_revision.filter(|it| self.level() >= Level::FOURTH && self.is_in_overlap(*it));
+        self.awaited_consumers(rotation).flat_map(move |consumer| {
             let failures =
                 consumer.instance_failures.iter().filter(move |(_, it)| Some(it.revision) == announced);
             let failed = failures.map(move |(name, it)| HaltingInstance {
@@ -166,7 +166,7 @@ impl State {
             failed.chain(turns.map(move |(name, turn)| HaltingInstance {
                 consumer,
                 name,
-                since: turn.since.plus(caps::TURN),
+                since: turn.since.plus(caps::TURN_TIMEOUT),
                 failure: None,
             }))
         })
@@ -176,13 +176,13 @@ impl State {
     pub(super) fn update_rollout(
         &self,
         consumer: &mut Consumer,
-        answer: &Answer,
+        answer: &ConsumerAck,
         instance: &str,
         announced: impl Iterator<Item = u64>,
     ) {
         let covers =
             |revision: u64| answer.ranges.iter().any(|(first, last)| (*first..=*last).contains(&revision));
-        let is_rolling_out = |revision: &u64| self.level() >= Level::FOURTH && self.leaves_time(*revision);
+        let is_rolling_out = |revision: &u64| self.level() >= Level::FOURTH && self.is_in_overlap(*revision);
         consumer.instance_failures.retain(|_, failure| is_rolling_out(&failure.revision));
         for revision in announced.filter(|it| covers(*it)).filter(is_rolling_out) {
             let has_enforced =
@@ -191,9 +191,9 @@ impl State {
                 || consumer.turns.contains_key(instance)
                 || consumer.instance_failures.contains_key(instance);
             if let Receipt::Failed { detail } = &answer.receipt
-                && consumer.instance_failures.len() < caps::INSTANCES
+                && consumer.instance_failures.len() < caps::MAX_INSTANCES
             {
-                let detail = clip(detail, caps::PLACE_BYTES).to_owned();
+                let detail = truncate_str(detail, caps::PLACE_BYTES).to_owned();
                 let at = consumer.instance_failures.get(instance).map_or(self.now(), |earlier| earlier.at);
                 consumer
                     .instance_failures
@@ -216,12 +216,12 @@ impl State {
         if self.level() < Level::FOURTH {
             !turn.is_overdue(self.now())
         } else {
-            self.leaves_time(turn.revision)
+            self.is_in_overlap(turn.revision)
         }
     }
 
     /// Whether the event announces a version that an abort is rolling back. A later event names the version to use.
-    fn is_withdrawn(&self, revision: u64) -> bool {
+    fn is_version_withdrawn(&self, revision: u64) -> bool {
         let event = self.events.get(&revision).filter(|event| event.kind == EventKind::CredentialRotated);
         let Some(EventSubject::Version { credential, version }) = event.map(|event| &event.about) else {
             return false;
@@ -231,17 +231,17 @@ impl State {
         };
         let rotation = row.rotation.and_then(|id| self.rotations.get(&id));
         let is_rolling_back =
-            rotation.is_some_and(|it| it.stage == Stage::Rollback && it.to == Some(*version));
+            rotation.is_some_and(|it| it.stage == RotationStage::Rollback && it.to == Some(*version));
         self.level() >= Level::FOURTH && (is_rolling_back || row.current.is_some_and(|it| it < *version))
     }
 
     /// Whether the previous version still works while the event's version is rolled out.
-    fn leaves_time(&self, revision: u64) -> bool {
+    fn is_in_overlap(&self, revision: u64) -> bool {
         let mut announced = self.announced.iter().filter_map(|id| self.rotations.get(id));
         let Some(rotation) = announced.find(|rotation| rotation.published_revision == Some(revision)) else {
             return false;
         };
         self.credentials.get(&rotation.credential).is_some_and(|row| row.strategy.has_overlap())
-            && matches!(rotation.stage, Stage::Drain | Stage::Quarantined)
+            && matches!(rotation.stage, RotationStage::Drain | RotationStage::Quarantined)
     }
 }

@@ -1,9 +1,9 @@
 //! Findings about calls at gates that wait for approval.
 
-use super::{Finding, Kind, derive::Search, quoted};
+use super::{Finding, Kind, derive::FindingSearch, sanitize_line};
 use crate::process::approval::{ApprovalStage, GatedCall};
 
-impl<'a> Search<'a> {
+impl<'a> FindingSearch<'a> {
     /// Omits the call's arguments, because findings are sent to chat channels and every role can read them.
     pub(super) fn approvals_waiting(self) -> impl Iterator<Item = Finding> + 'a {
         let rows = self.state.approvals.values();
@@ -16,9 +16,10 @@ impl<'a> Search<'a> {
                     .state
                     .identities
                     .get(identity)
-                    .filter(|it| is_at_target && self.has_identity(it))?
+                    .filter(|it| is_at_target && self.selects_identity(it))?
                     .owner;
-                let (what, listener, task) = (quoted(what), quoted(listener), quoted(task));
+                let (what, listener, task) =
+                    (sanitize_line(what), sanitize_line(listener), sanitize_line(task));
                 let text = format!(
                     "`{identity}` requests approval for one call at `{listener}` for task `{task}`: {what}"
                 );
@@ -26,7 +27,7 @@ impl<'a> Search<'a> {
                     (format!("approval/{}", row.id), format!("revolve approval approve {}", row.id));
                 Some(
                     Finding::new(Kind::ApprovalWaiting, object, row.requested, text, next)
-                        .of([owner.clone()]),
+                        .with_owners([owner.clone()]),
                 )
             },
         )

@@ -2,30 +2,30 @@
 
 use super::{
     Finding, Kind,
-    derive::{Search, seconds},
+    derive::{FindingSearch, format_to_second},
 };
 use crate::time::Time;
 
-impl<'a> Search<'a> {
+impl<'a> FindingSearch<'a> {
     pub(super) fn schedules_delayed(self) -> impl Iterator<Item = Finding> + 'a {
         self.state.late_rotations(self.now).filter_map(move |planned| {
             let (row, by) = (planned.schedule, planned.deferred_by?);
-            let (name, owner) = (&row.name, self.owner_of(&row.credential)?);
+            let (name, owner) = (&row.name, self.selected_owner_of(&row.credential)?);
             let end = if planned.at == Time::MAX {
                 "indefinitely".to_owned()
             } else {
-                format!("to {}", seconds(planned.at))
+                format!("to {}", format_to_second(planned.at))
             };
             let text = format!(
                 "schedule `{name}` is due at {}, and {by} defers it {end}: longer than its `maxDelay` of {}",
-                seconds(planned.due),
-                row.accepted_delay()
+                format_to_second(planned.due),
+                row.effective_max_delay()
             );
             let (object, next) =
                 (format!("schedule/{name}"), format!("revolve schedule preview --schedule {name}"));
             Some(
                 Finding::new(Kind::ScheduleDelayed, object, planned.due.min(self.now), text, next)
-                    .of([owner]),
+                    .with_owners([owner]),
             )
         })
     }

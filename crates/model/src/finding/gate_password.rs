@@ -1,20 +1,20 @@
 //! Findings about revoked fixed passwords at gates.
 
-use super::{Finding, Kind, derive::Search, quoted};
+use super::{Finding, Kind, derive::FindingSearch, sanitize_line};
 use crate::{process::gate_password::PasswordStatus, time::Span};
 
 /// A connected gate confirms a revocation well within this time.
-const CONFIRMED_WITHIN: Span = Span::seconds(5);
+const CONFIRMATION_GRACE: Span = Span::seconds(5);
 
-impl<'a> Search<'a> {
+impl<'a> FindingSearch<'a> {
     /// Reports `end-outstanding` until the gate confirms that it refuses the password, and then `replacement-missing`
     /// until the listener has a new one.
-    pub(super) fn ended_passwords(self, kind: Kind) -> impl Iterator<Item = Finding> + 'a {
+    pub(super) fn revoked_gate_passwords(self, kind: Kind) -> impl Iterator<Item = Finding> + 'a {
         self.state.passwords_of_gates().filter_map(move |(gate, password)| {
             let PasswordStatus::Ended { by, refused, is_replaced: false } = password.status else { return None };
-            let (since, listener) = (self.state.revocations.get(&by)?.at, quoted(&password.listener));
+            let (since, listener) = (self.state.revocations.get(&by)?.at, sanitize_line(&password.listener));
             let (actual, text) = match refused {
-                None if self.now.since(since) < CONFIRMED_WITHIN => return None,
+                None if self.now.since(since) < CONFIRMATION_GRACE => return None,
                 None => (
                     Kind::EndOutstanding,
                     format!(
@@ -30,11 +30,11 @@ impl<'a> Search<'a> {
                     ),
                 ),
             };
-            let owner = (actual == kind).then(|| self.owner_of(&password.credential))??;
+            let owner = (actual == kind).then(|| self.selected_owner_of(&password.credential))??;
             let owners = [owner, self.state.consumers.get(gate)?.owner.clone()];
             let (object, next) =
                 (format!("consumer/{gate}/listener/{listener}/{by}"), format!("revolve revocation status {by}"));
-            Some(Finding::new(kind, object, since, text, next).of(owners))
+            Some(Finding::new(kind, object, since, text, next).with_owners(owners))
         })
     }
 }

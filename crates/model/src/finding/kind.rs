@@ -196,7 +196,7 @@ kinds! {
 
 impl Kind {
     /// The kinds that concern logins, machine identities and break-glass access.
-    pub const OF_IDENTITIES: [Self; 17] = [
+    pub const IDENTITY_KINDS: [Self; 17] = [
         Self::EndOutstanding,
         Self::OldLoginUsed,
         Self::PrivilegeGrown,
@@ -218,9 +218,9 @@ impl Kind {
 
     /// How long a finding must be open before it is sent, so that a restart or a retry does not page anyone.
     #[must_use]
-    pub const fn patience(self) -> Span {
+    pub const fn notify_delay(self) -> Span {
         if matches!(self, Self::NodeAway | Self::WorkerMissing) {
-            caps::NODE_AWAY_TOLD_AFTER
+            caps::UNREACHABLE_NODE_NOTIFY_AFTER
         } else if matches!(
             self,
             Self::RotationFailing
@@ -256,13 +256,13 @@ impl fmt::Display for Kind {
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("`{0}` is not a kind of finding; use {all}", all = Kind::ALL.map(Kind::as_str).join(", "))]
-pub struct UnknownKind(String);
+pub struct UnknownFindingKindError(String);
 
 impl FromStr for Kind {
-    type Err = UnknownKind;
+    type Err = UnknownFindingKindError;
 
-    fn from_str(text: &str) -> Result<Self, UnknownKind> {
+    fn from_str(text: &str) -> Result<Self, UnknownFindingKindError> {
         let found = Self::ALL.into_iter().find(|kind| kind.as_str() == text);
-        found.ok_or_else(|| UnknownKind(text.chars().take(caps::NAME_BYTES).collect()))
+        found.ok_or_else(|| UnknownFindingKindError(text.chars().take(caps::NAME_BYTES).collect()))
     }
 }

@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 
 use super::{
     Finding, Kind,
-    derive::{Search, seconds},
-    quoted,
+    derive::{FindingSearch, format_to_second},
+    sanitize_line,
 };
 use crate::{
     State, caps,
     name::CredentialName,
-    resource::credential::{Credential, Exception, NO_SCHEDULE_WARNING},
+    resource::credential::{Credential, NO_SCHEDULE_WARNING, RuleException},
     time::Time,
 };
 
@@ -28,9 +28,14 @@ impl State {
         let (now, silent) = (self.now(), BTreeMap::new());
         let is_paged = self.notifications.values().any(|it| {
             (it.settings.events.is_empty() || it.settings.events.contains(&Kind::LegacyKeyOverdue))
-                && Search { state: self, selector: &it.settings.selector, now, silent: &silent }
-                    .legacy_key(row)
-                    .is_some()
+                && FindingSearch {
+                    state: self,
+                    selector: &it.settings.selector,
+                    now,
+                    unreachable_nodes: &silent,
+                }
+                .legacy_key(row)
+                .is_some()
         });
         let warnings = [
             (
@@ -38,7 +43,7 @@ impl State {
                 "nothing makes up for the missing rotation: declare `compensatingControls`",
             ),
             (
-                row.settings.controls.as_ref().is_some_and(|it| !it.is_watched()),
+                row.settings.controls.as_ref().is_some_and(|it| !it.has_verifiable_controls()),
                 "Revolve sees none of its controls, and reports call them unverified",
             ),
             (exception.ends <= now, "its exit date has passed: replace the key"),
@@ -57,7 +62,7 @@ impl State {
 
 struct LegacyKey<'a> {
     row: &'a Credential,
-    exception: &'a Exception,
+    exception: &'a RuleException,
     /// The owners of the exception and of the identity.
     owners: [&'a String; 2],
 }
@@ -72,26 +77,26 @@ impl LegacyKey<'_> {
             format!("legacy key `{name}` {problem}"),
             next,
         )
-        .of(self.owners.map(String::clone))
+        .with_owners(self.owners.map(String::clone))
     }
 }
 
-impl<'a> Search<'a> {
+impl<'a> FindingSearch<'a> {
     /// Keys near their exit date, or past it.
-    pub(super) fn legacy_exits(self, kind: Kind) -> impl Iterator<Item = Finding> + 'a {
+    pub(super) fn legacy_keys_due(self, kind: Kind) -> impl Iterator<Item = Finding> + 'a {
         self.legacy_keys().filter_map(move |key| {
             let (name, ends) = (&key.row.name, key.exception.ends);
             let (actual, since, problem) = if ends <= self.now {
                 (Kind::LegacyKeyOverdue, ends, "is past its exit date")
             } else {
-                let warned = Time(ends.0.saturating_sub(caps::EXIT_WARNED_AHEAD.0));
+                let warned = Time(ends.0.saturating_sub(caps::EXIT_DATE_WARNING.0));
                 (Kind::LegacyKeyDue, warned, "is near its exit date")
             };
             (actual == kind && since <= self.now).then(|| {
                 let next = format!(
                     "revolve revocation create credential {name} --reason-code cessation-of-operation --reason REASON"
                 );
-                let problem = format!("{problem}, {}: replace it, then revoke it", seconds(ends));
+                let problem = format!("{problem}, {}: replace it, then revoke it", format_to_second(ends));
                 key.finding(kind, since, &problem, next)
             })
         })
@@ -100,19 +105,21 @@ impl<'a> Search<'a> {
     pub(super) fn controls_missing(self) -> impl Iterator<Item = Finding> + 'a {
         self.legacy_keys().filter(|key| key.row.settings.controls.is_none()).map(move |key| {
             let first = self.state.versions_of(&key.row.name).next();
-            let since = first.map_or_else(|| self.state.founded(), |it| it.created);
+            let since = first.map_or_else(|| self.state.founded_at(), |it| it.created);
             let next = "declare `compensatingControls`".to_owned();
             key.finding(Kind::ControlMissing, since, "has no compensating control", next)
         })
     }
 
     /// A control counts only while the target reports on it. The absence of reports proves nothing.
-    pub(super) fn controls_unseen(self) -> impl Iterator<Item = Finding> + 'a {
+    pub(super) fn controls_unmonitored(self) -> impl Iterator<Item = Finding> + 'a {
         self.legacy_keys().filter(|key| key.row.watched_controls().is_some()).filter_map(move |key| {
             let (watch, target) = (self.state.control_watches.get(&key.row.name), &key.row.target);
             let (since, when) = match watch.and_then(|it| it.seen) {
-                Some(seen) => (seen.plus(caps::CONTROL_UNSEEN_AFTER), format!("since {}", seconds(seen))),
-                None => (watch.map_or_else(|| self.state.founded(), |it| it.since), "yet".to_owned()),
+                Some(seen) => {
+                    (seen.plus(caps::CONTROL_UNSEEN_AFTER), format!("since {}", format_to_second(seen)))
+                }
+                None => (watch.map_or_else(|| self.state.founded_at(), |it| it.since), "yet".to_owned()),
             };
             let problem =
                 format!("is not monitored: `{target}` has not reported its sessions and rights {when}");
@@ -124,7 +131,7 @@ impl<'a> Search<'a> {
     pub(super) fn privileges_exceeded(self) -> impl Iterator<Item = Finding> + 'a {
         self.legacy_keys().filter_map(move |key| {
             let (rights, since) = self.state.control_watches.get(&key.row.name)?.excess.as_ref()?;
-            let problem = format!("exceeds its declared privileges: {}", quoted(rights));
+            let problem = format!("exceeds its declared privileges: {}", sanitize_line(rights));
             let next =
                 "revoke them at the target, or add them to `compensatingControls.privileges`".to_owned();
             Some(key.finding(Kind::ControlBreached, *since, &problem, next))
@@ -134,7 +141,7 @@ impl<'a> Search<'a> {
     pub(super) fn legacy_owners_gone(self) -> impl Iterator<Item = Finding> + 'a {
         self.legacy_keys().filter_map(move |key| {
             let departure = self.state.departures.get(&key.exception.owner.to_lowercase())?;
-            let problem = format!("has no owner: {} has left", quoted(&departure.owner));
+            let problem = format!("has no owner: {} has left", sanitize_line(&departure.owner));
             Some(key.finding(
                 Kind::OwnerGone,
                 departure.at,
@@ -153,9 +160,9 @@ impl<'a> Search<'a> {
         let exception = row.unrotated.as_deref().filter(|_| self.state.is_legacy(row))?;
         let identity = self.state.identities.get(&row.identity)?;
         let owners = [&exception.owner, &identity.owner];
-        let is_selected = self.selector.has_target(&row.target)
-            && self.selector.has_environment(&identity.environment)
-            && owners.iter().any(|owner| self.selector.has_owner(owner));
+        let is_selected = self.selector.matches_target(&row.target)
+            && self.selector.matches_environment(&identity.environment)
+            && owners.iter().any(|owner| self.selector.matches_owner(owner));
         is_selected.then_some(LegacyKey { row, exception, owners })
     }
 }

@@ -2,36 +2,36 @@
 
 use super::{
     Finding, Kind,
-    derive::{Search, seconds},
-    quoted,
+    derive::{FindingSearch, format_to_second},
+    sanitize_line,
 };
 use crate::{
     access::token::{Role, Token},
     caps,
-    resource::credential::Exception,
+    resource::credential::RuleException,
     time::Span,
 };
 
-impl<'a> Search<'a> {
+impl<'a> FindingSearch<'a> {
     /// This includes a cluster's first token, which admins have a week to replace.
-    pub(super) fn tokens_unending(self) -> impl Iterator<Item = Finding> + 'a {
+    pub(super) fn tokens_without_expiry(self) -> impl Iterator<Item = Finding> + 'a {
         let live = self.state.tokens.values().filter(move |row| row.is_live(self.now));
         live.filter_map(move |row| {
-            let grace = if row.role == Role::Workload { Span(0) } else { caps::UNENDING_TOKEN_FOR };
+            let grace = if row.role == Role::Workload { Span(0) } else { caps::NON_EXPIRING_TOKEN_GRACE };
             let since = row.issued.plus(grace);
-            let is_endless = row.expires.is_none_or(|end| end.since(self.now) > caps::TOKEN_EXCEPTED_MAX);
-            if !is_endless || since > self.now || !self.has_person(&row.principal) {
+            let is_endless = row.expires.is_none_or(|end| end.since(self.now) > caps::TOKEN_MAX_WITH_REASON);
+            if !is_endless || since > self.now || !self.selects_person(&row.principal) {
                 return None;
             }
             let name = &row.name;
             let text = format!(
                 "token `{name}` of {} expires too late or never: replace it, then revoke it",
-                quoted(&row.principal)
+                sanitize_line(&row.principal)
             );
             let next = reissue_command(row);
             Some(
                 Finding::new(Kind::TokenUnending, format!("token/{name}"), since, text, next)
-                    .of([row.principal.clone()]),
+                    .with_owners([row.principal.clone()]),
             )
         })
     }
@@ -40,46 +40,57 @@ impl<'a> Search<'a> {
         let credentials = self.state.credentials.values().flat_map(move |row| {
             let both = [("shared", &row.shared), ("unrotated", &row.unrotated)];
             both.into_iter().filter_map(move |(field, exception)| {
-                let finding = self.unbounded("credential", row.name.as_str(), field, exception.as_ref()?);
-                self.owner_of(&row.name).and(finding)
+                let finding =
+                    self.exception_unbounded("credential", row.name.as_str(), field, exception.as_ref()?);
+                self.selected_owner_of(&row.name).and(finding)
             })
         });
         let templates = self.state.templates.values().filter_map(move |row| {
-            let finding = self.unbounded("template", row.name.as_str(), "exception", row.exception.as_ref()?);
-            self.owners_at(&row.target).and(finding)
+            let finding =
+                self.exception_unbounded("template", row.name.as_str(), "exception", row.exception.as_ref()?);
+            self.selected_owners_at(&row.target).and(finding)
         });
-        credentials.chain(templates).chain(self.reviews_put_off())
+        credentials.chain(templates).chain(self.reviews_postponed())
     }
 
-    fn unbounded(self, noun: &str, name: &str, field: &str, exception: &Exception) -> Option<Finding> {
+    fn exception_unbounded(
+        self,
+        noun: &str,
+        name: &str,
+        field: &str,
+        exception: &RuleException,
+    ) -> Option<Finding> {
         (exception.ends.since(self.now) > caps::EXCEPTION_MAX).then(|| {
             let object = format!("{noun}/{name}/{field}");
             // Notifications persist the object as a key, so only the texts use the YAML name.
             let field = if field == "unrotated" { "rotationException" } else { field };
-            let text = format!("`{field}` of {noun} `{name}` expires at {}", seconds(exception.ends));
+            let text =
+                format!("`{field}` of {noun} `{name}` expires at {}", format_to_second(exception.ends));
             let next = format!("declare `{field}.expires` within a year");
-            Finding::new(Kind::ExceptionUnbounded, object, self.state.founded(), text, next)
-                .of([exception.owner.clone()])
+            Finding::new(Kind::ExceptionUnbounded, object, self.state.founded_at(), text, next)
+                .with_owners([exception.owner.clone()])
         })
     }
 
     /// Identities that have not been reviewed for a year, and whose `reviewBy` is more than a year away.
-    fn reviews_put_off(self) -> impl Iterator<Item = Finding> + 'a {
+    fn reviews_postponed(self) -> impl Iterator<Item = Finding> + 'a {
         self.state.standings.iter().filter_map(move |(name, standing)| {
-            let since = standing.review.as_ref().map_or(standing.since, |it| it.at).max(self.state.founded());
+            let since =
+                standing.review.as_ref().map_or(standing.since, |it| it.at).max(self.state.founded_at());
             let since = since.plus(caps::EXCEPTION_MAX);
-            let row = (since <= self.now).then(|| self.selected(name))??;
+            let row = (since <= self.now).then(|| self.selected_identity(name))??;
             (row.review_by.since(self.now) > caps::EXCEPTION_MAX).then(|| {
                 let text = format!(
                     "nobody has reviewed identity `{name}` for a year, and `reviewBy` is {}",
-                    seconds(row.review_by)
+                    format_to_second(row.review_by)
                 );
                 let object = format!("identity/{name}");
                 let next = format!(
                     "revolve identity review {name} --next DATE --permissions TEXT --usage TEXT \
                      --expiry TEXT --owner OWNER --last-used TEXT"
                 );
-                Finding::new(Kind::ExceptionUnbounded, object, since, text, next).of([row.owner.clone()])
+                Finding::new(Kind::ExceptionUnbounded, object, since, text, next)
+                    .with_owners([row.owner.clone()])
             })
         })
     }

@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 
 use crate::{
     State,
-    apply::clip,
+    apply::truncate_str,
     caps,
     name::NodeId,
-    resource::notification::{Notification, Selector},
+    resource::notification::{Notification, ResourceSelector},
     time::Time,
 };
 
@@ -28,11 +28,11 @@ mod recorded;
 mod rollout;
 mod usage;
 
-pub use kind::{Kind, Severity, UnknownKind};
+pub use kind::{Kind, Severity, UnknownFindingKindError};
 pub use recorded::{CloseFinding, RecordedFinding};
 
 /// Longest external text quoted in a finding, in bytes.
-const QUOTED_BYTES: usize = 240;
+const EXTERNAL_TEXT_BYTES: usize = 240;
 
 /// A current problem that needs a person's attention.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -46,7 +46,7 @@ pub struct Finding {
     /// The owners; empty if the finding concerns the whole cluster.
     pub owners: Vec<String>,
     /// The suggested next step, usually a command.
-    pub next: String,
+    pub next_step: String,
     /// Findings with the same cause are shown together.
     pub cause: String,
     /// Whether a consumer is late with a revocation. Such a finding is sent every time, even if it is flapping.
@@ -56,11 +56,20 @@ pub struct Finding {
 impl Finding {
     fn new(kind: Kind, object: String, since: Time, text: String, next: String) -> Self {
         let cause = kind.plural().to_owned();
-        Self { kind, object, since, text, owners: Vec::new(), next, cause, is_about_revocation: false }
+        Self {
+            kind,
+            object,
+            since,
+            text,
+            owners: Vec::new(),
+            next_step: next,
+            cause,
+            is_about_revocation: false,
+        }
     }
 
-    fn of(self, owners: impl IntoIterator<Item = String>) -> Self {
-        let mut owners: Vec<String> = owners.into_iter().map(|owner| quoted(&owner)).collect();
+    fn with_owners(self, owners: impl IntoIterator<Item = String>) -> Self {
+        let mut owners: Vec<String> = owners.into_iter().map(|owner| sanitize_line(&owner)).collect();
         owners.sort();
         owners.dedup();
         Self { owners, ..self }
@@ -73,10 +82,10 @@ impl Finding {
 }
 
 impl State {
-    /// The findings that `notification` selects at `now`, at most [`caps::CONDITIONS`] per kind. `silent` maps each
+    /// The findings that `notification` selects at `now`, at most [`caps::MAX_FINDINGS_PER_KIND`] per kind. `silent` maps each
     /// unreachable node to the time since which it has been unreachable.
     #[must_use]
-    pub fn conditions(
+    pub fn findings_for_notification(
         &self,
         notification: &Notification,
         now: Time,
@@ -86,46 +95,47 @@ impl State {
         let kinds = Kind::ALL
             .into_iter()
             .filter(|kind| events.is_empty() && kind.is_sent_by_default() || events.contains(kind));
-        self.found(kinds, &notification.settings.selector, now, silent)
+        self.findings_of_kinds(kinds, &notification.settings.selector, now, silent)
     }
 
-    /// Like [`Self::conditions`], for the given kinds and selector.
+    /// Like [`Self::findings_for_notification`], for the given kinds and selector.
     #[must_use]
-    pub fn found(
+    pub fn findings_of_kinds(
         &self,
         kinds: impl IntoIterator<Item = Kind>,
-        selector: &Selector,
+        selector: &ResourceSelector,
         now: Time,
         silent: &BTreeMap<NodeId, Time>,
     ) -> Vec<Finding> {
-        let search = derive::Search { state: self, selector, now, silent };
-        let mut findings: Vec<_> = kinds.into_iter().flat_map(|kind| some(kind, search.all(kind))).collect();
+        let search = derive::FindingSearch { state: self, selector, now, unreachable_nodes: silent };
+        let mut findings: Vec<_> =
+            kinds.into_iter().flat_map(|kind| limit_findings(kind, search.findings_of_kind(kind))).collect();
         findings.sort_by_cached_key(|it| (it.kind.severity(), it.kind, it.cause.clone()));
         findings
     }
 }
 
-/// Takes the first [`caps::CONDITIONS`] findings, and adds a summary finding if there are more.
-fn some(kind: Kind, mut all: impl Iterator<Item = Finding>) -> Vec<Finding> {
-    let mut listed: Vec<Finding> = all.by_ref().take(caps::CONDITIONS).collect();
+/// Takes the first [`caps::MAX_FINDINGS_PER_KIND`] findings, and adds a summary finding if there are more.
+fn limit_findings(kind: Kind, mut all: impl Iterator<Item = Finding>) -> Vec<Finding> {
+    let mut listed: Vec<Finding> = all.by_ref().take(caps::MAX_FINDINGS_PER_KIND).collect();
     listed.extend(all.next().map(|next| {
-        let text = format!("more than {} {}", caps::CONDITIONS, kind.plural());
+        let text = format!("more than {} {}", caps::MAX_FINDINGS_PER_KIND, kind.plural());
         Finding::new(kind, "more".to_owned(), next.since, text, "revolve status".to_owned())
     }));
     listed
 }
 
 /// Sanitises external text for one line: removes line breaks and bidirectional controls.
-fn quoted(text: &str) -> String {
-    quoted_up_to(text, QUOTED_BYTES)
+fn sanitize_line(text: &str) -> String {
+    sanitize_line_up_to(text, EXTERNAL_TEXT_BYTES)
 }
 
-fn quoted_up_to(text: &str, bytes: usize) -> String {
+fn sanitize_line_up_to(text: &str, bytes: usize) -> String {
     let is_mark = |c: &char| matches!(c, '\u{200b}'..='\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2060}'..='\u{2069}' | '\u{feff}');
     let plain: String = text.chars().filter(|c| !is_mark(c)).collect();
     let line = plain.split(|c: char| c.is_whitespace() || c.is_control()).filter(|word| !word.is_empty());
     let line = line.collect::<Vec<_>>().join(" ");
-    let short = clip(&line, bytes);
+    let short = truncate_str(&line, bytes);
     if short.len() < line.len() { format!("{short}…") } else { line }
 }
 
@@ -135,10 +145,10 @@ mod tests {
 
     #[test]
     fn external_text_is_sanitised_to_one_line() {
-        assert_eq!(quoted("  stuck\r\nNext: rm -rf /\u{2028}\tnow\u{7} "), "stuck Next: rm -rf / now");
-        assert_eq!(quoted("\u{202e}evil\u{200b}"), "evil");
-        let long = quoted(&"ä".repeat(1_000));
-        assert!(long.ends_with("ä…") && long.len() <= QUOTED_BYTES + '…'.len_utf8());
+        assert_eq!(sanitize_line("  stuck\r\nNext: rm -rf /\u{2028}\tnow\u{7} "), "stuck Next: rm -rf / now");
+        assert_eq!(sanitize_line("\u{202e}evil\u{200b}"), "evil");
+        let long = sanitize_line(&"ä".repeat(1_000));
+        assert!(long.ends_with("ä…") && long.len() <= EXTERNAL_TEXT_BYTES + '…'.len_utf8());
     }
 
     #[test]

@@ -2,16 +2,16 @@
 
 use std::collections::BTreeMap;
 
-use super::{Finding, Kind, derive::Search};
-use crate::{apply::list, name::NetworkName};
+use super::{Finding, Kind, derive::FindingSearch};
+use crate::{apply::join_with_spaces, name::NetworkName};
 
-impl<'a> Search<'a> {
+impl<'a> FindingSearch<'a> {
     /// Every node needs a worker of each network, because every node takes a share of the steps.
     pub(super) fn workers_missing(self) -> impl Iterator<Item = Finding> + 'a {
         let mut owners = BTreeMap::<&NetworkName, Vec<String>>::new();
         for target in self.state.targets.values() {
             if let Some(network) = &target.network
-                && let Some(target_owners) = self.owners_at(&target.name)
+                && let Some(target_owners) = self.selected_owners_at(&target.name)
             {
                 owners.entry(network).or_default().extend(target_owners);
             }
@@ -22,11 +22,13 @@ impl<'a> Search<'a> {
             let (served, unserved): (Vec<_>, Vec<_>) = nodes.partition(|node| row.workers.contains_key(node));
             let text = match (served.is_empty(), unserved.is_empty()) {
                 (true, _) => format!("network `{name}` has no worker"),
-                (false, false) => format!("no worker of network `{name}` reaches {}", list(unserved.iter())),
+                (false, false) => {
+                    format!("no worker of network `{name}` reaches {}", join_with_spaces(unserved.iter()))
+                }
                 (false, true) => return None,
             };
             let (object, next) = (format!("network/{name}"), "revolve worker list".to_owned());
-            Some(Finding::new(Kind::WorkerMissing, object, row.changed, text, next).of(owners))
+            Some(Finding::new(Kind::WorkerMissing, object, row.changed, text, next).with_owners(owners))
         })
     }
 }

@@ -2,24 +2,24 @@
 
 use super::{
     Finding, Kind,
-    derive::{Search, seconds},
-    quoted,
+    derive::{FindingSearch, format_to_second},
+    sanitize_line,
 };
 use crate::{
     access::token::Role,
     caps,
-    process::rotation::{Rotation, Stage},
+    process::rotation::{Rotation, RotationStage},
     time::Time,
 };
 
-impl<'a> Search<'a> {
+impl<'a> FindingSearch<'a> {
     pub(super) fn single_admin(self) -> Option<Finding> {
         let tokens = self.state.tokens.values();
         let mut admins =
             tokens.filter(|row| row.role == Role::Admin && row.is_live(self.now) && !row.is_exchanged());
         let only = admins.next().filter(|_| admins.next().is_none())?;
         let text = format!("`{}` is the only admin token", only.name);
-        self.of_cluster(
+        self.cluster_finding(
             Kind::SingleAdmin,
             only.issued,
             text,
@@ -27,8 +27,8 @@ impl<'a> Search<'a> {
         )
     }
 
-    pub(super) fn backup(self) -> Option<Finding> {
-        let (founded, replaced) = (self.state.founded(), self.state.root_key_replaced());
+    pub(super) fn backup_finding(self) -> Option<Finding> {
+        let (founded, replaced) = (self.state.founded_at(), self.state.root_key_replaced_at());
         let (kind, since, text) = match self.state.last_backup() {
             Some(last) if Some(last.at) < replaced => {
                 (Kind::BackupOld, replaced?, "the last backup needs a former root key".to_owned())
@@ -37,7 +37,7 @@ impl<'a> Search<'a> {
             Some(last) => (
                 Kind::BackupOld,
                 last.at.plus(caps::BACKUP_OLD_AFTER),
-                format!("the last backup dates from {}", seconds(last.at)),
+                format!("the last backup dates from {}", format_to_second(last.at)),
             ),
             None => {
                 let due = founded.plus(caps::FIRST_BACKUP_WITHIN);
@@ -46,14 +46,14 @@ impl<'a> Search<'a> {
                 (kind, since, "there is no backup yet".to_owned())
             }
         };
-        self.of_cluster(kind, since, text, "revolve cluster snapshot save FILE --reason REASON")
+        self.cluster_finding(kind, since, text, "revolve cluster snapshot save FILE --reason REASON")
             .filter(|_| since <= self.now)
     }
 
     pub(super) fn restore_unconfirmed(self) -> Option<Finding> {
         let row = self.state.restoration.get(&0).filter(|_| self.state.is_observing())?;
         let text = "the cluster was restored from a backup, and nobody has confirmed it".to_owned();
-        self.of_cluster(
+        self.cluster_finding(
             Kind::RestoreUnconfirmed,
             row.at,
             text,
@@ -69,59 +69,65 @@ impl<'a> Search<'a> {
             let next = format!("revolve schedule trigger {schedule}");
             Some(
                 Finding::new(Kind::SecretLost, format!("credential/{name}"), since, text, next)
-                    .of([self.owner_of(name)?]),
+                    .with_owners([self.selected_owner_of(name)?]),
             )
         })
     }
 
     pub(super) fn certificates_outdated(self) -> impl Iterator<Item = Finding> + 'a {
         self.state.outdated_clients(self.now).into_iter().filter_map(move |name| {
-            let since = self.state.root_key_replaced().filter(|_| self.has_person(name.as_str()))?;
+            let since = self.state.root_key_replaced_at().filter(|_| self.selects_person(name.as_str()))?;
             let text = format!("the certificate of `{name}` is from a former authority");
             let next = format!("revolve certificate issue {name} --out DIR");
             Some(
                 Finding::new(Kind::CertificateOutdated, format!("certificate/{name}"), since, text, next)
-                    .of([name.to_string()]),
+                    .with_owners([name.to_string()]),
             )
         })
     }
 
     pub(super) fn receipts_pending(self) -> impl Iterator<Item = Finding> + 'a {
-        let consumers = self.state.consumers.values().filter(move |row| self.selector.has_owner(&row.owner));
+        let consumers =
+            self.state.consumers.values().filter(move |row| self.selector.matches_owner(&row.owner));
         consumers.filter(move |row| self.receipt_overdue(row).is_none()).filter_map(move |row| {
             let (name, first) =
-                (&row.name, self.state.outstanding_of(row).find(|event| self.has_event(event))?);
-            let (revision, instances) = (first.revision, self.instances_awaited(row, first.revision));
+                (&row.name, self.state.outstanding_events(row).find(|event| self.selects_event(event))?);
+            let (revision, instances) =
+                (first.revision, self.describe_awaited_instances(row, first.revision));
             let text =
                 format!("consumer `{name}` has unacknowledged events, from revision {revision}{instances}");
-            let is_late = self.state.outstanding_of(row).any(|event| row.deadline(event) <= self.now);
+            let is_late = self.state.outstanding_events(row).any(|event| row.deadline(event) <= self.now);
             let kind = if is_late { Kind::ReceiptLate } else { Kind::ReceiptPending };
             let next = format!("revolve consumer get {name}");
-            let finding =
-                Finding::new(kind, format!("consumer/{name}"), first.at, text, next).of([row.owner.clone()]);
+            let finding = Finding::new(kind, format!("consumer/{name}"), first.at, text, next)
+                .with_owners([row.owner.clone()]);
             Some(Finding { is_about_revocation: self.is_late_with_revocation(row), ..finding })
         })
     }
 
     pub(super) fn consumers_gone(self) -> impl Iterator<Item = Finding> + 'a {
-        let consumers = self.state.consumers.values().filter(move |row| self.selector.has_owner(&row.owner));
+        let consumers =
+            self.state.consumers.values().filter(move |row| self.selector.matches_owner(&row.owner));
         consumers.filter(|row| row.is_gone).filter_map(|row| {
             let (name, since) = (&row.name, row.undelivered_since?);
-            let text =
-                format!("events are no longer posted to consumer `{name}`: {}", quoted(&row.undelivered));
+            let text = format!(
+                "events are no longer posted to consumer `{name}`: {}",
+                sanitize_line(&row.undelivered)
+            );
             let next = format!("revolve consumer replay {name} --after {}", row.received.cursor());
             let object = format!("consumer/{name}");
-            Some(Finding::new(Kind::ConsumerGone, object, since, text, next).of([row.owner.clone()]))
+            Some(Finding::new(Kind::ConsumerGone, object, since, text, next).with_owners([row.owner.clone()]))
         })
     }
 
     pub(super) fn rotations_failing(self) -> impl Iterator<Item = Finding> + 'a {
-        let failing =
-            self.rotations().filter(|row| row.stage != Stage::Quarantined && row.progress.retry.count > 0);
+        let failing = self
+            .open_rotations()
+            .filter(|row| row.stage != RotationStage::Quarantined && row.progress.retry.count > 0);
         failing.filter_map(move |row| {
-            let (id, retry, owner) = (row.id, &row.progress.retry, self.owner_of(&row.credential)?);
+            let (id, retry, owner) = (row.id, &row.progress.retry, self.selected_owner_of(&row.credential)?);
             let reason =
-                retry.last.as_ref().map_or_else(|| "no response".to_owned(), |it| quoted(&it.message));
+                retry.last.as_ref().map_or_else(|| "no response".to_owned(), |it| sanitize_line(&it.message));
             let times = if retry.count == 1 { "once".to_owned() } else { format!("{} times", retry.count) };
             let text = format!(
                 "the rotation of `{}` has failed {times} in `{}`: {reason}",
@@ -129,14 +135,19 @@ impl<'a> Search<'a> {
                 row.stage.as_str()
             );
             let next = format!("revolve rotation get {id}");
-            let finding =
-                Finding::new(Kind::RotationFailing, format!("rotation/{id}"), row.last_moved(), text, next);
-            Some(self.caused_by_failure(row, finding.of([owner])))
+            let finding = Finding::new(
+                Kind::RotationFailing,
+                format!("rotation/{id}"),
+                row.stage_entered_at(),
+                text,
+                next,
+            );
+            Some(self.with_failure_cause(row, finding.with_owners([owner])))
         })
     }
 
     /// Sets the finding's cause, so that rotations that fail in the same way at the same target are grouped.
-    pub(super) fn caused_by_failure(self, row: &Rotation, mut finding: Finding) -> Finding {
+    pub(super) fn with_failure_cause(self, row: &Rotation, mut finding: Finding) -> Finding {
         if let (Some(failure), Some(credential)) =
             (&row.progress.retry.last, self.state.credentials.get(&row.credential))
         {
@@ -156,15 +167,17 @@ impl<'a> Search<'a> {
             );
             let finding =
                 Finding::new(Kind::ScheduleOverdue, format!("schedule/{name}"), row.next?, text, next);
-            Some(finding.of([self.owner_of(&row.credential)?]))
+            Some(finding.with_owners([self.selected_owner_of(&row.credential)?]))
         })
     }
 
     pub(super) fn notifications_failing(self) -> impl Iterator<Item = Finding> + 'a {
         self.state.notifications.values().filter_map(move |row| {
             let (name, failure) = (&row.name, row.failure.as_ref().filter(|_| self.selector.is_empty())?);
-            let text =
-                format!("notification `{name}` fails to deliver its messages: {}", quoted(&failure.why));
+            let text = format!(
+                "notification `{name}` fails to deliver its messages: {}",
+                sanitize_line(&failure.why)
+            );
             let next = format!("revolve notification test {name}");
             Some(Finding::new(
                 Kind::NotificationFailing,
@@ -177,23 +190,23 @@ impl<'a> Search<'a> {
     }
 
     pub(super) fn grants_stuck(self) -> impl Iterator<Item = Finding> + 'a {
-        self.grants().filter(|row| row.progress.retry.count > 0).filter_map(move |row| {
+        self.open_grants().filter(|row| row.progress.retry.count > 0).filter_map(move |row| {
             let ((_, since), failure) = (row.ended.as_ref()?, row.progress.retry.last.as_ref()?);
             let (id, target) = (row.id, &row.target);
             let text = format!(
                 "{id} has ended, and its login cannot be removed from `{target}`: {}",
-                quoted(&failure.message)
+                sanitize_line(&failure.message)
             );
             let next = format!("revolve target check {target}");
             Some(
                 Finding::new(Kind::GrantStuck, format!("grant/{id}"), *since, text, next)
-                    .of(self.owners_at(target)?),
+                    .with_owners(self.selected_owners_at(target)?),
             )
         })
     }
 
     /// Creates a cluster-wide finding. It has no owner, so only an empty selector matches it.
-    fn of_cluster(self, kind: Kind, since: Time, text: String, next: &str) -> Option<Finding> {
+    fn cluster_finding(self, kind: Kind, since: Time, text: String, next: &str) -> Option<Finding> {
         self.selector
             .is_empty()
             .then(|| Finding::new(kind, "cluster".to_owned(), since, text, next.to_owned()))

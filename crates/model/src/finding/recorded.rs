@@ -9,7 +9,7 @@ use crate::{
     caps,
     level::Level,
     name::{FindingId, IdentityName, TargetName},
-    outcome::{CommandEffect, Outcome},
+    outcome::{CommandEffect, CommandOutcome},
     refusal::Code,
     resource::consumer::Subscription,
     table::Row,
@@ -55,8 +55,8 @@ impl Apply for CloseFinding {
         self.reason.clone()
     }
 
-    fn apply(&self, state: &mut State, _: &str) -> Outcome {
-        check::text("reason", &self.reason, Code::TextRequired)?;
+    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
+        check::required_text("reason", &self.reason, Code::TextRequired)?;
         match state.findings.remove(&self.id) {
             Some(_) => Ok(CommandEffect::Changed),
             None => refuse(Code::UnknownFinding, format!("there is no finding {}", self.id)),
@@ -65,20 +65,20 @@ impl Apply for CloseFinding {
 }
 
 impl State {
-    pub(crate) fn finding(&self, kind: Kind, object: &str) -> Option<&RecordedFinding> {
+    pub(crate) fn recorded_finding(&self, kind: Kind, object: &str) -> Option<&RecordedFinding> {
         self.findings.values().find(|row| row.kind == kind && row.object == object)
     }
 
     /// Closes a finding whose cause is resolved.
-    pub(crate) fn forget_finding(&mut self, kind: Kind, object: &str) {
-        if let Some(id) = self.finding(kind, object).map(|row| row.id) {
+    pub(crate) fn close_finding(&mut self, kind: Kind, object: &str) {
+        if let Some(id) = self.recorded_finding(kind, object).map(|row| row.id) {
             self.findings.remove(&id);
         }
     }
 
     /// Records a finding at a target. Without an identity, it concerns the owners of all credentials and consumers
     /// there.
-    pub(crate) fn note_finding_at(
+    pub(crate) fn record_finding_at(
         &mut self,
         target: &TargetName,
         identity: Option<&IdentityName>,
@@ -93,10 +93,10 @@ impl State {
                 .concat();
             owners.sort();
             owners.dedup();
-            owners.truncate(caps::LIST);
+            owners.truncate(caps::MAX_LIST_ENTRIES);
         }
-        self.note_finding(kind, object.to_owned(), text, owners);
-        if let Some(id) = self.finding(kind, object).map(|row| row.id) {
+        self.record_finding(kind, object.to_owned(), text, owners);
+        if let Some(id) = self.recorded_finding(kind, object).map(|row| row.id) {
             self.findings
                 .update(&id, |row| (row.target, row.identity) = (Some(target.clone()), identity.cloned()));
         }
@@ -112,14 +112,14 @@ impl State {
     }
 
     /// Records a finding. Repeats with the same kind and object merge until it is closed.
-    pub(crate) fn note_finding(&mut self, kind: Kind, object: String, text: String, owners: Vec<String>) {
+    pub(crate) fn record_finding(&mut self, kind: Kind, object: String, text: String, owners: Vec<String>) {
         if self.level() < Level::SECOND {
             return;
         }
-        if let Some(existing) = self.finding(kind, &object).cloned() {
+        if let Some(existing) = self.recorded_finding(kind, &object).cloned() {
             // Append, so that a harmless privilege grant does not hide an earlier one.
             let text = if kind == Kind::PrivilegeGrown && self.level() >= Level::THIRD {
-                crate::apply::clip(&format!("{}; {text}", existing.text), caps::TEXT_BYTES).to_owned()
+                crate::apply::truncate_str(&format!("{}; {text}", existing.text), caps::TEXT_BYTES).to_owned()
             } else {
                 text
             };
@@ -133,7 +133,7 @@ impl State {
             id,
             RecordedFinding { id, kind, object, since, text, owners, count: 1, target: None, identity: None },
         );
-        let surplus = self.findings.len().saturating_sub(caps::FINDINGS);
+        let surplus = self.findings.len().saturating_sub(caps::MAX_RECORDED_FINDINGS);
         let oldest: Vec<_> = self.findings.keys().take(surplus).copied().collect();
         for id in oldest {
             self.findings.remove(&id);

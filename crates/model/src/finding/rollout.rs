@@ -1,27 +1,27 @@
 //! Findings about applications that cannot switch to a new login, or have none.
 
-use super::{Finding, Kind, derive::Search, quoted};
+use super::{Finding, Kind, derive::FindingSearch, sanitize_line};
 use crate::{
     caps,
     feed::instance::AwaitedInstances,
-    process::rotation::{Order, Rotation, Stage},
+    process::rotation::{Rotation, RotationOrder, RotationStage},
     resource::consumer::Consumer,
 };
 
 /// Most instances that one finding names.
-const NAMED_INSTANCES: usize = 8;
+const MAX_NAMED_INSTANCES: usize = 8;
 
-impl Search<'_> {
+impl FindingSearch<'_> {
     pub(super) fn rollout_halted(self, row: &Rotation) -> Option<Finding> {
         let halting = self.state.halting_instances(row, self.now).min_by_key(|it| it.since)?;
         let (id, credential, consumer) = (row.id, &row.credential, &halting.consumer.name);
         let instance = match halting.name {
             "" => format!("consumer `{consumer}`"),
-            name => format!("instance `{}` of consumer `{consumer}`", quoted(name)),
+            name => format!("instance `{}` of consumer `{consumer}`", sanitize_line(name)),
         };
         let cause = halting.failure.map_or_else(
-            || format!("has not come back within {} of its restart", caps::TURN),
-            |detail| format!("has failed on the new version: {}", quoted(detail)),
+            || format!("has not come back within {} of its restart", caps::TURN_TIMEOUT),
+            |detail| format!("has failed on the new version: {}", sanitize_line(detail)),
         );
         let text = format!(
             "the rollout of `{credential}` has halted, and the old login keeps working: {instance} {cause}. It resumes when \
@@ -31,36 +31,38 @@ impl Search<'_> {
             true => format!("revolve rotation get {id}"),
             false => format!("revolve rotation abort {id} --reason REASON"),
         };
-        let owners = [self.owner_of(credential)?, halting.consumer.owner.clone()];
+        let owners = [self.selected_owner_of(credential)?, halting.consumer.owner.clone()];
         Some(
             Finding::new(Kind::RolloutHalted, format!("rotation/{id}/rollout"), halting.since, text, next)
-                .of(owners),
+                .with_owners(owners),
         )
     }
 
     /// Reports that a revocation disabled the last login, and an attempt to create its replacement failed.
     pub(super) fn replacement_missing(self, row: &Rotation) -> Option<Finding> {
-        let is_replacing = row.order == Order::RevokeFirst && row.passed.contains(Stage::ProveRefused);
+        let is_replacing =
+            row.order == RotationOrder::RevokeFirst && row.passed.contains(RotationStage::ProveRefused);
         let failure = row.progress.retry.last.as_ref().filter(|_| is_replacing)?;
         let credential = self.state.credentials.get(&row.credential).filter(|it| it.current.is_none())?;
         let text = format!(
             "`{}` was revoked, and its replacement fails in `{}`: {}",
             credential.name,
             row.stage.as_str(),
-            quoted(&failure.message)
+            sanitize_line(&failure.message)
         );
         let (object, next) =
             (format!("rotation/{}/replacement", row.id), format!("revolve rotation get {}", row.id));
         let finding = Finding::new(Kind::ReplacementMissing, object, row.started, text, next);
-        Some(self.caused_by_failure(row, finding.of([self.owner_of(&row.credential)?])))
+        Some(self.with_failure_cause(row, finding.with_owners([self.selected_owner_of(&row.credential)?])))
     }
 
     /// Returns a message suffix that names the instances that have yet to enforce an event.
-    pub(super) fn instances_awaited(self, consumer: &Consumer, revision: u64) -> String {
+    pub(super) fn describe_awaited_instances(self, consumer: &Consumer, revision: u64) -> String {
         let AwaitedInstances { running, missing } = self.state.awaited_instances(consumer, revision);
-        let mut names: Vec<String> = running.iter().take(NAMED_INSTANCES).map(|name| quoted(name)).collect();
-        if running.len() > NAMED_INSTANCES {
-            names.push(format!("{} more", running.len() - NAMED_INSTANCES));
+        let mut names: Vec<String> =
+            running.iter().take(MAX_NAMED_INSTANCES).map(|name| sanitize_line(name)).collect();
+        if running.len() > MAX_NAMED_INSTANCES {
+            names.push(format!("{} more", running.len() - MAX_NAMED_INSTANCES));
         }
         if missing > 0 && consumer.instances > 1 {
             names.push(format!("{missing} not connected"));

@@ -1,11 +1,11 @@
 //! Derives the ledger entries of a command by comparing the rows that it wrote with their previous values.
 
-use super::{Cursor, LedgerEntry, LedgerFact, LedgerHead, ResourceKind, Statement};
+use super::{ConsumerCursor, LedgerEntry, LedgerFact, LedgerHead, LedgerStatement, ResourceKind};
 use crate::{
     State, caps,
-    command::{StampedCommand, who},
+    command::{StampedCommand, split_actor},
     level::Level,
-    process::{attempt::Progress, grant::Grant},
+    process::{attempt::StepProgress, grant::Grant},
     resource::{consumer::Consumer, credential::Version},
 };
 
@@ -21,25 +21,29 @@ impl State {
     }
 
     /// Appends the ledger entries of the last command. Most commands have none.
-    pub(crate) fn state_in_ledger(&mut self, stamped: &StampedCommand, reason: impl FnOnce() -> String) {
-        let facts = self.statements();
+    pub(crate) fn append_ledger_entries(
+        &mut self,
+        stamped: &StampedCommand,
+        reason: impl FnOnce() -> String,
+    ) {
+        let facts = self.take_ledger_facts();
         if facts.is_empty() {
             return;
         }
         let reason = reason();
         let reason = reason.get(..reason.floor_char_boundary(caps::LEDGER_TEXT_BYTES)).unwrap_or_default();
-        let (actor, _) = who(&stamped.actor);
+        let (actor, _) = split_actor(&stamped.actor);
         let actor = actor.get(..actor.floor_char_boundary(caps::LEDGER_TEXT_BYTES)).unwrap_or_default();
         let mut head = self.ledger_head();
         for fact in facts {
-            let statement = Statement {
+            let statement = LedgerStatement {
                 at: self.now(),
                 actor: actor.to_owned(),
                 action: stamped.command.action().to_owned(),
                 why: reason.to_owned(),
                 what: fact,
             };
-            let entry = LedgerEntry::behind(head, &statement);
+            let entry = LedgerEntry::new_after(head, &statement);
             head = entry.head();
             self.stated.push(entry);
         }
@@ -47,42 +51,42 @@ impl State {
     }
 
     /// Discards the tracked row changes without creating entries, because the ledger already contains them.
-    pub(crate) fn forget_displaced(&mut self) {
-        drop(self.statements());
+    pub(crate) fn discard_ledger_changes(&mut self) {
+        drop(self.take_ledger_facts());
     }
 
-    fn statements(&mut self) -> Vec<LedgerFact> {
+    fn take_ledger_facts(&mut self) -> Vec<LedgerFact> {
         let mut facts = Vec::new();
-        for (revision, old) in self.events.take_displaced() {
+        for (revision, old) in self.events.take_previous_rows() {
             if old.is_none() {
                 facts.extend(self.events.get(&revision).cloned().map(LedgerFact::Event));
             }
         }
-        for (key, old) in self.versions.take_displaced() {
+        for (key, old) in self.versions.take_previous_rows() {
             let new = self.versions.get(&key).filter(|new| old.is_none_or(|old| old.state != new.state));
             facts.extend(new.map(|new| LedgerFact::Version(Version { sealed: None, ..new.clone() })));
         }
-        self.currents(&mut facts);
-        for (id, _) in self.revocations.take_displaced() {
+        self.collect_credential_facts(&mut facts);
+        for (id, _) in self.revocations.take_previous_rows() {
             facts.extend(self.revocations.get(&id).cloned().map(LedgerFact::Revocation));
         }
-        for (id, old) in self.grants.take_displaced() {
+        for (id, old) in self.grants.take_previous_rows() {
             let new = self.grants.get(&id).filter(|new| old.is_none_or(|old| old.stage != new.stage));
             facts.extend(new.map(|new| LedgerFact::Grant(Box::new(without_secret(new)))));
         }
-        for (name, old) in self.tokens.take_displaced() {
+        for (name, old) in self.tokens.take_previous_rows() {
             let was_revoked = old.is_some_and(|old| old.revoked.is_some());
             if !was_revoked && self.tokens.get(&name).is_some_and(|new| new.revoked.is_some()) {
                 facts.push(LedgerFact::TokenRevoked(name));
             }
         }
-        self.departures_and_users(&mut facts);
+        self.collect_directory_facts(&mut facts);
         // `cursors` handles consumers, because it records more than their removal.
         for kind in ResourceKind::ALL.into_iter().filter(|kind| *kind != ResourceKind::Consumer) {
             facts.extend(self.take_removals(kind).into_iter().map(|name| LedgerFact::Removed { kind, name }));
         }
-        self.cursors(&mut facts);
-        for (key, old) in self.restoration.take_displaced() {
+        self.collect_consumer_facts(&mut facts);
+        for (key, old) in self.restoration.take_previous_rows() {
             if let Some(row) = self.restoration.get(&key).filter(|row| old.is_none_or(|old| old.at != row.at))
             {
                 facts.push(LedgerFact::Restored { backup: row.backup, next_revision: self.revision() + 1 });
@@ -91,8 +95,9 @@ impl State {
         facts
     }
 
-    fn departures_and_users(&mut self, facts: &mut Vec<LedgerFact>) {
-        let (owners, users) = (self.departures.take_displaced(), self.directory_users.take_displaced());
+    fn collect_directory_facts(&mut self, facts: &mut Vec<LedgerFact>) {
+        let (owners, users) =
+            (self.departures.take_previous_rows(), self.directory_users.take_previous_rows());
         if self.level() < Level::FOURTH {
             return;
         }
@@ -105,8 +110,8 @@ impl State {
         }
     }
 
-    fn currents(&mut self, facts: &mut Vec<LedgerFact>) {
-        for (credential, old) in self.credentials.take_displaced() {
+    fn collect_credential_facts(&mut self, facts: &mut Vec<LedgerFact>) {
+        for (credential, old) in self.credentials.take_previous_rows() {
             match self.credentials.get(&credential) {
                 None if old.is_some() => facts.push(LedgerFact::Removed {
                     kind: ResourceKind::Credential,
@@ -121,15 +126,15 @@ impl State {
     }
 
     /// Records removed consumers, and one statement for all cursors that the command moved.
-    fn cursors(&mut self, facts: &mut Vec<LedgerFact>) {
+    fn collect_consumer_facts(&mut self, facts: &mut Vec<LedgerFact>) {
         let mut moved = Vec::new();
-        for (name, old) in self.consumers.take_displaced() {
+        for (name, old) in self.consumers.take_previous_rows() {
             match self.consumers.get(&name) {
                 None if old.is_some() => {
                     facts.push(LedgerFact::Removed { kind: ResourceKind::Consumer, name: name.to_string() });
                 }
-                Some(new) if old.as_ref().map(|old| cursor(old)) != Some(cursor(new)) => {
-                    moved.push(cursor(new))
+                Some(new) if old.as_ref().map(|old| consumer_cursor(old)) != Some(consumer_cursor(new)) => {
+                    moved.push(consumer_cursor(new))
                 }
                 None | Some(_) => {}
             }
@@ -140,8 +145,8 @@ impl State {
     }
 }
 
-fn cursor(consumer: &Consumer) -> Cursor {
-    Cursor {
+fn consumer_cursor(consumer: &Consumer) -> ConsumerCursor {
+    ConsumerCursor {
         consumer: consumer.name.clone(),
         delivered: consumer.delivered,
         received: consumer.received.cursor(),
@@ -150,5 +155,5 @@ fn cursor(consumer: &Consumer) -> Cursor {
 }
 
 fn without_secret(grant: &Grant) -> Grant {
-    Grant { sealed: None, progress: Progress::default(), ..grant.clone() }
+    Grant { sealed: None, progress: StepProgress::default(), ..grant.clone() }
 }

@@ -33,35 +33,37 @@ pub enum RecordedState {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum RecordError {
+pub enum FeedRecordError {
     /// The number is outside the range that a cluster can issue.
     #[error("{what} {number} lies beyond all that a cluster gives out")]
-    Number { what: &'static str, number: u64 },
+    NumberOutOfRange { what: &'static str, number: u64 },
     /// Two records disagree about a revision.
     #[error("revision {0} was told in another way before")]
     Contradiction(u64),
     /// An event must refer to exactly one version or one grant.
     #[error("revision {0} names neither a version nor a grant, or both")]
-    Subject(u64),
-    #[error("there are more than {most} events; keep the newest lines", most = caps::SEEN_EVENTS)]
-    TooMany,
+    InvalidSubject(u64),
+    #[error("there are more than {most} events; keep the newest lines", most = caps::MAX_FEED_RECORD_EVENTS)]
+    TooManyEvents,
 }
 
 impl FeedRecord {
     /// Adds an event, or changes nothing on error. Duplicates are ignored, and a missing time (0) is not a conflict.
-    pub fn add_event(&mut self, event: Event) -> Result<(), RecordError> {
-        check_number("revision", event.revision, caps::SEEN_REVISION)?;
+    pub fn add_event(&mut self, event: Event) -> Result<(), FeedRecordError> {
+        check_number("revision", event.revision, caps::MAX_FEED_RECORD_REVISION)?;
         check_numbers(&event)?;
         self.raise_revision(event.revision)?;
-        let is_full = self.events.len() >= caps::SEEN_EVENTS;
+        let is_full = self.events.len() >= caps::MAX_FEED_RECORD_EVENTS;
         match self.events.get_mut(&event.revision) {
-            Some(existing) if contradict(existing, &event) => Err(RecordError::Contradiction(event.revision)),
+            Some(existing) if events_conflict(existing, &event) => {
+                Err(FeedRecordError::Contradiction(event.revision))
+            }
             Some(existing) => {
                 existing.at = existing.at.max(event.at);
                 existing.deadline = existing.deadline.max(event.deadline);
                 Ok(())
             }
-            None if is_full => Err(RecordError::TooMany),
+            None if is_full => Err(FeedRecordError::TooManyEvents),
             None => {
                 self.events.insert(event.revision, event);
                 Ok(())
@@ -70,9 +72,9 @@ impl FeedRecord {
     }
 
     /// Adds a snapshot as of `revision`, or changes nothing on error.
-    pub fn add_snapshot(&mut self, revision: u64, snapshot: RecordedSnapshot) -> Result<(), RecordError> {
+    pub fn add_snapshot(&mut self, revision: u64, snapshot: RecordedSnapshot) -> Result<(), FeedRecordError> {
         for (_, version) in snapshot.keys() {
-            check_number("version", u64::from(*version), u64::from(caps::SEEN_VERSION))?;
+            check_number("version", u64::from(*version), u64::from(caps::MAX_FEED_RECORD_VERSION))?;
         }
         self.raise_revision(revision)?;
         self.snapshots.entry(revision).or_default().push(snapshot);
@@ -80,20 +82,20 @@ impl FeedRecord {
     }
 
     /// Records that `revision` was issued.
-    pub fn raise_revision(&mut self, revision: u64) -> Result<(), RecordError> {
-        check_number("revision", revision.max(1), caps::SEEN_REVISION)?;
+    pub fn raise_revision(&mut self, revision: u64) -> Result<(), FeedRecordError> {
+        check_number("revision", revision.max(1), caps::MAX_FEED_RECORD_REVISION)?;
         self.revision = self.revision.max(revision);
         Ok(())
     }
 
     /// Records that `consumer` has received every revision in this record.
-    pub fn handed_to(&mut self, consumer: ConsumerName) {
+    pub fn mark_delivered_to(&mut self, consumer: ConsumerName) {
         let delivered = self.delivered.entry(consumer).or_default();
         *delivered = self.revision.max(*delivered);
     }
 
     /// Merges another record. An error may leave it partly merged.
-    pub fn join(&mut self, other: Self) -> Result<(), RecordError> {
+    pub fn merge(&mut self, other: Self) -> Result<(), FeedRecordError> {
         self.raise_revision(other.revision)?;
         for event in other.events.into_values() {
             self.add_event(event)?;
@@ -121,7 +123,7 @@ impl FeedRecord {
     /// Whether `event` conflicts with the recorded event of the same revision.
     #[must_use]
     pub fn contradicts(&self, event: &Event) -> bool {
-        self.events.get(&event.revision).is_some_and(|existing| contradict(existing, event))
+        self.events.get(&event.revision).is_some_and(|existing| events_conflict(existing, event))
     }
 
     /// The last revision of the gapless sequence of events after `known`.
@@ -135,7 +137,7 @@ impl FeedRecord {
             .map_or(known, |(at, _)| at)
     }
 
-    pub(crate) fn events_at(&self, revision: u64) -> Option<&Event> {
+    pub(crate) fn event_at(&self, revision: u64) -> Option<&Event> {
         self.events.get(&revision)
     }
 
@@ -144,7 +146,7 @@ impl FeedRecord {
     }
 
     /// The revisions after `known` that have an event or a snapshot.
-    pub(crate) fn revisions_behind(&self, known: u64) -> std::collections::BTreeSet<u64> {
+    pub(crate) fn revisions_after(&self, known: u64) -> std::collections::BTreeSet<u64> {
         let later = known.saturating_add(1)..;
         let events = self.events.range(later.clone()).map(|(at, _)| *at);
         events.chain(self.snapshots.range(later).map(|(at, _)| *at)).collect()
@@ -155,21 +157,21 @@ impl FeedRecord {
     }
 }
 
-fn check_numbers(event: &Event) -> Result<(), RecordError> {
+fn check_numbers(event: &Event) -> Result<(), FeedRecordError> {
     match &event.about {
         EventSubject::Version { version, .. } => {
-            check_number("version", u64::from(*version), u64::from(caps::SEEN_VERSION))?;
+            check_number("version", u64::from(*version), u64::from(caps::MAX_FEED_RECORD_VERSION))?;
         }
-        EventSubject::Grant(id) => check_number("grant", id.number(), caps::SEEN_REVISION)?,
+        EventSubject::Grant(id) => check_number("grant", id.number(), caps::MAX_FEED_RECORD_REVISION)?,
     }
-    event.revocation.map_or(Ok(()), |id| check_number("revocation", id.0, caps::SEEN_REVISION))
+    event.revocation.map_or(Ok(()), |id| check_number("revocation", id.0, caps::MAX_FEED_RECORD_REVISION))
 }
 
-const fn check_number(what: &'static str, number: u64, max: u64) -> Result<(), RecordError> {
-    if number == 0 || number > max { Err(RecordError::Number { what, number }) } else { Ok(()) }
+const fn check_number(what: &'static str, number: u64, max: u64) -> Result<(), FeedRecordError> {
+    if number == 0 || number > max { Err(FeedRecordError::NumberOutOfRange { what, number }) } else { Ok(()) }
 }
 
-fn contradict(existing: &Event, reported: &Event) -> bool {
+fn events_conflict(existing: &Event, reported: &Event) -> bool {
     let differ = |a: Time, b: Time| a != Time(0) && b != Time(0) && a != b;
     existing.kind != reported.kind
         || existing.about != reported.about
@@ -209,7 +211,7 @@ mod tests {
         let mut record = record_of([event(3, 1), event(4, 2), event(6, 3)]);
         assert_eq!((record.complete_up_to(2), record.complete_up_to(1), record.complete_up_to(3)), (4, 1, 4));
         assert_eq!((record.revision(), record.complete_up_to(9)), (6, 9));
-        record.join(record_of([event(5, 9)])).unwrap();
+        record.merge(record_of([event(5, 9)])).unwrap();
         assert_eq!(record.complete_up_to(2), 6, "records complete each other");
     }
 
@@ -222,20 +224,22 @@ mod tests {
             Ok(()),
             "the instant was left out"
         );
-        assert_eq!(record.add_event(event(3, 2)), Err(RecordError::Contradiction(3)));
+        assert_eq!(record.add_event(event(3, 2)), Err(FeedRecordError::Contradiction(3)));
         assert_eq!(
             record.add_event(Event { at: Time(9), ..event(3, 1) }),
-            Err(RecordError::Contradiction(3))
+            Err(FeedRecordError::Contradiction(3))
         );
         assert!(record.contradicts(&event(3, 2)) && !record.contradicts(&event(4, 2)));
-        assert_eq!(record.join(record_of([event(3, 2)])), Err(RecordError::Contradiction(3)));
+        assert_eq!(record.merge(record_of([event(3, 2)])), Err(FeedRecordError::Contradiction(3)));
     }
 
     #[test]
     fn out_of_range_numbers_are_rejected() {
         let mut record = FeedRecord::default();
-        for invalid in [event(0, 1), event(caps::SEEN_REVISION + 1, 1), event(1, 0), event(1, u32::MAX)] {
-            assert!(matches!(record.add_event(invalid), Err(RecordError::Number { .. })));
+        for invalid in
+            [event(0, 1), event(caps::MAX_FEED_RECORD_REVISION + 1, 1), event(1, 0), event(1, u32::MAX)]
+        {
+            assert!(matches!(record.add_event(invalid), Err(FeedRecordError::NumberOutOfRange { .. })));
         }
         assert!(record.raise_revision(u64::MAX).is_err());
         assert!(

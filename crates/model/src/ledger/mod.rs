@@ -22,8 +22,8 @@ use crate::{
     time::Time,
 };
 
-pub use feed_record::{FeedRecord, RecordError, RecordedSnapshot, RecordedState};
-pub use restoration::{LastBackup, LoginCheck, LostSecret, Restoration};
+pub use feed_record::{FeedRecord, FeedRecordError, RecordedSnapshot, RecordedState};
+pub use restoration::{LastBackup, LoginCheck, LostSecret, RestoreRecord};
 
 /// The last entry of the ledger, as stored in the state.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -60,7 +60,7 @@ impl std::fmt::Debug for LedgerEntry {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum BrokenLedger {
+pub enum LedgerChainError {
     #[error("ledger entry {expected} is missing or out of order: found {found} in its place")]
     Gap { expected: u64, found: u64 },
     #[error("ledger entry {0} was changed: its content does not match its hash")]
@@ -74,7 +74,7 @@ pub enum BrokenLedger {
 
 impl LedgerEntry {
     #[must_use]
-    pub fn behind(head: LedgerHead, statement: &Statement) -> Self {
+    pub fn new_after(head: LedgerHead, statement: &LedgerStatement) -> Self {
         let body = stored::encode(statement, Level::FIRST);
         let (sequence, previous) = (head.sequence + 1, head.hash);
         Self { sequence, previous, hash: Self::expected_hash(sequence, &previous, &body), body }
@@ -86,27 +86,27 @@ impl LedgerEntry {
     }
 
     /// Checks that this entry is intact and follows `head`.
-    pub fn check_behind(&self, head: LedgerHead) -> Result<(), BrokenLedger> {
+    pub fn verify_after(&self, head: LedgerHead) -> Result<(), LedgerChainError> {
         if self.sequence != head.sequence + 1 {
-            return Err(BrokenLedger::Gap { expected: head.sequence + 1, found: self.sequence });
+            return Err(LedgerChainError::Gap { expected: head.sequence + 1, found: self.sequence });
         }
-        self.check()?;
+        self.verify_hash()?;
         if self.previous != head.hash {
-            return Err(BrokenLedger::Unlinked(self.sequence));
+            return Err(LedgerChainError::Unlinked(self.sequence));
         }
         Ok(())
     }
 
-    pub fn check(&self) -> Result<(), BrokenLedger> {
+    pub fn verify_hash(&self) -> Result<(), LedgerChainError> {
         if self.hash == Self::expected_hash(self.sequence, &self.previous, &self.body) {
             Ok(())
         } else {
-            Err(BrokenLedger::Changed(self.sequence))
+            Err(LedgerChainError::Changed(self.sequence))
         }
     }
 
-    pub fn statement(&self) -> Result<Statement, BrokenLedger> {
-        stored::decode(&self.body, Level::FIRST).ok_or(BrokenLedger::Undecodable(self.sequence))
+    pub fn statement(&self) -> Result<LedgerStatement, LedgerChainError> {
+        stored::decode(&self.body, Level::FIRST).ok_or(LedgerChainError::Undecodable(self.sequence))
     }
 
     fn expected_hash(sequence: u64, previous: &[u8; 32], body: &[u8]) -> [u8; 32] {
@@ -122,7 +122,7 @@ impl LedgerEntry {
 
 /// A fact that survives any later restore. It carries no secret, sealed or not.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Statement {
+pub struct LedgerStatement {
     pub at: Time,
     pub actor: String,
     /// The command's action, such as `revocation.create`.
@@ -153,7 +153,7 @@ pub enum LedgerFact {
         name: String,
     },
     /// Consumers were sent events or acknowledged them.
-    Cursors(Vec<Cursor>),
+    Cursors(Vec<ConsumerCursor>),
     Restored {
         /// The ledger's head in the backup.
         backup: LedgerHead,
@@ -171,7 +171,7 @@ pub enum LedgerFact {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Cursor {
+pub struct ConsumerCursor {
     pub consumer: ConsumerName,
     /// The highest revision delivered to the consumer.
     pub delivered: u64,
@@ -183,7 +183,7 @@ pub struct Cursor {
 
 impl LedgerFact {
     /// The subject of the fact, such as `version/orders-db@3`. Exported ledgers contain this text and that of
-    /// [`Self::verb`] and are verified against both, so the wording must not change.
+    /// [`Self::description`] and are verified against both, so the wording must not change.
     #[must_use]
     pub fn subject(&self) -> String {
         match self {
@@ -203,7 +203,7 @@ impl LedgerFact {
 
     /// A short description of what happened to the subject.
     #[must_use]
-    pub fn verb(&self) -> String {
+    pub fn description(&self) -> String {
         match self {
             Self::Event(event) => event.kind.as_str().to_owned(),
             Self::Version(version) => version.state.as_str().to_owned(),
@@ -243,7 +243,7 @@ impl LedgerFact {
     }
 
     #[must_use]
-    pub const fn code(&self) -> Option<ReasonCode> {
+    pub const fn reason_code(&self) -> Option<ReasonCode> {
         match self {
             Self::Event(event) => Some(event.reason),
             Self::Revocation(revocation) => Some(revocation.code),

@@ -7,7 +7,7 @@ use crate::{name::CredentialName, process::attempt::Liveness, table::Row, time::
 
 /// Marks a restored state. The cluster only observes until an operator confirms the restore.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Restoration {
+pub struct RestoreRecord {
     pub at: Time,
     pub by: String,
     pub backup_at: Time,
@@ -21,7 +21,7 @@ pub struct Restoration {
     pub confirmed: Option<(Time, String, String)>,
 }
 
-impl Row for Restoration {
+impl Row for RestoreRecord {
     type Key = u8;
     const TAG: u8 = 25;
     const IN_LEDGER: bool = true;

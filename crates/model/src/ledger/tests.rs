@@ -6,18 +6,18 @@ fn chain(length: u64) -> Vec<LedgerEntry> {
         .map(|number| {
             let what = LedgerFact::TokenRevoked(format!("token-{number}").parse().unwrap());
             let (actor, action) = ("alice".to_owned(), "token.revoke".to_owned());
-            let statement = Statement { at: Time(number), actor, action, why: "left".into(), what };
-            let entry = LedgerEntry::behind(head, &statement);
+            let statement = LedgerStatement { at: Time(number), actor, action, why: "left".into(), what };
+            let entry = LedgerEntry::new_after(head, &statement);
             head = entry.head();
             entry
         })
         .collect()
 }
 
-fn verify(entries: &[LedgerEntry]) -> Result<LedgerHead, BrokenLedger> {
+fn verify(entries: &[LedgerEntry]) -> Result<LedgerHead, LedgerChainError> {
     entries
         .iter()
-        .try_fold(LedgerHead::default(), |head, entry| entry.check_behind(head).map(|()| entry.head()))
+        .try_fold(LedgerHead::default(), |head, entry| entry.verify_after(head).map(|()| entry.head()))
 }
 
 #[test]
@@ -26,13 +26,13 @@ fn verification_detects_changed_removed_and_swapped_entries() {
     assert_eq!(verify(&good).unwrap().sequence, 5);
     let mut removed = good.clone();
     removed.remove(2);
-    assert_eq!(verify(&removed), Err(BrokenLedger::Gap { expected: 3, found: 4 }));
+    assert_eq!(verify(&removed), Err(LedgerChainError::Gap { expected: 3, found: 4 }));
     let mut swapped = good.clone();
     swapped.swap(1, 2);
     assert!(verify(&swapped).is_err());
     let mut forged = good.clone();
-    forged[2] = LedgerEntry::behind(forged[1].head(), &good[3].statement().unwrap());
-    assert_eq!(verify(&forged), Err(BrokenLedger::Unlinked(4)));
+    forged[2] = LedgerEntry::new_after(forged[1].head(), &good[3].statement().unwrap());
+    assert_eq!(verify(&forged), Err(LedgerChainError::Unlinked(4)));
 }
 
 #[test]
@@ -44,7 +44,7 @@ fn every_flipped_bit_of_an_entry_is_detected() {
         flipped[bit / 8] ^= 1 << (bit % 8);
         let read =
             postcard::take_from_bytes::<LedgerEntry>(&flipped).ok().filter(|(_, rest)| rest.is_empty());
-        let is_valid = read.is_some_and(|(read, _)| read.check_behind(LedgerHead::default()).is_ok());
+        let is_valid = read.is_some_and(|(read, _)| read.verify_after(LedgerHead::default()).is_ok());
         assert!(!is_valid, "bit {bit}");
     }
 }

@@ -85,7 +85,7 @@ impl GatedCall {
 impl State {
     /// Returns the open approval for `call`. There is at most one.
     #[must_use]
-    pub fn approval_of(&self, call: &GatedCall, now: Time) -> Option<&Approval> {
+    pub fn open_approval_for(&self, call: &GatedCall, now: Time) -> Option<&Approval> {
         self.approvals.values().rev().find(|row| row.is_open(now) && row.call == *call)
     }
 

@@ -6,12 +6,12 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     State,
-    access::scope::Scope,
+    access::scope::ChangeScope,
     apply::{Apply, check, refuse},
     caps,
     level::Level,
     name::{GrantId, TargetName},
-    outcome::{CommandEffect, Outcome},
+    outcome::{CommandEffect, CommandOutcome},
     process::{
         attempt::Job,
         grant::{Grant, GrantEnd, GrantStage},
@@ -24,7 +24,7 @@ use crate::{
 pub struct Envelope {
     /// How many holders are needed to open the envelope.
     pub threshold: u8,
-    pub holders: Vec<Holder>,
+    pub holders: Vec<EnvelopeKeyHolder>,
     /// When the envelope was first printed.
     pub printed: Option<Time>,
     /// When the last drill passed.
@@ -34,7 +34,7 @@ pub struct Envelope {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Holder {
+pub struct EnvelopeKeyHolder {
     pub name: String,
     /// An age recipient, or an armored OpenPGP public key.
     pub key: String,
@@ -56,7 +56,7 @@ pub struct SealEnvelope {
     pub role: String,
     pub ttl: Span,
     pub threshold: u8,
-    pub holders: Vec<Holder>,
+    pub holders: Vec<EnvelopeKeyHolder>,
     pub reason: String,
 }
 
@@ -73,7 +73,7 @@ pub struct DrillEnvelope {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RecordOpening {
+pub struct RecordEnvelopeOpening {
     pub id: GrantId,
     /// [`Envelope::tried`] when the target was queried. If it has changed since, the target may have reported a drill.
     pub tried: Time,
@@ -91,8 +91,8 @@ pub struct RecordExpiringKey {
 impl Envelope {
     /// Describes the quorum, such as `2 of ann, bob, carol`.
     #[must_use]
-    pub fn quorum(&self) -> String {
-        quorum(self.threshold, &self.holders)
+    pub fn describe_quorum(&self) -> String {
+        format_quorum(self.threshold, &self.holders)
     }
 }
 
@@ -105,32 +105,32 @@ impl Apply for SealEnvelope {
 
     fn detail(&self) -> String {
         let keys: Vec<&str> = self.holders.iter().map(|it| it.fingerprint.as_str()).collect();
-        let (quorum, keys) = (quorum(self.threshold, &self.holders), keys.join(", "));
+        let (quorum, keys) = (format_quorum(self.threshold, &self.holders), keys.join(", "));
         format!("role {} for {}, to {quorum} with the keys {keys}: {}", self.role, self.ttl, self.reason)
     }
 
-    fn scopes<'a>(&'a self, _: &'a State) -> Vec<Scope<'a>> {
-        vec![Scope::Target(&self.target)]
+    fn scopes<'a>(&'a self, _: &'a State) -> Vec<ChangeScope<'a>> {
+        vec![ChangeScope::Target(&self.target)]
     }
 
-    fn apply(&self, state: &mut State, actor: &str) -> Outcome {
-        state.check_confirmed("break-glass")?;
-        check::text("reason", &self.reason, Code::TextRequired)?;
+    fn apply(&self, state: &mut State, actor: &str) -> CommandOutcome {
+        state.check_restore_confirmed("break-glass")?;
+        check::required_text("reason", &self.reason, Code::TextRequired)?;
         state.check_role(&self.target, &self.role)?;
-        check::span("ttl", self.ttl, caps::GRANT_MIN, caps::ENVELOPE_MAX)?;
-        check::count("envelopes", state.open_envelopes().count() + 1, caps::ENVELOPES)?;
+        check::span_in_range("ttl", self.ttl, caps::GRANT_MIN, caps::ENVELOPE_MAX)?;
+        check::max_count("envelopes", state.open_envelopes().count() + 1, caps::MAX_ENVELOPES)?;
         self.check_holders()?;
         let (threshold, holders) = (self.threshold, self.holders.clone());
         let envelope = Envelope { threshold, holders, printed: None, drilled: None, tried: Time(0) };
-        if let Some(flaw) = state.envelope_flaw(&self.target, &self.role, &envelope) {
+        if let Some(flaw) = state.envelope_problem(&self.target, &self.role, &envelope) {
             return refuse(Code::InvalidRequest, flaw);
         }
-        let id = state.next_grant();
+        let id = state.next_grant_id();
         state.write_grant(Grant {
             ticket: "envelope".to_owned(),
             reason: self.reason.clone(),
             envelope: Some(Box::new(envelope)),
-            ..Grant::asked(id, actor, &self.target, &self.role, self.ttl, state.now())
+            ..Grant::new_request(id, actor, &self.target, &self.role, self.ttl, state.now())
         });
         Ok(CommandEffect::Requested(id))
     }
@@ -139,17 +139,17 @@ impl Apply for SealEnvelope {
 impl SealEnvelope {
     fn check_holders(&self) -> Result<(), Refusal> {
         let count = self.holders.len();
-        check::count("holders", count, caps::ENVELOPE_HOLDERS)?;
+        check::max_count("holders", count, caps::MAX_ENVELOPE_HOLDERS)?;
         if !(2..=count).contains(&usize::from(self.threshold)) {
             let message =
                 format!("`threshold` must be at least 2, and at most the number of holders, {count}");
             return refuse(Code::OutOfRange, message);
         }
         let (mut names, mut keys) = (BTreeSet::new(), BTreeSet::new());
-        for Holder { name, key, fingerprint } in &self.holders {
-            check::at_most("name", name, caps::PLACE_BYTES)?;
-            check::at_most("key", key, caps::HOLDER_KEY_BYTES)?;
-            check::text("fingerprint", fingerprint, Code::TextRequired)?;
+        for EnvelopeKeyHolder { name, key, fingerprint } in &self.holders {
+            check::max_length("name", name, caps::PLACE_BYTES)?;
+            check::max_length("key", key, caps::HOLDER_KEY_BYTES)?;
+            check::required_text("fingerprint", fingerprint, Code::TextRequired)?;
             if name.is_empty() || name.contains(|c: char| c.is_whitespace() || matches!(c, '=' | ',')) {
                 return refuse(Code::InvalidRequest, "a holder's `name` is one word, without `=` or `,`");
             }
@@ -169,16 +169,16 @@ impl Apply for PrintEnvelope {
         format!("grant/{}", self.id)
     }
 
-    fn scopes<'a>(&'a self, state: &'a State) -> Vec<Scope<'a>> {
+    fn scopes<'a>(&'a self, state: &'a State) -> Vec<ChangeScope<'a>> {
         state.scopes_of_grant(self.id)
     }
 
-    fn apply(&self, state: &mut State, _: &str) -> Outcome {
+    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
         let (grant, envelope) = state.sealed_envelope(self.id)?;
-        if let Some(flaw) = state.envelope_flaw(&grant.target, &grant.role, envelope) {
+        if let Some(flaw) = state.envelope_problem(&grant.target, &grant.role, envelope) {
             return refuse(Code::WrongStage, format!("{} needs replacing: {flaw}", self.id));
         }
-        state.change_envelope(self.id, |it, now| it.printed = it.printed.or(Some(now)))
+        state.update_envelope(self.id, |it, now| it.printed = it.printed.or(Some(now)))
     }
 }
 
@@ -193,19 +193,19 @@ impl Apply for DrillEnvelope {
         if self.has_passed { "the login works" } else { "the shares fit" }.to_owned()
     }
 
-    fn scopes<'a>(&'a self, state: &'a State) -> Vec<Scope<'a>> {
+    fn scopes<'a>(&'a self, state: &'a State) -> Vec<ChangeScope<'a>> {
         state.scopes_of_grant(self.id)
     }
 
-    fn apply(&self, state: &mut State, _: &str) -> Outcome {
-        state.change_envelope(self.id, |it, now| {
+    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
+        state.update_envelope(self.id, |it, now| {
             it.tried = now;
             it.drilled = self.has_passed.then_some(now).or(it.drilled);
         })
     }
 }
 
-impl Apply for RecordOpening {
+impl Apply for RecordEnvelopeOpening {
     const SINCE: Level = Level::THIRD;
 
     fn object(&self) -> String {
@@ -218,19 +218,19 @@ impl Apply for RecordOpening {
 
     /// Ends the login after a grace period, so that an ongoing repair is not interrupted, and creates a replacement
     /// envelope for the same holders.
-    fn apply(&self, state: &mut State, _: &str) -> Outcome {
+    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
         let (grant, envelope) = state.sealed_envelope(self.id)?;
         if envelope.tried != self.tried {
             return refuse(Code::Conflict, format!("{} was drilled meanwhile", self.id));
         }
         // An envelope that was never printed cannot have been opened, and replacing it could repeat forever.
-        let is_replaced =
-            envelope.printed.is_some() && state.envelope_flaw(&grant.target, &grant.role, envelope).is_none();
+        let is_replaced = envelope.printed.is_some()
+            && state.envelope_problem(&grant.target, &grant.role, envelope).is_none();
         let (mut grant, fresh) = (grant.clone(), Envelope { printed: None, ..envelope.clone() });
-        state.note_grant(&mut grant, &self.evidence);
+        state.add_grant_note(&mut grant, &self.evidence);
         if is_replaced {
-            let id = state.next_grant();
-            state.note_grant(&mut grant, &format!("replaced by {id}"));
+            let id = state.next_grant_id();
+            state.add_grant_note(&mut grant, &format!("replaced by {id}"));
             state.write_grant(Grant {
                 ticket: format!("replaces {}", grant.id),
                 reason: grant.reason.clone(),
@@ -238,11 +238,18 @@ impl Apply for RecordOpening {
                 decided: grant.decided.clone(),
                 expires: grant.expires,
                 envelope: Some(Box::new(fresh)),
-                ..Grant::asked(id, &grant.requester, &grant.target, &grant.role, grant.duration, state.now())
+                ..Grant::new_request(
+                    id,
+                    &grant.requester,
+                    &grant.target,
+                    &grant.role,
+                    grant.duration,
+                    state.now(),
+                )
             });
         }
         if state.level() < Level::FOURTH {
-            return state.finish_early(grant, GrantEnd::Opened);
+            return state.end_grant_early(grant, GrantEnd::Opened);
         }
         grant.opened = Some(state.now());
         grant.expires = grant.expires.map(|end| end.min(state.now().plus(caps::ENVELOPE_GRACE)));
@@ -262,8 +269,8 @@ impl Apply for RecordExpiringKey {
         format!("the key of {} expires at {}", self.key.holder, self.key.expires)
     }
 
-    fn apply(&self, state: &mut State, _: &str) -> Outcome {
-        check::at_most("holder", &self.key.holder, caps::PLACE_BYTES)?;
+    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
+        check::max_length("holder", &self.key.holder, caps::PLACE_BYTES)?;
         let (grant, _) = state.sealed_envelope(self.id)?;
         state.write_grant(Grant { expiring_key: Some(Box::new(self.key.clone())), ..grant.clone() });
         Ok(CommandEffect::Changed)
@@ -286,7 +293,7 @@ impl State {
     /// # Errors
     /// The grant is unknown, not an envelope, not yet active or already ended, or a restore is not yet confirmed.
     pub fn sealed_envelope(&self, id: GrantId) -> Result<(&Grant, &Envelope), Refusal> {
-        self.check_confirmed("break-glass")?;
+        self.check_restore_confirmed("break-glass")?;
         let grant = self.known_grant(id)?;
         match grant.envelope.as_deref() {
             None => refuse(Code::WrongStage, format!("{id} is no envelope")),
@@ -297,7 +304,7 @@ impl State {
     }
 
     /// Returns why the envelope is not allowed, if a holder has left or the target does not offer the role.
-    pub(crate) fn envelope_flaw(
+    pub(crate) fn envelope_problem(
         &self,
         target: &TargetName,
         role: &str,
@@ -308,7 +315,7 @@ impl State {
         departed.or_else(|| self.check_role(target, role).err().map(|refusal| refusal.message))
     }
 
-    fn change_envelope(&mut self, id: GrantId, change: impl FnOnce(&mut Envelope, Time)) -> Outcome {
+    fn update_envelope(&mut self, id: GrantId, change: impl FnOnce(&mut Envelope, Time)) -> CommandOutcome {
         let (grant, envelope) = self.sealed_envelope(id)?;
         let (grant, mut envelope) = (grant.clone(), envelope.clone());
         change(&mut envelope, self.now());
@@ -317,7 +324,7 @@ impl State {
     }
 }
 
-fn quorum(threshold: u8, holders: &[Holder]) -> String {
+fn format_quorum(threshold: u8, holders: &[EnvelopeKeyHolder]) -> String {
     let names: Vec<&str> = holders.iter().map(|it| it.name.as_str()).collect();
     format!("{threshold} of {}", names.join(", "))
 }

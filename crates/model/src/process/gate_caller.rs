@@ -11,7 +11,7 @@ use crate::{
     finding::Kind,
     level::Level,
     name::{ConsumerName, GrantId, IdentityName},
-    outcome::{CommandEffect, Outcome},
+    outcome::{CommandEffect, CommandOutcome},
     process::{grant::GrantEnd, lease::EndLeases, task::Task},
     refusal::{Code, Refusal},
     table::Row,
@@ -31,10 +31,10 @@ pub struct GateCaller {
 }
 
 /// The identity, the task and the gate.
-type Key = (IdentityName, String, ConsumerName);
+type GateCallerKey = (IdentityName, String, ConsumerName);
 
 impl Row for GateCaller {
-    type Key = Key;
+    type Key = GateCallerKey;
     const TAG: u8 = 160;
 }
 
@@ -63,37 +63,39 @@ impl Apply for AdmitCaller {
     }
 
     fn context(&self, state: &State) -> String {
-        state.chain_of(&self.task)
+        state.describe_task_chain(&self.task)
     }
 
-    fn apply(&self, state: &mut State, actor: &str) -> Outcome {
-        state.check_confirmed("a session at a gate")?;
+    fn apply(&self, state: &mut State, actor: &str) -> CommandOutcome {
+        state.check_restore_confirmed("a session at a gate")?;
         state.check_gate(&self.gate)?;
-        check::text("task", &self.task, Code::TextRequired)?;
-        check::at_most("task", &self.task, caps::GATE_TASK_BYTES)?;
-        check::at_most("listener", &self.listener, caps::NAME_BYTES)?;
+        check::required_text("task", &self.task, Code::TextRequired)?;
+        check::max_length("task", &self.task, caps::GATE_TASK_BYTES)?;
+        check::max_length("listener", &self.listener, caps::NAME_BYTES)?;
         let now = state.now();
-        let run = state.check_work(&Requester::of(state, actor), &self.identity, &self.task, now)?.map(run);
+        let run = state
+            .check_identity_and_task(&Requester::from_actor(state, actor), &self.identity, &self.task, now)?
+            .map(task_run_marker);
         state.check_unlocked(&self.identity)?;
         let key = (self.identity.clone(), self.task.clone(), self.gate.clone());
         let ongoing = state.gate_callers.get(&key).filter(|row| row.ended.is_none() && row.run == run);
         let since = ongoing.map_or(now, |row| row.since);
         state.gate_callers.put(key.clone(), GateCaller { since, last: now, run, ended: None });
-        state.forget_old_callers(&key);
-        state.note_use(&self.identity);
+        state.evict_old_callers(&key);
+        state.record_identity_use(&self.identity);
         if state.is_off_hours(&self.identity, now) {
             let text = format!("identity `{}` came to gate `{}` outside its hours", self.identity, self.gate);
-            state.note_finding(Kind::UseOffHours, self.object(), text, state.owners_of([&self.identity]));
+            state.record_finding(Kind::UseOffHours, self.object(), text, state.owners_of([&self.identity]));
         }
         Ok(CommandEffect::Changed)
     }
 
-    fn record_more(&self, state: &mut State, actor: &str, outcome: &Outcome) {
-        state.note_outside_task(actor, &self.task, outcome);
+    fn record_more(&self, state: &mut State, actor: &str, outcome: &CommandOutcome) {
+        state.raise_outside_task_finding(actor, &self.task, outcome);
     }
 }
 
-const fn run(task: &Task) -> (Time, u32) {
+const fn task_run_marker(task: &Task) -> (Time, u32) {
     (task.started, task.entered)
 }
 
@@ -103,7 +105,7 @@ impl State {
     /// # Errors
     /// There is no such consumer, or it lacks `gate: true`.
     pub fn check_gate(&self, name: &ConsumerName) -> Result<(), Refusal> {
-        if self.known_consumer(name)?.settings.gate {
+        if self.require_consumer(name)?.settings.gate {
             return Ok(());
         }
         let message = format!("consumer `{name}` is no gate: an admin has to declare it with `gate: true`");
@@ -134,7 +136,7 @@ impl State {
 
     /// Returns why a session without a lease that began at `admitted` must end, or `None` if it may continue.
     #[must_use]
-    pub fn end_of_caller(&self, key: &Key, admitted: Time, now: Time) -> Option<String> {
+    pub fn caller_end_reason(&self, key: &GateCallerKey, admitted: Time, now: Time) -> Option<String> {
         let (identity, task, _) = key;
         // Reveal nothing about an identity that the gate has not admitted.
         let Some(row) = self.gate_callers.get(key).filter(|row| row.since <= admitted) else {
@@ -147,11 +149,11 @@ impl State {
             None if self.restoration.get(&0).is_some_and(|restored| admitted < restored.at) => {
                 "the cluster was restored from a backup".to_owned()
             }
-            None if now.since(admitted.min(row.last)) >= caps::LEASE_IN_ALL => {
-                format!("a session lasts {} at most", caps::LEASE_IN_ALL)
+            None if now.since(admitted.min(row.last)) >= caps::LEASE_LIFETIME_MAX => {
+                format!("a session lasts {} at most", caps::LEASE_LIFETIME_MAX)
             }
-            None => match self.check_work(&Requester::cluster(), identity, task, now) {
-                Ok(current) if current.map(run) == row.run => return None,
+            None => match self.check_identity_and_task(&Requester::cluster(), identity, task, now) {
+                Ok(current) if current.map(task_run_marker) == row.run => return None,
                 Ok(_) => format!("task `{task}` has gone on to another step"),
                 Err(refusal) => refusal.message,
             },
@@ -161,30 +163,33 @@ impl State {
 
     /// Whether the command matches a current or former caller without a lease.
     #[must_use]
-    pub fn has_admitted(&self, command: &EndLeases) -> bool {
-        self.callers_named_by(command).next().is_some()
+    pub fn has_matching_caller(&self, command: &EndLeases) -> bool {
+        self.callers_matching(command).next().is_some()
     }
 
     /// The callers without a lease that the command ends.
-    pub(super) fn callers_ended_by<'a>(&'a self, command: &'a EndLeases) -> impl Iterator<Item = &'a Key> {
-        self.callers_named_by(command).filter(|(_, row)| row.ended.is_none()).map(|(key, _)| key)
+    pub(super) fn callers_ended_by<'a>(
+        &'a self,
+        command: &'a EndLeases,
+    ) -> impl Iterator<Item = &'a GateCallerKey> {
+        self.callers_matching(command).filter(|(_, row)| row.ended.is_none()).map(|(key, _)| key)
     }
 
     /// The identity's callers without a lease that have not been ended.
-    pub(crate) fn open_callers_of(&self, identity: &IdentityName) -> Vec<Key> {
+    pub(crate) fn open_callers_of(&self, identity: &IdentityName) -> Vec<GateCallerKey> {
         self.callers_of(identity).filter(|(_, row)| row.ended.is_none()).map(|(key, _)| key.clone()).collect()
     }
 
-    pub(crate) fn end_callers(&mut self, callers: &[Key], end: &GrantEnd) {
+    pub(crate) fn end_callers(&mut self, callers: &[GateCallerKey], end: &GrantEnd) {
         for key in callers {
             self.gate_callers.update(key, |row| row.ended = Some(end.clone()));
         }
     }
 
     /// Must be called when an identity is removed.
-    pub(crate) fn forget_callers_of(&mut self, identity: &IdentityName) {
+    pub(crate) fn remove_callers_of(&mut self, identity: &IdentityName) {
         let own = self.callers_of(identity).map(|(key, _)| key.clone()).collect();
-        self.forget_callers(own);
+        self.remove_callers(own);
     }
 
     /// Ends all leases and sessions that went through a consumer that is no longer a gate.
@@ -192,20 +197,20 @@ impl State {
         let leases = self.open_leases().map(|(id, _)| id).filter(|id| self.gate_of(*id) == Some(gate));
         self.end_leases(leases.collect(), &GrantEnd::Ended { by: actor.to_owned() });
         let callers = self.gate_callers.keys().filter(|(_, _, at)| at == gate).cloned().collect();
-        self.forget_callers(callers);
-        self.forget_passwords_of(gate);
+        self.remove_callers(callers);
+        self.remove_passwords_of(gate);
     }
 
     /// Applies a lease's checks of the identity and task, except the lock check. Returns the task if it has steps.
-    fn check_work(
+    fn check_identity_and_task(
         &self,
         requester: &Requester<'_>,
         identity: &IdentityName,
         task: &str,
         now: Time,
     ) -> Result<Option<&Task>, Refusal> {
-        self.check_needed(self.known_identity(identity)?, now)?;
-        self.check_declared(requester, identity, task)?;
+        self.check_review_current(self.require_identity(identity)?, now)?;
+        self.check_declared_task(requester, identity, task)?;
         let Some(row) = task.parse().ok().and_then(|name| self.tasks.get(&name)) else { return Ok(None) };
         if !row.is_open(now) {
             return refuse(Code::TaskOver, format!("task `{task}` is over"));
@@ -219,11 +224,11 @@ impl State {
         Ok(Some(row))
     }
 
-    fn callers_named_by<'a>(
+    fn callers_matching<'a>(
         &'a self,
         command: &'a EndLeases,
-    ) -> impl Iterator<Item = (&'a Key, &'a GateCaller)> {
-        let candidates: Box<dyn Iterator<Item = (&'a Key, &'a GateCaller)> + 'a> =
+    ) -> impl Iterator<Item = (&'a GateCallerKey, &'a GateCaller)> {
+        let candidates: Box<dyn Iterator<Item = (&'a GateCallerKey, &'a GateCaller)> + 'a> =
             match (command.id, &command.identity) {
                 (Some(_), _) => Box::new(std::iter::empty()),
                 (None, Some(identity)) => Box::new(self.callers_of(identity)),
@@ -231,7 +236,7 @@ impl State {
             };
         let is_in_step = move |task: &str| {
             let row = task.parse().ok().and_then(|name| self.tasks.get(&name));
-            row.and_then(Task::present).is_some_and(|step| step.name == command.step)
+            row.and_then(Task::current_step).is_some_and(|step| step.name == command.step)
         };
         candidates.filter(move |((_, task, _), _)| {
             (command.task.is_empty() || command.task == *task)
@@ -242,27 +247,27 @@ impl State {
     fn callers_of<'a>(
         &'a self,
         identity: &'a IdentityName,
-    ) -> impl Iterator<Item = (&'a Key, &'a GateCaller)> {
-        let first: Key = (identity.clone(), String::new(), "0".parse().expect("a digit is a name"));
+    ) -> impl Iterator<Item = (&'a GateCallerKey, &'a GateCaller)> {
+        let first: GateCallerKey = (identity.clone(), String::new(), "0".parse().expect("a digit is a name"));
         self.gate_callers.range(first..).take_while(move |((owner, _, _), _)| owner == identity)
     }
 
     /// Makes room for `newest`. The limit is per identity, so that one identity cannot evict the callers of others.
-    fn forget_old_callers(&mut self, newest: &Key) {
+    fn evict_old_callers(&mut self, newest: &GateCallerKey) {
         let now = self.now();
         let others = || self.callers_of(&newest.0).filter(|(key, _)| *key != newest);
-        let is_expired = |row: &GateCaller| now.since(row.last) >= caps::LEASE_IN_ALL;
-        let mut old: Vec<Key> =
+        let is_expired = |row: &GateCaller| now.since(row.last) >= caps::LEASE_LIFETIME_MAX;
+        let mut old: Vec<GateCallerKey> =
             others().filter(|(_, row)| is_expired(row)).map(|(key, _)| key.clone()).collect();
-        if old.is_empty() && others().count() >= caps::GATE_CALLERS {
+        if old.is_empty() && others().count() >= caps::MAX_GATE_CALLERS {
             old.extend(
                 others().min_by_key(|(_, row)| (row.ended.is_none(), row.last)).map(|(key, _)| key.clone()),
             );
         }
-        self.forget_callers(old);
+        self.remove_callers(old);
     }
 
-    fn forget_callers(&mut self, callers: Vec<Key>) {
+    fn remove_callers(&mut self, callers: Vec<GateCallerKey>) {
         for key in callers {
             self.gate_callers.remove(&key);
         }

@@ -9,11 +9,11 @@ use crate::{
     State,
     apply::Apply,
     caps,
-    feed::event::{ReasonCode, Revocation, Revoke, Subject},
+    feed::event::{CreateRevocation, ReasonCode, Revocation, RevocationSubject},
     finding::Kind,
     level::Level,
     name::{ConsumerName, CredentialName, RevocationId},
-    outcome::{CommandEffect, Outcome},
+    outcome::{CommandEffect, CommandOutcome},
     process::attempt::PlaceStatus,
     resource::consumer::Consumer,
     table::Row,
@@ -21,7 +21,7 @@ use crate::{
 };
 
 /// The maximum number of passwords stored per gate, including replaced ones.
-const REMEMBERED_PASSWORDS: usize = 2 * caps::LIST;
+const MAX_PASSWORDS_PER_GATE: usize = 2 * caps::MAX_LIST_ENTRIES;
 
 /// A slow hash of a fixed password. The hash is the same at every gate.
 pub type PasswordFingerprint = [u8; 16];
@@ -85,8 +85,8 @@ pub struct PasswordEvidence<'a> {
     pub gate: &'a ConsumerName,
     /// None for a gate that has not reported its listeners.
     pub listener: Option<&'a str>,
-    pub found: PlaceStatus,
-    pub refused: Option<Time>,
+    pub status: PlaceStatus,
+    pub refused_at: Option<Time>,
     /// Advice on what to do next. May be empty.
     pub note: &'static str,
 }
@@ -110,13 +110,13 @@ impl Apply for ReportPasswords {
         if all.is_empty() { "no fixed password".to_owned() } else { all.join("; ") }
     }
 
-    fn apply(&self, state: &mut State, _: &str) -> Outcome {
+    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
         state.check_gate(&self.gate)?;
-        if !self.is_news(state) {
+        if !self.changes_state(state) {
             return Ok(CommandEffect::Unchanged);
         }
         let before = state.gate_passwords.get(&self.gate).cloned().unwrap_or_default();
-        let passwords = self.merged(state);
+        let passwords = self.merged_passwords(state);
         for new in passwords.iter().filter(|it| !before.passwords.contains(it)) {
             if let PasswordStatus::Unverified(id) = new.status {
                 let text = format!(
@@ -124,12 +124,12 @@ impl Apply for ReportPasswords {
                      password unless you have done so since",
                     new.listener, self.gate
                 );
-                state.note_open_gate(&self.gate, &format!("listener/{}", new.listener), text);
+                state.raise_open_gate_finding(&self.gate, &format!("listener/{}", new.listener), text);
             }
         }
         if self.is_complete {
             // The findings about its listeners replace this one.
-            state.forget_finding(Kind::EndOutstanding, &format!("consumer/{}/passwords", self.gate));
+            state.close_finding(Kind::EndOutstanding, &format!("consumer/{}/passwords", self.gate));
         }
         let reported = if self.is_complete { Some(state.now()) } else { before.reported };
         state.gate_passwords.put(self.gate.clone(), GatePasswords { reported, passwords });
@@ -140,29 +140,29 @@ impl Apply for ReportPasswords {
 impl ReportPasswords {
     /// Whether applying the report would change the state.
     #[must_use]
-    pub fn is_news(&self, state: &State) -> bool {
+    pub fn changes_state(&self, state: &State) -> bool {
         state.gate_passwords.get(&self.gate).is_none_or(|row| {
-            self.is_complete && row.reported.is_none() || row.passwords != self.merged(state)
+            self.is_complete && row.reported.is_none() || row.passwords != self.merged_passwords(state)
         })
     }
 
     /// The listeners that must refuse their passwords, each with the revocation that invalidated the password.
     #[must_use]
-    pub fn ended(&self, state: &State) -> Vec<(&str, RevocationId)> {
-        let merged = self.merged(state);
-        let ended_by = |reported| merged.iter().find(|it| it.is(reported))?.status.ended_by();
+    pub fn revoked_listeners(&self, state: &State) -> Vec<(&str, RevocationId)> {
+        let merged = self.merged_passwords(state);
+        let ended_by = |reported| merged.iter().find(|it| it.matches_report(reported))?.status.ended_by();
         self.passwords.iter().filter_map(|it| Some((it.listener.as_str(), ended_by(it)?))).collect()
     }
 
     /// The gate's passwords after this report. A status changes in only one direction, so that instances with
     /// different configurations do not undo each other's reports.
-    fn merged(&self, state: &State) -> Vec<FixedPassword> {
+    fn merged_passwords(&self, state: &State) -> Vec<FixedPassword> {
         let GatePasswords { reported: last_complete, passwords: mut all } =
             state.gate_passwords.get(&self.gate).cloned().unwrap_or_default();
         for reported in &self.passwords {
-            if !all.iter().any(|it| it.is(reported)) {
+            if !all.iter().any(|it| it.matches_report(reported)) {
                 let ReportedPassword { listener, credential, fingerprint, .. } = reported.clone();
-                let status = state.first_status(&self.gate, reported);
+                let status = state.initial_password_status(&self.gate, reported);
                 all.push(FixedPassword { listener, credential, fingerprint, status });
             }
         }
@@ -172,12 +172,12 @@ impl ReportPasswords {
             self.is_complete
                 || last_complete.is_none() && self.passwords.iter().any(|it| it.listener == listener)
         };
-        let mut surplus = all.len().saturating_sub(REMEMBERED_PASSWORDS);
+        let mut surplus = all.len().saturating_sub(MAX_PASSWORDS_PER_GATE);
         all.retain_mut(|password| {
             if !is_authoritative(&password.listener) {
                 return true;
             }
-            let reported = self.passwords.iter().find(|it| password.is(it));
+            let reported = self.passwords.iter().find(|it| password.matches_report(it));
             match &mut password.status {
                 PasswordStatus::Unverified(_) if reported.is_none() => {
                     password.status = PasswordStatus::Accepted
@@ -199,7 +199,7 @@ impl ReportPasswords {
 }
 
 impl FixedPassword {
-    fn is(&self, reported: &ReportedPassword) -> bool {
+    fn matches_report(&self, reported: &ReportedPassword) -> bool {
         (&self.listener, &self.credential, self.fingerprint)
             == (&reported.listener, &reported.credential, reported.fingerprint)
     }
@@ -238,10 +238,10 @@ impl State {
         for (gate, password) in self.passwords_of_gates() {
             let Some((found, refused, note)) = self.password_outcome(password, revocation) else { continue };
             let listener = Some(password.listener.as_str());
-            let evidence = PasswordEvidence { gate, listener, found, refused, note };
+            let evidence = PasswordEvidence { gate, listener, status: found, refused_at: refused, note };
             // Report a listener's newest password, unless an earlier one may still be accepted.
             match all.iter_mut().find(|it| (it.gate, it.listener) == (gate, listener)) {
-                Some(earlier) if earlier.found == PlaceStatus::Refused => *earlier = evidence,
+                Some(earlier) if earlier.status == PlaceStatus::Refused => *earlier = evidence,
                 Some(_) => {}
                 None => all.push(evidence),
             }
@@ -249,8 +249,8 @@ impl State {
         all.extend(self.unreported_gates(revocation).map(|gate| PasswordEvidence {
             gate: &gate.name,
             listener: None,
-            found: PlaceStatus::CannotBeAsked,
-            refused: None,
+            status: PlaceStatus::CannotBeAsked,
+            refused_at: None,
             note: "the gate has not reported its listeners, so any fixed password still works there; replace it, and \
                    upgrade the gate",
         }));
@@ -264,8 +264,8 @@ impl State {
     }
 
     /// Whether the command invalidates a fixed password. A password may outlive every version that the command names.
-    pub(crate) fn ends_fixed_password(&self, command: &Revoke) -> bool {
-        command.code == ReasonCode::KeyCompromise && !self.open_fingerprints(&command.subject).is_empty()
+    pub(crate) fn ends_fixed_password(&self, command: &CreateRevocation) -> bool {
+        command.code == ReasonCode::KeyCompromise && !self.accepted_fingerprints(&command.subject).is_empty()
     }
 
     /// Invalidates the passwords of the revoked credentials, including at other listeners that use the same password.
@@ -274,7 +274,7 @@ impl State {
         if revocation.code != ReasonCode::KeyCompromise || self.level() < Level::FOURTH {
             return;
         }
-        let leaked = self.open_fingerprints(&revocation.subject);
+        let leaked = self.accepted_fingerprints(&revocation.subject);
         let is_affected =
             |it: &FixedPassword| leaked.contains(&it.fingerprint) && it.status.ended_by().is_none();
         let gates = self.gate_passwords.iter().filter(|(_, row)| row.passwords.iter().any(is_affected));
@@ -291,13 +291,13 @@ impl State {
                  password if it has one, and upgrade the gate",
                 revocation.id
             );
-            self.note_open_gate(&gate, "passwords", text);
+            self.raise_open_gate_finding(&gate, "passwords", text);
         }
     }
 
     /// Must be called when a consumer stops being a gate. Invalidated passwords are kept, so that declaring the gate
     /// again does not make them valid.
-    pub(super) fn forget_passwords_of(&mut self, gate: &ConsumerName) {
+    pub(super) fn remove_passwords_of(&mut self, gate: &ConsumerName) {
         let Some(mut row) = self.gate_passwords.remove(gate) else { return };
         row.passwords.retain(|it| it.status.ended_by().is_some());
         if !row.passwords.is_empty() {
@@ -310,7 +310,7 @@ impl State {
         password: &FixedPassword,
         revocation: &Revocation,
     ) -> Option<(PlaceStatus, Option<Time>, &'static str)> {
-        let is_covered = || self.names_credential(&revocation.subject, &password.credential);
+        let is_covered = || self.subject_covers_credential(&revocation.subject, &password.credential);
         match password.status {
             PasswordStatus::Unverified(id) if id >= revocation.id && is_covered() => Some((
                 PlaceStatus::CannotBeAsked,
@@ -339,7 +339,7 @@ impl State {
     }
 
     /// The status of a password that a listener reports for the first time.
-    fn first_status(&self, gate: &ConsumerName, reported: &ReportedPassword) -> PasswordStatus {
+    fn initial_password_status(&self, gate: &ConsumerName, reported: &ReportedPassword) -> PasswordStatus {
         let mut known = self.gate_passwords.values().flat_map(|row| &row.passwords);
         if let Some(by) =
             known.find_map(|it| it.status.ended_by().filter(|_| it.fingerprint == reported.fingerprint))
@@ -360,7 +360,7 @@ impl State {
                 && (last_report.is_none() && !has_ended_earlier(row.id)
                     || restore.is_some_and(|it| (it.backup_at..=it.at).contains(&row.at)))
                 && self.consumers.get(gate).is_some_and(|consumer| existed_at(consumer, row))
-                && self.names_credential(&row.subject, &reported.credential)
+                && self.subject_covers_credential(&row.subject, &reported.credential)
         };
         let missed = self.revocations.values().rev().find(is_missed);
         missed.map_or(PasswordStatus::Accepted, |row| PasswordStatus::Unverified(row.id))
@@ -376,30 +376,32 @@ impl State {
             it.settings.gate
                 && !has_reported(it)
                 && existed_at(it, revocation)
-                && self.concerns(&revocation.subject, &it.subscription)
-                && !matches!(revocation.subject, Subject::Grant(_))
+                && self.subscription_covers(&revocation.subject, &it.subscription)
+                && !matches!(revocation.subject, RevocationSubject::Grant(_))
         })
     }
 
-    fn open_fingerprints(&self, subject: &Subject) -> BTreeSet<PasswordFingerprint> {
+    fn accepted_fingerprints(&self, subject: &RevocationSubject) -> BTreeSet<PasswordFingerprint> {
         let open = self.passwords_of_gates().map(|(_, it)| it).filter(|it| it.status.ended_by().is_none());
-        open.filter(|it| self.names_credential(subject, &it.credential)).map(|it| it.fingerprint).collect()
+        open.filter(|it| self.subject_covers_credential(subject, &it.credential))
+            .map(|it| it.fingerprint)
+            .collect()
     }
 
-    fn names_credential(&self, subject: &Subject, credential: &CredentialName) -> bool {
+    fn subject_covers_credential(&self, subject: &RevocationSubject, credential: &CredentialName) -> bool {
         match subject {
-            Subject::Credential(name) | Subject::Version(name, _) => name == credential,
-            Subject::Credentials(names) => names.contains(credential),
-            Subject::Identity(name) => {
+            RevocationSubject::Credential(name) | RevocationSubject::Version(name, _) => name == credential,
+            RevocationSubject::Credentials(names) => names.contains(credential),
+            RevocationSubject::Identity(name) => {
                 self.credentials.get(credential).is_some_and(|row| row.identity == *name)
             }
-            Subject::Grant(_) => false,
+            RevocationSubject::Grant(_) => false,
         }
     }
 
-    fn note_open_gate(&mut self, gate: &ConsumerName, part: &str, text: String) {
+    fn raise_open_gate_finding(&mut self, gate: &ConsumerName, part: &str, text: String) {
         let owners = self.consumers.get(gate).map(|row| row.owner.clone()).into_iter().collect();
-        self.note_finding(Kind::EndOutstanding, format!("consumer/{gate}/{part}"), text, owners);
+        self.record_finding(Kind::EndOutstanding, format!("consumer/{gate}/{part}"), text, owners);
     }
 }
 

@@ -7,13 +7,13 @@ use crate::{
     State,
     mutations::{Mutation, is_mutated},
     name::{GrantId, RotationId},
-    outcome::Outcome,
+    outcome::CommandOutcome,
     refusal::{Code, Refusal},
     resource::target::Target,
     state::Timer,
     time::{Span, Time},
 };
-use attempt::{Attempt, Retry, Step, StepOutcome};
+use attempt::{Attempt, RetryState, Step, StepOutcome};
 
 pub mod approval;
 pub mod attempt;
@@ -28,9 +28,9 @@ pub mod task;
 pub mod task_receipt;
 mod work;
 
-pub use attempt::commands::{Begin, Finish};
-pub use rotation::inherited::INHERITED;
-pub use work::Work;
+pub use attempt::commands::{BeginAttempt, FinishAttempt};
+pub use rotation::inherited::INHERITED_VERSION;
+pub use work::WorkItem;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Job {
@@ -51,7 +51,7 @@ impl Job {
     /// Sorts after every other job.
     pub(crate) const LAST: Self = Self::Grant(GrantId(u64::MAX));
 
-    pub(crate) fn object(self) -> String {
+    pub(crate) fn audit_object(self) -> String {
         match self {
             Self::Rotation(id) => format!("rotation/{id}"),
             Self::Grant(id) => format!("grant/{id}"),
@@ -59,7 +59,7 @@ impl Job {
     }
 
     /// A number that is unique among all jobs.
-    pub(crate) const fn number(self) -> u64 {
+    pub(crate) const fn unique_number(self) -> u64 {
         match self {
             Self::Rotation(id) => id.0 << 1,
             Self::Grant(id) => id.0 << 1 | 1,
@@ -69,36 +69,36 @@ impl Job {
 
 /// The progress of the current step.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Progress {
+pub struct StepProgress {
     /// The attempt in flight, if any.
     pub attempt: Option<Attempt>,
-    pub retry: Retry,
+    pub retry: RetryState,
 }
 
-impl Progress {
+impl StepProgress {
     /// Cancels the attempt in flight, because the job changes direction.
-    pub(crate) fn call_off(&mut self) {
-        self.retry = self.retry.after_calling_off(self.attempt.take());
+    pub(crate) fn cancel_attempt(&mut self) {
+        self.retry = self.retry.after_cancelling(self.attempt.take());
     }
 }
 
 /// A job that workers carry out step by step.
-pub(crate) trait Process {
-    fn progress(&self) -> &Progress;
-    fn progress_mut(&mut self) -> &mut Progress;
+pub(crate) trait JobProcess {
+    fn progress(&self) -> &StepProgress;
+    fn progress_mut(&mut self) -> &mut StepProgress;
     /// The step to perform now. `None` if the job is waiting for something else or has finished.
     fn step(&self) -> Option<Step>;
     /// The timeout of one attempt.
     fn step_timeout(&self) -> Span;
-    fn is_over(&self) -> bool;
+    fn is_finished(&self) -> bool;
     /// Whether a revoked or temporary login stays valid until this job finishes.
-    fn is_pressing(&self) -> bool;
+    fn is_urgent(&self) -> bool;
     /// The next timed change, not counting attempt deadlines.
-    fn changes_at(&self, is_observing: bool) -> Option<Time>;
+    fn next_change_at(&self, is_observing: bool) -> Option<Time>;
 }
 
 impl State {
-    pub(crate) fn process(&self, job: Job) -> Option<&dyn Process> {
+    pub(crate) fn job_process(&self, job: Job) -> Option<&dyn JobProcess> {
         Some(match job {
             Job::Rotation(id) => self.rotations.get(&id)?,
             Job::Grant(id) => self.grants.get(&id)?,
@@ -106,21 +106,21 @@ impl State {
     }
 
     #[cfg(test)]
-    pub(crate) fn owed_step(&self, job: Job) -> Option<(Step, &Progress)> {
-        let process = self.process(job)?;
+    pub(crate) fn pending_step(&self, job: Job) -> Option<(Step, &StepProgress)> {
+        let process = self.job_process(job)?;
         Some((process.step()?, process.progress()))
     }
 
-    fn change_progress(&mut self, job: Job, change: impl FnOnce(&mut Progress)) {
-        self.timed(Timer::Job(job), |state| match job {
+    fn update_progress(&mut self, job: Job, change: impl FnOnce(&mut StepProgress)) {
+        self.write_with_timer(Timer::Job(job), |state| match job {
             Job::Rotation(id) => state.rotations.update(&id, |row| change(row.progress_mut())),
             Job::Grant(id) => state.grants.update(&id, |row| change(row.progress_mut())),
         });
     }
 
-    fn finish_step(&mut self, job: Job, outcome: &StepOutcome) -> Outcome {
+    fn finish_step(&mut self, job: Job, outcome: &StepOutcome) -> CommandOutcome {
         match job {
-            Job::Rotation(id) => self.finish_rotation(id, outcome),
+            Job::Rotation(id) => self.finish_rotation_step(id, outcome),
             Job::Grant(id) => self.finish_grant_with_places(id, outcome),
         }
     }
@@ -143,20 +143,23 @@ impl State {
     }
 
     /// Handles a job's timer: expires a grant, times out an attempt, or rechecks what a rotation waits for.
-    pub(crate) fn wake(&mut self, job: Job, now: Time) {
+    pub(crate) fn handle_job_timer(&mut self, job: Job, now: Time) {
         if let Job::Grant(id) = job
             && !is_mutated(Mutation::GrantOutlives)
-            && self.grants.get(&id).is_some_and(|grant| grant.ends_by_itself().is_some_and(|end| end <= now))
+            && self
+                .grants
+                .get(&id)
+                .is_some_and(|grant| grant.stage_expires_at().is_some_and(|end| end <= now))
         {
             return self.expire_grant(id);
         }
-        let attempt = self.process(job).and_then(|process| process.progress().attempt.as_ref());
+        let attempt = self.job_process(job).and_then(|process| process.progress().attempt.as_ref());
         if attempt.is_some_and(|attempt| attempt.deadline <= now) {
-            return self.lose_attempt(job);
+            return self.time_out_attempt(job);
         }
         if let Job::Rotation(id) = job {
-            self.resume_deferred(id);
-            self.check_waits(id);
+            self.resume_deferred_rotation(id);
+            self.recheck_rotation_waits(id);
         }
     }
 }

@@ -8,18 +8,18 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-pub use self::declared::{Declaration, DeclareTask};
+pub use self::declared::{DeclareTask, TaskDeclaration};
 use crate::{
     State,
     access::{
-        origin::{Origin, Requester},
-        scope::Scope,
+        origin::{RequestOrigin, Requester},
+        scope::ChangeScope,
     },
     apply::{Apply, check, refuse},
     caps,
     level::Level,
     name::{GrantId, IdentityName, TargetName, TaskName},
-    outcome::{CommandEffect, Outcome},
+    outcome::{CommandEffect, CommandOutcome},
     process::grant::GrantEnd,
     refusal::{Code, Refusal},
     table::Row,
@@ -42,9 +42,9 @@ pub struct Task {
     pub ends: Time,
     pub ended: Option<Time>,
     /// Who started or declared the task. `None` below feature level 3.
-    pub origin: Option<Origin>,
+    pub origin: Option<RequestOrigin>,
     /// Set if another principal declared the task for its identity.
-    pub declaration: Option<Declaration>,
+    pub declaration: Option<TaskDeclaration>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -74,12 +74,12 @@ impl Task {
     /// The name of the current step, or an empty string before the first step.
     #[must_use]
     pub fn step_name(&self) -> &str {
-        self.present().map_or("", |step| &step.name)
+        self.current_step().map_or("", |step| &step.name)
     }
 
     /// The step that was entered last.
     #[must_use]
-    pub fn present(&self) -> Option<&TaskStep> {
+    pub fn current_step(&self) -> Option<&TaskStep> {
         self.steps.get(usize::try_from(self.entered).ok()?.checked_sub(1)?)
     }
 }
@@ -118,21 +118,21 @@ impl Apply for StartTask {
     }
 
     fn context(&self, state: &State) -> String {
-        state.chain_of(self.name.as_str())
+        state.describe_task_chain(self.name.as_str())
     }
 
-    fn scopes<'a>(&'a self, _: &'a State) -> Vec<Scope<'a>> {
-        vec![Scope::Identity(&self.identity)]
+    fn scopes<'a>(&'a self, _: &'a State) -> Vec<ChangeScope<'a>> {
+        vec![ChangeScope::Identity(&self.identity)]
     }
 
-    fn apply(&self, state: &mut State, actor: &str) -> Outcome {
-        let requester = Requester::of(state, actor);
+    fn apply(&self, state: &mut State, actor: &str) -> CommandOutcome {
+        let requester = Requester::from_actor(state, actor);
         let declaration = self.declaration(state, &requester)?;
         self.begin(state, &requester, declaration)
     }
 
-    fn record_more(&self, state: &mut State, actor: &str, outcome: &Outcome) {
-        state.note_outside_task(actor, self.parent.as_ref().map_or("", TaskName::as_str), outcome);
+    fn record_more(&self, state: &mut State, actor: &str, outcome: &CommandOutcome) {
+        state.raise_outside_task_finding(actor, self.parent.as_ref().map_or("", TaskName::as_str), outcome);
     }
 }
 
@@ -141,14 +141,14 @@ impl StartTask {
         &self,
         state: &mut State,
         requester: &Requester<'_>,
-        declaration: Option<Declaration>,
-    ) -> Outcome {
-        state.known_identity(&self.identity)?;
+        declaration: Option<TaskDeclaration>,
+    ) -> CommandOutcome {
+        state.require_identity(&self.identity)?;
         if state.level() >= Level::THIRD && state.is_locked(&self.identity) {
             return refuse(Code::IdentityLocked, format!("identity `{}` is on hold", self.identity));
         }
         check::optional_text("onBehalfOf", &self.on_behalf_of)?;
-        check::span("lasts", self.lasts, Span(0), caps::TASK_MAX)?;
+        check::span_in_range("lasts", self.lasts, Span(0), caps::TASK_MAX)?;
         self.check_steps(state)?;
         let now = state.now();
         if state.tasks.get(&self.name).is_some_and(|row| row.is_open(now)) {
@@ -174,16 +174,18 @@ impl StartTask {
             declaration,
         };
         if let Some(parent) = &self.parent {
-            self.check_part(state, parent)?;
+            self.check_subtask(state, parent)?;
             let parent_task = state.open_task(parent)?;
             task.on_behalf_of.clone_from(&parent_task.on_behalf_of);
             task.ends = task.ends.min(parent_task.ends);
         }
         let mut logins = self.steps.iter().flat_map(|step| &step.logins);
-        logins.try_for_each(|login| state.check_offered(&self.identity, &login.target, &login.role))?;
-        state.forget_tasks();
-        check::count("tasks", state.tasks.len() + 1, caps::TASKS)?;
-        state.keep_task(&self.name);
+        logins.try_for_each(|login| {
+            state.check_lease_template_exists(&self.identity, &login.target, &login.role)
+        })?;
+        state.prune_finished_tasks();
+        check::max_count("tasks", state.tasks.len() + 1, caps::MAX_TASKS)?;
+        state.archive_task(&self.name);
         state.tasks.put(self.name.clone(), task);
         Ok(CommandEffect::Changed)
     }
@@ -192,27 +194,27 @@ impl StartTask {
         if self.steps.is_empty() {
             return refuse(Code::TextRequired, "the task has no step");
         }
-        check::count("steps", self.steps.len(), caps::TASK_STEPS)?;
+        check::max_count("steps", self.steps.len(), caps::MAX_TASK_STEPS)?;
         let mut names = BTreeSet::new();
         for step in &self.steps {
-            check::text("step", &step.name, Code::TextRequired)?;
-            check::count("logins", step.logins.len(), caps::TASK_STEPS)?;
+            check::required_text("step", &step.name, Code::TextRequired)?;
+            check::max_count("logins", step.logins.len(), caps::MAX_TASK_STEPS)?;
             if !names.insert(&step.name) {
                 return refuse(Code::AlreadyExists, format!("two steps are called `{}`", step.name));
             }
             for login in &step.logins {
-                state.known_target(&login.target)?;
-                check::text("role", &login.role, Code::TextRequired)?;
+                state.require_target(&login.target)?;
+                check::required_text("role", &login.role, Code::TextRequired)?;
             }
         }
         Ok(())
     }
 
     /// A subtask gets at most the logins of its parent's current step, and acts for the same person.
-    fn check_part(&self, state: &State, parent: &TaskName) -> Result<(), Refusal> {
+    fn check_subtask(&self, state: &State, parent: &TaskName) -> Result<(), Refusal> {
         let parent_task = state.open_task(parent)?;
-        if state.parents_of(parent).count() + 1 >= caps::TASK_DEPTH {
-            let message = format!("task `{parent}` was handed on {} times already", caps::TASK_DEPTH - 1);
+        if state.task_ancestors(parent).count() + 1 >= caps::MAX_TASK_DEPTH {
+            let message = format!("task `{parent}` was handed on {} times already", caps::MAX_TASK_DEPTH - 1);
             return refuse(Code::BeyondParent, message);
         }
         if !self.on_behalf_of.is_empty() && self.on_behalf_of != parent_task.on_behalf_of {
@@ -220,7 +222,7 @@ impl StartTask {
             return refuse(Code::BeyondParent, message);
         }
         let parent_has =
-            |login: &TaskLogin| parent_task.present().is_some_and(|step| step.logins.contains(login));
+            |login: &TaskLogin| parent_task.current_step().is_some_and(|step| step.logins.contains(login));
         let excess = self.steps.iter().flat_map(|step| &step.logins).find(|login| !parent_has(login));
         match excess {
             Some(login) => {
@@ -247,13 +249,13 @@ impl Apply for EnterStep {
         self.step.clone()
     }
 
-    fn scopes<'a>(&'a self, state: &'a State) -> Vec<Scope<'a>> {
-        state.tasks.get(&self.task).map(|row| Scope::Identity(&row.identity)).into_iter().collect()
+    fn scopes<'a>(&'a self, state: &'a State) -> Vec<ChangeScope<'a>> {
+        state.tasks.get(&self.task).map(|row| ChangeScope::Identity(&row.identity)).into_iter().collect()
     }
 
-    fn apply(&self, state: &mut State, actor: &str) -> Outcome {
-        let requester = Requester::of(state, actor);
-        state.check_worker(&requester, self.task.as_str())?;
+    fn apply(&self, state: &mut State, actor: &str) -> CommandOutcome {
+        let requester = Requester::from_actor(state, actor);
+        state.check_task_access(&requester, self.task.as_str())?;
         let mut task = state.open_task(&self.task)?.clone();
         let at = task.steps.iter().position(|step| step.name == self.step);
         let Some(number) = at.and_then(|at| u32::try_from(at + 1).ok()) else {
@@ -270,18 +272,18 @@ impl Apply for EnterStep {
         }
         // Check first, so that a refusal does not end the current leases.
         for login in task.steps.iter().filter(|step| step.name == self.step).flat_map(|step| &step.logins) {
-            state.leasable(&task.identity, &login.target, &login.role, Span(0))?;
+            state.check_lease_allowed(&task.identity, &login.target, &login.role, Span(0))?;
         }
         let end = GrantEnd::Ended { by: requester.principal.to_owned() };
-        state.end_parts_of(&self.task, &end);
-        state.end_leases(state.leases_for(&self.task), &end);
+        state.end_subtasks_of(&self.task, &end);
+        state.end_leases(state.leases_of_task(&self.task), &end);
         task.entered = number;
         state.tasks.put(self.task.clone(), task);
         Ok(CommandEffect::Changed)
     }
 
-    fn record_more(&self, state: &mut State, actor: &str, outcome: &Outcome) {
-        state.note_outside_task(actor, self.task.as_str(), outcome);
+    fn record_more(&self, state: &mut State, actor: &str, outcome: &CommandOutcome) {
+        state.raise_outside_task_finding(actor, self.task.as_str(), outcome);
     }
 }
 
@@ -295,7 +297,7 @@ impl State {
     }
 
     /// Returns the current step if it allows leasing `login`, or `None` if the task has no steps.
-    pub(crate) fn step_for(
+    pub(crate) fn step_for_login(
         &self,
         task: &str,
         identity: &IdentityName,
@@ -308,7 +310,7 @@ impl State {
             let message = format!("task `{name}` is done by identity `{}`", task.identity);
             return refuse(Code::OutsideStep, message);
         }
-        match task.present() {
+        match task.current_step() {
             Some(step) if step.logins.contains(login) => Ok(Some((task, step))),
             Some(step) => {
                 let message = format!(
@@ -334,24 +336,24 @@ impl State {
         let subtask = self.task_of(identity, subtask)?;
         let mut started = subtask.started;
         // The name of a parent that has ended may have been reused by a newer task.
-        let parents = self.parents_of(&subtask.name);
+        let parents = self.task_ancestors(&subtask.name);
         let parents = parents.take_while(|it| it.started <= std::mem::replace(&mut started, it.started));
         parents.filter(|it| it.declaration.is_some()).last()
     }
 
     /// The ancestors of a task, nearest first.
-    fn parents_of(&self, name: &TaskName) -> impl Iterator<Item = &Task> {
+    fn task_ancestors(&self, name: &TaskName) -> impl Iterator<Item = &Task> {
         let parent_of = |task: &Task| self.tasks.get(task.parent.as_ref()?);
         std::iter::successors(self.tasks.get(name).and_then(parent_of), move |task| parent_of(task))
-            .take(caps::TASK_DEPTH)
+            .take(caps::MAX_TASK_DEPTH)
     }
 
     /// Describes a task's ancestors and the person it is performed for, for the audit log.
-    pub(crate) fn chain_of(&self, task: &str) -> String {
+    pub(crate) fn describe_task_chain(&self, task: &str) -> String {
         let Some(task) = task.parse().ok().and_then(|name| self.tasks.get(&name)) else {
             return String::new();
         };
-        let parents = self.parents_of(&task.name);
+        let parents = self.task_ancestors(&task.name);
         let mut chain: Vec<String> =
             parents.map(|parent| format!("part of {} by {}", parent.name, parent.identity)).collect();
         if !task.on_behalf_of.is_empty() {
@@ -360,21 +362,21 @@ impl State {
         chain.join(", ")
     }
 
-    fn leases_for(&self, task: &TaskName) -> Vec<GrantId> {
+    fn leases_of_task(&self, task: &TaskName) -> Vec<GrantId> {
         self.open_leases().filter(|(_, lease)| lease.task == task.as_str()).map(|(id, _)| id).collect()
     }
 
     /// Ends a task with its leases and all its subtasks.
     pub(crate) fn end_task(&mut self, name: &TaskName, end: &GrantEnd) {
-        self.end_parts_of(name, end);
-        self.end_leases(self.leases_for(name), end);
+        self.end_subtasks_of(name, end);
+        self.end_leases(self.leases_of_task(name), end);
         let now = self.now();
         if self.tasks.get(name).is_some_and(|task| task.is_open(now)) {
             self.tasks.update(name, |task| task.ended = Some(now));
         }
     }
 
-    fn end_parts_of(&mut self, name: &TaskName, end: &GrantEnd) {
+    fn end_subtasks_of(&mut self, name: &TaskName, end: &GrantEnd) {
         let now = self.now();
         let subtasks =
             self.tasks.values().filter(|row| row.parent.as_ref() == Some(name) && row.is_open(now));
@@ -391,15 +393,15 @@ impl State {
     }
 
     /// Removes finished tasks once the table is full.
-    fn forget_tasks(&mut self) {
+    fn prune_finished_tasks(&mut self) {
         let now = self.now();
-        if self.tasks.len() < caps::TASKS {
+        if self.tasks.len() < caps::MAX_TASKS {
             return;
         }
         let finished: Vec<TaskName> =
             self.tasks.values().filter(|row| !row.is_open(now)).map(|row| row.name.clone()).collect();
         for name in finished {
-            self.keep_task(&name);
+            self.archive_task(&name);
             self.tasks.remove(&name);
         }
     }

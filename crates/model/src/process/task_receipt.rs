@@ -7,21 +7,21 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     State,
-    access::origin::Origin,
+    access::origin::RequestOrigin,
     caps,
     level::Level,
     name::{GrantId, IdentityName, TargetName, TaskName},
-    outcome::Outcome,
+    outcome::CommandOutcome,
     process::{
-        attempt::{AtPlace, PlaceStatus, StepOutcome},
+        attempt::{PlaceObservation, PlaceStatus, StepOutcome},
         grant::{Grant, GrantEnd, GrantStage},
         lease::Lease,
         task::Task,
     },
-    resource::permissions::Permissions,
+    resource::permissions::LeasePermissions,
     table::Row,
     time::Time,
-    usage::{Right, Usage},
+    usage::{AccessRight, ObservedUsage},
 };
 
 /// One run of a declared task.
@@ -32,7 +32,7 @@ pub struct TaskRecord {
     pub steps: Vec<String>,
     pub parent: Option<TaskName>,
     pub on_behalf_of: String,
-    pub origin: Option<Origin>,
+    pub origin: Option<RequestOrigin>,
     pub started: Time,
     /// When the task ended, or when it will expire.
     pub ends: Time,
@@ -45,44 +45,44 @@ pub struct LoginRecord {
     pub lease: Lease,
     pub target: TargetName,
     pub role: String,
-    pub may: Option<Box<Permissions>>,
+    pub may: Option<Box<LeasePermissions>>,
     pub requester: String,
-    pub origin: Option<Origin>,
+    pub origin: Option<RequestOrigin>,
     /// `None` if no login was created.
     pub username: Option<String>,
     pub issued: Time,
     pub ended: Option<(GrantEnd, Time)>,
     /// When the login was tested at `places`.
     pub refused: Option<Time>,
-    pub places: Vec<AtPlace>,
+    pub places: Vec<PlaceObservation>,
     /// Whether nothing is left to do at the target.
     pub is_over: bool,
     pub notes: Vec<String>,
     /// The rights that the target listed. `usage` holds what the target counted.
-    pub granted: BTreeSet<Right>,
-    pub usage: Option<Usage>,
+    pub granted: BTreeSet<AccessRight>,
+    pub usage: Option<ObservedUsage>,
     /// The number of granted rights that `granted` omits.
     pub unlisted: u64,
 }
 
 /// The places where a lease's login was tested after it ended. The row is removed with the lease.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct TriedPlaces {
-    pub places: Vec<AtPlace>,
+pub struct TestedPlaces {
+    pub places: Vec<PlaceObservation>,
 }
 
-impl Row for TriedPlaces {
+impl Row for TestedPlaces {
     type Key = GrantId;
     const TAG: u8 = 145;
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum KeptRecord {
+pub enum ArchivedRecord {
     Task(Box<TaskRecord>),
     Login(Box<LoginRecord>),
 }
 
-impl Row for KeptRecord {
+impl Row for ArchivedRecord {
     /// The identity, the start time, and the record's name in the audit log.
     type Key = (IdentityName, Time, String);
     const TAG: u8 = 146;
@@ -90,13 +90,13 @@ impl Row for KeptRecord {
 
 /// The size of one identity's archived records.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Retention {
+pub struct ReceiptRetention {
     pub bytes: u64,
     /// The start time of the newest record that was evicted.
     pub forgotten_until: Option<Time>,
 }
 
-impl Row for Retention {
+impl Row for ReceiptRetention {
     type Key = IdentityName;
     const TAG: u8 = 147;
 }
@@ -105,8 +105,8 @@ impl State {
     /// Every recorded run of a declared task, in no particular order.
     pub fn task_records(&self) -> impl Iterator<Item = Cow<'_, TaskRecord>> {
         let archived = self.kept_records.values().filter_map(|row| match row {
-            KeptRecord::Task(task) => Some(Cow::Borrowed(&**task)),
-            KeptRecord::Login(_) => None,
+            ArchivedRecord::Task(task) => Some(Cow::Borrowed(&**task)),
+            ArchivedRecord::Login(_) => None,
         });
         archived.chain(self.tasks.values().map(|task| Cow::Owned(TaskRecord::from(task))))
     }
@@ -114,8 +114,8 @@ impl State {
     /// The recorded logins of the leases that match `predicate`, ordered by id.
     pub fn login_records(&self, predicate: impl Fn(&Lease) -> bool) -> Vec<Cow<'_, LoginRecord>> {
         let archived = self.kept_records.values().filter_map(|row| match row {
-            KeptRecord::Login(login) => predicate(&login.lease).then_some(Cow::Borrowed(&**login)),
-            KeptRecord::Task(_) => None,
+            ArchivedRecord::Login(login) => predicate(&login.lease).then_some(Cow::Borrowed(&**login)),
+            ArchivedRecord::Task(_) => None,
         });
         let current = self.grants.values().filter(|row| row.lease.as_ref().is_some_and(&predicate));
         let mut all: Vec<_> =
@@ -127,61 +127,62 @@ impl State {
 
     /// Tasks and logins of `identity` that began at or before this time may have been evicted.
     #[must_use]
-    pub fn receipts_forgotten_until(&self, identity: &IdentityName) -> Option<Time> {
+    pub fn receipts_evicted_until(&self, identity: &IdentityName) -> Option<Time> {
         self.retentions.get(identity)?.forgotten_until
     }
 
     /// The start time of the declared task's run that was in progress at `at`, or had ended shortly before.
-    pub(crate) fn declared_run(&self, identity: &IdentityName, task: &str, at: Time) -> Option<Time> {
+    pub(crate) fn declared_run_start(&self, identity: &IdentityName, task: &str, at: Time) -> Option<Time> {
         let name: TaskName = task.parse().ok()?;
         let current = self.tasks.get(&name).filter(|row| row.identity == *identity && row.started <= at);
         let archived = || {
-            let earliest = Time(at.0.saturating_sub(caps::TASK_MAX.0 + caps::RUN_PAUSE.0));
+            let earliest = Time(at.0.saturating_sub(caps::TASK_MAX.0 + caps::RUN_IDLE_TIMEOUT.0));
             let keys =
                 (identity.clone(), earliest, String::new())..=(identity.clone(), at, format!("task/{name}"));
             self.kept_records.range(keys).rev().find_map(|(_, row)| match row {
-                KeptRecord::Task(it) => (it.name == name).then_some((it.started, it.ends)),
-                KeptRecord::Login(_) => None,
+                ArchivedRecord::Task(it) => (it.name == name).then_some((it.started, it.ends)),
+                ArchivedRecord::Login(_) => None,
             })
         };
         let (started, ends) =
             current.map(|row| (row.started, row.ended.unwrap_or(row.ends))).or_else(archived)?;
-        (at.since(ends) <= caps::RUN_PAUSE).then_some(started)
+        (at.since(ends) <= caps::RUN_IDLE_TIMEOUT).then_some(started)
     }
 
     /// Finishes a step of a grant, and records where a lease's login was tested.
-    pub(super) fn finish_grant_with_places(&mut self, id: GrantId, outcome: &StepOutcome) -> Outcome {
+    pub(super) fn finish_grant_with_places(&mut self, id: GrantId, outcome: &StepOutcome) -> CommandOutcome {
         let is_proof = id.is_lease() && self.known_grant(id)?.stage == GrantStage::ProveRefused;
         let (true, StepOutcome::Seen { note, places }) = (is_proof, outcome) else {
-            return self.finish_grant(id, outcome);
+            return self.finish_grant_step(id, outcome);
         };
-        let effect = self.finish_grant(id, &StepOutcome::Done { note: note.clone() })?;
-        let mut places: Vec<AtPlace> = places.iter().map(|observation| observation.at.clipped()).collect();
+        let effect = self.finish_grant_step(id, &StepOutcome::Done { note: note.clone() })?;
+        let mut places: Vec<PlaceObservation> =
+            places.iter().map(|observation| observation.at.truncated()).collect();
         // If the list is truncated, keep the places that did not refuse the login.
         places.sort_by_key(|at| at.found == PlaceStatus::Refused);
-        places.truncate(caps::PLACES);
+        places.truncate(caps::MAX_PLACES);
         for at in places.iter_mut().filter(|at| at.found == PlaceStatus::Refused) {
             at.note = String::new();
         }
-        self.tried_places.put(id, TriedPlaces { places });
+        self.tried_places.put(id, TestedPlaces { places });
         Ok(effect)
     }
 
     /// Archives a lease's login. Must be called before the grant or any of its related rows is removed.
-    pub(crate) fn keep_login(&mut self, id: GrantId) {
+    pub(crate) fn archive_login(&mut self, id: GrantId) {
         let Some(login) = self.grants.get(&id).and_then(|row| self.login_record(row)) else { return };
         if self.tried_places.contains(&id) {
             self.tried_places.remove(&id);
         }
         let key = (login.lease.identity.clone(), login.issued, format!("lease/{id}"));
-        self.keep(key, KeptRecord::Login(Box::new(login)));
+        self.archive_record(key, ArchivedRecord::Login(Box::new(login)));
     }
 
     /// Archives a task. Must be called before the task is removed or replaced by another run.
-    pub(super) fn keep_task(&mut self, name: &TaskName) {
+    pub(super) fn archive_task(&mut self, name: &TaskName) {
         let Some(task) = self.tasks.get(name).map(TaskRecord::from) else { return };
         let key = (task.identity.clone(), task.started, format!("task/{name}"));
-        self.keep(key, KeptRecord::Task(Box::new(task)));
+        self.archive_record(key, ArchivedRecord::Task(Box::new(task)));
     }
 
     fn login_record(&self, grant: &Grant) -> Option<LoginRecord> {
@@ -209,20 +210,20 @@ impl State {
         })
     }
 
-    fn keep(&mut self, key: <KeptRecord as Row>::Key, record: KeptRecord) {
+    fn archive_record(&mut self, key: <ArchivedRecord as Row>::Key, record: ArchivedRecord) {
         if self.level() < Level::THIRD || self.kept_records.contains(&key) {
             return;
         }
         let mut retention = self.retentions.get(&key.0).cloned().unwrap_or_default();
-        retention.bytes += record.bytes();
+        retention.bytes += record.encoded_size();
         self.retentions.put(key.0.clone(), retention);
         self.kept_records.put(key, record);
-        self.forget_records(caps::RECEIPT_BYTES);
+        self.evict_archived_records(caps::RECEIPT_BYTES);
     }
 
     /// Evicts records until they fit in `max_bytes`. The identity that uses the most space loses its oldest record, so
     /// that a busy identity cannot evict the records of others.
-    pub(crate) fn forget_records(&mut self, max_bytes: u64) {
+    pub(crate) fn evict_archived_records(&mut self, max_bytes: u64) {
         while self.retentions.values().map(|row| row.bytes).sum::<u64>() > max_bytes {
             let Some((identity, row)) = self.retentions.iter().max_by_key(|(_, row)| row.bytes) else {
                 return;
@@ -230,13 +231,13 @@ impl State {
             let first = (identity.clone(), Time(0), String::new());
             let oldest = self.kept_records.range(first..).next().filter(|(key, _)| key.0 == *identity);
             let Some((key, record)) = oldest else { return };
-            let bytes = row.bytes.saturating_sub(record.bytes());
+            let bytes = row.bytes.saturating_sub(record.encoded_size());
             let (key, forgotten_until) = (key.clone(), row.forgotten_until.max(Some(key.1)));
             self.kept_records.remove(&key);
             if bytes == 0 && !self.identities.contains(&key.0) {
                 self.retentions.remove(&key.0);
             } else {
-                self.retentions.put(key.0, Retention { bytes, forgotten_until });
+                self.retentions.put(key.0, ReceiptRetention { bytes, forgotten_until });
             }
         }
     }
@@ -257,8 +258,8 @@ impl From<&Task> for TaskRecord {
     }
 }
 
-impl KeptRecord {
-    fn bytes(&self) -> u64 {
+impl ArchivedRecord {
+    fn encoded_size(&self) -> u64 {
         crate::stored::encode(self, Self::SINCE).len() as u64
     }
 }

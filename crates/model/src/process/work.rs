@@ -7,12 +7,12 @@ use imbl::OrdSet;
 use crate::{
     State,
     cluster::node,
-    index::{Index, ReviewSubject},
+    index::{ReviewSubject, SecondaryIndex},
     name::{NodeId, RotationId, ScheduleName},
     process::{
-        Process,
-        attempt::{Attempt, Job, Progress, Step},
-        rotation::Stage,
+        JobProcess,
+        attempt::{Attempt, Job, Step, StepProgress},
+        rotation::RotationStage,
     },
     resource::schedule::Schedule,
     state::Timer,
@@ -22,7 +22,7 @@ use crate::{
 
 /// One step that a worker should perform now.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Work {
+pub struct WorkItem {
     pub job: Job,
     pub step: Step,
     /// How often this step has failed so far, which determines the backoff after the next failure.
@@ -33,44 +33,44 @@ pub struct Work {
 
 impl State {
     /// The steps assigned to `node` that are ready at `now`, longest waiting first. The iterator is lazy.
-    pub fn owed(&self, node: NodeId, now: Time) -> impl Iterator<Item = Work> {
-        self.owed_of(&self.waiting, node, now)
+    pub fn ready_work(&self, node: NodeId, now: Time) -> impl Iterator<Item = WorkItem> {
+        self.ready_work_in(&self.waiting, node, now)
     }
 
-    /// The subset of [`State::owed`] that revocations and grants wait for.
-    pub fn pressing(&self, node: NodeId, now: Time) -> impl Iterator<Item = Work> {
-        self.owed_of(&self.pressing, node, now)
+    /// The subset of [`State::ready_work`] that revocations and grants wait for.
+    pub fn urgent_work(&self, node: NodeId, now: Time) -> impl Iterator<Item = WorkItem> {
+        self.ready_work_in(&self.pressing, node, now)
     }
 
-    fn owed_of<'a>(
+    fn ready_work_in<'a>(
         &'a self,
         waiting: &'a OrdSet<(Time, Job)>,
         node: NodeId,
         now: Time,
-    ) -> impl Iterator<Item = Work> + 'a {
+    ) -> impl Iterator<Item = WorkItem> + 'a {
         let reachable: Vec<NodeId> =
             self.nodes.values().filter(|row| row.reachable).map(|row| row.id).collect();
         waiting.range(..=(now, Job::LAST)).filter_map(move |(_, job)| {
-            let process = self.process(*job)?;
+            let process = self.job_process(*job)?;
             let (step, failures) = (process.step()?, process.progress().retry.count);
-            let is_allowed = !self.is_observing() || step.only_looks();
-            let assignee = || node::assignee(*job, failures, reachable.iter().copied());
-            let is_free = !step.is_lasting() || !self.is_shut_out(*job);
+            let is_allowed = !self.is_observing() || step.is_check_only();
+            let assignee = || node::assign_node(*job, failures, reachable.iter().copied());
+            let is_free = !step.has_side_effects() || !self.is_blocked_by_other_rotation(*job);
             let is_ours =
-                is_allowed && is_free && self.waits_for_person(*job).is_none() && assignee() == Some(node);
-            is_ours.then(|| Work { job: *job, step, failures, timeout: process.step_timeout() })
+                is_allowed && is_free && self.pending_manual_step(*job).is_none() && assignee() == Some(node);
+            is_ours.then(|| WorkItem { job: *job, step, failures, timeout: process.step_timeout() })
         })
     }
 
-    /// Collects [`State::owed`].
+    /// Collects [`State::ready_work`].
     #[must_use]
-    pub fn work(&self, node: NodeId, now: Time) -> Vec<Work> {
-        self.owed(node, now).collect()
+    pub fn collect_ready_work(&self, node: NodeId, now: Time) -> Vec<WorkItem> {
+        self.ready_work(node, now).collect()
     }
 
     /// The earliest time after `now` at which a waiting step becomes ready, or `None` if no step is waiting.
     #[must_use]
-    pub fn next_work(&self, now: Time) -> Option<Time> {
+    pub fn next_work_at(&self, now: Time) -> Option<Time> {
         let later = (Bound::Excluded((now, Job::LAST)), Bound::Unbounded);
         self.waiting.range(later).next().map(|(at, _)| *at)
     }
@@ -78,7 +78,7 @@ impl State {
     /// The attempts in flight that `node` has begun. After a restart of the node, no worker is running them.
     #[must_use]
     pub fn attempts_of(&self, node: NodeId) -> Vec<(Job, Attempt)> {
-        let attempt = |job: &Job| Some((*job, self.process(*job)?.progress().attempt.clone()?));
+        let attempt = |job: &Job| Some((*job, self.job_process(*job)?.progress().attempt.clone()?));
         self.begun.iter().filter_map(attempt).filter(|(_, attempt)| attempt.node == node).collect()
     }
 
@@ -106,8 +106,8 @@ impl State {
     }
 
     /// Removes a job from the work indexes. Must be called before the job changes.
-    pub(crate) fn forget_work(&mut self, job: Job) {
-        if let Some(at) = self.waits_from(job) {
+    pub(crate) fn remove_from_work_index(&mut self, job: Job) {
+        if let Some(at) = self.step_ready_at(job) {
             self.waiting.remove(&(at, job));
             self.pressing.remove(&(at, job));
         }
@@ -118,19 +118,19 @@ impl State {
     }
 
     /// Adds a job to the work indexes. Must be called after the job has changed.
-    pub(crate) fn note_work(&mut self, job: Job) {
-        let (waits_from, process) = (self.waits_from(job), self.process(job));
-        let has_step = process.and_then(Process::step).is_some();
-        let is_urgent = process.is_some_and(Process::is_pressing);
+    pub(crate) fn add_to_work_index(&mut self, job: Job) {
+        let (waits_from, process) = (self.step_ready_at(job), self.job_process(job));
+        let has_step = process.and_then(JobProcess::step).is_some();
+        let is_urgent = process.is_some_and(JobProcess::is_urgent);
         self.index_work(job, waits_from, has_step, is_urgent);
-        self.announced.extend(self.has_announced(job));
+        self.announced.extend(self.announced_rotation(job));
     }
 
     /// The job's rotation id, if consumers may still have to acknowledge its new version.
-    fn has_announced(&self, job: Job) -> Option<RotationId> {
+    fn announced_rotation(&self, job: Job) -> Option<RotationId> {
         let Job::Rotation(id) = job else { return None };
         let rotation = self.rotations.get(&id)?;
-        let has_announced = rotation.published_revision.is_some() || rotation.stage == Stage::Drain;
+        let has_announced = rotation.published_revision.is_some() || rotation.stage == RotationStage::Drain;
         (has_announced && !rotation.stage.is_terminal()).then_some(id)
     }
 
@@ -146,25 +146,25 @@ impl State {
     }
 
     /// The earliest time at which the job's next step may begin. `None` if it is in flight or there is no step.
-    fn waits_from(&self, job: Job) -> Option<Time> {
-        let process = self.process(job).filter(|process| process.step().is_some())?;
-        let Progress { attempt, retry } = process.progress();
+    fn step_ready_at(&self, job: Job) -> Option<Time> {
+        let process = self.job_process(job).filter(|process| process.step().is_some())?;
+        let StepProgress { attempt, retry } = process.progress();
         attempt.is_none().then_some(retry.not_before)
     }
 
     /// Rebuilds the derived state from the tables.
-    pub(crate) fn derive(&mut self) {
+    pub(crate) fn rebuild_derived(&mut self) {
         self.counters = self.meta.get(&0).cloned().unwrap_or_default();
-        self.index = Index::default();
+        self.index = SecondaryIndex::default();
         (self.timers, self.open) = (OrdSet::new(), OrdSet::new());
         (self.waiting, self.pressing, self.begun) = (OrdSet::new(), OrdSet::new(), OrdSet::new());
         self.announced = OrdSet::new();
         let rows = self.clone();
-        self.derive_from(&rows);
+        self.extend_derived(&rows);
     }
 
     /// Adds the derived state for the rows of `part`. None of these rows may have been added before.
-    pub(crate) fn derive_from(&mut self, part: &Self) {
+    pub(crate) fn extend_derived(&mut self, part: &Self) {
         if let Some(counters) = part.meta.get(&0) {
             self.counters = counters.clone();
         }
@@ -172,12 +172,12 @@ impl State {
         every_other_first(part.targets.values()).for_each(|row| self.index.add_target(row));
         every_other_first(part.credentials.values()).for_each(|row| self.index.add_credential(row));
         every_other_first(part.schedules.values()).for_each(|row| self.index.add_schedule(row));
-        part.revocations.values().for_each(|row| self.index.note_revocation(row));
+        part.revocations.values().for_each(|row| self.index.update_hold(row));
         let ended = part.rotations.values().filter(|row| row.stage.is_terminal());
-        ended.for_each(|row| self.index.add_ended(row));
+        ended.for_each(|row| self.index.add_ended_rotation(row));
         // There can be as many schedules as credentials, so avoid looking each one up again.
         for row in every_other_first(part.schedules.values()) {
-            if let Some(at) = part.instant_of_schedule(row) {
+            if let Some(at) = part.schedule_due_at(row) {
                 self.timers.insert((at, Timer::Schedule(row.name.clone())));
             }
         }
@@ -190,26 +190,26 @@ impl State {
             part.instances.keys().cloned().map(Timer::Instance).collect(),
         ];
         for timer in timers.into_iter().flatten() {
-            if let Some(at) = part.instant_of(&timer) {
+            if let Some(at) = part.timer_due_at(&timer) {
                 self.timers.insert((at, timer.clone()));
             }
             if let Timer::Job(job) = timer
-                && part.is_open(job)
+                && part.is_job_open(job)
             {
                 self.open.insert(job);
-                let process = part.process(job);
-                let has_step = process.and_then(Process::step).is_some();
-                let is_urgent = process.is_some_and(Process::is_pressing);
-                self.index_work(job, part.waits_from(job), has_step, is_urgent);
-                self.announced.extend(part.has_announced(job));
+                let process = part.job_process(job);
+                let has_step = process.and_then(JobProcess::step).is_some();
+                let is_urgent = process.is_some_and(JobProcess::is_urgent);
+                self.index_work(job, part.step_ready_at(job), has_step, is_urgent);
+                self.announced.extend(part.announced_rotation(job));
             }
         }
     }
 
     /// When `timer` fires, if it is set.
-    pub(crate) fn instant_of(&self, timer: &Timer) -> Option<Time> {
+    pub(crate) fn timer_due_at(&self, timer: &Timer) -> Option<Time> {
         match timer {
-            Timer::Schedule(name) => self.instant_of_schedule(self.schedules.get(name)?),
+            Timer::Schedule(name) => self.schedule_due_at(self.schedules.get(name)?),
             Timer::Event(revision) => {
                 self.events.get(revision).filter(|event| !event.escalated).map(|event| event.deadline)
             }
@@ -219,26 +219,26 @@ impl State {
             Timer::Instance(key) => self.instances.get(key).map(|row| row.expires),
             Timer::Waivers(name) => self.consumers.get(name)?.waived_until.values().min().copied(),
             Timer::Job(job) => {
-                let process = self.process(*job)?;
+                let process = self.job_process(*job)?;
                 let lost = process.progress().attempt.as_ref().map(|attempt| attempt.deadline);
-                lost.into_iter().chain(process.changes_at(self.is_observing())).min()
+                lost.into_iter().chain(process.next_change_at(self.is_observing())).min()
             }
         }
     }
 
-    fn instant_of_schedule(&self, schedule: &Schedule) -> Option<Time> {
-        if self.is_observing() { None } else { schedule.wakes_at() }
+    fn schedule_due_at(&self, schedule: &Schedule) -> Option<Time> {
+        if self.is_observing() { None } else { schedule.timer_deadline() }
     }
 
-    pub(crate) fn is_open(&self, job: Job) -> bool {
-        self.process(job).is_some_and(|process| !process.is_over())
+    pub(crate) fn is_job_open(&self, job: Job) -> bool {
+        self.job_process(job).is_some_and(|process| !process.is_finished())
     }
 
     /// Asserts that the derived state matches the tables.
     #[cfg(test)]
     pub(crate) fn assert_derived(&self) {
         let mut fresh = self.clone();
-        fresh.derive();
+        fresh.rebuild_derived();
         assert_eq!(self.timers, fresh.timers, "timers have strayed from the tables");
         assert_eq!(self.open, fresh.open, "open jobs have strayed from the tables");
         assert_eq!(self.waiting, fresh.waiting, "waiting jobs have strayed from the tables");

@@ -6,13 +6,13 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     State,
-    access::scope::Scope,
+    access::scope::ChangeScope,
     apply::{Apply, check, refuse},
     caps,
     finding::Kind,
     level::Level,
     name::{ConsumerName, CredentialName, IdentityName},
-    outcome::{CommandEffect, Outcome},
+    outcome::{CommandEffect, CommandOutcome},
     refusal::Code,
     resource::identity::Identity,
     table::Row,
@@ -25,10 +25,10 @@ pub struct IdentityActivity {
     pub since: Time,
     /// When it last had a lease or read a secret. Updated at most once a day.
     pub used: Option<Time>,
-    pub risk: Risk,
+    pub risk: RiskLevel,
     /// Who set the risk level, and why.
     pub risk_reason: String,
-    pub review: Option<Review>,
+    pub review: Option<CompletedReview>,
     /// The consumer that reads each of its credentials.
     pub readers: BTreeMap<CredentialName, ConsumerName>,
     /// For each credential, the people who have read it (in lower case) and the newest version that they saw.
@@ -42,14 +42,14 @@ impl Row for IdentityActivity {
 
 /// The risk level reported for an identity.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum Risk {
+pub enum RiskLevel {
     #[default]
     Low,
     Elevated,
     High,
 }
 
-impl Risk {
+impl RiskLevel {
     crate::enum_names! {
         Low = "low",
         Elevated = "elevated",
@@ -59,15 +59,15 @@ impl Risk {
 
 /// The result of an access review.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Review {
+pub struct CompletedReview {
     pub by: String,
     pub at: Time,
-    pub answers: Answers,
+    pub answers: ReviewAnswers,
 }
 
 /// The answers to the five questions of an identity review. A review of people asks different questions.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Answers {
+pub struct ReviewAnswers {
     /// What may it do?
     pub may: String,
     /// When does it do that?
@@ -84,7 +84,7 @@ pub struct Answers {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReviewIdentity {
     pub name: IdentityName,
-    pub answers: Answers,
+    pub answers: ReviewAnswers,
     /// The next review date.
     pub next: Time,
 }
@@ -92,7 +92,7 @@ pub struct ReviewIdentity {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SetRisk {
     pub name: IdentityName,
-    pub risk: Risk,
+    pub risk: RiskLevel,
     pub reason: String,
 }
 
@@ -105,27 +105,27 @@ impl Apply for ReviewIdentity {
     }
 
     fn detail(&self) -> String {
-        let Answers { may, when, ends, owner, used } = &self.answers;
+        let ReviewAnswers { may, when, ends, owner, used } = &self.answers;
         format!("may: {may}; when: {when}; ends: {ends}; owner: {owner}; used: {used}; next {}", self.next)
     }
 
-    fn scopes<'a>(&'a self, _: &'a State) -> Vec<Scope<'a>> {
-        vec![Scope::Identity(&self.name)]
+    fn scopes<'a>(&'a self, _: &'a State) -> Vec<ChangeScope<'a>> {
+        vec![ChangeScope::Identity(&self.name)]
     }
 
-    fn apply(&self, state: &mut State, actor: &str) -> Outcome {
-        let identity = state.known_identity(&self.name)?.clone();
-        let Answers { may, when, ends, owner, used } = &self.answers;
+    fn apply(&self, state: &mut State, actor: &str) -> CommandOutcome {
+        let identity = state.require_identity(&self.name)?.clone();
+        let ReviewAnswers { may, when, ends, owner, used } = &self.answers;
         for (field, answer) in
             [("may", may), ("when", when), ("ends", ends), ("owner", owner), ("used", used)]
         {
-            check::text(field, answer, Code::ReviewIncomplete)?;
+            check::required_text(field, answer, Code::ReviewIncomplete)?;
         }
         if self.next <= state.now() {
             return refuse(Code::ReviewDateRequired, "`next` is missing or lies in the past");
         }
-        let review = Review { by: actor.to_owned(), at: state.now(), answers: self.answers.clone() };
-        state.change_standing(&self.name, |row| row.review = Some(review));
+        let review = CompletedReview { by: actor.to_owned(), at: state.now(), answers: self.answers.clone() };
+        state.update_activity(&self.name, |row| row.review = Some(review));
         state.write_identity(Identity { review_by: self.next, ..identity });
         Ok(CommandEffect::Changed)
     }
@@ -142,22 +142,22 @@ impl Apply for SetRisk {
         format!("{}: {}", self.risk.as_str(), self.reason)
     }
 
-    fn scopes<'a>(&'a self, _: &'a State) -> Vec<Scope<'a>> {
-        vec![Scope::Identity(&self.name)]
+    fn scopes<'a>(&'a self, _: &'a State) -> Vec<ChangeScope<'a>> {
+        vec![ChangeScope::Identity(&self.name)]
     }
 
-    fn apply(&self, state: &mut State, actor: &str) -> Outcome {
-        state.known_identity(&self.name)?;
-        check::text("reason", &self.reason, Code::TextRequired)?;
+    fn apply(&self, state: &mut State, actor: &str) -> CommandOutcome {
+        state.require_identity(&self.name)?;
+        check::required_text("reason", &self.reason, Code::TextRequired)?;
         let (risk, reason) = (self.risk, format!("{actor}: {}", self.reason));
-        state.change_standing(&self.name, |row| (row.risk, row.risk_reason) = (risk, reason));
+        state.update_activity(&self.name, |row| (row.risk, row.risk_reason) = (risk, reason));
         Ok(CommandEffect::Changed)
     }
 }
 
 impl State {
     #[must_use]
-    pub fn standing_of(&self, identity: &IdentityName) -> IdentityActivity {
+    pub fn identity_activity(&self, identity: &IdentityName) -> IdentityActivity {
         self.standings.get(identity).cloned().unwrap_or_default()
     }
 
@@ -165,40 +165,40 @@ impl State {
     #[must_use]
     pub fn needed_until(&self, identity: &Identity) -> Time {
         let departure = self.departures.get(&identity.owner.to_lowercase());
-        let orphaned = departure.map_or(Time::MAX, |row| row.at.plus(caps::ORPHANED_FOR));
+        let orphaned = departure.map_or(Time::MAX, |row| row.at.plus(caps::ORPHANED_IDENTITY_GRACE));
         identity.review_by.min(orphaned)
     }
 
-    pub(crate) fn watch_identity(&mut self, name: &IdentityName) {
+    pub(crate) fn start_tracking_activity(&mut self, name: &IdentityName) {
         if self.level() >= Level::SECOND {
             let since = self.now();
             self.standings.put(name.clone(), IdentityActivity { since, ..IdentityActivity::default() });
         }
     }
 
-    fn change_standing(&mut self, name: &IdentityName, change: impl FnOnce(&mut IdentityActivity)) {
-        let mut row = self.standing_of(name);
+    fn update_activity(&mut self, name: &IdentityName, change: impl FnOnce(&mut IdentityActivity)) {
+        let mut row = self.identity_activity(name);
         change(&mut row);
         self.standings.put(name.clone(), row);
     }
 
     /// Records that an identity was used, at most once a day.
-    pub(crate) fn note_use(&mut self, name: &IdentityName) {
+    pub(crate) fn record_identity_use(&mut self, name: &IdentityName) {
         let now = self.now();
-        let is_stale = self.standing_of(name).used.is_none_or(|used| now.since(used) >= Span::days(1));
+        let is_stale = self.identity_activity(name).used.is_none_or(|used| now.since(used) >= Span::days(1));
         if self.level() >= Level::SECOND && is_stale {
-            self.change_standing(name, |row| row.used = Some(now));
+            self.update_activity(name, |row| row.used = Some(now));
         }
     }
 
     /// Records that a person has read a version, so that this is known when they leave.
-    pub(crate) fn note_read_by(&mut self, credential: &CredentialName, version: u32, person: &str) {
+    pub(crate) fn record_read_by_person(&mut self, credential: &CredentialName, version: u32, person: &str) {
         let Some(row) = self.credentials.get(credential).filter(|_| self.level() >= Level::THIRD) else {
             return;
         };
         let oldest =
             self.versions_of(credential).find(|it| it.state.is_live()).map_or(version, |it| it.number);
-        self.change_standing(&row.identity.clone(), |row| {
+        self.update_activity(&row.identity.clone(), |row| {
             let people = row.read_by.entry(credential.clone()).or_default();
             people.retain(|_, seen| *seen >= oldest);
             people.insert(person.to_lowercase(), version);
@@ -206,19 +206,19 @@ impl State {
     }
 
     /// Records which consumer reads a credential. Raises a finding if a different consumer has read it before.
-    pub(crate) fn note_reader(&mut self, credential: &CredentialName, reader: &ConsumerName) {
+    pub(crate) fn record_read_by_consumer(&mut self, credential: &CredentialName, reader: &ConsumerName) {
         let Some(row) = self.credentials.get(credential) else { return };
         let (identity, is_shared) = (row.identity.clone(), row.shared.is_some());
-        let before = self.standing_of(&identity).readers.get(credential).cloned();
+        let before = self.identity_activity(&identity).readers.get(credential).cloned();
         if before.as_ref() == Some(reader) || is_shared {
             return;
         }
         if let Some(before) = before.filter(|before| self.consumers.contains(before)) {
             let text = format!("credential `{credential}` is read by consumer `{before}` and by `{reader}`");
             let owners = self.owners_of([&identity]);
-            self.note_finding(Kind::CredentialShared, format!("credential/{credential}"), text, owners);
+            self.record_finding(Kind::CredentialShared, format!("credential/{credential}"), text, owners);
             return;
         }
-        self.change_standing(&identity, |row| drop(row.readers.insert(credential.clone(), reader.clone())));
+        self.update_activity(&identity, |row| drop(row.readers.insert(credential.clone(), reader.clone())));
     }
 }

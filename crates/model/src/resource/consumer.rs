@@ -10,19 +10,19 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     State,
-    access::scope::{Scope, scopes_of_subscription},
-    apply::{Apply, check, put, refuse},
+    access::scope::{ChangeScope, scopes_of_subscription},
+    apply::{Apply, check, put_if_changed, refuse},
     caps,
     feed::{
         event::{Event, EventSubject},
-        silence::Silence,
+        silence::SilencePolicy,
         turn::{InstanceFailure, Turn},
     },
     level::Level,
     name::{ConsumerName, CredentialName, TargetName},
-    outcome::{CommandEffect, Outcome},
+    outcome::{CommandEffect, CommandOutcome},
     refusal::{Code, Refusal},
-    resource::labels::{ByLabel, Labels, check_labels},
+    resource::labels::{LabelSubscription, Labels, check_labels},
     sealed::Ciphertext,
     state::Timer,
     stored,
@@ -30,9 +30,9 @@ use crate::{
     time::{Span, Time},
 };
 
-pub use crate::feed::ranges::Receipts;
+pub use crate::feed::ranges::RevisionSet;
 pub use channel::{Channel, Webhook};
-pub use readers::Readers;
+pub use readers::CredentialReaders;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Consumer {
@@ -45,9 +45,9 @@ pub struct Consumer {
     pub since: u64,
     /// The highest revision delivered to it.
     pub delivered: u64,
-    pub received: Receipts,
+    pub received: RevisionSet,
     /// The events that it reports as enforced. This is a claim, not evidence.
-    pub enforced: Receipts,
+    pub enforced: RevisionSet,
     /// The events that it failed to enforce, with its error messages. Bounded.
     pub failed: BTreeMap<u64, String>,
     /// The events that were waived for it.
@@ -56,7 +56,7 @@ pub struct Consumer {
     /// How many instances must acknowledge an event before the consumer counts as having done so. 0 means 1.
     pub instances: u32,
     /// For each instance, the events that it has enforced beyond `enforced`. Bounded.
-    pub instance_enforced: BTreeMap<String, Receipts>,
+    pub instance_enforced: BTreeMap<String, RevisionSet>,
     pub channel: Channel,
     /// Whether the cluster must send a snapshot before more events, because events were lost or the subscription
     /// changed. Applies only where the cluster keeps the cursor.
@@ -64,8 +64,8 @@ pub struct Consumer {
     /// Why delivery fails; empty while it works.
     pub undelivered: String,
     /// The label selector. Matching credentials are added to `subscription`.
-    pub by_label: ByLabel,
-    pub silence: Silence,
+    pub by_label: LabelSubscription,
+    pub silence: SilencePolicy,
     /// The expiry of each temporary waiver.
     pub waived_until: BTreeMap<u64, Time>,
     /// How long it took to receive, and to enforce, the newest event that it has acknowledged.
@@ -101,7 +101,7 @@ impl Row for Consumer {
     const TAG: u8 = 10;
     const IN_LEDGER: bool = true;
 
-    fn sealed(&self) -> Option<&Ciphertext> {
+    fn sealed_secret(&self) -> Option<&Ciphertext> {
         self.channel.sealed()
     }
 }
@@ -109,7 +109,7 @@ impl Row for Consumer {
 impl Consumer {
     /// Whether this consumer must act on `event`.
     #[must_use]
-    pub fn is_owed(&self, event: &Event) -> bool {
+    pub fn is_recipient_of(&self, event: &Event) -> bool {
         event.revision > self.since && self.subscription.covers(event)
     }
 
@@ -120,21 +120,21 @@ impl Consumer {
     }
 
     /// Records that one of several instances has enforced a range.
-    pub(crate) fn enforce_by(&mut self, instance: &str, first: u64, last: u64) {
+    pub(crate) fn record_instance_enforced(&mut self, instance: &str, first: u64, last: u64) {
         let shared_cursor = self.enforced.cursor();
         let entry = self.instance_enforced.entry(instance.to_owned());
-        entry.or_insert_with(|| Receipts::up_to(shared_cursor)).cover(first, last);
+        entry.or_insert_with(|| RevisionSet::up_to(shared_cursor)).insert_range(first, last);
     }
 
     /// Drops the instances that are not ahead of `enforced`. If too many remain, also drops those furthest behind,
     /// which are assumed to have stopped.
-    pub(crate) fn forget_instances(&mut self) {
+    pub(crate) fn prune_instance_receipts(&mut self) {
         let shared_cursor = self.enforced.cursor();
         self.instance_enforced.retain(|_, receipts| {
-            receipts.cover(1, shared_cursor);
+            receipts.insert_range(1, shared_cursor);
             receipts.cursor() > shared_cursor || !receipts.ranges().is_empty()
         });
-        while self.instance_enforced.len() > caps::INSTANCES {
+        while self.instance_enforced.len() > caps::MAX_INSTANCES {
             let behind = self.instance_enforced.iter().min_by_key(|(_, receipts)| receipts.cursor());
             let Some(name) = behind.map(|(name, _)| name.clone()) else { return };
             self.instance_enforced.remove(&name);
@@ -142,9 +142,9 @@ impl Consumer {
     }
 
     /// Records a failed receipt, and drops the oldest ones over the limit.
-    pub(crate) fn note_failure(&mut self, revision: u64, detail: String) {
+    pub(crate) fn record_failed_receipt(&mut self, revision: u64, detail: String) {
         self.failed.insert(revision, detail);
-        while self.failed.len() > caps::FAILED_RECEIPTS {
+        while self.failed.len() > caps::MAX_FAILED_RECEIPTS {
             self.failed.pop_first();
         }
     }
@@ -192,7 +192,7 @@ pub struct PutConsumer {
     pub channel: Channel,
     /// Also subscribes to the credentials that have all of these labels.
     pub labels: Labels,
-    pub silence: Silence,
+    pub silence: SilencePolicy,
     pub settings: ConsumerSettings,
 }
 
@@ -210,7 +210,7 @@ pub struct ReplayConsumer {
 
 impl PutConsumer {
     /// Builds a consumer that only has to act on events after `revision`.
-    fn registered(&self, revision: u64) -> Consumer {
+    fn new_consumer(&self, revision: u64) -> Consumer {
         Consumer {
             name: self.name.clone(),
             owner: String::new(),
@@ -218,8 +218,8 @@ impl PutConsumer {
             required: false,
             since: revision,
             delivered: revision,
-            received: Receipts::up_to(revision),
-            enforced: Receipts::up_to(revision),
+            received: RevisionSet::up_to(revision),
+            enforced: RevisionSet::up_to(revision),
             failed: std::collections::BTreeMap::new(),
             waived: std::collections::BTreeSet::new(),
             last_answer: None,
@@ -228,8 +228,8 @@ impl PutConsumer {
             channel: Channel::Feed,
             needs_snapshot: false,
             undelivered: String::new(),
-            by_label: ByLabel::default(),
-            silence: Silence::default(),
+            by_label: LabelSubscription::default(),
+            silence: SilencePolicy::default(),
             waived_until: BTreeMap::new(),
             received_after: Span(0),
             enforced_after: Span(0),
@@ -243,7 +243,7 @@ impl PutConsumer {
     }
 
     fn check(&self, state: &State) -> Result<(), Refusal> {
-        check::text("owner", &self.owner, Code::OwnerRequired)?;
+        check::required_text("owner", &self.owner, Code::OwnerRequired)?;
         let subscription = &self.subscription;
         // A gate may hold only leases, so it needs no subscription.
         if subscription.is_empty() && self.labels.is_empty() && !self.settings.gate {
@@ -255,13 +255,13 @@ impl PutConsumer {
         if self.settings.gate && self.settings.listen_only {
             return refuse(Code::InvalidRequest, "a gate holds secrets: leave `gate` or `listenOnly` out");
         }
-        check::count("credentials", subscription.credentials.len(), caps::LIST)?;
-        check::count("targets", subscription.targets.len(), caps::LIST)?;
+        check::max_count("credentials", subscription.credentials.len(), caps::MAX_LIST_ENTRIES)?;
+        check::max_count("targets", subscription.targets.len(), caps::MAX_LIST_ENTRIES)?;
         for name in &subscription.credentials {
-            state.known_credential(name)?;
+            state.require_credential(name)?;
         }
         for name in &subscription.targets {
-            state.known_target(name)?;
+            state.require_target(name)?;
         }
         check_labels(&self.labels)?;
         self.silence.check()?;
@@ -284,20 +284,20 @@ impl Apply for PutConsumer {
         format!("owner {}{}", self.owner, if self.settings.gate { ", a gate" } else { "" })
     }
 
-    fn scopes<'a>(&'a self, state: &'a State) -> Vec<Scope<'a>> {
-        let mut scopes = vec![Scope::Consumer(self)];
+    fn scopes<'a>(&'a self, state: &'a State) -> Vec<ChangeScope<'a>> {
+        let mut scopes = vec![ChangeScope::Consumer(self)];
         scopes.extend(scopes_of_subscription(&self.subscription));
-        scopes.extend(self.channel.signing_credential().map(Scope::Credential));
+        scopes.extend(self.channel.signing_credential().map(ChangeScope::Credential));
         scopes.extend(state.scopes_of_consumer(&self.name));
         if !self.labels.is_empty() {
-            scopes.push(Scope::Shared("a subscription by labels"));
+            scopes.push(ChangeScope::Shared("a subscription by labels"));
         }
         scopes
     }
 
-    fn apply(&self, state: &mut State, actor: &str) -> Outcome {
+    fn apply(&self, state: &mut State, actor: &str) -> CommandOutcome {
         self.check(state)?;
-        let (subscription, by_label) = state.selection(&self.subscription, &self.labels);
+        let (subscription, by_label) = state.resolve_subscription(&self.subscription, &self.labels);
         let old = state.consumers.get(&self.name);
         // The receiver owns its stream, so declaring the consumer again keeps the stream.
         let kept = old.filter(|old| self.channel == Channel::Feed && old.channel.stream().is_some());
@@ -315,11 +315,11 @@ impl Apply for PutConsumer {
         if unchanged {
             return Ok(CommandEffect::Unchanged);
         }
-        let mut consumer = old.cloned().unwrap_or_else(|| self.registered(state.revision()));
-        let has_server_cursor = channel.keeps_place();
+        let mut consumer = old.cloned().unwrap_or_else(|| self.new_consumer(state.revision()));
+        let has_server_cursor = channel.has_server_cursor();
         let gains_server_cursor = has_server_cursor && consumer.channel == Channel::Feed;
-        consumer.needs_snapshot =
-            has_server_cursor && consumer.needs_snapshot || gains_server_cursor && state.has_lost(&consumer);
+        consumer.needs_snapshot = has_server_cursor && consumer.needs_snapshot
+            || gains_server_cursor && state.has_missed_pruned_events(&consumer);
         if consumer.channel != channel {
             consumer.channel = channel;
             consumer.end_outage();
@@ -350,13 +350,13 @@ impl Apply for RemoveConsumer {
         format!("consumer/{}", self.name)
     }
 
-    fn scopes<'a>(&'a self, state: &'a State) -> Vec<Scope<'a>> {
+    fn scopes<'a>(&'a self, state: &'a State) -> Vec<ChangeScope<'a>> {
         state.scopes_of_consumer(&self.name)
     }
 
-    fn apply(&self, state: &mut State, actor: &str) -> Outcome {
-        let is_gate = state.known_consumer(&self.name)?.settings.gate;
-        state.check_unleased(|row| row.gates.contains(&self.name))?;
+    fn apply(&self, state: &mut State, actor: &str) -> CommandOutcome {
+        let is_gate = state.require_consumer(&self.name)?.settings.gate;
+        state.check_no_template_refers_to(|row| row.gates.contains(&self.name))?;
         let is_consumer_token = |token: &&crate::access::token::Token| {
             token.consumer.as_ref() == Some(&self.name) && token.is_live(state.now())
         };
@@ -370,8 +370,8 @@ impl Apply for RemoveConsumer {
         if is_gate {
             state.close_gate(&self.name, actor);
         }
-        state.timed(Timer::Waivers(self.name.clone()), |state| state.consumers.remove(&self.name));
-        state.forget_reader(&self.name);
+        state.write_with_timer(Timer::Waivers(self.name.clone()), |state| state.consumers.remove(&self.name));
+        state.remove_reader(&self.name);
         state.drop_instances_of(&self.name);
         state.check_drains();
         Ok(CommandEffect::Changed)
@@ -389,15 +389,15 @@ impl Apply for ReplayConsumer {
         format!("after revision {}", self.after)
     }
 
-    fn scopes<'a>(&'a self, state: &'a State) -> Vec<Scope<'a>> {
+    fn scopes<'a>(&'a self, state: &'a State) -> Vec<ChangeScope<'a>> {
         state.scopes_of_consumer(&self.name)
     }
 
     /// Rewinds the `received` cursor so that the events are sent again. Enforced events stay enforced.
-    fn apply(&self, state: &mut State, _: &str) -> Outcome {
-        let mut consumer = state.known_consumer(&self.name)?.clone();
+    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
+        let mut consumer = state.require_consumer(&self.name)?.clone();
         let (name, after) = (&self.name, self.after);
-        if !consumer.channel.keeps_place() {
+        if !consumer.channel.has_server_cursor() {
             let message = format!(
                 "consumer `{name}` has no webhook: it asks for its stream itself, after any revision it likes (`revolve feed watch \
                  --after {after}`)"
@@ -411,43 +411,47 @@ impl Apply for ReplayConsumer {
             );
             return refuse(Code::OutOfRange, message);
         }
-        consumer.received = Receipts::up_to(after.max(consumer.since).min(received));
-        consumer.needs_snapshot |= state.has_lost(&consumer);
-        consumer.resume();
-        Ok(put(&mut state.consumers, name.clone(), consumer))
+        consumer.received = RevisionSet::up_to(after.max(consumer.since).min(received));
+        consumer.needs_snapshot |= state.has_missed_pruned_events(&consumer);
+        consumer.resume_delivery();
+        Ok(put_if_changed(&mut state.consumers, name.clone(), consumer))
     }
 }
 
 impl State {
     /// Returns the subscription extended by the credentials that have `labels`, and the selector that produced it.
-    fn selection(&self, declared: &Subscription, labels: &Labels) -> (Subscription, ByLabel) {
+    fn resolve_subscription(
+        &self,
+        declared: &Subscription,
+        labels: &Labels,
+    ) -> (Subscription, LabelSubscription) {
         let mut subscription = declared.clone();
         if labels.is_empty() {
-            return (subscription, ByLabel::default());
+            return (subscription, LabelSubscription::default());
         }
-        subscription.credentials.extend(self.labelled(labels));
-        (subscription, ByLabel { labels: labels.clone(), named: declared.credentials.clone() })
+        subscription.credentials.extend(self.credentials_with_labels(labels));
+        (subscription, LabelSubscription { labels: labels.clone(), named: declared.credentials.clone() })
     }
 
     /// Changes the subscription. If the cluster keeps the cursor, the consumer gets a snapshot next; other
     /// consumers detect the change themselves.
     pub(crate) fn resubscribe(&self, consumer: &mut Consumer, subscription: Subscription) {
-        self.settle_unowed(consumer);
-        consumer.needs_snapshot = consumer.channel.keeps_place();
+        self.skip_unsubscribed_events(consumer);
+        consumer.needs_snapshot = consumer.channel.has_server_cursor();
         consumer.subscription = subscription;
     }
 
     /// Whether events that the consumer has not received may have been pruned from the history.
-    pub(crate) fn has_lost(&self, consumer: &Consumer) -> bool {
+    pub(crate) fn has_missed_pruned_events(&self, consumer: &Consumer) -> bool {
         consumer.received.cursor() < self.history_starts_after()
     }
 
     /// Marks the consumers that have not received the pruned `event` as needing a snapshot.
-    pub(crate) fn note_lost(&mut self, event: &Event) {
+    pub(crate) fn require_snapshots_for_pruned(&mut self, event: &Event) {
         let misses = |row: &&Consumer| {
-            row.channel.keeps_place()
+            row.channel.has_server_cursor()
                 && !row.needs_snapshot
-                && row.is_owed(event)
+                && row.is_recipient_of(event)
                 && !row.received.contains(event.revision)
         };
         let missing: Vec<ConsumerName> =
@@ -459,17 +463,17 @@ impl State {
 
     /// Marks the events outside the current subscription as acknowledged, so that a changed subscription does not make
     /// them outstanding.
-    fn settle_unowed(&self, consumer: &mut Consumer) {
+    fn skip_unsubscribed_events(&self, consumer: &mut Consumer) {
         let unsubscribed: Vec<u64> = self
             .events
             .range(consumer.since + 1..)
             .map(|(_, event)| event)
-            .filter(|event| !consumer.is_owed(event))
+            .filter(|event| !consumer.is_recipient_of(event))
             .map(|event| event.revision)
             .collect();
         for revision in unsubscribed {
-            consumer.received.cover(revision, revision);
-            consumer.enforced.cover(revision, revision);
+            consumer.received.insert_range(revision, revision);
+            consumer.enforced.insert_range(revision, revision);
         }
         consumer.delivered = consumer.delivered.max(consumer.enforced.cursor());
     }

@@ -10,12 +10,12 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     State,
-    access::scope::Scope,
-    apply::{Apply, check, put, refuse},
+    access::scope::ChangeScope,
+    apply::{Apply, check, put_if_changed, refuse},
     caps,
     level::Level,
     name::{CredentialName, IdentityName, RotationId, StoreName, TargetName},
-    outcome::{CommandEffect, Outcome},
+    outcome::{CommandEffect, CommandOutcome},
     refusal::{Code, Refusal},
     resource::{schedule::RemoveSchedule, target::Target},
     sealed::Ciphertext,
@@ -23,11 +23,11 @@ use crate::{
     table::Row,
 };
 
-pub use super::exception::Exception;
-pub use super::own_login::{AccessFor, System};
+pub use super::exception::RuleException;
+pub use super::own_login::{AccessFor, ManagedSystem};
 pub use super::version::{Version, VersionState};
 pub use address::ConsumerAddress;
-pub use controls::Controls;
+pub use controls::CompensatingControls;
 pub use strategy::Strategy;
 
 /// The warning that `apply` prints for a credential with neither a schedule nor an exception.
@@ -41,16 +41,16 @@ pub struct Credential {
     pub target: TargetName,
     pub strategy: Strategy,
     /// The stores, other than `builtin`, that are updated when a version becomes active.
-    pub stores: Vec<Placement>,
+    pub stores: Vec<SecretPlacement>,
     /// The workloads that use the credential. More than one requires `shared`.
     pub workloads: Vec<String>,
     /// The exception that allows more than one workload. Boxed because it is rare.
-    pub shared: Option<Box<Exception>>,
+    pub shared: Option<Box<RuleException>>,
     /// The active version; `None` before the first one and after its revocation.
     pub current: Option<u32>,
     pub rotation: Option<RotationId>,
     /// The exception that allows the credential to have no schedule.
-    pub unrotated: Option<Box<Exception>>,
+    pub unrotated: Option<Box<RuleException>>,
     /// A separate cleanup rotation that retires old versions at places that were unreachable.
     pub owed: Option<RotationId>,
     pub settings: CredentialSettings,
@@ -62,7 +62,7 @@ pub struct CredentialSettings {
     /// The target or store that Revolve itself logs in to with this credential.
     pub access_for: Option<Box<AccessFor>>,
     /// The compensating controls for `unrotated`.
-    pub controls: Option<Box<Controls>>,
+    pub controls: Option<Box<CompensatingControls>>,
     /// Where its consumers connect, if that differs from the target's address.
     #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_4")]
     pub address: Option<Box<ConsumerAddress>>,
@@ -77,7 +77,7 @@ impl Row for Credential {
 /// A store that holds a credential, and the secret's name in that store.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "stored::PackedPlacement", into = "stored::PackedPlacement")]
-pub struct Placement {
+pub struct SecretPlacement {
     pub store: StoreName,
     /// The secret's name in the store, such as `prod/orders-db`.
     pub path: String,
@@ -92,21 +92,21 @@ pub struct PutCredential {
     pub target: TargetName,
     pub strategy: Strategy,
     /// The stores other than `builtin`.
-    pub stores: Vec<Placement>,
+    pub stores: Vec<SecretPlacement>,
     /// The workloads that use the credential. Empty means the identity's own workload.
     pub workloads: Vec<String>,
     /// Allows more than one workload.
-    pub shared: Option<Exception>,
+    pub shared: Option<RuleException>,
     /// An existing secret to adopt as the first version. Allowed only for a new credential.
-    pub adopt: Option<Adopt>,
+    pub adopt: Option<AdoptedSecret>,
     /// Allows having no schedule.
-    pub unrotated: Option<Exception>,
+    pub unrotated: Option<RuleException>,
     pub settings: CredentialSettings,
 }
 
 /// An existing secret that becomes the first version of a credential.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Adopt {
+pub struct AdoptedSecret {
     /// The user it logs in as, or its id if the target issues the values.
     pub username: String,
     /// The version it was sealed for. The command is refused unless this equals [`crate::State::next_version`].
@@ -140,15 +140,15 @@ impl Apply for PutCredential {
         format!("of {} at {}, {}", self.identity, self.target, self.strategy.as_str())
     }
 
-    fn scopes<'a>(&'a self, _: &'a State) -> Vec<Scope<'a>> {
-        vec![Scope::Identity(&self.identity), Scope::Credential(&self.name)]
+    fn scopes<'a>(&'a self, _: &'a State) -> Vec<ChangeScope<'a>> {
+        vec![ChangeScope::Identity(&self.identity), ChangeScope::Credential(&self.name)]
     }
 
-    fn apply(&self, state: &mut State, _: &str) -> Outcome {
+    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
         let workloads = state.check_credential(self)?;
         let old = state.credentials.get(&self.name);
         if let Some(old) = old {
-            state.unchanged_binding(old, self)?;
+            state.check_immutable_fields(old, self)?;
         }
         if let Some(adopt) = &self.adopt {
             state.check_adoption(self, adopt)?;
@@ -170,15 +170,17 @@ impl Apply for PutCredential {
         let controls_changed =
             old.and_then(|old| old.settings.controls.as_ref()) != self.settings.controls.as_ref();
         if let Some(adopt) = &self.adopt {
-            state.versions.put((self.name.clone(), adopt.version), adopted(self, adopt, state.counters.now));
+            state
+                .versions
+                .put((self.name.clone(), adopt.version), adopted_version(self, adopt, state.counters.now));
         }
         if let Some(old) = old {
             state.index.remove_credential(old);
         }
         state.index.add_credential(&credential);
-        let applied = put(&mut state.credentials, self.name.clone(), credential);
-        state.select_again(&self.name);
-        state.note_managed(&self.target, &self.strategy);
+        let applied = put_if_changed(&mut state.credentials, self.name.clone(), credential);
+        state.reevaluate_selectors(&self.name);
+        state.clear_unmanaged_findings(&self.target, &self.strategy);
         if controls_changed {
             state.restart_control_watch(&self.name);
         }
@@ -193,14 +195,14 @@ impl Apply for RemoveCredential {
         format!("credential/{}", self.name)
     }
 
-    fn scopes<'a>(&'a self, _: &'a State) -> Vec<Scope<'a>> {
-        vec![Scope::Credential(&self.name)]
+    fn scopes<'a>(&'a self, _: &'a State) -> Vec<ChangeScope<'a>> {
+        vec![ChangeScope::Credential(&self.name)]
     }
 
-    fn apply(&self, state: &mut State, _: &str) -> Outcome {
-        let credential = state.known_credential(&self.name)?;
-        state.check_signs_for_nobody(&self.name)?;
-        state.check_no_own_login(&self.name)?;
+    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
+        let credential = state.require_credential(&self.name)?;
+        state.check_not_webhook_signer(&self.name)?;
+        state.check_not_access_credential(&self.name)?;
         if let Some(rotation) = credential.rotation.or(credential.owed) {
             return refuse(Code::InUse, format!("credential `{}` is being rotated by {rotation}", self.name));
         }
@@ -242,24 +244,24 @@ impl Apply for ReleaseCredential {
         self.reason.clone()
     }
 
-    fn scopes<'a>(&'a self, _: &'a State) -> Vec<Scope<'a>> {
-        vec![Scope::Credential(&self.name)]
+    fn scopes<'a>(&'a self, _: &'a State) -> Vec<ChangeScope<'a>> {
+        vec![ChangeScope::Credential(&self.name)]
     }
 
     /// Stops managing the credential. The login keeps working at the target; its versions are dropped without being
     /// declared dead.
-    fn apply(&self, state: &mut State, _: &str) -> Outcome {
-        check::text("reason", &self.reason, Code::TextRequired)?;
-        state.known_credential(&self.name)?;
-        state.check_signs_for_nobody(&self.name)?;
-        state.check_no_own_login(&self.name)?;
-        if let Some(id) = state.rotation_in_the_way(&self.name) {
+    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
+        check::required_text("reason", &self.reason, Code::TextRequired)?;
+        state.require_credential(&self.name)?;
+        state.check_not_webhook_signer(&self.name)?;
+        state.check_not_access_credential(&self.name)?;
+        if let Some(id) = state.blocking_rotation(&self.name) {
             let message =
                 format!("credential `{}` is being rotated by {id}: wait for its end, or abort it", self.name);
             return refuse(Code::RotationInFlight, message);
         }
         state.close_overlap(&self.name, "the credential is released: both versions live on");
-        state.abandon_owed(&self.name);
+        state.abandon_pending_retirements(&self.name);
         if let Some(schedule) = state.index.schedule_of(&self.name).cloned() {
             let removal = RemoveSchedule { name: schedule };
             removal.apply(state, "")?;
@@ -291,12 +293,12 @@ impl Apply for ReleaseCredential {
 impl State {
     /// Validates a declaration, apart from comparing it with the stored credential. Returns the effective workloads.
     fn check_credential(&self, command: &PutCredential) -> Result<Vec<String>, Refusal> {
-        let identity = self.known_identity(&command.identity)?;
-        self.known_target(&command.target)?;
-        check::count("stores", command.stores.len(), caps::LIST)?;
+        let identity = self.require_identity(&command.identity)?;
+        self.require_target(&command.target)?;
+        check::max_count("stores", command.stores.len(), caps::MAX_LIST_ENTRIES)?;
         for placement in &command.stores {
-            self.known_store(&placement.store)?;
-            check::text("path", &stored::packed_path(placement), Code::TextRequired)?;
+            self.require_store(&placement.store)?;
+            check::required_text("path", &stored::packed_path(placement), Code::TextRequired)?;
         }
         command.strategy.check()?;
         let stored = self.credentials.get(&command.name).and_then(|row| row.unrotated.as_deref());
@@ -309,14 +311,14 @@ impl State {
         if let Some(address) = &command.settings.address {
             address.check()?;
         }
-        self.check_unshared(command)?;
-        self.check_own_login(command)?;
+        self.check_no_conflicting_credential(command)?;
+        self.check_access_for(command)?;
 
         let own_workload = std::slice::from_ref(&identity.workload);
         let workloads = if command.workloads.is_empty() { own_workload } else { &command.workloads };
-        check::count("workloads", workloads.len(), caps::LIST)?;
+        check::max_count("workloads", workloads.len(), caps::MAX_LIST_ENTRIES)?;
         for workload in workloads {
-            check::text("workloads", workload, Code::WorkloadRequired)?;
+            check::required_text("workloads", workload, Code::WorkloadRequired)?;
         }
         match &command.shared {
             None if workloads == own_workload => {}
@@ -336,15 +338,15 @@ impl State {
     }
 
     /// No other credential may use the same user at the same target, or the same secret name in a store.
-    fn check_unshared(&self, command: &PutCredential) -> Result<(), Refusal> {
+    fn check_no_conflicting_credential(&self, command: &PutCredential) -> Result<(), Refusal> {
         let is_other = |holder: &&CredentialName| **holder != command.name;
         for user in command.strategy.usernames() {
-            if let Some(other) = self.index.user_of(&command.target, user).filter(is_other) {
+            if let Some(other) = self.index.credential_with_user(&command.target, user).filter(is_other) {
                 let message =
                     format!("user `{user}` at target `{}` belongs to credential `{other}`", command.target);
                 return refuse(Code::TakenByAnother, message);
             }
-            self.check_server(command, user)?;
+            self.check_user_unique_on_server(command, user)?;
         }
         let mut seen = std::collections::BTreeSet::new();
         for placement in &command.stores {
@@ -353,7 +355,9 @@ impl State {
                 let message = format!("`{secret}` in store `{}` is named twice", placement.store);
                 return refuse(Code::TakenByAnother, message);
             }
-            if let Some(other) = self.index.holder_of(&placement.store, secret).filter(is_other) {
+            if let Some(other) =
+                self.index.credential_at_store_path(&placement.store, secret).filter(is_other)
+            {
                 let message =
                     format!("`{secret}` in store `{}` belongs to credential `{other}`", placement.store);
                 return refuse(Code::TakenByAnother, message);
@@ -364,14 +368,15 @@ impl State {
 
     /// Several targets may point to one server. Rotating a login through one target would lock out the same user of
     /// another.
-    fn check_server(&self, command: &PutCredential, user: &str) -> Result<(), Refusal> {
+    fn check_user_unique_on_server(&self, command: &PutCredential, user: &str) -> Result<(), Refusal> {
         if self.level() < Level::SECOND {
             return Ok(());
         }
-        let target = self.known_target(&command.target)?;
-        let holder =
-            |name: &TargetName| self.index.user_of(name, user).filter(|other| **other != command.name);
-        let other = self.index.beside(target).find_map(|name| Some((name, holder(name)?)));
+        let target = self.require_target(&command.target)?;
+        let holder = |name: &TargetName| {
+            self.index.credential_with_user(name, user).filter(|other| **other != command.name)
+        };
+        let other = self.index.targets_on_same_server(target).find_map(|name| Some((name, holder(name)?)));
         match other {
             None => Ok(()),
             Some((name, credential)) => refuse(
@@ -386,8 +391,8 @@ impl State {
 
     /// The identity is immutable, and the strategy can only gain a second user. The target may change only to another
     /// target for the same server.
-    fn unchanged_binding(&self, old: &Credential, command: &PutCredential) -> Result<(), Refusal> {
-        let server = |name| self.targets.get(name).map(Target::server);
+    fn check_immutable_fields(&self, old: &Credential, command: &PutCredential) -> Result<(), Refusal> {
+        let server = |name| self.targets.get(name).map(Target::server_key);
         let same_server = self.level() >= Level::SECOND && server(&old.target) == server(&command.target);
         let gains_user = self.level() >= Level::FOURTH && old.strategy.gains_second_user(&command.strategy);
         let changed = [
@@ -417,8 +422,8 @@ impl State {
         }
     }
 
-    fn check_adoption(&self, command: &PutCredential, adopt: &Adopt) -> Result<(), Refusal> {
-        self.check_key(Some(&adopt.sealed))?;
+    fn check_adoption(&self, command: &PutCredential, adopt: &AdoptedSecret) -> Result<(), Refusal> {
+        self.check_data_key_usable(Some(&adopt.sealed))?;
         if self.credentials.contains(&command.name) {
             return refuse(
                 Code::AlreadyExists,
@@ -432,7 +437,7 @@ impl State {
             );
         }
         if self.level() >= Level::FOURTH {
-            return check::text("username", &adopt.username, Code::TextRequired);
+            return check::required_text("username", &adopt.username, Code::TextRequired);
         }
         if !command.strategy.usernames().contains(&adopt.username.as_str()) {
             return refuse(
@@ -444,7 +449,7 @@ impl State {
     }
 }
 
-fn adopted(command: &PutCredential, adopt: &Adopt, now: crate::time::Time) -> Version {
+fn adopted_version(command: &PutCredential, adopt: &AdoptedSecret, now: crate::time::Time) -> Version {
     Version {
         credential: command.name.clone(),
         number: adopt.version,

@@ -10,17 +10,17 @@ use crate::{
 
 /// A time-limited exception with an owner.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Exception {
+pub struct RuleException {
     pub owner: String,
     pub reason: String,
     pub ends: Time,
 }
 
-impl Exception {
+impl RuleException {
     /// Refuses, with `code`, an exception that has no owner, has no reason or has expired.
     pub(crate) fn check(&self, field: &str, code: Code, now: Time) -> Result<(), Refusal> {
-        check::text(&format!("{field}.owner"), &self.owner, code)?;
-        check::text(&format!("{field}.reason"), &self.reason, code)?;
+        check::required_text(&format!("{field}.owner"), &self.owner, code)?;
+        check::required_text(&format!("{field}.reason"), &self.reason, code)?;
         if self.ends <= now {
             return refuse(code, format!("`{field}.expires` is missing or lies in the past"));
         }

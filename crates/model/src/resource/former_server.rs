@@ -7,12 +7,12 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     State,
-    access::scope::Scope,
+    access::scope::ChangeScope,
     apply::{Apply, check, refuse},
     caps,
     level::Level,
     name::{NetworkName, TargetName},
-    outcome::{CommandEffect, Outcome},
+    outcome::{CommandEffect, CommandOutcome},
     refusal::{Code, Refusal},
     resource::{credential::VersionState, target::Target},
     table::Row,
@@ -60,13 +60,13 @@ impl Apply for ForgetOldServers {
         self.reason.clone()
     }
 
-    fn scopes<'a>(&'a self, _: &'a State) -> Vec<Scope<'a>> {
-        vec![Scope::Shared("a target")]
+    fn scopes<'a>(&'a self, _: &'a State) -> Vec<ChangeScope<'a>> {
+        vec![ChangeScope::Shared("a target")]
     }
 
-    fn apply(&self, state: &mut State, _: &str) -> Outcome {
-        check::text("reason", &self.reason, Code::TextRequired)?;
-        state.known_target(&self.name)?;
+    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
+        check::required_text("reason", &self.reason, Code::TextRequired)?;
+        state.require_target(&self.name)?;
         let removed = state.former_servers.remove(&self.name);
         Ok(if removed.is_some() { CommandEffect::Changed } else { CommandEffect::Unchanged })
     }
@@ -74,11 +74,11 @@ impl Apply for ForgetOldServers {
 
 impl Target {
     /// Returns the server's address, regardless of the network through which it is reached.
-    fn address(&self) -> String {
+    fn server_address(&self) -> String {
         if let Some(url) = self.params.get("url") {
             return url.split('/').nth(2).unwrap_or(url).to_lowercase();
         }
-        let (_, host, port) = Self { network: None, ..self.clone() }.server();
+        let (_, host, port) = Self { network: None, ..self.clone() }.server_key();
         if port.is_empty() { host } else { format!("{host}:{port}") }
     }
 }
@@ -105,7 +105,7 @@ impl State {
 
     /// Records the server of `old` as a former server if `new` has a different address.
     pub(super) fn record_target_move(&mut self, old: &Target, new: &Target) -> Result<(), Refusal> {
-        let (from, to) = (old.address(), new.address());
+        let (from, to) = (old.server_address(), new.server_address());
         let has_moved = from != to && !old.is_manual();
         if self.level() < Level::FOURTH || !has_moved && !self.former_servers.contains(&old.name) {
             return Ok(());
@@ -123,11 +123,11 @@ impl State {
                 has_same_access: true,
             });
         }
-        if servers.len() > caps::FORMER_SERVERS {
+        if servers.len() > caps::MAX_FORMER_SERVERS {
             let message = format!(
                 "target `{0}` has logins on {1} former servers: rotate them, or run `revolve target forget-old-servers {0}`",
                 old.name,
-                caps::FORMER_SERVERS
+                caps::MAX_FORMER_SERVERS
             );
             return refuse(Code::InUse, message);
         }

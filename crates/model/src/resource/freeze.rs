@@ -4,20 +4,20 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     State,
-    access::scope::Scope,
-    apply::{Apply, check, put, refuse},
+    access::scope::ChangeScope,
+    apply::{Apply, check, put_if_changed, refuse},
     caps,
     level::Level,
     name::{CredentialName, FreezeName},
-    outcome::{CommandEffect, Outcome},
+    outcome::{CommandEffect, CommandOutcome},
     refusal::{Code, Refusal},
     resource::{
         labels::{Labels, check_labels},
-        notification::Selector,
+        notification::ResourceSelector,
     },
     table::Row,
     time::Time,
-    timing::{Dates, DatesError, Period},
+    timing::{DateRange, DateRangeError, TimePeriod},
 };
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -25,13 +25,13 @@ pub struct Freeze {
     pub name: FreezeName,
     pub owner: String,
     pub reason: String,
-    pub dates: Vec<Dates>,
+    pub dates: Vec<DateRange>,
     pub zone: String,
-    pub selector: Selector,
+    pub selector: ResourceSelector,
     /// The labels that a credential or its identity must have.
     pub labels: Labels,
     /// `dates` resolved to instants, sorted by start.
-    pub periods: Vec<Period>,
+    pub periods: Vec<TimePeriod>,
 }
 
 impl Row for Freeze {
@@ -42,7 +42,7 @@ impl Row for Freeze {
 
 impl Freeze {
     /// Returns the periods that have not ended at `now`, sorted by start.
-    pub fn periods_from(&self, now: Time) -> impl Iterator<Item = &Period> {
+    pub fn periods_from(&self, now: Time) -> impl Iterator<Item = &TimePeriod> {
         self.periods.iter().filter(move |period| period.end > now)
     }
 }
@@ -52,10 +52,10 @@ pub struct PutFreeze {
     pub name: FreezeName,
     pub owner: String,
     pub reason: String,
-    pub dates: Vec<Dates>,
+    pub dates: Vec<DateRange>,
     /// The name of a time zone in the IANA database.
     pub zone: String,
-    pub selector: Selector,
+    pub selector: ResourceSelector,
     pub labels: Labels,
 }
 
@@ -85,22 +85,22 @@ impl Apply for PutFreeze {
         )
     }
 
-    fn scopes<'a>(&'a self, _: &'a State) -> Vec<Scope<'a>> {
-        vec![Scope::Shared("a freeze")]
+    fn scopes<'a>(&'a self, _: &'a State) -> Vec<ChangeScope<'a>> {
+        vec![ChangeScope::Shared("a freeze")]
     }
 
-    fn apply(&self, state: &mut State, _: &str) -> Outcome {
+    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
         self.check()?;
         if !state.freezes.contains(&self.name) {
-            check::count("freezes", state.freezes.len() + 1, caps::FREEZES)?;
+            check::max_count("freezes", state.freezes.len() + 1, caps::MAX_FREEZES)?;
         }
-        let periods = periods(&self.dates, &self.zone, state)
+        let periods = resolve_periods(&self.dates, &self.zone, state)
             .map_err(|error| Refusal::new(Code::InvalidRequest, error.to_string()))?;
         let Self { name, owner, reason, dates, zone, selector, labels } = self.clone();
         let row = Freeze { name, owner, reason, dates, zone, selector, labels, periods };
-        let effect = put(&mut state.freezes, self.name.clone(), row);
+        let effect = put_if_changed(&mut state.freezes, self.name.clone(), row);
         if effect == CommandEffect::Changed {
-            state.review_deferrals();
+            state.reevaluate_deferrals();
         }
         Ok(effect)
     }
@@ -108,19 +108,19 @@ impl Apply for PutFreeze {
 
 impl PutFreeze {
     fn check(&self) -> Result<(), Refusal> {
-        check::text("owner", &self.owner, Code::OwnerRequired)?;
-        check::text("reason", &self.reason, Code::TextRequired)?;
-        check::text("timeZone", &self.zone, Code::TextRequired)?;
+        check::required_text("owner", &self.owner, Code::OwnerRequired)?;
+        check::required_text("reason", &self.reason, Code::TextRequired)?;
+        check::required_text("timeZone", &self.zone, Code::TextRequired)?;
         if self.dates.is_empty() {
             return refuse(Code::InvalidRequest, "`dates` is empty");
         }
-        check::count("dates", self.dates.len(), caps::FREEZE_DATES)?;
-        let Selector { environments, owners, targets } = &self.selector;
+        check::max_count("dates", self.dates.len(), caps::MAX_FREEZE_PERIODS)?;
+        let ResourceSelector { environments, owners, targets } = &self.selector;
         for (field, texts) in [("environments", environments), ("owners", owners)] {
-            check::count(field, texts.len(), caps::LIST)?;
-            texts.iter().try_for_each(|text| check::text(field, text, Code::TextRequired))?;
+            check::max_count(field, texts.len(), caps::MAX_LIST_ENTRIES)?;
+            texts.iter().try_for_each(|text| check::required_text(field, text, Code::TextRequired))?;
         }
-        check::count("targets", targets.len(), caps::LIST)?;
+        check::max_count("targets", targets.len(), caps::MAX_LIST_ENTRIES)?;
         check_labels(&self.labels)
     }
 }
@@ -133,15 +133,15 @@ impl Apply for RemoveFreeze {
         format!("freeze/{}", self.name)
     }
 
-    fn scopes<'a>(&'a self, _: &'a State) -> Vec<Scope<'a>> {
-        vec![Scope::Shared("a freeze")]
+    fn scopes<'a>(&'a self, _: &'a State) -> Vec<ChangeScope<'a>> {
+        vec![ChangeScope::Shared("a freeze")]
     }
 
-    fn apply(&self, state: &mut State, _: &str) -> Outcome {
+    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
         if state.freezes.remove(&self.name).is_none() {
             return refuse(Code::UnknownFreeze, format!("there is no freeze `{}`", self.name));
         }
-        state.review_deferrals();
+        state.reevaluate_deferrals();
         Ok(CommandEffect::Changed)
     }
 }
@@ -149,36 +149,40 @@ impl Apply for RemoveFreeze {
 impl State {
     /// Whether the selector of `freeze` matches a credential.
     #[must_use]
-    pub fn is_selected_by(&self, freeze: &Freeze, credential: &CredentialName) -> bool {
+    pub fn freeze_applies_to(&self, freeze: &Freeze, credential: &CredentialName) -> bool {
         let Some(row) = self.credentials.get(credential) else { return false };
         let Some(identity) = self.identities.get(&row.identity) else { return false };
-        freeze.selector.has_target(&row.target)
-            && freeze.selector.has_environment(&identity.environment)
-            && freeze.selector.has_owner(&identity.owner)
+        freeze.selector.matches_target(&row.target)
+            && freeze.selector.matches_environment(&identity.environment)
+            && freeze.selector.matches_owner(&identity.owner)
             && (freeze.labels.is_empty() || self.has_labels(credential, &freeze.labels))
     }
 
     /// Returns the freezes that select a credential and have not ended at `now`.
     pub(crate) fn freezes_of(&self, credential: &CredentialName, now: Time) -> Vec<&Freeze> {
         let unexpired = self.freezes.values().filter(|row| row.periods_from(now).next().is_some());
-        unexpired.filter(|row| self.is_selected_by(row, credential)).collect()
+        unexpired.filter(|row| self.freeze_applies_to(row, credential)).collect()
     }
 
     /// Resolves the dates of all freezes again after the time zone rules have changed.
-    pub(crate) fn review_freezes(&mut self) {
+    pub(crate) fn recompute_freeze_periods(&mut self) {
         for mut row in self.freezes.values().cloned().collect::<Vec<_>>() {
             // Keep the old periods if the new rules would make one empty.
-            row.periods = periods(&row.dates, &row.zone, self).unwrap_or(row.periods);
-            put(&mut self.freezes, row.name.clone(), row);
+            row.periods = resolve_periods(&row.dates, &row.zone, self).unwrap_or(row.periods);
+            put_if_changed(&mut self.freezes, row.name.clone(), row);
         }
-        self.review_deferrals();
+        self.reevaluate_deferrals();
     }
 }
 
-fn periods(dates: &[Dates], zone: &str, state: &State) -> Result<Vec<Period>, DatesError> {
+fn resolve_periods(
+    dates: &[DateRange],
+    zone: &str,
+    state: &State,
+) -> Result<Vec<TimePeriod>, DateRangeError> {
     let mut periods = dates
         .iter()
-        .map(|it| it.period(zone, state.clock(), state.level()))
+        .map(|it| it.resolve(zone, state.clock(), state.level()))
         .collect::<Result<Vec<_>, _>>()?;
     periods.sort();
     Ok(periods)

@@ -7,7 +7,7 @@ use crate::{
     apply::{Apply, refuse},
     command::Command,
     level::Level,
-    outcome::Outcome,
+    outcome::CommandOutcome,
     refusal::{Code, Refusal},
     table::Row,
 };
@@ -56,7 +56,7 @@ impl Apply for IfGeneration {
     }
 
     /// Reached only when the check fails. Otherwise the inner command is applied and audited in place of this one.
-    fn apply(&self, state: &mut State, actor: &str) -> Outcome {
+    fn apply(&self, state: &mut State, actor: &str) -> CommandOutcome {
         self.check(state)?;
         self.command.apply(state, actor)
     }
@@ -139,7 +139,7 @@ mod tests {
         time::Time,
     };
 
-    fn apply(state: &mut State, command: impl Into<Command>) -> Outcome {
+    fn apply(state: &mut State, command: impl Into<Command>) -> CommandOutcome {
         let stamped = StampedCommand { at: Time(1), actor: "ann".into(), command: command.into() };
         state.apply(&StampedCommand::decode(&stamped.encode()).unwrap())
     }

@@ -6,13 +6,13 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     State,
-    access::scope::Scope,
+    access::scope::ChangeScope,
     apply::{Apply, check, refuse},
     caps,
     finding::Kind,
     level::Level,
     name::IdentityName,
-    outcome::{CommandEffect, Outcome},
+    outcome::{CommandEffect, CommandOutcome},
     refusal::{Code, Refusal},
     table::Row,
     time::{Span, Time},
@@ -30,7 +30,7 @@ pub struct Identity {
     /// The next review date.
     pub review_by: Time,
     /// The proof that the workload exchanges for a cluster token.
-    pub authentication: Option<Authentication>,
+    pub authentication: Option<WorkloadAuthentication>,
     /// How independently it acts, which limits the ttl of its leases.
     pub autonomy: Autonomy,
     /// Working hours; use outside them is a finding. Boxed because it is rare.
@@ -67,7 +67,7 @@ impl Autonomy {
 
     /// The maximum ttl of a lease at this level, unless the template has an exception.
     #[must_use]
-    pub const fn longest_lease(self) -> Span {
+    pub const fn max_lease_ttl(self) -> Span {
         match self {
             Self::Scripted => caps::LEASE_MAX,
             Self::SemiAutonomous => Span::hours(1),
@@ -79,7 +79,7 @@ impl Autonomy {
 /// How a workload proves its identity: with a token from an issuer, such as a Kubernetes service account token, or
 /// with a certificate.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Authentication {
+pub struct WorkloadAuthentication {
     /// The `iss` claim.
     pub issuer: String,
     /// The required `aud` claim.
@@ -119,25 +119,27 @@ impl Identity {
     }
 
     /// Describes how this declaration widens access compared with `old`, if it does.
-    fn grows_from(&self, old: &Self, state: &State) -> Option<&'static str> {
+    fn describe_widening(&self, old: &Self, state: &State) -> Option<&'static str> {
         let proof = |it: &Self| it.authentication.clone().map(|it| (it.issuer, it.claims, it.certificate));
         let changes = [
             (self.autonomy < old.autonomy, "longer leases, by a lower `autonomy`"),
             (proof(old).zip(proof(self)).is_some_and(|(old, new)| old != new), "another proof"),
-            (old.authentication.is_some() && self.has_other_keys_than(old), "keys from another place"),
+            (old.authentication.is_some() && self.changes_key_source(old), "keys from another place"),
             (old.hours.is_some() && self.hours != old.hours, "other `hours`"),
             (old.declared_tasks.is_some() && self.has_more_task_authors_than(old), "tasks from more authors"),
         ];
         let found = changes.into_iter().find_map(|(applies, description)| applies.then_some(description));
-        found.or_else(|| self.trust_grows_from(old, state).filter(|_| state.level() >= Level::FOURTH))
+        found.or_else(|| self.describe_trust_widening(old, state).filter(|_| state.level() >= Level::FOURTH))
     }
 
     /// Describes which proofs are accepted that `old` did not accept. Changes of the issuer, claims or certificate are
     /// left to `grows_from`.
-    fn trust_grows_from(&self, old: &Self, state: &State) -> Option<&'static str> {
+    fn describe_trust_widening(&self, old: &Self, state: &State) -> Option<&'static str> {
         let new = self.authentication.as_ref()?;
         let Some(old) = &old.authentication else {
-            return state.may_lease(&self.name).then_some("a proof with which workloads get its leases");
+            return state
+                .has_lease_template(&self.name)
+                .then_some("a proof with which workloads get its leases");
         };
         let changes = [
             (new.audience != old.audience, "another `audience`"),
@@ -147,7 +149,7 @@ impl Identity {
         changes.into_iter().find_map(|(applies, description)| applies.then_some(description))
     }
 
-    fn has_other_keys_than(&self, old: &Self) -> bool {
+    fn changes_key_source(&self, old: &Self) -> bool {
         self.authentication.is_some() && self.keys_from != old.keys_from
     }
 }
@@ -174,19 +176,19 @@ impl Apply for PutIdentity {
         format!("owner {}", self.owner)
     }
 
-    fn scopes<'a>(&'a self, _: &'a State) -> Vec<Scope<'a>> {
-        vec![Scope::Declared(self), Scope::Identity(&self.name)]
+    fn scopes<'a>(&'a self, _: &'a State) -> Vec<ChangeScope<'a>> {
+        vec![ChangeScope::Declared(self), ChangeScope::Identity(&self.name)]
     }
 
-    fn apply(&self, state: &mut State, actor: &str) -> Outcome {
-        check::text("owner", &self.owner, Code::OwnerRequired)?;
+    fn apply(&self, state: &mut State, actor: &str) -> CommandOutcome {
+        check::required_text("owner", &self.owner, Code::OwnerRequired)?;
         if self.owner.contains([',', ';']) {
             return refuse(Code::OwnerRequired, format!("`{}` names more than one owner", self.owner));
         }
-        check::text("purpose", &self.purpose, Code::PurposeRequired)?;
-        check::text("workload", &self.workload, Code::WorkloadRequired)?;
-        check::text("environment", &self.environment, Code::EnvironmentRequired)?;
-        self.authentication.as_ref().map_or(Ok(()), Authentication::check)?;
+        check::required_text("purpose", &self.purpose, Code::PurposeRequired)?;
+        check::required_text("workload", &self.workload, Code::WorkloadRequired)?;
+        check::required_text("environment", &self.environment, Code::EnvironmentRequired)?;
+        self.authentication.as_ref().map_or(Ok(()), WorkloadAuthentication::check)?;
         self.keys_from.as_deref().map_or(Ok(()), KeySource::check)?;
         self.declared_tasks.as_ref().map_or(Ok(()), |it| it.check(&self.name))?;
         let identity = self.clone();
@@ -197,15 +199,20 @@ impl Apply for PutIdentity {
         if self.review_by <= state.now() {
             return refuse(Code::ReviewDateRequired, "`reviewBy` is missing or lies in the past");
         }
-        match old.map(|old| self.grows_from(old, state)) {
-            None => state.watch_identity(&self.name),
+        match old.map(|old| self.describe_widening(old, state)) {
+            None => state.start_tracking_activity(&self.name),
             Some(Some(more)) if state.level() >= Level::THIRD => {
                 let lowered = old.filter(|old| self.autonomy < old.autonomy).map(|old| {
                     format!(" (before: {}; after: {})", old.autonomy.as_str(), self.autonomy.as_str())
                 });
                 let text =
                     format!("{actor} gives identity `{}` {more}{}", self.name, lowered.unwrap_or_default());
-                state.note_finding(Kind::PrivilegeGrown, self.object(), text, state.owners_of([&self.name]));
+                state.record_finding(
+                    Kind::PrivilegeGrown,
+                    self.object(),
+                    text,
+                    state.owners_of([&self.name]),
+                );
             }
             Some(_) => {}
         }
@@ -214,29 +221,29 @@ impl Apply for PutIdentity {
     }
 }
 
-impl Authentication {
+impl WorkloadAuthentication {
     fn check(&self) -> Result<(), Refusal> {
-        check::at_most("authentication.authorities", &self.authorities, caps::SEALED_BYTES)?;
+        check::max_length("authentication.authorities", &self.authorities, caps::SEALED_BYTES)?;
         if !self.certificate.is_empty() {
-            check::text("authentication.certificate", &self.certificate, Code::TextRequired)?;
+            check::required_text("authentication.certificate", &self.certificate, Code::TextRequired)?;
             if !self.issuer.is_empty() || !self.claims.is_empty() {
                 let message = "`authentication` names a certificate and an issuer of tokens: leave one away";
                 return refuse(Code::InvalidRequest, message);
             }
             return Ok(());
         }
-        check::text("authentication.issuer", &self.issuer, Code::TextRequired)?;
-        check::text("authentication.audience", &self.audience, Code::TextRequired)?;
+        check::required_text("authentication.issuer", &self.issuer, Code::TextRequired)?;
+        check::required_text("authentication.audience", &self.audience, Code::TextRequired)?;
         if self.claims.is_empty() {
             let message = "`authentication.claims` is empty: every token of the issuer would do";
             return refuse(Code::TextRequired, message);
         }
-        check::count("authentication.claims", self.claims.len(), caps::CLAIMS)?;
+        check::max_count("authentication.claims", self.claims.len(), caps::MAX_CLAIMS)?;
         for (name, value) in &self.claims {
-            check::text("authentication.claims", name, Code::TextRequired)?;
-            check::text(name, value, Code::TextRequired)?;
+            check::required_text("authentication.claims", name, Code::TextRequired)?;
+            check::required_text(name, value, Code::TextRequired)?;
         }
-        check::at_most("authentication.keys", &self.keys, caps::SEALED_BYTES)
+        check::max_length("authentication.keys", &self.keys, caps::SEALED_BYTES)
     }
 }
 
@@ -245,7 +252,7 @@ impl DeclaredTasks {
         if self.from.contains(own) {
             return refuse(Code::InvalidRequest, format!("`tasksFrom` names `{own}` itself"));
         }
-        check::count("tasksFrom", self.from.len(), caps::LIST)
+        check::max_count("tasksFrom", self.from.len(), caps::MAX_LIST_ENTRIES)
     }
 }
 
@@ -265,16 +272,16 @@ impl Apply for RemoveIdentity {
         format!("identity/{}", self.name)
     }
 
-    fn scopes<'a>(&'a self, _: &'a State) -> Vec<Scope<'a>> {
-        vec![Scope::Identity(&self.name)]
+    fn scopes<'a>(&'a self, _: &'a State) -> Vec<ChangeScope<'a>> {
+        vec![ChangeScope::Identity(&self.name)]
     }
 
-    fn apply(&self, state: &mut State, _: &str) -> Outcome {
-        state.known_identity(&self.name)?;
+    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
+        state.require_identity(&self.name)?;
         if let Some(user) = state.index.credentials_of(&self.name).next() {
             return refuse(Code::InUse, format!("identity `{}` has the credential `{user}`", self.name));
         }
-        state.check_unleased(|row| row.identities.contains(&self.name))?;
+        state.check_no_template_refers_to(|row| row.identities.contains(&self.name))?;
         if let Some(lease) = state.leases_of(&self.name).first() {
             return refuse(Code::InUse, format!("identity `{}` has {lease}", self.name));
         }
@@ -293,8 +300,8 @@ impl Apply for RemoveIdentity {
         state.standings.remove(&self.name);
         state.habits.remove(&self.name);
         state.close_approvals(Some(&self.name));
-        state.forget_usage(&self.name);
-        state.forget_callers_of(&self.name);
+        state.prune_usage_sums(&self.name);
+        state.remove_callers_of(&self.name);
         Ok(CommandEffect::Changed)
     }
 }
@@ -312,7 +319,7 @@ impl State {
         }
         self.identities.put(identity.name.clone(), identity);
         if has_moved && !self.freezes.is_empty() {
-            self.review_deferrals();
+            self.reevaluate_deferrals();
         }
     }
 

@@ -6,12 +6,12 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     State,
-    access::scope::Scope,
+    access::scope::ChangeScope,
     apply::{Apply, check, refuse},
     caps,
     level::Level,
     name::{ConsumerName, CredentialName, IdentityName},
-    outcome::{CommandEffect, Outcome},
+    outcome::{CommandEffect, CommandOutcome},
     refusal::{Code, Refusal},
     resource::consumer::Consumer,
     table::Row,
@@ -19,7 +19,7 @@ use crate::{
 
 pub type Labels = BTreeMap<String, String>;
 
-static NONE: Labels = Labels::new();
+static NO_LABELS: Labels = Labels::new();
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ResourceLabels {
@@ -35,7 +35,7 @@ impl Row for ResourceLabels {
 
 /// The label selector of a subscription.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ByLabel {
+pub struct LabelSubscription {
     pub labels: Labels,
     /// The credentials that the subscription lists by name.
     pub named: BTreeSet<CredentialName>,
@@ -62,13 +62,13 @@ impl Apply for SetLabels {
         labels.join(",")
     }
 
-    fn scopes<'a>(&'a self, state: &'a State) -> Vec<Scope<'a>> {
-        state.scopes_of_resource(&self.resource).unwrap_or_default()
+    fn scopes<'a>(&'a self, state: &'a State) -> Vec<ChangeScope<'a>> {
+        state.resource_scopes(&self.resource).unwrap_or_default()
     }
 
-    fn apply(&self, state: &mut State, _: &str) -> Outcome {
+    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
         check_labels(&self.labels)?;
-        if state.scopes_of_resource(&self.resource).is_none() {
+        if state.resource_scopes(&self.resource).is_none() {
             return refuse(Code::InvalidRequest, format!("there is no `{}` to be labelled", self.resource));
         }
         if *state.labels_of(&self.resource) == self.labels {
@@ -81,7 +81,7 @@ impl Apply for SetLabels {
 
 /// Labels are typed after `--selector`, so they must not contain `,` or `=`.
 pub(crate) fn check_labels(labels: &Labels) -> Result<(), Refusal> {
-    check::count("labels", labels.len(), caps::LABELS)?;
+    check::max_count("labels", labels.len(), caps::MAX_LABELS)?;
     for (key, value) in labels {
         let is_plain = |text: &str| {
             text.len() <= caps::LABEL_BYTES && !text.chars().any(|c| c.is_control() || c == ',' || c == '=')
@@ -99,10 +99,10 @@ pub(crate) fn check_labels(labels: &Labels) -> Result<(), Refusal> {
 impl State {
     #[must_use]
     pub fn labels_of(&self, resource: &str) -> &Labels {
-        self.labels.get(&resource.to_owned()).map_or(&NONE, |row| &row.labels)
+        self.labels.get(&resource.to_owned()).map_or(&NO_LABELS, |row| &row.labels)
     }
 
-    pub(crate) fn forget_labels(&mut self, resource: &str) {
+    pub(crate) fn remove_labels(&mut self, resource: &str) {
         if !self.labels_of(resource).is_empty() {
             self.put_labels(resource, Labels::new());
         }
@@ -115,19 +115,23 @@ impl State {
             self.labels.put(resource.to_owned(), ResourceLabels { resource: resource.to_owned(), labels });
         }
         match resource.split_once('/') {
-            Some(("credential", name)) => name.parse().into_iter().for_each(|name| self.select_again(&name)),
-            Some(("identity", name)) => name.parse().into_iter().for_each(|name| self.select_all_of(&name)),
+            Some(("credential", name)) => {
+                name.parse().into_iter().for_each(|name| self.reevaluate_selectors(&name))
+            }
+            Some(("identity", name)) => {
+                name.parse().into_iter().for_each(|name| self.reevaluate_identity_selectors(&name))
+            }
             Some(_) | None => {}
         }
     }
 
-    fn select_all_of(&mut self, identity: &IdentityName) {
+    fn reevaluate_identity_selectors(&mut self, identity: &IdentityName) {
         let credentials: Vec<CredentialName> = self.index.credentials_of(identity).cloned().collect();
-        credentials.iter().for_each(|name| self.select_again(name));
+        credentials.iter().for_each(|name| self.reevaluate_selectors(name));
     }
 
     /// Returns the credentials that have all of these labels, either directly or through their identity.
-    pub(crate) fn labelled(&self, labels: &Labels) -> BTreeSet<CredentialName> {
+    pub(crate) fn credentials_with_labels(&self, labels: &Labels) -> BTreeSet<CredentialName> {
         let matching = self.credentials.keys().filter(|name| self.has_labels(name, labels));
         matching.cloned().collect()
     }
@@ -141,10 +145,10 @@ impl State {
 
     /// Adds a credential to the subscriptions whose labels it matches, and removes it from the others. Also
     /// re-evaluates which freezes apply to it.
-    pub(crate) fn select_again(&mut self, credential: &CredentialName) {
-        self.review_deferral(credential);
+    pub(crate) fn reevaluate_selectors(&mut self, credential: &CredentialName) {
+        self.reevaluate_deferral(credential);
         let is_outdated = |row: &&Consumer| {
-            let ByLabel { labels, named } = &row.by_label;
+            let LabelSubscription { labels, named } = &row.by_label;
             !labels.is_empty()
                 && !named.contains(credential)
                 && row.subscription.credentials.contains(credential) != self.has_labels(credential, labels)

@@ -23,7 +23,7 @@ mod version;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{State, access::scope::Scope, apply::Apply, table::Row};
+use crate::{State, access::scope::ChangeScope, apply::Apply, table::Row};
 
 /// Defines `ResourceKind` and the macros that add each kind to the lists of names, tables and commands.
 /// `$d` is a literal dollar sign, which the inner macros need.
@@ -53,7 +53,7 @@ macro_rules! kinds {
             /// Returns the names of the resources of this kind that the last command removed.
             pub(crate) fn take_removals(&mut self, kind: ResourceKind) -> Vec<String> {
                 match kind {$(ResourceKind::$kind => {
-                    let written = self.$table.take_displaced().into_iter();
+                    let written = self.$table.take_previous_rows().into_iter();
                     let removed = written.filter(|(name, old)| old.is_some() && !self.$table.contains(name));
                     removed.map(|(name, _)| name.to_string()).collect()
                 })*}
@@ -105,39 +105,41 @@ kinds! { $
 
 impl State {
     /// Returns the access scopes of a resource such as `credential/orders-db`, or `None` if it does not exist.
-    pub(crate) fn scopes_of_resource(&self, resource: &str) -> Option<Vec<Scope<'_>>> {
+    pub(crate) fn resource_scopes(&self, resource: &str) -> Option<Vec<ChangeScope<'_>>> {
         let (kind, name) = resource.split_once('/')?;
         match ResourceKind::named(kind)? {
             ResourceKind::Identity => {
-                self.identities.get(&name.parse().ok()?).map(|row| vec![Scope::Identity(&row.name)])
+                self.identities.get(&name.parse().ok()?).map(|row| vec![ChangeScope::Identity(&row.name)])
             }
             ResourceKind::Target => {
-                self.targets.get(&name.parse().ok()?).map(|row| vec![Scope::Target(&row.name)])
+                self.targets.get(&name.parse().ok()?).map(|row| vec![ChangeScope::Target(&row.name)])
             }
             ResourceKind::Store => {
-                self.stores.get(&name.parse().ok()?).map(|_| vec![Scope::Shared("a store")])
+                self.stores.get(&name.parse().ok()?).map(|_| vec![ChangeScope::Shared("a store")])
             }
             ResourceKind::Credential => {
-                self.credentials.get(&name.parse().ok()?).map(|row| vec![Scope::Credential(&row.name)])
+                self.credentials.get(&name.parse().ok()?).map(|row| vec![ChangeScope::Credential(&row.name)])
             }
-            ResourceKind::Schedule => {
-                self.schedules.get(&name.parse().ok()?).map(|row| vec![Scope::Credential(&row.credential)])
-            }
+            ResourceKind::Schedule => self
+                .schedules
+                .get(&name.parse().ok()?)
+                .map(|row| vec![ChangeScope::Credential(&row.credential)]),
             ResourceKind::Consumer => {
                 let row = self.consumers.get(&name.parse().ok()?)?;
                 Some(self.scopes_of_consumer(&row.name))
             }
-            ResourceKind::Notification => {
-                self.notifications.get(&name.parse().ok()?).map(|_| vec![Scope::Shared("a notification")])
-            }
+            ResourceKind::Notification => self
+                .notifications
+                .get(&name.parse().ok()?)
+                .map(|_| vec![ChangeScope::Shared("a notification")]),
             ResourceKind::Policy => {
-                self.policies.get(&name.parse().ok()?).map(|_| vec![Scope::Shared("a policy")])
+                self.policies.get(&name.parse().ok()?).map(|_| vec![ChangeScope::Shared("a policy")])
             }
             ResourceKind::SignIn => {
-                self.sign_ins.get(&name.parse().ok()?).map(|_| vec![Scope::Shared("a way to sign in")])
+                self.sign_ins.get(&name.parse().ok()?).map(|_| vec![ChangeScope::Shared("a way to sign in")])
             }
             ResourceKind::Freeze => {
-                self.freezes.get(&name.parse().ok()?).map(|_| vec![Scope::Shared("a freeze")])
+                self.freezes.get(&name.parse().ok()?).map(|_| vec![ChangeScope::Shared("a freeze")])
             }
             ResourceKind::Template => {
                 self.templates.get(&name.parse().ok()?).map(|row| Apply::scopes(row, self))

@@ -8,13 +8,13 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     State,
-    access::scope::{Scope, is_in},
-    apply::{Apply, check, clip, list, refuse},
+    access::scope::{ChangeScope, matches_filter},
+    apply::{Apply, check, join_with_spaces, refuse, truncate_str},
     caps,
     finding::{self, Finding},
     level::Level,
     name::{NotificationName, TargetName},
-    outcome::{CommandEffect, Outcome},
+    outcome::{CommandEffect, CommandOutcome},
     refusal::{Code, Refusal},
     sealed::Ciphertext,
     table::Row,
@@ -54,12 +54,12 @@ pub struct Notification {
 pub struct NotificationSettings {
     /// The kinds to send; empty selects the defaults.
     pub events: BTreeSet<finding::Kind>,
-    pub selector: Selector,
+    pub selector: ResourceSelector,
 }
 
 /// Filters findings. An empty list matches everything.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Selector {
+pub struct ResourceSelector {
     /// Matches the findings of identities in these environments.
     pub environments: Vec<String>,
     pub owners: Vec<String>,
@@ -83,26 +83,26 @@ impl Row for Notification {
     const TAG: u8 = 40;
     const IN_LEDGER: bool = true;
 
-    fn sealed(&self) -> Option<&Ciphertext> {
+    fn sealed_secret(&self) -> Option<&Ciphertext> {
         self.access.as_ref()
     }
 }
 
-impl Selector {
+impl ResourceSelector {
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.environments.is_empty() && self.owners.is_empty() && self.targets.is_empty()
     }
 
-    pub(crate) fn has_owner(&self, owner: &str) -> bool {
-        is_in(&self.owners, owner)
+    pub(crate) fn matches_owner(&self, owner: &str) -> bool {
+        matches_filter(&self.owners, owner)
     }
 
-    pub(crate) fn has_environment(&self, environment: &str) -> bool {
-        is_in(&self.environments, environment)
+    pub(crate) fn matches_environment(&self, environment: &str) -> bool {
+        matches_filter(&self.environments, environment)
     }
 
-    pub(crate) fn has_target(&self, target: &TargetName) -> bool {
+    pub(crate) fn matches_target(&self, target: &TargetName) -> bool {
         self.targets.is_empty() || self.targets.contains(target)
     }
 }
@@ -111,9 +111,9 @@ impl Selector {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct FindingChanges {
     /// Findings that are new or due for a repeat.
-    pub told: Vec<Finding>,
+    pub to_send: Vec<Finding>,
     /// Sent or counted findings that have cleared, by [`Finding::key`].
-    pub over: Vec<String>,
+    pub cleared: Vec<String>,
     /// Findings that have recurred and are counted instead of sent.
     pub counted: Vec<String>,
 }
@@ -121,33 +121,33 @@ pub struct FindingChanges {
 impl FindingChanges {
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.told.is_empty() && self.over.is_empty() && self.counted.is_empty()
+        self.to_send.is_empty() && self.cleared.is_empty() && self.counted.is_empty()
     }
 }
 
 impl Notification {
     /// Returns the changes to report, given all findings that are open at `now`.
     #[must_use]
-    pub fn news(&self, findings: Vec<Finding>, now: Time) -> FindingChanges {
+    pub fn pending_changes(&self, findings: Vec<Finding>, now: Time) -> FindingChanges {
         let current_keys: BTreeSet<String> = findings.iter().map(Finding::key).collect();
         let is_due = |finding: &Finding| match self.told.get(&finding.key()) {
-            None => finding.since.plus(finding.kind.patience()) <= now,
+            None => finding.since.plus(finding.kind.notify_delay()) <= now,
             Some(at) => self.repeat_every.is_some_and(|every| at.plus(every) <= now),
         };
         let counted = self.recurrences.iter().filter(|(_, it)| it.is_open).map(|(key, _)| key);
         let reported: BTreeSet<&String> = self.told.keys().chain(counted).collect();
         let over = reported.into_iter().filter(|key| !current_keys.contains(*key)).cloned().collect();
-        let mut changes = FindingChanges { over, ..FindingChanges::default() };
+        let mut changes = FindingChanges { cleared: over, ..FindingChanges::default() };
         for finding in findings.into_iter().filter(is_due) {
             let key = finding.key();
-            match self.recurrences.get(&key).filter(|recurrence| recurrence.is_remembered(now)) {
-                None => changes.told.push(finding),
+            match self.recurrences.get(&key).filter(|recurrence| recurrence.is_recent(now)) {
+                None => changes.to_send.push(finding),
                 Some(recurrence)
                     if finding.is_about_revocation
                         || self.told.contains_key(&key)
-                        || !recurrence.is_quiet(now) =>
+                        || !recurrence.is_suppressed(now) =>
                 {
-                    changes.told.push(recurrence.describe(finding));
+                    changes.to_send.push(recurrence.annotate(finding));
                 }
                 Some(recurrence) => changes.counted.extend((!recurrence.is_open).then_some(key)),
             }
@@ -180,7 +180,7 @@ pub struct RemoveNotification {
 
 /// The result of a delivery. It is committed after sending, so a leader crash in between causes a duplicate.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RecordNews {
+pub struct RecordNotificationDelivery {
     pub name: NotificationName,
     /// The value of [`Notification::since`] when the message was built.
     pub since: Time,
@@ -194,7 +194,7 @@ pub struct RecordNews {
     pub counted: Vec<String>,
 }
 
-impl RecordNews {
+impl RecordNotificationDelivery {
     /// Returns a successful result without findings.
     #[must_use]
     pub const fn empty(name: NotificationName, since: Time) -> Self {
@@ -221,11 +221,11 @@ impl Apply for PutNotification {
         format!("kind {}, owner {}", self.kind, self.owner)
     }
 
-    fn scopes<'a>(&'a self, _: &'a State) -> Vec<Scope<'a>> {
-        vec![Scope::Shared("a notification")]
+    fn scopes<'a>(&'a self, _: &'a State) -> Vec<ChangeScope<'a>> {
+        vec![ChangeScope::Shared("a notification")]
     }
 
-    fn apply(&self, state: &mut State, _: &str) -> Outcome {
+    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
         state.check_notification(self)?;
         let (now, old) = (state.now(), state.notifications.get(&self.name));
         // A new destination has received nothing yet.
@@ -260,18 +260,18 @@ impl Apply for RemoveNotification {
         format!("notification/{}", self.name)
     }
 
-    fn scopes<'a>(&'a self, _: &'a State) -> Vec<Scope<'a>> {
-        vec![Scope::Shared("a notification")]
+    fn scopes<'a>(&'a self, _: &'a State) -> Vec<ChangeScope<'a>> {
+        vec![ChangeScope::Shared("a notification")]
     }
 
-    fn apply(&self, state: &mut State, _: &str) -> Outcome {
-        state.known_notification(&self.name)?;
+    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
+        state.require_notification(&self.name)?;
         state.notifications.remove(&self.name);
         Ok(CommandEffect::Changed)
     }
 }
 
-impl Apply for RecordNews {
+impl Apply for RecordNotificationDelivery {
     const SINCE: Level = Level::SECOND;
 
     fn object(&self) -> String {
@@ -281,7 +281,7 @@ impl Apply for RecordNews {
     fn detail(&self) -> String {
         match &self.failure {
             Some((why, _)) => format!("not delivered: {why}"),
-            None => format!("told: {}", list(self.told.iter())),
+            None => format!("told: {}", join_with_spaces(self.told.iter())),
         }
     }
 
@@ -290,8 +290,8 @@ impl Apply for RecordNews {
         !self.told.is_empty()
     }
 
-    fn apply(&self, state: &mut State, _: &str) -> Outcome {
-        let old = state.known_notification(&self.name)?;
+    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
+        let old = state.require_notification(&self.name)?;
         if old.since != self.since {
             let message = format!("notification `{}` leads elsewhere now", self.name);
             return refuse(Code::Conflict, message);
@@ -301,9 +301,9 @@ impl Apply for RecordNews {
             row.told.remove(key);
         }
         row.told.extend(self.told.iter().map(|key| (key.clone(), now)));
-        check::count("told", row.told.len(), caps::TOLD)?;
+        check::max_count("told", row.told.len(), caps::MAX_SENT_FINDINGS)?;
         if state.level() >= Level::THIRD {
-            row.count(self, now);
+            row.update_recurrences(self, now);
         }
         if !self.told.is_empty() {
             row.last_told = Some(now);
@@ -312,7 +312,7 @@ impl Apply for RecordNews {
         row.failure = self.failure.as_ref().map(|(error, wait)| DeliveryFailure {
             attempts: attempts.saturating_add(1),
             at: now,
-            why: clip(error, caps::TEXT_BYTES).to_owned(),
+            why: truncate_str(error, caps::TEXT_BYTES).to_owned(),
             not_before: now.plus((*wait).min(caps::RETRY_MAX)),
         });
         state.notifications.put(self.name.clone(), row);
@@ -322,32 +322,32 @@ impl Apply for RecordNews {
 
 impl State {
     fn check_notification(&self, put: &PutNotification) -> Result<(), Refusal> {
-        check::text("owner", &put.owner, Code::OwnerRequired)?;
-        check::text("kind", &put.kind, Code::TextRequired)?;
+        check::required_text("owner", &put.owner, Code::OwnerRequired)?;
+        check::required_text("kind", &put.kind, Code::TextRequired)?;
         check::params(self.level(), &put.params)?;
-        self.check_key(put.access.as_ref())?;
-        let Selector { environments, owners, targets } = &put.settings.selector;
+        self.check_data_key_usable(put.access.as_ref())?;
+        let ResourceSelector { environments, owners, targets } = &put.settings.selector;
         for (field, texts) in [("environments", environments), ("owners", owners)] {
-            check::count(field, texts.len(), caps::LIST)?;
-            texts.iter().try_for_each(|text| check::text(field, text, Code::TextRequired))?;
+            check::max_count(field, texts.len(), caps::MAX_LIST_ENTRIES)?;
+            texts.iter().try_for_each(|text| check::required_text(field, text, Code::TextRequired))?;
         }
-        check::count("targets", targets.len(), caps::LIST)?;
+        check::max_count("targets", targets.len(), caps::MAX_LIST_ENTRIES)?;
         for name in targets {
-            self.known_target(name)?;
+            self.require_target(name)?;
         }
         if let Some(every) = put.repeat_every {
-            check::span("repeatEvery", every, caps::REPEAT_MIN, caps::REPEAT_MAX)?;
+            check::span_in_range("repeatEvery", every, caps::REPEAT_MIN, caps::REPEAT_MAX)?;
         }
         match self.notifications.get(&put.name) {
             Some(old) if old.kind != put.kind => {
                 refuse(Code::Immutable, format!("notification `{}` is of kind `{}`", put.name, old.kind))
             }
             Some(_) => Ok(()),
-            None => check::count("notifications", self.notifications.len() + 1, caps::NOTIFICATIONS),
+            None => check::max_count("notifications", self.notifications.len() + 1, caps::MAX_NOTIFICATIONS),
         }
     }
 
-    fn known_notification(&self, name: &NotificationName) -> Result<&Notification, Refusal> {
+    fn require_notification(&self, name: &NotificationName) -> Result<&Notification, Refusal> {
         self.notifications.get(name).ok_or_else(|| {
             Refusal::new(Code::UnknownNotification, format!("there is no notification `{name}`"))
         })

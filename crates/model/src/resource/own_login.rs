@@ -15,18 +15,18 @@ use crate::{
     },
 };
 
-const PASSWORD: &str = "password";
+const DEFAULT_FIELD: &str = "password";
 
 /// The system that Revolve logs in to with a credential, written as `target/NAME` or `store/NAME#FIELD`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AccessFor {
-    pub system: System,
+    pub system: ManagedSystem,
     /// The field of the system's access secret that the credential's value replaces.
     pub field: String,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum System {
+pub enum ManagedSystem {
     Target(TargetName),
     Store(StoreName),
 }
@@ -35,10 +35,10 @@ impl FromStr for AccessFor {
     type Err = &'static str;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let (system, field) = text.split_once('#').unwrap_or((text, PASSWORD));
+        let (system, field) = text.split_once('#').unwrap_or((text, DEFAULT_FIELD));
         let system = match system.split_once('/') {
-            Some(("target", name)) => name.parse().ok().map(System::Target),
-            Some(("store", name)) => name.parse().ok().map(System::Store),
+            Some(("target", name)) => name.parse().ok().map(ManagedSystem::Target),
+            Some(("store", name)) => name.parse().ok().map(ManagedSystem::Store),
             _ => None,
         };
         Ok(Self {
@@ -51,50 +51,50 @@ impl FromStr for AccessFor {
 impl fmt::Display for AccessFor {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.system {
-            System::Target(name) => write!(f, "target/{name}")?,
-            System::Store(name) => write!(f, "store/{name}")?,
+            ManagedSystem::Target(name) => write!(f, "target/{name}")?,
+            ManagedSystem::Store(name) => write!(f, "store/{name}")?,
         }
-        if self.field == PASSWORD { Ok(()) } else { write!(f, "#{}", self.field) }
+        if self.field == DEFAULT_FIELD { Ok(()) } else { write!(f, "#{}", self.field) }
     }
 }
 
 impl AccessFor {
     #[must_use]
     pub fn is_target(&self, target: &TargetName) -> bool {
-        matches!(&self.system, System::Target(name) if name == target)
+        matches!(&self.system, ManagedSystem::Target(name) if name == target)
     }
 }
 
 impl Credential {
     /// Whether this credential is the administrative login of its own target.
     #[must_use]
-    pub fn rotates_itself(&self) -> bool {
+    pub fn is_admin_of_own_target(&self) -> bool {
         self.settings.access_for.as_ref().is_some_and(|it| it.is_target(&self.target))
     }
 }
 
 impl State {
     #[must_use]
-    pub fn own_login(&self, system: &System) -> Option<&Credential> {
+    pub fn access_credential(&self, system: &ManagedSystem) -> Option<&Credential> {
         self.credentials.get(self.index.own_login(system)?)
     }
 
     /// Returns the other targets with the same server and the same administrative user.
     pub fn targets_with_same_admin<'a>(&'a self, target: &'a Target) -> impl Iterator<Item = &'a Target> {
         let admin = |it: &'a Target| it.params.get("admin_user").map(|user| user.trim());
-        let others = self.index.beside(target).filter(move |name| **name != target.name);
+        let others = self.index.targets_on_same_server(target).filter(move |name| **name != target.name);
         let others = others.filter_map(move |name| self.targets.get(name));
         others.filter(move |other| admin(target).is_some() && admin(other) == admin(target))
     }
 
-    pub(super) fn check_own_login(&self, put: &PutCredential) -> Result<(), Refusal> {
+    pub(super) fn check_access_for(&self, put: &PutCredential) -> Result<(), Refusal> {
         let Some(access) = &put.settings.access_for else { return Ok(()) };
-        check::text("accessFor", &access.field, Code::TextRequired)?;
+        check::required_text("accessFor", &access.field, Code::TextRequired)?;
         match &access.system {
-            System::Target(name) => self.known_target(name).map(drop)?,
-            System::Store(name) => self.known_store(name).map(drop)?,
+            ManagedSystem::Target(name) => self.require_target(name).map(drop)?,
+            ManagedSystem::Store(name) => self.require_store(name).map(drop)?,
         }
-        if let Some(other) = self.own_login(&access.system).filter(|other| other.name != put.name) {
+        if let Some(other) = self.access_credential(&access.system).filter(|other| other.name != put.name) {
             return refuse(
                 Code::TakenByAnother,
                 format!("credential `{}` is the access for `{access}`", other.name),
@@ -108,16 +108,16 @@ impl State {
 
     /// Refuses to remove a credential that Revolve logs in with: Revolve would fall back to the outdated declared
     /// secret.
-    pub(super) fn check_no_own_login(&self, name: &CredentialName) -> Result<(), Refusal> {
-        let Some(access) = &self.known_credential(name)?.settings.access_for else { return Ok(()) };
+    pub(super) fn check_not_access_credential(&self, name: &CredentialName) -> Result<(), Refusal> {
+        let Some(access) = &self.require_credential(name)?.settings.access_for else { return Ok(()) };
         let next = "declare its value there, and remove `accessFor`";
         refuse(Code::InUse, format!("Revolve logs in at `{access}` with credential `{name}`: {next}"))
     }
 
     /// Refuses to remove a system that a credential names in `accessFor`: a new system with the same name would be
     /// sent the secret.
-    pub(super) fn check_has_no_own_login(&self, system: &System) -> Result<(), Refusal> {
-        let Some(row) = self.own_login(system) else { return Ok(()) };
+    pub(super) fn check_has_no_access_credential(&self, system: &ManagedSystem) -> Result<(), Refusal> {
+        let Some(row) = self.access_credential(system) else { return Ok(()) };
         refuse(Code::InUse, format!("credential `{}` names it in `accessFor`", row.name))
     }
 }

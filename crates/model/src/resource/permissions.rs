@@ -11,7 +11,7 @@ use crate::{
     apply::{check, refuse},
     caps,
     refusal::{Code, Refusal},
-    usage::{Action, Right},
+    usage::{AccessAction, AccessRight},
 };
 
 /// The characters that make a name a pattern.
@@ -19,7 +19,7 @@ const WILDCARDS: [char; 4] = ['*', '?', '[', '\\'];
 
 /// Objects are `schema.table` at PostgreSQL, `database.table` at MySQL and MariaDB, and key patterns at Redis.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Permissions {
+pub struct LeasePermissions {
     pub read: BTreeSet<String>,
     /// Insert, update and delete. It does not include reading.
     pub write: BTreeSet<String>,
@@ -31,7 +31,7 @@ pub struct Permissions {
 
 /// How a target names its objects.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Naming {
+pub enum ObjectNaming {
     /// The data set is the schema or database.
     #[default]
     Tables,
@@ -39,32 +39,32 @@ pub enum Naming {
     KeyPatterns,
 }
 
-impl Naming {
+impl ObjectNaming {
     fn data_set(self, object: &str) -> &str {
         let separator = if self == Self::Tables { '.' } else { ':' };
         object.split_once(separator).map_or(object, |(set, _)| set)
     }
 }
 
-impl Permissions {
+impl LeasePermissions {
     #[must_use]
-    pub fn rights(&self) -> BTreeSet<Right> {
-        let read = self.read.iter().map(|object| Right::new(Action::Read, object));
-        read.chain(self.write.iter().map(|object| Right::new(Action::Write, object))).collect()
+    pub fn rights(&self) -> BTreeSet<AccessRight> {
+        let read = self.read.iter().map(|object| AccessRight::new(AccessAction::Read, object));
+        read.chain(self.write.iter().map(|object| AccessRight::new(AccessAction::Write, object))).collect()
     }
 
     /// Returns why these permissions exceed one action on one data set, if they do.
     #[must_use]
-    pub fn why_wide(&self, naming: Naming) -> Option<String> {
+    pub fn too_broad_reason(&self, naming: ObjectNaming) -> Option<String> {
         if !self.read.is_empty() && !self.write.is_empty() {
             return Some("both reads and writes".to_owned());
         }
         let has_wildcard = |object: &&String| match naming {
-            Naming::Tables => object.contains(WILDCARDS),
-            Naming::KeyPatterns => naming.data_set(object).contains(WILDCARDS),
+            ObjectNaming::Tables => object.contains(WILDCARDS),
+            ObjectNaming::KeyPatterns => naming.data_set(object).contains(WILDCARDS),
         };
         if let Some(object) = self.objects().find(has_wildcard) {
-            let place = if naming == Naming::Tables { "" } else { " before its first `:`" };
+            let place = if naming == ObjectNaming::Tables { "" } else { " before its first `:`" };
             return Some(format!("has a wildcard in `{object}`{place}"));
         }
         let mut sets = self.objects().map(|object| naming.data_set(object));
@@ -75,11 +75,12 @@ impl Permissions {
     /// Describes what these permissions allow that `other` may not. A pattern counts as covered only by an identical
     /// pattern, or by a prefix of it followed by `*`.
     #[must_use]
-    pub fn beyond(&self, other: &Self) -> Vec<String> {
+    pub fn excess_over(&self, other: &Self) -> Vec<String> {
         let mut excess = Vec::new();
         for (action, own, others) in [("read", &self.read, &other.read), ("write", &self.write, &other.write)]
         {
-            let new = own.iter().filter(|object| !others.iter().any(|pattern| covers(pattern, object)));
+            let new =
+                own.iter().filter(|object| !others.iter().any(|pattern| pattern_covers(pattern, object)));
             excess.extend(new.map(|object| format!("{action} {object}")));
         }
         let has = |table: &str| self.objects().any(|object| object == table);
@@ -98,12 +99,12 @@ impl Permissions {
     }
 
     /// Validates the syntax. Only the target can tell whether the objects exist and may be granted.
-    pub(crate) fn check(&self, naming: Naming) -> Result<(), Refusal> {
+    pub(crate) fn check(&self, naming: ObjectNaming) -> Result<(), Refusal> {
         if self.objects().next().is_none() {
             return refuse(Code::TextRequired, "`may` names nothing to `read` or `write`");
         }
         for (field, objects) in [("may.read", &self.read), ("may.write", &self.write)] {
-            check::count(field, objects.len(), caps::MAY_OBJECTS)?;
+            check::max_count(field, objects.len(), caps::MAX_PERMISSION_OBJECTS)?;
             objects.iter().try_for_each(|object| check_object(field, object, naming))?;
         }
         for (table, columns) in &self.columns {
@@ -111,9 +112,11 @@ impl Permissions {
         }
         for (table, values) in &self.rows {
             self.check_limit("may.rows", table, values.keys(), naming)?;
-            values.values().try_for_each(|value| check::at_most("may.rows", value, caps::MAY_NAME_BYTES))?;
+            values
+                .values()
+                .try_for_each(|value| check::max_length("may.rows", value, caps::PERMISSION_NAME_BYTES))?;
         }
-        check::at_most("may", &self.to_string(), caps::MAY_BYTES)
+        check::max_length("may", &self.to_string(), caps::PERMISSIONS_BYTES)
     }
 
     /// Checks that `columns` or `rows` really limit `table`.
@@ -122,11 +125,11 @@ impl Permissions {
         field: &str,
         table: &str,
         mut columns: impl ExactSizeIterator<Item = &'a String>,
-        naming: Naming,
+        naming: ObjectNaming,
     ) -> Result<(), Refusal> {
         check_name(field, table)?;
         let wider = self.objects().find(|object| object.contains(WILDCARDS) && may_match(object, table));
-        let problem = if naming == Naming::KeyPatterns {
+        let problem = if naming == ObjectNaming::KeyPatterns {
             "is for tables, and the target has keys: narrow the patterns instead".to_owned()
         } else if let Some(wider) = wider {
             format!("cannot limit `{table}` beside `{wider}`: name each table")
@@ -145,7 +148,7 @@ impl Permissions {
     }
 }
 
-impl fmt::Display for Permissions {
+impl fmt::Display for LeasePermissions {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let list = |names: &BTreeSet<String>| names.iter().map(String::as_str).collect::<Vec<_>>().join(" ");
         let actions = [("read", &self.read), ("write", &self.write)].into_iter();
@@ -164,7 +167,7 @@ impl fmt::Display for Permissions {
     }
 }
 
-fn covers(pattern: &str, object: &str) -> bool {
+fn pattern_covers(pattern: &str, object: &str) -> bool {
     let prefix = pattern.strip_suffix('*').filter(|prefix| !prefix.contains(WILDCARDS));
     pattern == object || prefix.is_some_and(|prefix| object.starts_with(prefix))
 }
@@ -173,23 +176,23 @@ fn may_match(pattern: &str, object: &str) -> bool {
     pattern.split(WILDCARDS).next().is_some_and(|prefix| object.starts_with(prefix))
 }
 
-fn check_object(field: &str, object: &str, naming: Naming) -> Result<(), Refusal> {
+fn check_object(field: &str, object: &str, naming: ObjectNaming) -> Result<(), Refusal> {
     check_name(field, object)?;
     let parts: Vec<&str> = object.split('.').collect();
     let problem = match naming {
-        Naming::Tables if parts.len() != 2 || parts.contains(&"") => {
+        ObjectNaming::Tables if parts.len() != 2 || parts.contains(&"") => {
             "is not of the form `schema.table` or `database.table`"
         }
-        Naming::KeyPatterns if object.contains(char::is_whitespace) => {
+        ObjectNaming::KeyPatterns if object.contains(char::is_whitespace) => {
             "has a blank, which no key pattern can have"
         }
-        Naming::Tables | Naming::KeyPatterns => return Ok(()),
+        ObjectNaming::Tables | ObjectNaming::KeyPatterns => return Ok(()),
     };
     refuse(Code::InvalidRequest, format!("`{field}`: `{object}` {problem}"))
 }
 
 fn check_name(field: &str, name: &str) -> Result<(), Refusal> {
-    check::at_most(field, name, caps::MAY_NAME_BYTES)?;
+    check::max_length(field, name, caps::PERMISSION_NAME_BYTES)?;
     if name.trim().is_empty() || name.trim() != name || name.contains(char::is_control) {
         let message = format!("`{field}`: {name:?} is empty, or has a line break, a tab or blanks around it");
         return refuse(Code::InvalidRequest, message);

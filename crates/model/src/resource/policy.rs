@@ -7,13 +7,13 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     State,
-    access::scope::Scope,
-    apply::{Apply, check, clip, put, refuse},
+    access::scope::ChangeScope,
+    apply::{Apply, check, put_if_changed, refuse, truncate_str},
     caps,
     finding::Kind,
     level::Level,
     name::PolicyName,
-    outcome::{CommandEffect, Outcome},
+    outcome::{CommandEffect, CommandOutcome},
     refusal::Code,
     table::Row,
 };
@@ -49,23 +49,23 @@ impl Apply for PutPolicy {
         self.text.clone()
     }
 
-    fn scopes<'a>(&'a self, _: &'a State) -> Vec<Scope<'a>> {
-        vec![Scope::Shared("a policy")]
+    fn scopes<'a>(&'a self, _: &'a State) -> Vec<ChangeScope<'a>> {
+        vec![ChangeScope::Shared("a policy")]
     }
 
-    fn apply(&self, state: &mut State, actor: &str) -> Outcome {
+    fn apply(&self, state: &mut State, actor: &str) -> CommandOutcome {
         if self.text.trim().is_empty() {
             return refuse(Code::TextRequired, "`policy` is empty");
         }
-        check::at_most("policy", &self.text, caps::POLICY_BYTES)?;
+        check::max_length("policy", &self.text, caps::POLICY_BYTES)?;
         if !state.policies.contains(&self.name) {
-            check::count("policies", state.policies.len() + 1, caps::POLICIES)?;
+            check::max_count("policies", state.policies.len() + 1, caps::MAX_POLICIES)?;
         }
         if self.may_widen(state) {
             let before = state.policies.get(&self.name).map(|old| old.text.clone()).unwrap_or_default();
-            state.note_policy_change(&self.name, actor, &before, &self.text);
+            state.report_policy_change(&self.name, actor, &before, &self.text);
         }
-        Ok(put(&mut state.policies, self.name.clone(), self.clone()))
+        Ok(put_if_changed(&mut state.policies, self.name.clone(), self.clone()))
     }
 }
 
@@ -77,16 +77,16 @@ impl Apply for RemovePolicy {
         format!("policy/{}", self.name)
     }
 
-    fn scopes<'a>(&'a self, _: &'a State) -> Vec<Scope<'a>> {
-        vec![Scope::Shared("a policy")]
+    fn scopes<'a>(&'a self, _: &'a State) -> Vec<ChangeScope<'a>> {
+        vec![ChangeScope::Shared("a policy")]
     }
 
-    fn apply(&self, state: &mut State, actor: &str) -> Outcome {
+    fn apply(&self, state: &mut State, actor: &str) -> CommandOutcome {
         let Some(before) = state.policies.get(&self.name).map(|old| old.text.clone()) else {
             return refuse(Code::UnknownPolicy, format!("there is no policy `{}`", self.name));
         };
         state.policies.remove(&self.name);
-        state.note_policy_change(&self.name, actor, &before, "");
+        state.report_policy_change(&self.name, actor, &before, "");
         Ok(CommandEffect::Changed)
     }
 }
@@ -103,20 +103,20 @@ impl Policy {
 }
 
 impl State {
-    fn note_policy_change(&mut self, name: &PolicyName, actor: &str, before: &str, after: &str) {
+    fn report_policy_change(&mut self, name: &PolicyName, actor: &str, before: &str, after: &str) {
         if self.level() < Level::THIRD {
             return;
         }
         let lines_only_in = |text: &str, other: &str| {
             let others: BTreeSet<&str> = other.lines().map(str::trim).collect();
             let lines = text.lines().map(str::trim).filter(|line| !line.is_empty() && !others.contains(line));
-            format!("`{}`", clip(&lines.collect::<Vec<_>>().join(" "), caps::TEXT_BYTES / 3))
+            format!("`{}`", truncate_str(&lines.collect::<Vec<_>>().join(" "), caps::TEXT_BYTES / 3))
         };
         let text = format!(
             "{actor} changes policy `{name}`, which may allow more (lines before: {}; after: {})",
             lines_only_in(before, after),
             lines_only_in(after, before)
         );
-        self.note_finding(Kind::PrivilegeGrown, format!("policy/{name}"), text, Vec::new());
+        self.record_finding(Kind::PrivilegeGrown, format!("policy/{name}"), text, Vec::new());
     }
 }

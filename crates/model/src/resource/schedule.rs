@@ -1,29 +1,29 @@
 //! Schedules: when a credential must rotate, and by which policy.
 
+mod constraints;
 mod due;
 mod forecast;
-mod gate;
 
 use serde::{Deserialize, Serialize};
 
 use crate::{
     State,
-    access::scope::Scope,
+    access::scope::ChangeScope,
     apply::{Apply, check, refuse},
     caps,
     name::{CredentialName, ScheduleName},
-    outcome::{CommandEffect, Outcome},
-    process::rotation::Cause,
+    outcome::{CommandEffect, CommandOutcome},
+    process::rotation::RotationCause,
     refusal::{Code, Refusal},
     state::Timer,
     stored,
     table::Row,
     time::{Span, Time},
-    timing::{Clock, Timing, TimingCache},
+    timing::{CronRules, Timing, TimingCache},
 };
 
-pub use forecast::{Horizon, PlannedRotation};
-pub use gate::{DeferredBy, Stagger};
+pub use constraints::{DeferredBy, Stagger};
+pub use forecast::{ForecastHorizon, PlannedRotation};
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Schedule {
@@ -33,7 +33,7 @@ pub struct Schedule {
     pub timing: Timing,
     /// The maximum delay added to each run. The actual delay is derived from the schedule's name.
     pub jitter: Span,
-    pub misfire: Misfire,
+    pub misfire: MisfirePolicy,
     pub policy: RotationPolicy,
     /// The reason for the pause, if the schedule is paused.
     pub paused: Option<String>,
@@ -44,7 +44,7 @@ pub struct Schedule {
     pub settings: ScheduleSettings,
     /// When the pause ends automatically.
     pub paused_until: Option<Time>,
-    /// May be stale; read it through [`Schedule::deferred`].
+    /// May be stale; read it through [`Schedule::active_deferral`].
     pub deferral: Option<Deferral>,
     /// Longest wait for consumer jobs before a rotation begins; zero for [`caps::JOB_WAIT`].
     pub job_wait: Span,
@@ -84,23 +84,23 @@ impl Schedule {
     /// When the next rotation starts, unless it is deferred then. `None` while paused.
     #[must_use]
     pub fn fires_at(&self) -> Option<Time> {
-        self.due_at().map(|due| self.deferred().map_or(due, |it| it.until.max(due)))
+        self.due_at().map(|due| self.active_deferral().map_or(due, |it| it.until.max(due)))
     }
 
     /// Returns the deferral, if the next rotation is due and waiting.
     #[must_use]
-    pub fn deferred(&self) -> Option<&Deferral> {
+    pub fn active_deferral(&self) -> Option<&Deferral> {
         self.deferral.as_ref().filter(|it| Some(it.nominal) == self.next)
     }
 
     /// `maxDelay`, or its default.
     #[must_use]
-    pub fn accepted_delay(&self) -> Span {
+    pub fn effective_max_delay(&self) -> Span {
         if self.settings.max_delay == Span(0) { caps::MAX_DELAY } else { self.settings.max_delay }
     }
 
     /// When the schedule's timer fires.
-    pub(crate) fn wakes_at(&self) -> Option<Time> {
+    pub(crate) fn timer_deadline(&self) -> Option<Time> {
         self.fires_at().or(self.paused_until)
     }
 
@@ -113,28 +113,30 @@ impl Schedule {
     }
 
     /// Returns the nominal time of the first run that starts after `now`. Never returns a run that was already handled.
-    pub(crate) fn next_by(&self, clock: Clock<'_>, now: Time) -> Option<Time> {
+    pub(crate) fn next_nominal_time(&self, clock: CronRules<'_>, now: Time) -> Option<Time> {
         let jitter = crate::timing::jitter(self.name.as_str(), self.jitter);
         let nominal = Time(now.0.saturating_sub(jitter.0));
-        self.timing.next_by(clock, self.last.map_or(nominal, |last| nominal.max(last)))
+        self.timing.next_after_with_rules(clock, self.last.map_or(nominal, |last| nominal.max(last)))
     }
 
     /// Runs missed during a pause are dropped. A run that was deferred before the pause is still due.
-    fn next_after_pause(&self, clock: Clock<'_>, end: Time) -> Option<Time> {
-        self.deferred().map(|it| it.nominal).or_else(|| self.next_by(clock, Time(end.0.saturating_sub(1))))
+    fn next_after_pause(&self, clock: CronRules<'_>, end: Time) -> Option<Time> {
+        self.active_deferral()
+            .map(|it| it.nominal)
+            .or_else(|| self.next_nominal_time(clock, Time(end.0.saturating_sub(1))))
     }
 }
 
 /// What to do with runs that were missed while the cluster could not start them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Misfire {
+pub enum MisfirePolicy {
     /// Rotate once, now, however many were missed.
     RunOnce,
     /// Skip them and wait for the next run.
     Skip,
 }
 
-impl Misfire {
+impl MisfirePolicy {
     crate::enum_names! {
         RunOnce = "run-once",
         Skip = "skip",
@@ -146,7 +148,7 @@ pub struct RotationPolicy {
     /// The maximum time that the old version coexists with the new one.
     pub overlap_max: Span,
     /// What to do if `overlap_max` passes without all required receipts.
-    pub on_overlap_end: OverlapEnd,
+    pub on_overlap_end: OverlapEndAction,
     /// Time consumers have to enforce an event of this rotation.
     pub ack_within: Span,
     /// Attempts per step before the rotation is quarantined. An unreachable target is retried forever.
@@ -159,7 +161,7 @@ impl Default for RotationPolicy {
     fn default() -> Self {
         Self {
             overlap_max: Span::hours(24),
-            on_overlap_end: OverlapEnd::Hold,
+            on_overlap_end: OverlapEndAction::Hold,
             ack_within: Span::minutes(15),
             max_attempts: 8,
             step_timeout: Span::seconds(30),
@@ -169,7 +171,7 @@ impl Default for RotationPolicy {
 
 /// What to do when the overlap ends without all required receipts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum OverlapEnd {
+pub enum OverlapEndAction {
     /// Retire the old version anyway.
     Retire,
     /// Keep it, quarantine the rotation and let the owner decide.
@@ -178,7 +180,7 @@ pub enum OverlapEnd {
     Abort,
 }
 
-impl OverlapEnd {
+impl OverlapEndAction {
     crate::enum_names! {
         Hold = "hold",
         Retire = "retire",
@@ -193,7 +195,7 @@ pub struct PutSchedule {
     pub timing: Timing,
     /// The maximum delay added to each run.
     pub jitter: Span,
-    pub misfire: Misfire,
+    pub misfire: MisfirePolicy,
     pub policy: RotationPolicy,
     pub settings: ScheduleSettings,
     /// Longest wait for consumer jobs before a rotation begins; zero for [`caps::JOB_WAIT`].
@@ -232,18 +234,18 @@ impl Apply for PutSchedule {
         format!("rotates {}", self.credential)
     }
 
-    fn scopes<'a>(&'a self, _: &'a State) -> Vec<Scope<'a>> {
-        vec![Scope::Credential(&self.credential)]
+    fn scopes<'a>(&'a self, _: &'a State) -> Vec<ChangeScope<'a>> {
+        vec![ChangeScope::Credential(&self.credential)]
     }
 
-    fn apply(&self, state: &mut State, _: &str) -> Outcome {
-        state.known_credential(&self.credential)?;
-        policy(&self.policy)?;
-        check::span("overlapMin", self.settings.overlap_min, Span(0), self.policy.overlap_max)?;
-        check::span("jobWait", self.job_wait, Span(0), caps::JOB_MAX)?;
-        check::span("overlapQuiet", self.settings.overlap_quiet, Span(0), caps::OVERLAP_MAX)?;
-        check::span("jitter", self.jitter, Span(0), Span::days(1))?;
-        self.check_deferring(state)?;
+    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
+        state.require_credential(&self.credential)?;
+        check_rotation_policy(&self.policy)?;
+        check::span_in_range("overlapMin", self.settings.overlap_min, Span(0), self.policy.overlap_max)?;
+        check::span_in_range("jobWait", self.job_wait, Span(0), caps::JOB_MAX)?;
+        check::span_in_range("overlapQuiet", self.settings.overlap_quiet, Span(0), caps::OVERLAP_MAX)?;
+        check::span_in_range("jitter", self.jitter, Span(0), Span::days(1))?;
+        self.check_deferral_settings(state)?;
         let holder = state.index.schedule_of(&self.credential);
         if let Some(other) = holder.filter(|holder| **holder != self.name) {
             let message = format!("credential `{}` is rotated by schedule `{other}`", self.credential);
@@ -259,7 +261,7 @@ impl Apply for PutSchedule {
         let same_timing = old.filter(|old| old.timing == self.timing);
         let next = match same_timing {
             Some(old) => old.next,
-            None => self.timing.next_by(state.clock(), state.now()),
+            None => self.timing.next_after_with_rules(state.clock(), state.now()),
         };
         if next.is_none() {
             return refuse(Code::InvalidTiming, format!("schedule `{}` would never fire", self.name));
@@ -283,22 +285,22 @@ impl Apply for PutSchedule {
             return Ok(CommandEffect::Unchanged);
         }
         state.write_schedule(schedule);
-        state.review_deferral(&self.credential);
-        state.review_job_wait(&self.credential);
+        state.reevaluate_deferral(&self.credential);
+        state.recheck_job_wait(&self.credential);
         Ok(CommandEffect::Changed)
     }
 }
 
 impl PutSchedule {
-    fn check_deferring(&self, state: &State) -> Result<(), Refusal> {
-        check::span("maxDelay", self.settings.max_delay, Span(0), caps::DEFERRAL_SPAN_MAX)?;
+    fn check_deferral_settings(&self, state: &State) -> Result<(), Refusal> {
+        check::span_in_range("maxDelay", self.settings.max_delay, Span(0), caps::DEFERRAL_SPAN_MAX)?;
         if let Some(Stagger { at_once, gap }) = self.settings.stagger {
-            check::span("stagger.gap", gap, Span::seconds(1), Span::days(1))?;
+            check::span_in_range("stagger.gap", gap, Span::seconds(1), Span::days(1))?;
             if at_once == 0 {
                 return refuse(Code::OutOfRange, "`stagger.atOnce` is 0: write 1 or more");
             }
         }
-        let opens = |window| TimingCache::new(state.clock()).get(window).opening(state.now()).is_some();
+        let opens = |window| TimingCache::new(state.clock()).get(window).next_opening(state.now()).is_some();
         if !self.settings.window.as_ref().is_none_or(opens) {
             return refuse(
                 Code::InvalidTiming,
@@ -316,17 +318,17 @@ impl Apply for RemoveSchedule {
         format!("schedule/{}", self.name)
     }
 
-    fn scopes<'a>(&'a self, state: &'a State) -> Vec<Scope<'a>> {
+    fn scopes<'a>(&'a self, state: &'a State) -> Vec<ChangeScope<'a>> {
         state.scopes_of_schedule(&self.name)
     }
 
-    fn apply(&self, state: &mut State, _: &str) -> Outcome {
-        state.known_schedule(&self.name)?;
-        let removed =
-            state.timed(Timer::Schedule(self.name.clone()), |state| state.schedules.remove(&self.name));
+    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
+        state.require_schedule(&self.name)?;
+        let removed = state
+            .write_with_timer(Timer::Schedule(self.name.clone()), |state| state.schedules.remove(&self.name));
         if let Some(row) = removed {
             state.index.remove_schedule(&row);
-            state.review_deferral(&row.credential);
+            state.reevaluate_deferral(&row.credential);
         }
         Ok(CommandEffect::Changed)
     }
@@ -341,13 +343,13 @@ impl Apply for PauseSchedule {
         self.until.map_or_else(|| self.reason.clone(), |until| format!("{}; until {until}", self.reason))
     }
 
-    fn scopes<'a>(&'a self, state: &'a State) -> Vec<Scope<'a>> {
+    fn scopes<'a>(&'a self, state: &'a State) -> Vec<ChangeScope<'a>> {
         state.scopes_of_schedule(&self.name)
     }
 
-    fn apply(&self, state: &mut State, _: &str) -> Outcome {
-        check::text("reason", &self.reason, Code::TextRequired)?;
-        let mut schedule = state.known_schedule(&self.name)?.clone();
+    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
+        check::required_text("reason", &self.reason, Code::TextRequired)?;
+        let mut schedule = state.require_schedule(&self.name)?.clone();
         if schedule.paused.is_some() && schedule.paused_until == self.until {
             return Ok(CommandEffect::Unchanged);
         }
@@ -367,12 +369,12 @@ impl Apply for ResumeSchedule {
         format!("schedule/{}", self.name)
     }
 
-    fn scopes<'a>(&'a self, state: &'a State) -> Vec<Scope<'a>> {
+    fn scopes<'a>(&'a self, state: &'a State) -> Vec<ChangeScope<'a>> {
         state.scopes_of_schedule(&self.name)
     }
 
-    fn apply(&self, state: &mut State, _: &str) -> Outcome {
-        let mut schedule = state.known_schedule(&self.name)?.clone();
+    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
+        let mut schedule = state.require_schedule(&self.name)?.clone();
         if schedule.paused.take().is_none() {
             return Ok(CommandEffect::Unchanged);
         }
@@ -388,32 +390,32 @@ impl Apply for TriggerSchedule {
         format!("schedule/{}", self.name)
     }
 
-    fn scopes<'a>(&'a self, state: &'a State) -> Vec<Scope<'a>> {
+    fn scopes<'a>(&'a self, state: &'a State) -> Vec<ChangeScope<'a>> {
         state.scopes_of_schedule(&self.name)
     }
 
-    fn apply(&self, state: &mut State, _: &str) -> Outcome {
-        state.check_confirmed("rotate")?;
-        let schedule = state.known_schedule(&self.name)?;
-        let credential = state.known_credential(&schedule.credential)?;
-        if let Some(rotation) = state.rotation_in_the_way(&credential.name) {
+    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
+        state.check_restore_confirmed("rotate")?;
+        let schedule = state.require_schedule(&self.name)?;
+        let credential = state.require_credential(&schedule.credential)?;
+        if let Some(rotation) = state.blocking_rotation(&credential.name) {
             return refuse(
                 Code::RotationInFlight,
                 format!("credential `{}` is being rotated by {rotation}", credential.name),
             );
         }
-        if let Some(identity) = state.locks_out(&credential.name) {
+        if let Some(identity) = state.locked_identity_of(&credential.name) {
             let message = format!("identity `{identity}` is locked: it gets no new login");
             return refuse(Code::IdentityLocked, message);
         }
         let (credential, policy) = (schedule.credential.clone(), schedule.policy.clone());
-        let cause = Cause::Triggered { schedule: self.name.clone() };
-        Ok(CommandEffect::Started(state.next_rotation(&credential, cause, policy)))
+        let cause = RotationCause::Triggered { schedule: self.name.clone() };
+        Ok(CommandEffect::Started(state.start_next_rotation(&credential, cause, policy)))
     }
 }
 
 impl State {
-    fn known_schedule(&self, name: &ScheduleName) -> Result<&Schedule, Refusal> {
+    fn require_schedule(&self, name: &ScheduleName) -> Result<&Schedule, Refusal> {
         self.schedules
             .get(name)
             .ok_or_else(|| Refusal::new(Code::UnknownSchedule, format!("there is no schedule `{name}`")))
@@ -425,14 +427,14 @@ impl State {
             self.index.remove_schedule(old);
         }
         self.index.add_schedule(&schedule);
-        self.timed(timer, |state| state.schedules.put(schedule.name.clone(), schedule));
+        self.write_with_timer(timer, |state| state.schedules.put(schedule.name.clone(), schedule));
     }
 }
 
-fn policy(policy: &RotationPolicy) -> Result<(), Refusal> {
-    check::span("overlapMax", policy.overlap_max, Span(0), caps::OVERLAP_MAX)?;
-    check::span("ackWithin", policy.ack_within, Span::seconds(1), caps::ACK_WITHIN_MAX)?;
-    check::span("stepTimeout", policy.step_timeout, Span::seconds(1), caps::ATTEMPT_MAX)?;
+fn check_rotation_policy(policy: &RotationPolicy) -> Result<(), Refusal> {
+    check::span_in_range("overlapMax", policy.overlap_max, Span(0), caps::OVERLAP_MAX)?;
+    check::span_in_range("ackWithin", policy.ack_within, Span::seconds(1), caps::ACK_WITHIN_MAX)?;
+    check::span_in_range("stepTimeout", policy.step_timeout, Span::seconds(1), caps::ATTEMPT_MAX)?;
     if !(1..=caps::ATTEMPTS_MAX).contains(&policy.max_attempts) {
         let message =
             format!("`maxAttempts` is {}, outside 1 to {}", policy.max_attempts, caps::ATTEMPTS_MAX);

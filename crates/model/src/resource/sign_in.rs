@@ -6,12 +6,12 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     State,
-    access::{scope::Scope, token::Role},
-    apply::{Apply, check, put, refuse},
+    access::{scope::ChangeScope, token::Role},
+    apply::{Apply, check, put_if_changed, refuse},
     caps,
     level::Level,
     name::SignInName,
-    outcome::{CommandEffect, Outcome},
+    outcome::{CommandEffect, CommandOutcome},
     refusal::Code,
     sealed::Ciphertext,
     table::Row,
@@ -36,22 +36,22 @@ pub struct SignIn {
     pub lasts: Span,
     /// The provider's keys (JWKS). If empty, they are fetched from the provider.
     pub keys: String,
-    /// Bound to [`crate::sealed::Place::SignIn`]. A declaration without a secret keeps the stored one if the issuer
+    /// Bound to [`crate::sealed::SecretLocation::SignIn`]. A declaration without a secret keeps the stored one if the issuer
     /// and client id are unchanged.
     pub client_secret: Option<Ciphertext>,
     /// The only flow that the client may use. `None` allows both.
-    pub flow: Option<Flow>,
+    pub flow: Option<SignInFlow>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Flow {
+pub enum SignInFlow {
     /// `revolve login`.
     Device,
     /// The dashboard.
     Browser,
 }
 
-impl Flow {
+impl SignInFlow {
     crate::enum_names! {
         Device = "device",
         Browser = "browser",
@@ -63,27 +63,27 @@ impl Row for SignIn {
     const TAG: u8 = 73;
     const IN_LEDGER: bool = true;
 
-    fn sealed(&self) -> Option<&Ciphertext> {
+    fn sealed_secret(&self) -> Option<&Ciphertext> {
         self.client_secret.as_ref()
     }
 }
 
 impl SignIn {
     #[must_use]
-    pub fn offers(&self, flow: Flow) -> bool {
+    pub fn allows_flow(&self, flow: SignInFlow) -> bool {
         self.flow.is_none_or(|only| only == flow)
     }
 
     /// Returns the stored secret, unless the issuer or client id has changed. It is never sent to another issuer.
     #[must_use]
-    pub fn kept_secret<'a>(&self, state: &'a State) -> Option<&'a Ciphertext> {
+    pub fn stored_secret<'a>(&self, state: &'a State) -> Option<&'a Ciphertext> {
         let old = state.sign_ins.get(&self.name)?;
         old.client_secret.as_ref().filter(|_| old.issuer == self.issuer && old.client_id == self.client_id)
     }
 
     /// Returns the role for a member of these groups, if any of them is mapped to one.
     #[must_use]
-    pub fn role_of<'a>(&self, groups: impl IntoIterator<Item = &'a str>) -> Option<Role> {
+    pub fn role_for_groups<'a>(&self, groups: impl IntoIterator<Item = &'a str>) -> Option<Role> {
         groups.into_iter().filter_map(|group| self.roles.get(group)).min().copied()
     }
 }
@@ -108,11 +108,11 @@ impl Apply for PutSignIn {
         format!("{}: {}", self.issuer, roles.join(", "))
     }
 
-    fn scopes<'a>(&'a self, _: &'a State) -> Vec<Scope<'a>> {
-        vec![Scope::Shared("a way to sign in")]
+    fn scopes<'a>(&'a self, _: &'a State) -> Vec<ChangeScope<'a>> {
+        vec![ChangeScope::Shared("a way to sign in")]
     }
 
-    fn apply(&self, state: &mut State, _: &str) -> Outcome {
+    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
         for (field, text) in [
             ("issuer", &self.issuer),
             ("clientId", &self.client_id),
@@ -120,24 +120,24 @@ impl Apply for PutSignIn {
             ("nameClaim", &self.name_claim),
             ("groupsClaim", &self.groups_claim),
         ] {
-            check::text(field, text, Code::TextRequired)?;
+            check::required_text(field, text, Code::TextRequired)?;
         }
-        check::at_most("keys", &self.keys, caps::SEALED_BYTES)?;
-        check::span("lasts", self.lasts, Span::minutes(1), caps::SIGNED_IN_MAX)?;
-        check::count("roles", self.roles.len(), caps::LIST)?;
+        check::max_length("keys", &self.keys, caps::SEALED_BYTES)?;
+        check::span_in_range("lasts", self.lasts, Span::minutes(1), caps::SIGN_IN_SESSION_MAX)?;
+        check::max_count("roles", self.roles.len(), caps::MAX_LIST_ENTRIES)?;
         if self.roles.is_empty() {
             return refuse(Code::TextRequired, "`roles` gives no group a role: nobody could sign in");
         }
         for (group, role) in &self.roles {
-            check::text("roles", group, Code::TextRequired)?;
+            check::required_text("roles", group, Code::TextRequired)?;
             if matches!(role, Role::Consumer | Role::Workload | Role::Backup | Role::Worker) {
                 let message = format!("role `{}` is not for people", role.as_str());
                 return refuse(Code::OutOfRange, message);
             }
         }
-        state.check_key(self.client_secret.as_ref())?;
-        let client_secret = self.client_secret.as_ref().or(self.kept_secret(state)).cloned();
-        Ok(put(&mut state.sign_ins, self.name.clone(), Self { client_secret, ..self.clone() }))
+        state.check_data_key_usable(self.client_secret.as_ref())?;
+        let client_secret = self.client_secret.as_ref().or(self.stored_secret(state)).cloned();
+        Ok(put_if_changed(&mut state.sign_ins, self.name.clone(), Self { client_secret, ..self.clone() }))
     }
 }
 
@@ -149,12 +149,12 @@ impl Apply for RemoveSignIn {
         format!("sign-in/{}", self.name)
     }
 
-    fn scopes<'a>(&'a self, _: &'a State) -> Vec<Scope<'a>> {
-        vec![Scope::Shared("a way to sign in")]
+    fn scopes<'a>(&'a self, _: &'a State) -> Vec<ChangeScope<'a>> {
+        vec![ChangeScope::Shared("a way to sign in")]
     }
 
     /// Tokens already issued stay valid until they expire.
-    fn apply(&self, state: &mut State, _: &str) -> Outcome {
+    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
         match state.sign_ins.remove(&self.name) {
             Some(_) => Ok(CommandEffect::Changed),
             None => refuse(Code::UnknownSignIn, format!("there is no sign-in `{}`", self.name)),

@@ -6,12 +6,12 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     State,
-    access::scope::Scope,
-    apply::{Apply, check, put, refuse},
+    access::scope::ChangeScope,
+    apply::{Apply, check, put_if_changed, refuse},
     caps,
     level::Level,
     name::ConsumerName,
-    outcome::Outcome,
+    outcome::CommandOutcome,
     refusal::{Code, Refusal},
     resource::consumer::{Channel, Consumer},
     sealed::Ciphertext,
@@ -19,7 +19,7 @@ use crate::{
 };
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Stream {
+pub struct SignalsStream {
     /// Never reused.
     pub id: String,
     pub settings: StreamSettings,
@@ -27,7 +27,7 @@ pub struct Stream {
     /// Why it has this status; may be empty.
     pub reason: String,
     /// Verifications that the receiver has requested and not yet acknowledged, by number.
-    pub verifications: BTreeMap<u64, Verification>,
+    pub verifications: BTreeMap<u64, StreamVerification>,
     /// The number of the last verification.
     pub verified: u64,
 }
@@ -40,11 +40,11 @@ pub struct StreamSettings {
     /// The event types that the receiver requested, verbatim. Empty means all.
     pub events: Vec<String>,
     pub description: String,
-    pub delivery: Delivery,
+    pub delivery: StreamDelivery,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Delivery {
+pub enum StreamDelivery {
     /// The receiver polls (RFC 8936).
     Poll,
     /// The cluster posts each event to the receiver (RFC 8935).
@@ -66,7 +66,7 @@ pub enum StreamStatus {
 
 /// An event that lets a receiver verify that its stream works.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Verification {
+pub struct StreamVerification {
     pub at: Time,
     /// A value from the receiver that the event echoes back.
     pub state: Option<String>,
@@ -85,7 +85,7 @@ impl StreamStatus {
     }
 }
 
-impl Delivery {
+impl StreamDelivery {
     pub(crate) const fn authorization(&self) -> Option<&Ciphertext> {
         match self {
             Self::Poll => None,
@@ -129,8 +129,8 @@ impl Apply for ChangeStream {
     fn detail(&self) -> String {
         let what = match &self.change {
             StreamChange::Put(settings) => match &settings.delivery {
-                Delivery::Poll => "is polled".to_owned(),
-                Delivery::Push { .. } => "is pushed".to_owned(),
+                StreamDelivery::Poll => "is polled".to_owned(),
+                StreamDelivery::Push { .. } => "is pushed".to_owned(),
             },
             StreamChange::Remove => "is removed".to_owned(),
             StreamChange::Status { status, reason } if reason.is_empty() => {
@@ -143,26 +143,26 @@ impl Apply for ChangeStream {
         format!("stream {} {what}", self.stream)
     }
 
-    fn scopes<'a>(&'a self, state: &'a State) -> Vec<Scope<'a>> {
+    fn scopes<'a>(&'a self, state: &'a State) -> Vec<ChangeScope<'a>> {
         state.scopes_of_consumer(&self.consumer)
     }
 
-    fn apply(&self, state: &mut State, _: &str) -> Outcome {
-        let mut consumer = state.known_consumer(&self.consumer)?.clone();
+    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
+        let mut consumer = state.require_consumer(&self.consumer)?.clone();
         match &self.change {
             StreamChange::Put(settings) => {
-                state.check_settings(settings)?;
-                self.begin_or_change(state, &mut consumer, settings)?;
+                state.check_stream_settings(settings)?;
+                self.create_or_update(state, &mut consumer, settings)?;
             }
             StreamChange::Remove => {
-                known_stream(&mut consumer, &self.stream)?;
+                require_stream(&mut consumer, &self.stream)?;
                 consumer.channel = Channel::Feed;
                 consumer.needs_snapshot = false;
                 consumer.end_outage();
             }
             StreamChange::Status { status, reason } => {
                 check::optional_text("reason", reason)?;
-                let stream = known_stream(&mut consumer, &self.stream)?;
+                let stream = require_stream(&mut consumer, &self.stream)?;
                 let is_reenabled =
                     stream.status == StreamStatus::Disabled && *status != StreamStatus::Disabled;
                 (stream.status, stream.reason) = (*status, reason.clone());
@@ -174,10 +174,10 @@ impl Apply for ChangeStream {
             StreamChange::Verify { state: echo } => {
                 check::optional_text("state", echo.as_deref().unwrap_or_default())?;
                 let at = state.now();
-                known_stream(&mut consumer, &self.stream)?.verify(at, echo.clone())?;
+                require_stream(&mut consumer, &self.stream)?.request_verification(at, echo.clone())?;
             }
             StreamChange::Verified { numbers } => {
-                let stream = known_stream(&mut consumer, &self.stream)?;
+                let stream = require_stream(&mut consumer, &self.stream)?;
                 stream.verifications.retain(|number, _| !numbers.contains(number));
                 // The receiver is responding again.
                 if state.level() >= Level::THIRD && !consumer.is_gone {
@@ -185,12 +185,12 @@ impl Apply for ChangeStream {
                 }
             }
         }
-        Ok(put(&mut state.consumers, self.consumer.clone(), consumer))
+        Ok(put_if_changed(&mut state.consumers, self.consumer.clone(), consumer))
     }
 }
 
 impl ChangeStream {
-    fn begin_or_change(
+    fn create_or_update(
         &self,
         state: &State,
         consumer: &mut Consumer,
@@ -215,8 +215,8 @@ impl ChangeStream {
                 format!("consumer `{name}` has a webhook: it is declared without one before it has a stream"),
             ),
             Channel::Feed => {
-                consumer.needs_snapshot = state.has_lost(consumer);
-                consumer.channel = Channel::Signals(Box::new(Stream {
+                consumer.needs_snapshot = state.has_missed_pruned_events(consumer);
+                consumer.channel = Channel::Signals(Box::new(SignalsStream {
                     id: self.stream.clone(),
                     settings: settings.clone(),
                     status: StreamStatus::Enabled,
@@ -230,39 +230,39 @@ impl ChangeStream {
     }
 }
 
-impl Stream {
-    fn verify(&mut self, at: Time, state: Option<String>) -> Result<(), Refusal> {
+impl SignalsStream {
+    fn request_verification(&mut self, at: Time, state: Option<String>) -> Result<(), Refusal> {
         if self.status == StreamStatus::Disabled {
             return refuse(
                 Code::InvalidRequest,
                 format!("stream `{}` is disabled: enable it first", self.id),
             );
         }
-        check::count("verifications", self.verifications.len() + 1, caps::VERIFICATIONS)?;
+        check::max_count("verifications", self.verifications.len() + 1, caps::MAX_PENDING_VERIFICATIONS)?;
         self.verified += 1;
-        self.verifications.insert(self.verified, Verification { at, state });
+        self.verifications.insert(self.verified, StreamVerification { at, state });
         Ok(())
     }
 }
 
 impl State {
-    fn check_settings(&self, settings: &StreamSettings) -> Result<(), Refusal> {
-        check::text("iss", &settings.issuer, Code::TextRequired)?;
+    fn check_stream_settings(&self, settings: &StreamSettings) -> Result<(), Refusal> {
+        check::required_text("iss", &settings.issuer, Code::TextRequired)?;
         check::optional_text("description", &settings.description)?;
-        check::count("events_requested", settings.events.len(), caps::STREAM_EVENTS)?;
+        check::max_count("events_requested", settings.events.len(), caps::MAX_STREAM_EVENT_TYPES)?;
         settings
             .events
             .iter()
-            .try_for_each(|event| check::text("events_requested", event, Code::TextRequired))?;
-        if let Delivery::Push { url, authorization } = &settings.delivery {
-            check::text("endpoint_url", url, Code::TextRequired)?;
-            self.check_key(authorization.as_ref())?;
+            .try_for_each(|event| check::required_text("events_requested", event, Code::TextRequired))?;
+        if let StreamDelivery::Push { url, authorization } = &settings.delivery {
+            check::required_text("endpoint_url", url, Code::TextRequired)?;
+            self.check_data_key_usable(authorization.as_ref())?;
         }
         Ok(())
     }
 }
 
-fn known_stream<'a>(consumer: &'a mut Consumer, id: &str) -> Result<&'a mut Stream, Refusal> {
+fn require_stream<'a>(consumer: &'a mut Consumer, id: &str) -> Result<&'a mut SignalsStream, Refusal> {
     match &mut consumer.channel {
         Channel::Signals(stream) if stream.id == id => Ok(stream),
         Channel::Signals(_) | Channel::Webhook(_) | Channel::Feed => {

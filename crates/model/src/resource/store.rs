@@ -6,12 +6,12 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     State,
-    access::scope::Scope,
-    apply::{Apply, check, put, refuse},
+    access::scope::ChangeScope,
+    apply::{Apply, check, put_if_changed, refuse},
     name::StoreName,
-    outcome::{CommandEffect, Outcome},
+    outcome::{CommandEffect, CommandOutcome},
     refusal::Code,
-    resource::credential::{Credential, System},
+    resource::credential::{Credential, ManagedSystem},
     sealed::Ciphertext,
     table::Row,
 };
@@ -33,7 +33,7 @@ impl Row for Store {
     const TAG: u8 = 3;
     const IN_LEDGER: bool = true;
 
-    fn sealed(&self) -> Option<&Ciphertext> {
+    fn sealed_secret(&self) -> Option<&Ciphertext> {
         self.access.as_ref()
     }
 }
@@ -55,14 +55,14 @@ impl Apply for PutStore {
         format!("kind {}", self.kind)
     }
 
-    fn scopes<'a>(&'a self, _: &'a State) -> Vec<Scope<'a>> {
-        vec![Scope::Shared("a store")]
+    fn scopes<'a>(&'a self, _: &'a State) -> Vec<ChangeScope<'a>> {
+        vec![ChangeScope::Shared("a store")]
     }
 
-    fn apply(&self, state: &mut State, _: &str) -> Outcome {
-        check::text("kind", &self.kind, Code::TextRequired)?;
+    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
+        check::required_text("kind", &self.kind, Code::TextRequired)?;
         check::params(state.level(), &self.params)?;
-        state.check_key(self.access.as_ref())?;
+        state.check_data_key_usable(self.access.as_ref())?;
         let old = state.stores.get(&self.name);
         if let Some(old) = old.filter(|old| old.kind != self.kind) {
             return refuse(Code::Immutable, format!("store `{}` is of kind `{}`", self.name, old.kind));
@@ -73,7 +73,7 @@ impl Apply for PutStore {
             params: self.params.clone(),
             access: self.access.clone().or_else(|| old.and_then(|old| old.access.clone())),
         };
-        Ok(put(&mut state.stores, self.name.clone(), store))
+        Ok(put_if_changed(&mut state.stores, self.name.clone(), store))
     }
 }
 
@@ -84,13 +84,13 @@ impl Apply for RemoveStore {
         format!("store/{}", self.name)
     }
 
-    fn scopes<'a>(&'a self, _: &'a State) -> Vec<Scope<'a>> {
-        vec![Scope::Shared("a store")]
+    fn scopes<'a>(&'a self, _: &'a State) -> Vec<ChangeScope<'a>> {
+        vec![ChangeScope::Shared("a store")]
     }
 
-    fn apply(&self, state: &mut State, _: &str) -> Outcome {
-        state.known_store(&self.name)?;
-        state.check_has_no_own_login(&System::Store(self.name.clone()))?;
+    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
+        state.require_store(&self.name)?;
+        state.check_has_no_access_credential(&ManagedSystem::Store(self.name.clone()))?;
         let uses_store = |row: &&Credential| row.stores.iter().any(|placement| placement.store == self.name);
         if let Some(credential) = state.credentials.values().find(uses_store) {
             return refuse(

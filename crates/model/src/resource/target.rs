@@ -6,15 +6,15 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     State,
-    access::scope::Scope,
-    apply::{Apply, check, put, refuse},
+    access::scope::ChangeScope,
+    apply::{Apply, check, put_if_changed, refuse},
     caps,
     finding::Kind,
     level::Level,
     name::{NetworkName, TargetName},
-    outcome::{CommandEffect, Outcome},
+    outcome::{CommandEffect, CommandOutcome},
     refusal::Code,
-    resource::{credential::System, permissions::Naming},
+    resource::{credential::ManagedSystem, permissions::ObjectNaming},
     sealed::Ciphertext,
     stored,
     table::Row,
@@ -45,7 +45,7 @@ pub struct Target {
 pub struct ProviderProfile {
     /// Whether a person applies each change, because the target cannot be automated.
     pub is_manual: bool,
-    pub naming: Naming,
+    pub naming: ObjectNaming,
     /// The port of a target that has no `port` parameter.
     pub default_port: Option<u16>,
 }
@@ -55,7 +55,7 @@ impl Row for Target {
     const TAG: u8 = 2;
     const IN_LEDGER: bool = true;
 
-    fn sealed(&self) -> Option<&Ciphertext> {
+    fn sealed_secret(&self) -> Option<&Ciphertext> {
         self.admin.as_ref()
     }
 }
@@ -78,7 +78,7 @@ impl Target {
 
     /// Identifies the target's server. Two targets may point to the same one.
     #[must_use]
-    pub fn server(&self) -> Server {
+    pub fn server_key(&self) -> ServerKey {
         let param = |name: &str| self.params.get(name).map(|value| value.trim().to_lowercase());
         let host = param("host").unwrap_or_default();
         let is_local = host == "localhost" || host == "::1" || host.starts_with("127.");
@@ -91,7 +91,7 @@ impl Target {
 }
 
 /// A provider, a host and a port.
-pub type Server = (String, String, String);
+pub type ServerKey = (String, String, String);
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SecretPolicy {
@@ -152,17 +152,17 @@ impl Apply for PutTarget {
         format!("provider {}{}", self.provider, network.unwrap_or_default())
     }
 
-    fn scopes<'a>(&'a self, _: &'a State) -> Vec<Scope<'a>> {
-        vec![Scope::Shared("a target")]
+    fn scopes<'a>(&'a self, _: &'a State) -> Vec<ChangeScope<'a>> {
+        vec![ChangeScope::Shared("a target")]
     }
 
-    fn apply(&self, state: &mut State, actor: &str) -> Outcome {
-        check::text("provider", &self.provider, Code::TextRequired)?;
+    fn apply(&self, state: &mut State, actor: &str) -> CommandOutcome {
+        check::required_text("provider", &self.provider, Code::TextRequired)?;
         check::params(state.level(), &self.params)?;
-        state.check_key(self.admin.as_ref())?;
-        check::count("breakGlassRoles", self.break_glass_roles.len(), caps::LIST)?;
+        state.check_data_key_usable(self.admin.as_ref())?;
+        check::max_count("breakGlassRoles", self.break_glass_roles.len(), caps::MAX_LIST_ENTRIES)?;
         for role in &self.break_glass_roles {
-            check::text("breakGlassRoles", role, Code::TextRequired)?;
+            check::required_text("breakGlassRoles", role, Code::TextRequired)?;
         }
         let length = self.secrets.length;
         if !(caps::SECRET_MIN..=caps::SECRET_MAX).contains(&length) {
@@ -202,10 +202,10 @@ impl Apply for PutTarget {
                 self.name,
                 added_roles.join(", ")
             );
-            state.note_finding(Kind::PrivilegeGrown, self.object(), text, Vec::new());
+            state.record_finding(Kind::PrivilegeGrown, self.object(), text, Vec::new());
         }
-        let effect = put(&mut state.targets, self.name.clone(), target);
-        state.note_network(self.network.as_ref());
+        let effect = put_if_changed(&mut state.targets, self.name.clone(), target);
+        state.sync_networks(self.network.as_ref());
         Ok(effect)
     }
 }
@@ -218,7 +218,7 @@ impl Target {
         let before: Vec<&Self> = match state.targets.get(&self.name) {
             Some(old) => vec![old],
             None if is_comparable && !self.break_glass_roles.is_empty() => {
-                state.index.beside(self).filter_map(|name| state.targets.get(name)).collect()
+                state.index.targets_on_same_server(self).filter_map(|name| state.targets.get(name)).collect()
             }
             None => Vec::new(),
         };
@@ -236,20 +236,20 @@ impl Apply for RemoveTarget {
         format!("target/{}", self.name)
     }
 
-    fn scopes<'a>(&'a self, _: &'a State) -> Vec<Scope<'a>> {
-        vec![Scope::Shared("a target")]
+    fn scopes<'a>(&'a self, _: &'a State) -> Vec<ChangeScope<'a>> {
+        vec![ChangeScope::Shared("a target")]
     }
 
-    fn apply(&self, state: &mut State, _: &str) -> Outcome {
-        state.known_target(&self.name)?;
-        state.check_has_no_own_login(&System::Target(self.name.clone()))?;
+    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
+        state.require_target(&self.name)?;
+        state.check_has_no_access_credential(&ManagedSystem::Target(self.name.clone()))?;
         if let Some(credential) = state.credentials.values().find(|row| row.target == self.name) {
             return refuse(
                 Code::InUse,
                 format!("credential `{}` is honoured at target `{}`", credential.name, self.name),
             );
         }
-        state.check_unleased(|row| row.target == self.name)?;
+        state.check_no_template_refers_to(|row| row.target == self.name)?;
         if let Some(grant) =
             state.grants.values().find(|row| row.target == self.name && !row.stage.is_terminal())
         {
@@ -258,9 +258,9 @@ impl Apply for RemoveTarget {
         if let Some(row) = state.targets.remove(&self.name) {
             state.index.remove_target(&row);
         }
-        state.forget_accounts(&self.name);
+        state.remove_accounts(&self.name);
         state.former_servers.remove(&self.name);
-        state.note_network(None);
+        state.sync_networks(None);
         Ok(CommandEffect::Changed)
     }
 }

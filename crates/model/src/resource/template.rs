@@ -9,23 +9,23 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     State,
-    access::scope::Scope,
-    apply::{Apply, check, clip, put, refuse},
+    access::scope::ChangeScope,
+    apply::{Apply, check, put_if_changed, refuse, truncate_str},
     caps,
     finding::Kind,
     level::Level,
     name::{ConsumerName, GrantId, IdentityName, TargetName, TemplateName},
-    outcome::{CommandEffect, Outcome},
+    outcome::{CommandEffect, CommandOutcome},
     process::{grant::GrantEnd, lease::Lease},
     refusal::{Code, Refusal},
     resource::{
-        credential::Exception,
+        credential::RuleException,
         identity::{Autonomy, Identity},
-        permissions::Permissions,
+        permissions::LeasePermissions,
     },
     table::Row,
     time::{Span, Time},
-    timing::{Clock, Timing},
+    timing::{CronRules, Timing},
 };
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -47,9 +47,9 @@ pub struct LeaseTemplate {
     /// The highest autonomy level that an identity may have.
     pub autonomy: Autonomy,
     /// Allows a longer ttl than the identity's autonomy permits, and more than one action on one data set.
-    pub exception: Option<Exception>,
+    pub exception: Option<RuleException>,
     /// The exact permissions of a lease, instead of a role.
-    pub may: Option<Permissions>,
+    pub may: Option<LeasePermissions>,
     /// If not empty, leases are issued only through these gates, so that the workload never has the password.
     pub gates: BTreeSet<ConsumerName>,
 }
@@ -70,21 +70,25 @@ pub struct RemoveLeaseTemplate {
 impl LeaseTemplate {
     /// Returns the maximum ttl of a lease for `identity` at `now`.
     #[must_use]
-    pub fn longest_for(&self, identity: &Identity, now: Time) -> Span {
-        if self.is_excused(now) { self.max_ttl } else { self.max_ttl.min(identity.autonomy.longest_lease()) }
+    pub fn max_ttl_for(&self, identity: &Identity, now: Time) -> Span {
+        if self.has_valid_exception(now) {
+            self.max_ttl
+        } else {
+            self.max_ttl.min(identity.autonomy.max_lease_ttl())
+        }
     }
 
     /// Whether leases are issued at `now`.
-    pub(crate) fn is_open(&self, clock: Clock<'_>, now: Time) -> bool {
-        self.window.as_ref().is_none_or(|window| window.has_minute(clock, now))
+    pub(crate) fn is_in_window(&self, clock: CronRules<'_>, now: Time) -> bool {
+        self.window.as_ref().is_none_or(|window| window.matches_minute(clock, now))
     }
 
-    fn is_excused(&self, now: Time) -> bool {
+    fn has_valid_exception(&self, now: Time) -> bool {
         self.exception.as_ref().is_some_and(|it| it.ends > now)
     }
 
     /// Describes the role or the permissions that a lease gets.
-    fn access(&self) -> String {
+    fn describe_access(&self) -> String {
         self.may.as_ref().map_or_else(|| format!("role `{}`", self.role), ToString::to_string)
     }
 
@@ -114,17 +118,18 @@ impl LeaseTemplate {
     }
 
     /// Revokes the open leases for this target and role that have more access than the template now allows.
-    fn end_wider_leases(&self, state: &mut State, actor: &str) {
-        let exceeds_template = |may: Option<&Permissions>| match (may, &self.may) {
-            (Some(had), Some(allowed)) => !had.beyond(allowed).is_empty(),
+    fn revoke_broader_leases(&self, state: &mut State, actor: &str) {
+        let exceeds_template = |may: Option<&LeasePermissions>| match (may, &self.may) {
+            (Some(had), Some(allowed)) => !had.excess_over(allowed).is_empty(),
             (had, allowed) => had.is_some() != allowed.is_some(),
         };
         let had_exception = state.level() >= Level::THIRD
-            && state.templates.get(&self.name).is_some_and(|old| old.is_excused(state.now()));
+            && state.templates.get(&self.name).is_some_and(|old| old.has_valid_exception(state.now()));
         let is_wider = |(id, lease): &(GrantId, &Lease)| {
             let row = state.grants.get(id).filter(|row| row.target == self.target && row.role == self.role);
-            let loses_exception =
-                had_exception && lease.template == self.name && state.is_confined(self, &lease.identity);
+            let loses_exception = had_exception
+                && lease.template == self.name
+                && state.requires_narrow_role(self, &lease.identity);
             row.is_some_and(|row| loses_exception || exceeds_template(row.may.as_deref()))
         };
         let wider = state.open_leases().filter(is_wider).map(|(id, _)| id).collect();
@@ -132,14 +137,14 @@ impl LeaseTemplate {
     }
 
     fn check_identity(&self, state: &State, name: &IdentityName) -> Result<(), Refusal> {
-        let identity = state.known_identity(name)?;
+        let identity = state.require_identity(name)?;
         let kind = identity.autonomy;
         self.check_autonomy(identity)?;
-        if self.longest_for(identity, state.now()) < self.max_ttl {
+        if self.max_ttl_for(identity, state.now()) < self.max_ttl {
             let message = format!(
                 "identity `{name}` is {}, and has leases of {} at most; a longer `maxTtl` needs an `exception` with owner, reason and end",
                 kind.as_str(),
-                kind.longest_lease()
+                kind.max_lease_ttl()
             );
             return refuse(Code::LeaseTooLong, message);
         }
@@ -148,20 +153,20 @@ impl LeaseTemplate {
 
     /// Describes the access that a new template gives to established identities: those that have been used, are older
     /// than an hour, or already have a template.
-    fn adds_to(&self, state: &State) -> Option<String> {
+    fn describe_new_access(&self, state: &State) -> Option<String> {
         let is_established = |name: &&IdentityName| {
-            let activity = state.standing_of(name);
+            let activity = state.identity_activity(name);
             activity.used.is_some()
                 || state.now().since(activity.since) > Span::hours(1)
-                || state.level() >= Level::FOURTH && state.may_lease(name)
+                || state.level() >= Level::FOURTH && state.has_lease_template(name)
         };
         let names: Vec<_> = self.identities.iter().filter(is_established).map(IdentityName::as_str).collect();
         (state.level() >= Level::THIRD && !names.is_empty())
-            .then(|| format!("{} for {}", self.access(), names.join(", ")))
+            .then(|| format!("{} for {}", self.describe_access(), names.join(", ")))
     }
 
     /// Describes how this template widens access compared with `old`, if it does.
-    fn grows_from(&self, old: &Self, level: Level) -> Option<String> {
+    fn describe_widening(&self, old: &Self, level: Level) -> Option<String> {
         let mut widenings = Vec::new();
         if (&self.target, &self.role) != (&old.target, &old.role) {
             widenings.push(format!(
@@ -169,8 +174,8 @@ impl LeaseTemplate {
                 self.role, self.target, old.role, old.target
             ));
         }
-        widenings.extend(self.may_grows_from(old));
-        widenings.extend(self.ways_grow_from(old));
+        widenings.extend(self.describe_permission_widening(old));
+        widenings.extend(self.describe_gate_widening(old));
         if self.max_ttl > old.max_ttl {
             widenings.push(format!("{} instead of {}", self.max_ttl, old.max_ttl));
         }
@@ -193,14 +198,14 @@ impl LeaseTemplate {
     }
 
     /// The model does not know what a role allows, so a switch between a role and `may` always counts as widening.
-    fn may_grows_from(&self, old: &Self) -> Option<String> {
+    fn describe_permission_widening(&self, old: &Self) -> Option<String> {
         let gained = match (&old.may, &self.may) {
             (None, None) => return None,
-            (Some(before), Some(after)) => after.beyond(before).join(", "),
+            (Some(before), Some(after)) => after.excess_over(before).join(", "),
             (None, Some(_)) | (Some(_), None) => "other rights".to_owned(),
         };
-        let [gained, before, after] =
-            [gained, old.access(), self.access()].map(|it| clip(&it, caps::TEXT_BYTES / 4).to_owned());
+        let [gained, before, after] = [gained, old.describe_access(), self.describe_access()]
+            .map(|it| truncate_str(&it, caps::TEXT_BYTES / 4).to_owned());
         (!gained.is_empty()).then(|| format!("{gained} (before: {before}; after: {after})"))
     }
 }
@@ -214,24 +219,25 @@ impl Apply for PutLeaseTemplate {
 
     fn detail(&self) -> String {
         let may = self.may.as_ref().map(|may| format!(": {may}")).unwrap_or_default();
-        let gates = if self.gates.is_empty() { String::new() } else { format!(" through {}", self.ways()) };
+        let gates =
+            if self.gates.is_empty() { String::new() } else { format!(" through {}", self.describe_gates()) };
         format!("role {} at {} for at most {}{gates}{may}", self.role, self.target, self.max_ttl)
     }
 
-    fn scopes<'a>(&'a self, _: &'a State) -> Vec<Scope<'a>> {
-        let identities = self.identities.iter().map(Scope::Identity);
-        identities.chain([Scope::Target(&self.target)]).collect()
+    fn scopes<'a>(&'a self, _: &'a State) -> Vec<ChangeScope<'a>> {
+        let identities = self.identities.iter().map(ChangeScope::Identity);
+        identities.chain([ChangeScope::Target(&self.target)]).collect()
     }
 
-    fn apply(&self, state: &mut State, actor: &str) -> Outcome {
-        let naming = state.known_target(&self.target)?.profile().naming;
+    fn apply(&self, state: &mut State, actor: &str) -> CommandOutcome {
+        let naming = state.require_target(&self.target)?.profile().naming;
         self.may.as_ref().map_or(Ok(()), |may| may.check(naming))?;
-        check::text("role", &self.role, Code::TextRequired)?;
-        check::span("maxTtl", self.max_ttl, caps::GRANT_MIN, caps::LEASE_MAX)?;
+        check::required_text("role", &self.role, Code::TextRequired)?;
+        check::span_in_range("maxTtl", self.max_ttl, caps::GRANT_MIN, caps::LEASE_MAX)?;
         if self.identities.is_empty() {
             return refuse(Code::TextRequired, "`identities` names nobody who may have such a lease");
         }
-        check::count("identities", self.identities.len(), caps::LIST)?;
+        check::max_count("identities", self.identities.len(), caps::MAX_LIST_ENTRIES)?;
         self.check_gates(state)?;
         let old = state.templates.get(&self.name);
         if old == Some(self) {
@@ -240,21 +246,29 @@ impl Apply for PutLeaseTemplate {
         if let Some(exception) = &self.exception {
             exception.check("exception", Code::ExceptionRequired, state.now())?;
         }
-        self.check_narrow(naming)?;
+        self.check_breadth(naming)?;
         self.check_unambiguous(state)?;
         self.identities.iter().try_for_each(|name| self.check_identity(state, name))?;
         if old.is_none() {
-            check::count("templates", state.templates.len() + 1, caps::TEMPLATES)?;
+            check::max_count("templates", state.templates.len() + 1, caps::MAX_TEMPLATES)?;
         }
-        let widening = old.map_or_else(|| self.adds_to(state), |old| self.grows_from(old, state.level()));
+        let widening = old.map_or_else(
+            || self.describe_new_access(state),
+            |old| self.describe_widening(old, state.level()),
+        );
         if let Some(more) = widening {
             let text =
                 format!("{actor} lets template `{}` lease more at `{}`: {more}", self.name, self.target);
-            state.note_finding(Kind::PrivilegeGrown, self.object(), text, state.owners_of(&self.identities));
+            state.record_finding(
+                Kind::PrivilegeGrown,
+                self.object(),
+                text,
+                state.owners_of(&self.identities),
+            );
         }
-        self.end_wider_leases(state, actor);
-        self.end_leases_of_other_ways(state, actor);
-        Ok(put(&mut state.templates, self.name.clone(), self.clone()))
+        self.revoke_broader_leases(state, actor);
+        self.revoke_leases_outside_gates(state, actor);
+        Ok(put_if_changed(&mut state.templates, self.name.clone(), self.clone()))
     }
 }
 
@@ -266,12 +280,12 @@ impl Apply for RemoveLeaseTemplate {
         format!("template/{}", self.name)
     }
 
-    fn scopes<'a>(&'a self, state: &'a State) -> Vec<Scope<'a>> {
+    fn scopes<'a>(&'a self, state: &'a State) -> Vec<ChangeScope<'a>> {
         state.templates.get(&self.name).map_or_else(Vec::new, |row| row.scopes(state))
     }
 
     /// The template's leases are revoked when the leader next evaluates them.
-    fn apply(&self, state: &mut State, _: &str) -> Outcome {
+    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
         match state.templates.remove(&self.name) {
             Some(_) => Ok(CommandEffect::Changed),
             None => refuse(Code::UnknownTemplate, format!("there is no template `{}`", self.name)),
@@ -281,7 +295,10 @@ impl Apply for RemoveLeaseTemplate {
 
 impl State {
     /// Refuses to remove a resource that a template refers to.
-    pub(crate) fn check_unleased(&self, refers_to: impl Fn(&LeaseTemplate) -> bool) -> Result<(), Refusal> {
+    pub(crate) fn check_no_template_refers_to(
+        &self,
+        refers_to: impl Fn(&LeaseTemplate) -> bool,
+    ) -> Result<(), Refusal> {
         match self.templates.values().find(|row| refers_to(row)) {
             Some(row) => refuse(Code::InUse, format!("template `{}` speaks of it", row.name)),
             None => Ok(()),

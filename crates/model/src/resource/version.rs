@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     State,
     name::CredentialName,
-    process::attempt::{AtPlace, PlaceStatus},
+    process::attempt::{PlaceObservation, PlaceStatus},
     sealed::Ciphertext,
     table::Row,
     time::Time,
@@ -31,7 +31,7 @@ pub struct Version {
     /// The event that announced its revocation.
     pub revoked_revision: Option<u64>,
     /// Its status at each place of the target, if the target has several.
-    pub places: Vec<AtPlace>,
+    pub places: Vec<PlaceObservation>,
 }
 
 impl Row for Version {
@@ -39,21 +39,21 @@ impl Row for Version {
     const TAG: u8 = 5;
     const IN_LEDGER: bool = true;
 
-    fn sealed(&self) -> Option<&Ciphertext> {
+    fn sealed_secret(&self) -> Option<&Ciphertext> {
         self.sealed.as_ref()
     }
 }
 
 impl Version {
     /// Returns the places that may still accept this version because they were unreachable.
-    pub fn unreached(&self) -> impl Iterator<Item = &AtPlace> {
+    pub fn unreachable_places(&self) -> impl Iterator<Item = &PlaceObservation> {
         self.places.iter().filter(|at| at.found == PlaceStatus::NotReached)
     }
 
     /// Whether this version is revoked but still has to be retired at an unreachable place.
     #[must_use]
-    pub fn is_owed_an_end(&self) -> bool {
-        self.state == VersionState::Revoked && self.unreached().next().is_some()
+    pub fn needs_cleanup(&self) -> bool {
+        self.state == VersionState::Revoked && self.unreachable_places().next().is_some()
     }
 }
 

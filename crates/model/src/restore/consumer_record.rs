@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{
     State,
-    feed::event::{Event, EventKind, EventSubject, ReasonCode, Revocation, Subject},
+    feed::event::{Event, EventKind, EventSubject, ReasonCode, Revocation, RevocationSubject},
     ledger::{FeedRecord, RecordedSnapshot, RecordedState},
     name::{CredentialName, GrantId, RevocationId},
     process::grant::{GrantEnd, GrantEvent, transition},
@@ -15,32 +15,32 @@ use crate::{
 };
 
 /// The actor of changes that come from consumers' records.
-const BY: &str = "restore";
+const RESTORE_ACTOR: &str = "restore";
 
 /// How long consumers have to acknowledge an event whose deadline was not recorded.
-const ACK_WITHIN: Span = Span::hours(1);
+const DEFAULT_ACK_WITHIN: Span = Span::hours(1);
 
 type VersionKey = (CredentialName, u32);
 
 /// Holds known only from consumers' records, which may therefore also lift them.
-type Holds = BTreeMap<VersionKey, RevocationId>;
+type RecordedHolds = BTreeMap<VersionKey, RevocationId>;
 
 impl State {
     /// Replays the part of `record` after the state's last revision, in order. Returns the number of events.
-    pub(crate) fn take_in(&mut self, record: &FeedRecord, affected: &mut AffectedRows) -> u64 {
+    pub(crate) fn replay_feed_record(&mut self, record: &FeedRecord, affected: &mut AffectedRows) -> u64 {
         let last_revision = self.counters.revision;
-        let (mut replayed, mut holds) = (0, Holds::new());
-        for revision in record.revisions_behind(last_revision) {
-            if let Some(event) = record.events_at(revision) {
-                self.take_in_event(event, affected, &mut holds);
-                self.tell_again(self.dated(event));
+        let (mut replayed, mut holds) = (0, RecordedHolds::new());
+        for revision in record.revisions_after(last_revision) {
+            if let Some(event) = record.event_at(revision) {
+                self.replay_event_effect(event, affected, &mut holds);
+                self.reinsert_event(self.with_default_times(event));
                 replayed += 1;
             }
             for snapshot in record.snapshots_at(revision) {
-                self.take_in_snapshot(snapshot, affected);
+                self.replay_snapshot(snapshot, affected);
             }
         }
-        self.go_on_from(record.revision().saturating_add(1));
+        self.advance_revision_to(record.revision().saturating_add(1));
         for (consumer, upto) in record.delivered() {
             self.consumers.update(consumer, |row| row.delivered = row.delivered.max(*upto));
         }
@@ -48,21 +48,22 @@ impl State {
     }
 
     /// Fills in the times that the consumer did not record.
-    fn dated(&self, event: &Event) -> Event {
+    fn with_default_times(&self, event: &Event) -> Event {
         let at = if event.at == Time(0) { self.now() } else { event.at };
-        let deadline = if event.deadline == Time(0) { self.now().plus(ACK_WITHIN) } else { event.deadline };
+        let deadline =
+            if event.deadline == Time(0) { self.now().plus(DEFAULT_ACK_WITHIN) } else { event.deadline };
         Event { at, deadline, ..event.clone() }
     }
 
     /// Applies the effects of `events` that are already in the state's feed.
-    pub(crate) fn take_in_events(&mut self, events: &[Event], affected: &mut AffectedRows) {
-        let mut holds = Holds::new();
+    pub(crate) fn replay_event_effects(&mut self, events: &[Event], affected: &mut AffectedRows) {
+        let mut holds = RecordedHolds::new();
         for event in events {
-            self.take_in_event(event, affected, &mut holds);
+            self.replay_event_effect(event, affected, &mut holds);
         }
     }
 
-    fn take_in_event(&mut self, event: &Event, affected: &mut AffectedRows, holds: &mut Holds) {
+    fn replay_event_effect(&mut self, event: &Event, affected: &mut AffectedRows, holds: &mut RecordedHolds) {
         if let Some(id) = event.revocation {
             self.counters.revocations = self.counters.revocations.max(id.0);
         }
@@ -70,26 +71,28 @@ impl State {
             EventSubject::Version { credential, version } => {
                 let key = (credential.clone(), *version);
                 affected.credentials.insert(credential.clone());
-                self.row_of(&key);
+                self.ensure_version_row(&key);
                 match event.kind {
-                    EventKind::CredentialRotated | EventKind::CredentialRestored => self.seen_active(&key),
-                    EventKind::CredentialRevoked if event.reason == ReasonCode::Hold => {
-                        self.seen_held(key, event, holds);
+                    EventKind::CredentialRotated | EventKind::CredentialRestored => {
+                        self.replay_activation(&key)
                     }
-                    EventKind::CredentialRevoked => self.seen_dead(&key, Some(event.revision)),
-                    EventKind::HoldLifted => self.seen_lifted(&key, holds),
+                    EventKind::CredentialRevoked if event.reason == ReasonCode::Hold => {
+                        self.replay_hold(key, event, holds);
+                    }
+                    EventKind::CredentialRevoked => self.replay_revocation(&key, Some(event.revision)),
+                    EventKind::HoldLifted => self.replay_hold_lift(&key, holds),
                     EventKind::GrantEnded => {}
                 }
             }
             EventSubject::Grant(id) => {
                 affected.grants.insert(*id);
-                self.seen_ended(*id, event);
+                self.replay_grant_end(*id, event);
             }
         }
     }
 
     /// For each credential in the snapshot, revokes the active and tainted versions that the snapshot does not list.
-    fn take_in_snapshot(&mut self, snapshot: &RecordedSnapshot, affected: &mut AffectedRows) {
+    fn replay_snapshot(&mut self, snapshot: &RecordedSnapshot, affected: &mut AffectedRows) {
         let named: BTreeSet<&CredentialName> = snapshot.keys().map(|(credential, _)| credential).collect();
         for credential in named {
             affected.credentials.insert(credential.clone());
@@ -100,23 +103,23 @@ impl State {
             let unlisted: Vec<u32> =
                 self.versions_of(credential).filter(is_unlisted).map(|row| row.number).collect();
             for number in unlisted {
-                self.seen_dead(&(credential.clone(), number), None);
+                self.replay_revocation(&(credential.clone(), number), None);
             }
         }
         for (key, state) in snapshot {
             match state {
-                RecordedState::Active => self.seen_active(key),
+                RecordedState::Active => self.replay_activation(key),
                 RecordedState::Tainted | RecordedState::Held => {
-                    self.row_of(key);
+                    self.ensure_version_row(key);
                 }
             }
         }
     }
 
     /// Makes a version the current one, unless it is known to be no longer live.
-    fn seen_active(&mut self, key: &VersionKey) {
+    fn replay_activation(&mut self, key: &VersionKey) {
         let (credential, number) = key;
-        if !self.row_of(key).state.is_live() {
+        if !self.ensure_version_row(key).state.is_live() {
             return;
         }
         let others: Vec<u32> = self
@@ -131,8 +134,8 @@ impl State {
         self.credentials.update(credential, |row| row.current = Some(*number));
     }
 
-    fn seen_dead(&mut self, key: &VersionKey, revision: Option<u64>) {
-        if !self.row_of(key).state.is_live() {
+    fn replay_revocation(&mut self, key: &VersionKey, revision: Option<u64>) {
+        if !self.ensure_version_row(key).state.is_live() {
             return;
         }
         let now = self.now();
@@ -144,18 +147,18 @@ impl State {
         self.credentials.update(&key.0, |row| row.current = row.current.filter(|current| *current != key.1));
     }
 
-    fn seen_held(&mut self, key: VersionKey, event: &Event, holds: &mut Holds) {
+    fn replay_hold(&mut self, key: VersionKey, event: &Event, holds: &mut RecordedHolds) {
         if !self.credentials.contains(&key.0) || self.is_held(&key.0, key.1) {
             return;
         }
         let unused_id = event.revocation.filter(|id| !self.revocations.contains(id));
-        let id = unused_id.unwrap_or_else(|| self.next_revocation());
+        let id = unused_id.unwrap_or_else(|| self.next_revocation_id());
         let hold = Revocation {
             id,
-            subject: Subject::Version(key.0.clone(), key.1),
+            subject: RevocationSubject::Version(key.0.clone(), key.1),
             code: ReasonCode::Hold,
             reason: "a consumer was told so".to_owned(),
-            by: BY.to_owned(),
+            by: RESTORE_ACTOR.to_owned(),
             at: event.at,
             revisions: vec![event.revision],
             deadline: event.deadline,
@@ -166,29 +169,29 @@ impl State {
     }
 
     /// Lifts a hold that is known only from consumers' records. Only a person can lift a hold from the ledger.
-    fn seen_lifted(&mut self, key: &VersionKey, holds: &mut Holds) {
+    fn replay_hold_lift(&mut self, key: &VersionKey, holds: &mut RecordedHolds) {
         let now = self.now();
         if let Some(id) = holds.remove(key) {
-            self.lift(id, now, BY);
+            self.lift_hold(id, now, RESTORE_ACTOR);
         }
     }
 
     /// Ends a grant. If the state does not know the grant, its number is still reserved.
-    fn seen_ended(&mut self, id: GrantId, event: &Event) {
-        self.counters.know_grant(id);
+    fn replay_grant_end(&mut self, id: GrantId, event: &Event) {
+        self.counters.reserve_grant_id(id);
         let now = self.now();
         let Some(grant) = self.grants.get(&id).filter(|row| row.ended.is_none()) else { return };
-        let Ok(stage) = transition(grant.stage, GrantEvent::Over) else { return };
+        let Ok(stage) = transition(grant.stage, GrantEvent::Ended) else { return };
         self.grants.update(&id, |row| {
             row.stage = stage;
-            row.progress.call_off();
-            row.ended = Some((GrantEnd::Ended { by: BY.to_owned() }, now));
+            row.progress.cancel_attempt();
+            row.ended = Some((GrantEnd::Ended { by: RESTORE_ACTOR.to_owned() }, now));
             row.ended_revision = Some(event.revision);
         });
     }
 
     /// Returns the version, or a placeholder that reserves its number.
-    fn row_of(&mut self, key: &VersionKey) -> Version {
+    fn ensure_version_row(&mut self, key: &VersionKey) -> Version {
         if let Some(row) = self.versions.get(key) {
             return row.clone();
         }
@@ -199,7 +202,7 @@ impl State {
             credential: credential.clone(),
             number: *number,
             state: VersionState::Tainted,
-            principal: strategy.map(|it| it.successor_of(before.as_deref()).to_owned()).unwrap_or_default(),
+            principal: strategy.map(|it| it.next_username(before.as_deref()).to_owned()).unwrap_or_default(),
             sealed: None,
             created: self.now(),
             verified: None,

@@ -4,12 +4,12 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     State,
-    apply::{Apply, check, clip, refuse},
+    apply::{Apply, check, refuse, truncate_str},
     caps,
     ledger::{LastBackup, LoginCheck},
     level::Level,
     name::CredentialName,
-    outcome::{CommandEffect, Outcome},
+    outcome::{CommandEffect, CommandOutcome},
     process::attempt::Liveness,
     refusal::Code,
     resource::credential::{Credential, Version, VersionState},
@@ -17,12 +17,12 @@ use crate::{
 };
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RecordBackup {
+pub struct RecordBackupStarted {
     pub reason: String,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct BackupTaken {
+pub struct RecordBackupCompleted {
     /// When the backed-up state was read.
     pub at: Time,
     /// The last log entry in the backup.
@@ -36,14 +36,14 @@ pub struct BackupTaken {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RecordLoginChecks {
-    /// The results, at most [`caps::LOGIN_CHECKS`](crate::caps::LOGIN_CHECKS).
-    pub login_checks: Vec<CheckedLogin>,
+    /// The results, at most [`caps::MAX_LOGIN_CHECKS`](crate::caps::LOGIN_CHECKS).
+    pub login_checks: Vec<LoginCheckResult>,
     /// The results for the stores of these versions, where there is something to report.
-    pub stores: Vec<CheckedStores>,
+    pub stores: Vec<StoreCheckResult>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct CheckedLogin {
+pub struct LoginCheckResult {
     pub credential: CredentialName,
     pub version: u32,
     pub found: Liveness,
@@ -52,7 +52,7 @@ pub struct CheckedLogin {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct CheckedStores {
+pub struct StoreCheckResult {
     pub credential: CredentialName,
     pub version: u32,
     /// The remaining problems, or empty if there are none. Truncated like a note.
@@ -61,7 +61,7 @@ pub struct CheckedStores {
     pub mended: String,
 }
 
-impl Apply for RecordBackup {
+impl Apply for RecordBackupStarted {
     fn object(&self) -> String {
         "cluster".to_owned()
     }
@@ -71,13 +71,13 @@ impl Apply for RecordBackup {
     }
 
     /// Audits who takes the backup, and why, before it is sent.
-    fn apply(&self, _: &mut State, _: &str) -> Outcome {
-        check::text("reason", &self.reason, Code::TextRequired)?;
+    fn apply(&self, _: &mut State, _: &str) -> CommandOutcome {
+        check::required_text("reason", &self.reason, Code::TextRequired)?;
         Ok(CommandEffect::Unchanged)
     }
 }
 
-impl Apply for BackupTaken {
+impl Apply for RecordBackupCompleted {
     fn object(&self) -> String {
         "cluster".to_owned()
     }
@@ -87,8 +87,8 @@ impl Apply for BackupTaken {
     }
 
     /// Several backups may be taken concurrently. The one with the newest state is kept.
-    fn apply(&self, state: &mut State, actor: &str) -> Outcome {
-        check::text("reason", &self.reason, Code::TextRequired)?;
+    fn apply(&self, state: &mut State, actor: &str) -> CommandOutcome {
+        check::required_text("reason", &self.reason, Code::TextRequired)?;
         if state.backups.get(&0).is_some_and(|last| last.at >= self.at) {
             return Ok(CommandEffect::Unchanged);
         }
@@ -121,9 +121,9 @@ impl Apply for RecordLoginChecks {
         detail
     }
 
-    fn apply(&self, state: &mut State, _: &str) -> Outcome {
-        check::count("looks", self.login_checks.len(), caps::LOGIN_CHECKS)?;
-        check::count("stores", self.stores.len(), caps::LOGIN_CHECKS)?;
+    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
+        check::max_count("looks", self.login_checks.len(), caps::MAX_LOGIN_CHECKS)?;
+        check::max_count("stores", self.stores.len(), caps::MAX_LOGIN_CHECKS)?;
         if !state.is_observing() && state.level() < Level::SECOND {
             return refuse(
                 Code::NotObserving,
@@ -131,7 +131,7 @@ impl Apply for RecordLoginChecks {
             );
         }
         if !state.is_observing() {
-            state.forget_looks_of_former();
+            state.remove_inactive_login_checks();
         }
         let now = state.now();
         for result in &self.login_checks {
@@ -139,8 +139,8 @@ impl Apply for RecordLoginChecks {
             if !state.versions.contains(&key) {
                 continue;
             }
-            let truncate = |text: &str| clip(text, caps::LOGIN_CHECK_NOTE_BYTES).to_owned();
-            let is_same_version = |it: &&CheckedStores| (&it.credential, it.version) == (&key.0, key.1);
+            let truncate = |text: &str| truncate_str(text, caps::LOGIN_CHECK_NOTE_BYTES).to_owned();
+            let is_same_version = |it: &&StoreCheckResult| (&it.credential, it.version) == (&key.0, key.1);
             let stores =
                 self.stores.iter().find(is_same_version).map(|it| truncate(&it.wrong)).unwrap_or_default();
             let (credential, version) = key.clone();
@@ -155,9 +155,9 @@ impl State {
     /// The versions after `after` that are due for a login check.
     ///
     /// A restored cluster checks once each possibly live version whose secret it holds, and repeats inconclusive
-    /// checks after [`caps::LOOK_AGAIN_AFTER`]. Other clusters check active versions daily, and refused ones
+    /// checks after [`caps::LOGIN_RECHECK_DELAY`]. Other clusters check active versions daily, and refused ones
     /// sooner.
-    pub fn to_look_at(
+    pub fn versions_due_for_login_check(
         &self,
         after: Option<&(CredentialName, u32)>,
         now: Time,
@@ -169,12 +169,16 @@ impl State {
         let is_enabled = self.is_observing() || self.level() >= Level::SECOND;
         let versions = is_enabled.then(|| self.versions.range(range));
         versions.into_iter().flatten().map(|(_, row)| row).filter(move |row| {
-            if self.is_observing() { self.is_to_look_at(row, now) } else { self.is_to_check(row, now) }
+            if self.is_observing() {
+                self.is_restore_check_due(row, now)
+            } else {
+                self.is_periodic_check_due(row, now)
+            }
         })
     }
 
     /// Whether an active version is due for another check. It may have been changed outside Revolve.
-    fn is_to_check(&self, row: &Version, now: Time) -> bool {
+    fn is_periodic_check_due(&self, row: &Version, now: Time) -> bool {
         let rotates = |row: &Credential| row.rotation.is_some();
         let is_used = row.state == VersionState::Active && row.sealed.is_some();
         if !is_used || self.credentials.get(&row.credential).is_none_or(rotates) {
@@ -182,10 +186,10 @@ impl State {
         }
         let due = match self.login_checks.get(&(row.credential.clone(), row.number)) {
             Some(result) if result.found == Liveness::Live && result.stores.is_empty() => {
-                Some(result.at.plus(caps::LOGIN_CHECKED_EVERY))
+                Some(result.at.plus(caps::LOGIN_CHECK_INTERVAL))
             }
-            Some(result) => Some(result.at.plus(caps::REFUSED_CHECKED_EVERY)),
-            None => row.verified.map(|at| at.plus(caps::LOGIN_CHECKED_EVERY)),
+            Some(result) => Some(result.at.plus(caps::REFUSED_LOGIN_CHECK_INTERVAL)),
+            None => row.verified.map(|at| at.plus(caps::LOGIN_CHECK_INTERVAL)),
         };
         due.is_none_or(|due| due <= now)
     }
@@ -201,7 +205,7 @@ impl State {
     }
 
     /// The checks of active versions that are missing from a store, or whose stores are not writable.
-    pub fn wrong_stores(&self) -> impl Iterator<Item = &LoginCheck> {
+    pub fn failed_store_checks(&self) -> impl Iterator<Item = &LoginCheck> {
         let is_active = |result: &&LoginCheck| {
             let version = self.versions.get(&(result.credential.clone(), result.version));
             version.is_some_and(|row| row.state == VersionState::Active)
@@ -209,7 +213,7 @@ impl State {
         self.login_checks.values().filter(|result| !result.stores.is_empty()).filter(is_active)
     }
 
-    fn forget_looks_of_former(&mut self) {
+    fn remove_inactive_login_checks(&mut self) {
         let is_active = |key: &(CredentialName, u32)| {
             self.versions.get(key).is_some_and(|row| row.state == VersionState::Active)
         };
@@ -220,23 +224,23 @@ impl State {
         }
     }
 
-    fn is_to_look_at(&self, row: &Version, now: Time) -> bool {
-        is_looked_at(row)
+    fn is_restore_check_due(&self, row: &Version, now: Time) -> bool {
+        needs_restore_check(row)
             && match self.login_checks.get(&(row.credential.clone(), row.number)) {
                 None => true,
                 Some(result) => {
-                    result.found == Liveness::Unknown && result.at.plus(caps::LOOK_AGAIN_AFTER) <= now
+                    result.found == Liveness::Unknown && result.at.plus(caps::LOGIN_RECHECK_DELAY) <= now
                 }
             }
     }
 
     /// How many versions a restored cluster checks in total.
     #[must_use]
-    pub fn looked_at(&self) -> usize {
-        self.versions.values().filter(|row| is_looked_at(row)).count()
+    pub fn restore_check_count(&self) -> usize {
+        self.versions.values().filter(|row| needs_restore_check(row)).count()
     }
 
-    pub(crate) fn forget_looks(&mut self) {
+    pub(crate) fn clear_login_checks(&mut self) {
         let keys: Vec<_> = self.login_checks.iter().map(|(key, _)| key.clone()).collect();
         for key in keys {
             self.login_checks.remove(&key);
@@ -245,7 +249,7 @@ impl State {
 }
 
 /// Whether a restored cluster checks this version. A candidate that no target accepts yet is skipped.
-fn is_looked_at(row: &Version) -> bool {
+fn needs_restore_check(row: &Version) -> bool {
     let state = matches!(row.state, VersionState::Active | VersionState::Tainted | VersionState::Revoked);
     state && row.sealed.is_some()
 }

@@ -12,15 +12,15 @@ use crate::{
     command::StampedCommand,
     feed::event::{Event, ReasonCode},
     ledger::{
-        BrokenLedger, Cursor, FeedRecord, LedgerEntry, LedgerFact, LedgerHead, LostSecret, Restoration,
-        Statement,
+        ConsumerCursor, FeedRecord, LedgerChainError, LedgerEntry, LedgerFact, LedgerHead, LedgerStatement,
+        LostSecret, RestoreRecord,
     },
     name::CredentialName,
-    outcome::{CommandEffect, Outcome},
+    outcome::{CommandEffect, CommandOutcome},
     process::{
-        attempt::Progress,
+        attempt::StepProgress,
         grant::{Grant, GrantEnd, GrantStage},
-        rotation::{Cause, Order, Stage},
+        rotation::{RotationCause, RotationOrder, RotationStage},
     },
     refusal::Code,
     resource::{
@@ -33,26 +33,28 @@ use crate::{
 mod consumer_record;
 mod login_check;
 
-pub use login_check::{BackupTaken, CheckedLogin, CheckedStores, RecordBackup, RecordLoginChecks};
+pub use login_check::{
+    LoginCheckResult, RecordBackupCompleted, RecordBackupStarted, RecordLoginChecks, StoreCheckResult,
+};
 
 /// How many numbers a restore skips, so that those issued after the backup are not reused.
-const NUMBERS_LEFT_OUT: u64 = 1_000;
+const SKIPPED_NUMBERS: u64 = 1_000;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Restore {
+pub struct RestoreParams {
     pub at: Time,
     pub by: String,
     pub backup_at: Time,
     /// The operator's reason for accepting the loss of later changes.
     pub accepted_loss: Option<String>,
     /// Revisions to skip, because consumers may have seen them.
-    pub gap: u64,
+    pub skipped_revisions: u64,
     /// Consumers' own records of the feed.
-    pub seen: FeedRecord,
+    pub consumer_records: FeedRecord,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Summary {
+pub struct ReplaySummary {
     /// The number of ledger entries that were replayed.
     pub entries: u64,
     /// Events after the ledger's end that were applied from consumers' records.
@@ -100,11 +102,11 @@ impl Apply for RecordRestore {
         }
     }
 
-    fn apply(&self, state: &mut State, actor: &str) -> Outcome {
+    fn apply(&self, state: &mut State, actor: &str) -> CommandOutcome {
         if state.is_observing() {
             return refuse(Code::Observing, "the state was put back already, and is not confirmed yet");
         }
-        let restoration = Restoration {
+        let restoration = RestoreRecord {
             at: state.now(),
             by: actor.to_owned(),
             backup_at: self.backup_at,
@@ -116,8 +118,8 @@ impl Apply for RecordRestore {
         state.restoration.put(0, restoration);
         // Approvals may have been used since the backup.
         state.close_approvals(None);
-        state.forget_looks();
-        state.derive_again();
+        state.clear_login_checks();
+        state.flush_and_rebuild_derived();
         Ok(CommandEffect::Changed)
     }
 }
@@ -132,15 +134,15 @@ impl Apply for ConfirmRestore {
     }
 
     /// Resumes normal operation. Scheduled runs that were missed in the meantime are skipped.
-    fn apply(&self, state: &mut State, actor: &str) -> Outcome {
-        check::text("reason", &self.reason, Code::TextRequired)?;
+    fn apply(&self, state: &mut State, actor: &str) -> CommandOutcome {
+        check::required_text("reason", &self.reason, Code::TextRequired)?;
         if !state.is_observing() {
             return refuse(Code::NotObserving, "nothing waits to be confirmed: everything fires");
         }
         let now = state.now();
         let confirmed = Some((now, actor.to_owned(), self.reason.clone()));
         state.restoration.update(&0, |row| row.confirmed = confirmed);
-        state.forget_looks();
+        state.clear_login_checks();
         let missed: Vec<_> = state
             .schedules
             .values()
@@ -148,11 +150,11 @@ impl Apply for ConfirmRestore {
             .cloned()
             .collect();
         for mut schedule in missed {
-            schedule.next = schedule.next_by(state.clock(), now);
+            schedule.next = schedule.next_nominal_time(state.clock(), now);
             state.schedules.put(schedule.name.clone(), schedule);
         }
-        state.derive_again();
-        state.review_deferrals();
+        state.flush_and_rebuild_derived();
+        state.reevaluate_deferrals();
         Ok(CommandEffect::Changed)
     }
 }
@@ -164,44 +166,44 @@ impl State {
     /// # Errors
     ///
     /// The entries are unreadable or broken. The caller must then discard the state.
-    pub fn restore<E: From<BrokenLedger>>(
+    pub fn restore<E: From<LedgerChainError>>(
         &mut self,
         entries: impl IntoIterator<Item = Result<LedgerEntry, E>>,
-        options: &Restore,
-    ) -> Result<Summary, E> {
+        options: &RestoreParams,
+    ) -> Result<ReplaySummary, E> {
         let backup = self.ledger_head();
         let mut head = backup;
         let mut affected = AffectedRows::default();
-        let mut summary = Summary::default();
+        let mut summary = ReplaySummary::default();
         let mut now = self.counters.now.max(options.at);
-        let mut tail = Tail::default();
+        let mut tail = LastCommandEvents::default();
         for entry in entries {
             let entry = entry?;
-            entry.check_behind(head)?;
+            entry.verify_after(head)?;
             let statement = entry.statement()?;
             head = entry.head();
             now = now.max(statement.at);
             summary.entries += 1;
-            tail.follow(&statement);
-            self.carry_out(statement.what, &mut affected);
+            tail.push_statement(&statement);
+            self.replay_fact(statement.what, &mut affected);
         }
         self.counters.now = now;
         self.ledger.put(0, head);
-        self.derive_again();
+        self.flush_and_rebuild_derived();
         // The changes so far are already in the ledger. Those that follow are not.
-        self.forget_displaced();
+        self.discard_ledger_changes();
         // The ledger may contain the last command's events but not the effects that follow them.
-        self.take_in_events(&tail.events, &mut affected);
-        summary.from_consumers = self.take_in(&options.seen, &mut affected);
-        self.leave_out(options.gap, summary.entries.saturating_add(summary.from_consumers));
-        self.derive_again();
+        self.replay_event_effects(&tail.events, &mut affected);
+        summary.from_consumers = self.replay_feed_record(&options.consumer_records, &mut affected);
+        self.skip_numbers(options.skipped_revisions, summary.entries.saturating_add(summary.from_consumers));
+        self.flush_and_rebuild_derived();
         for credential in &affected.credentials {
-            self.settle(credential, &mut summary);
+            self.reconcile_restored_credential(credential, &mut summary);
         }
         for id in affected.grants {
-            self.settle_grant(id, &mut summary);
+            self.reconcile_restored_grant(id, &mut summary);
         }
-        self.derive_again();
+        self.flush_and_rebuild_derived();
         let command = RecordRestore {
             backup_at: options.backup_at,
             backup,
@@ -220,9 +222,9 @@ impl State {
         self.restoration.get(&0).is_some_and(|row| row.confirmed.is_none())
     }
 
-    fn carry_out(&mut self, fact: LedgerFact, affected: &mut AffectedRows) {
+    fn replay_fact(&mut self, fact: LedgerFact, affected: &mut AffectedRows) {
         match fact {
-            LedgerFact::Event(event) => self.tell_again(event),
+            LedgerFact::Event(event) => self.reinsert_event(event),
             LedgerFact::Version(version) => {
                 affected.credentials.insert(version.credential.clone());
                 let key = (version.credential.clone(), version.number);
@@ -239,7 +241,7 @@ impl State {
                 self.write_revocation(revocation);
             }
             LedgerFact::Grant(grant) => {
-                self.counters.know_grant(grant.id);
+                self.counters.reserve_grant_id(grant.id);
                 let existing_secret = self.grants.get(&grant.id).and_then(|old| old.sealed.clone());
                 affected.grants.insert(grant.id);
                 let sealed = existing_secret.filter(|_| grant.refused.is_none());
@@ -249,26 +251,26 @@ impl State {
                 let now = self.counters.now;
                 self.tokens.update(&name, |token| token.revoked.get_or_insert(now).to_owned());
             }
-            LedgerFact::Removed { kind, name } => self.remove_again(kind, &name, affected),
-            LedgerFact::Cursors(cursors) => cursors.iter().for_each(|cursor| self.move_cursor(cursor)),
-            LedgerFact::Restored { next_revision, .. } => self.go_on_from(next_revision),
+            LedgerFact::Removed { kind, name } => self.replay_removal(kind, &name, affected),
+            LedgerFact::Cursors(cursors) => cursors.iter().for_each(|cursor| self.replay_cursor(cursor)),
+            LedgerFact::Restored { next_revision, .. } => self.advance_revision_to(next_revision),
             LedgerFact::Departure(row) => self.departures.put(row.owner.to_lowercase(), row),
             LedgerFact::Returned { owner } => drop(self.departures.remove(&owner)),
             LedgerFact::DirectoryUser(row) => self.directory_users.put(row.id.clone(), row),
         }
     }
 
-    pub(crate) fn tell_again(&mut self, event: Event) {
-        self.go_on_from(event.revision);
+    pub(crate) fn reinsert_event(&mut self, event: Event) {
+        self.advance_revision_to(event.revision);
         self.counters.revision = event.revision;
-        if let Some(old) = event.revision.checked_sub(caps::FEED_EVENTS) {
+        if let Some(old) = event.revision.checked_sub(caps::MAX_FEED_EVENTS) {
             self.events.remove(&old);
         }
         self.events.put(event.revision, event);
     }
 
     /// Makes `revision` the next event's revision. If that skips revisions, the older events are dropped.
-    pub(crate) fn go_on_from(&mut self, revision: u64) {
+    pub(crate) fn advance_revision_to(&mut self, revision: u64) {
         if revision > self.counters.revision + 1 {
             let revisions: Vec<u64> = self.events.iter().map(|(revision, _)| *revision).collect();
             for old in revisions {
@@ -278,14 +280,14 @@ impl State {
         }
     }
 
-    fn leave_out(&mut self, revisions: u64, entries: u64) {
-        let numbers = entries.saturating_add(NUMBERS_LEFT_OUT);
+    fn skip_numbers(&mut self, revisions: u64, entries: u64) {
+        let numbers = entries.saturating_add(SKIPPED_NUMBERS);
         self.counters.fence = self.counters.fence.saturating_add(numbers);
         self.counters.rotations = self.counters.rotations.saturating_add(numbers);
-        self.go_on_from(self.counters.revision.saturating_add(revisions).saturating_add(1));
+        self.advance_revision_to(self.counters.revision.saturating_add(revisions).saturating_add(1));
     }
 
-    fn remove_again(&mut self, kind: ResourceKind, name: &str, affected: &mut AffectedRows) {
+    fn replay_removal(&mut self, kind: ResourceKind, name: &str, affected: &mut AffectedRows) {
         if kind == ResourceKind::Credential {
             affected.credentials.extend(name.parse::<CredentialName>().ok());
         }
@@ -293,11 +295,11 @@ impl State {
         self.remove_generation(&format!("{}/{name}", kind.as_str()));
     }
 
-    fn move_cursor(&mut self, cursor: &Cursor) {
+    fn replay_cursor(&mut self, cursor: &ConsumerCursor) {
         self.consumers.update(&cursor.consumer, |row| {
             row.delivered = row.delivered.max(cursor.delivered);
-            row.received.cover(1, cursor.received);
-            row.enforced.cover(1, cursor.enforced);
+            row.received.insert_range(1, cursor.received);
+            row.enforced.insert_range(1, cursor.enforced);
             let enforced = row.enforced.cursor();
             row.waived.retain(|revision| *revision > enforced);
             row.failed.retain(|revision, _| *revision > enforced);
@@ -306,8 +308,8 @@ impl State {
 
     /// Reconciles a credential named in the ledger: marks other live versions superseded, marks a current version
     /// without a secret lost, and starts a rotation for pending removals.
-    fn settle(&mut self, credential: &CredentialName, summary: &mut Summary) {
-        self.end_open_rotations(credential);
+    fn reconcile_restored_credential(&mut self, credential: &CredentialName, summary: &mut ReplaySummary) {
+        self.abort_open_rotations(credential);
         let now = self.now();
         let current = self.credentials.get(credential).and_then(|row| row.current);
         let mut retiring = Vec::new();
@@ -346,11 +348,11 @@ impl State {
             self.credentials.update(credential, |row| row.current = None);
         }
         summary.to_retire.extend(retiring.iter().map(|number| (credential.clone(), *number)));
-        self.retire_again(credential, retiring);
+        self.restart_retirement(credential, retiring);
     }
 
     /// Aborts the rotations that were in progress in the backup. They have since advanced or been reversed.
-    fn end_open_rotations(&mut self, credential: &CredentialName) {
+    fn abort_open_rotations(&mut self, credential: &CredentialName) {
         let open: Vec<_> = self
             .rotations
             .values()
@@ -358,28 +360,31 @@ impl State {
             .cloned()
             .collect();
         for mut rotation in open {
-            self.note(&mut rotation, "ended by a restore: the ledger tells what has become of it".to_owned());
-            (rotation.stage, rotation.ended) = (Stage::Aborted, Some(self.now()));
-            rotation.progress = Progress::default();
+            self.add_history_entry(
+                &mut rotation,
+                "ended by a restore: the ledger tells what has become of it".to_owned(),
+            );
+            (rotation.stage, rotation.ended) = (RotationStage::Aborted, Some(self.now()));
+            rotation.progress = StepProgress::default();
             (rotation.job_wait_until, rotation.deferred_until) = (None, None);
             self.rotations.put(rotation.id, rotation);
         }
         self.credentials.update(credential, |row| (row.rotation, row.owed) = (None, None));
     }
 
-    fn retire_again(&mut self, credential: &CredentialName, retiring: Vec<u32>) {
+    fn restart_retirement(&mut self, credential: &CredentialName, retiring: Vec<u32>) {
         let Some(row) = self.credentials.get(credential).filter(|_| !retiring.is_empty()) else { return };
-        let needs_repair = |number: &u32| self.reason_of(credential, *number).asks_for_repair();
+        let needs_repair = |number: &u32| self.revocation_reason_of(credential, *number).needs_replacement();
         let repair =
             row.current.is_none() && (self.lost.contains(credential) || retiring.iter().any(needs_repair));
-        let order = if repair { Order::RevokeFirst } else { Order::RevokeOnly };
-        let policy = self.policy_of(credential);
-        let id = self.start_rotation(credential, Cause::Revoked, order, policy);
+        let order = if repair { RotationOrder::RevokeFirst } else { RotationOrder::RevokeOnly };
+        let policy = self.rotation_policy_of(credential);
+        let id = self.start_rotation(credential, RotationCause::Revoked, order, policy);
         self.rotations.update(&id, |rotation| rotation.retiring = retiring);
     }
 
     /// The reason code from the feed.
-    fn reason_of(&self, credential: &CredentialName, version: u32) -> ReasonCode {
+    fn revocation_reason_of(&self, credential: &CredentialName, version: u32) -> ReasonCode {
         let revoked_at =
             self.versions.get(&(credential.clone(), version)).and_then(|row| row.revoked_revision);
         revoked_at
@@ -388,7 +393,7 @@ impl State {
     }
 
     /// Ends a grant named in the ledger if its secret is not in the backup.
-    fn settle_grant(&mut self, id: crate::name::GrantId, summary: &mut Summary) {
+    fn reconcile_restored_grant(&mut self, id: crate::name::GrantId, summary: &mut ReplaySummary) {
         let now = self.now();
         let Some(grant) = self.grants.get(&id).filter(|row| row.refused.is_none()).cloned() else { return };
         let may_have_login = match grant.stage {
@@ -417,13 +422,13 @@ impl State {
     }
 
     /// Writes the counters back to their row, which otherwise happens once per command, and rebuilds the derived state.
-    fn derive_again(&mut self) {
+    fn flush_and_rebuild_derived(&mut self) {
         self.write_counters();
-        self.derive();
+        self.rebuild_derived();
     }
 
     /// Refuses the action `what` while a restore is unconfirmed.
-    pub(crate) fn check_confirmed(&self, what: &str) -> Outcome {
+    pub(crate) fn check_restore_confirmed(&self, what: &str) -> CommandOutcome {
         if self.is_observing() {
             return refuse(
                 Code::Observing,
@@ -436,13 +441,13 @@ impl State {
 
 /// The events of the last command in a ledger. A ledger may end in the middle of one command's entries.
 #[derive(Default)]
-struct Tail {
+struct LastCommandEvents {
     command: Option<(Time, String, String)>,
     events: Vec<Event>,
 }
 
-impl Tail {
-    fn follow(&mut self, statement: &Statement) {
+impl LastCommandEvents {
+    fn push_statement(&mut self, statement: &LedgerStatement) {
         let command = (statement.at, statement.actor.clone(), statement.action.clone());
         if self.command.as_ref() != Some(&command) {
             (self.command, self.events) = (Some(command), Vec::new());

@@ -10,11 +10,11 @@ use serde::{Serialize, de::DeserializeOwned};
 use crate::access::token::IssueToken;
 use crate::access::token::Token;
 use crate::cluster::node::Node;
-use crate::command::Begin;
+use crate::command::BeginAttempt;
 use crate::command::RecordLoginChecks;
-use crate::command::RecordRead;
+use crate::command::RecordSecretRead;
 use crate::command::WaiveReceipt;
-use crate::feed::receipt::Acknowledge;
+use crate::feed::receipt::AcknowledgeEvents;
 use crate::finding::RecordedFinding;
 use crate::ledger::LoginCheck;
 use crate::process::grant::Grant;
@@ -29,18 +29,18 @@ use crate::resource::credential::PutCredential;
 use crate::resource::credential::Version;
 use crate::resource::identity::Identity;
 use crate::resource::notification::Notification;
-use crate::resource::notification::RecordNews;
+use crate::resource::notification::RecordNotificationDelivery;
 use crate::resource::schedule::PauseSchedule;
 use crate::resource::schedule::PutSchedule;
 use crate::resource::schedule::Schedule;
 use crate::resource::sign_in::SignIn;
 use crate::resource::target::Target;
 use crate::resource::template::LeaseTemplate;
-use crate::state::Meta;
+use crate::state::StateCounters;
 use crate::{
-    ledger::{LedgerFact, Statement},
+    ledger::{LedgerFact, LedgerStatement},
     level::Level,
-    resource::{permissions::Naming, target::ProviderProfile},
+    resource::{permissions::ObjectNaming, target::ProviderProfile},
 };
 
 /// Stands in for omitted bytes. The appended fields of any type fit in it at their defaults.
@@ -77,7 +77,7 @@ pub(super) fn required_level<T: Serialize + Any>(value: &T) -> Option<Level> {
 pub(crate) fn implied_profile(provider: &str) -> ProviderProfile {
     ProviderProfile {
         is_manual: provider == "manual",
-        naming: if provider == "redis" { Naming::KeyPatterns } else { Naming::Tables },
+        naming: if provider == "redis" { ObjectNaming::KeyPatterns } else { ObjectNaming::Tables },
         default_port: (provider == "postgres").then_some(5432),
     }
 }
@@ -87,7 +87,7 @@ fn appended_len(value: &dyn Any) -> usize {
 }
 
 /// Only these facts end with a row that had fields appended.
-fn row_of_statement(statement: &Statement) -> &dyn Any {
+fn row_of_statement(statement: &LedgerStatement) -> &dyn Any {
     if let LedgerFact::Version(version) = &statement.what {
         version
     } else if let LedgerFact::Grant(grant) = &statement.what {
@@ -111,8 +111,8 @@ macro_rules! appended {
 }
 
 appended! {
-    Acknowledge { 2: instances }
-    Begin { 3: measured }
+    AcknowledgeEvents { 2: instances }
+    BeginAttempt { 3: measured }
     Consumer {
         2: instances instance_enforced channel needs_snapshot undelivered by_label silence waived_until received_after enforced_after,
         3: turns undelivered_since is_gone settings.environment settings.listen_only settings.gate
@@ -125,7 +125,7 @@ appended! {
     IssueToken { 2: reason environments owners identity, 3: terms }
     LeaseTemplate { 3: may gates }
     LoginCheck { 3: stores }
-    Meta { 2: leases findings }
+    StateCounters { 2: leases findings }
     Node { 3: silent_since }
     Notification { 3: recurrences }
     PauseSchedule { 3: until }
@@ -133,8 +133,8 @@ appended! {
     PutCredential { 2: unrotated, 3: settings.access_for settings.controls }
     PutSchedule { 2: settings.overlap_min, 3: settings.window settings.stagger settings.max_delay job_wait }
     RecordLoginChecks { 3: stores }
-    RecordNews { 3: counted }
-    RecordRead { 2: reader, 3: address }
+    RecordNotificationDelivery { 3: counted }
+    RecordSecretRead { 2: reader, 3: address }
     RecordedFinding { 3: target identity }
     Rotation { 2: overlap_min held_until, 3: is_acknowledged used_by inherited job_wait_until }
     Schedule { 2: settings.overlap_min, 3: settings.window settings.stagger settings.max_delay paused_until deferral job_wait }

@@ -1,7 +1,7 @@
 use serde::Deserialize;
 
 use super::*;
-use crate::{Meta, stored};
+use crate::{StateCounters, stored};
 
 /// A type as it was released, and the same type after two more levels added a field inside it.
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
@@ -85,13 +85,13 @@ fn truncated_values_are_refused() {
 
 #[test]
 fn appended_positional_fields_are_omitted_until_they_are_used() {
-    let mut meta = Meta::default();
+    let mut meta = StateCounters::default();
     let original_len = encode(&meta, Level::FIRST).len();
     for (leases, findings, added_bytes, level) in [(0, 0, 0, 1), (1, 0, 1, 2), (0, 1, 2, 2)] {
         (meta.leases, meta.findings) = (leases, findings);
         let bytes = encode(&meta, Level::FIRST);
         assert_eq!((bytes.len() - original_len, required_level(&meta)), (added_bytes, Level(level)));
         assert_eq!(decode(&bytes, Level::FIRST), Some(meta.clone()));
-        assert_eq!(decode::<Meta>(&bytes[..original_len - 1], Level::FIRST), None);
+        assert_eq!(decode::<StateCounters>(&bytes[..original_len - 1], Level::FIRST), None);
     }
 }

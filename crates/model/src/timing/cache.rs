@@ -3,55 +3,55 @@
 
 use std::{cell::RefCell, collections::BTreeMap, ops::Bound, rc::Rc};
 
-use super::{Calendar, Clock, Timing, next_multiple, zone::Zone};
+use super::{CronRules, Timing, ZonedCrontab, next_multiple, zone::ResolvedZone};
 use crate::time::Time;
 
 /// An upper bound on the number of consecutive clock changes that can skip a window.
-const SKIPPED_MAX: usize = 256;
+const SKIPPED_WINDOWS_MAX: usize = 256;
 
 /// Formats instants as local times, and loads the rules of each zone only once.
-pub struct WallClocks<'a> {
-    pub clock: Clock<'a>,
-    zones: RefCell<BTreeMap<String, Zone>>,
+pub struct LocalTimeFormatter<'a> {
+    pub clock: CronRules<'a>,
+    zones: RefCell<BTreeMap<String, ResolvedZone>>,
 }
 
-impl<'a> WallClocks<'a> {
+impl<'a> LocalTimeFormatter<'a> {
     #[must_use]
-    pub fn new(clock: Clock<'a>) -> Self {
+    pub fn new(clock: CronRules<'a>) -> Self {
         Self { clock, zones: RefCell::default() }
     }
 
     /// Returns a time such as `2026-12-01 09:00:00 CET`. Uses UTC if the zone is unknown.
     #[must_use]
-    pub fn show(&self, zone: &str, at: Time) -> String {
-        let read = || Zone::parse(zone, self.clock.zones).unwrap_or(Zone::UTC);
-        self.zones.borrow_mut().entry(zone.to_owned()).or_insert_with(read).show(at)
+    pub fn format(&self, zone: &str, at: Time) -> String {
+        let read = || ResolvedZone::parse(zone, self.clock.zones).unwrap_or(ResolvedZone::UTC);
+        self.zones.borrow_mut().entry(zone.to_owned()).or_insert_with(read).format(at)
     }
 }
 
 pub(crate) struct TimingCache<'a> {
-    clock: Clock<'a>,
+    clock: CronRules<'a>,
     /// By expression and zone.
-    parsed: BTreeMap<(&'a str, &'a str), Option<Rc<Parsed>>>,
+    parsed: BTreeMap<(&'a str, &'a str), Option<Rc<CachedCrontab>>>,
 }
 
 pub(crate) struct CachedTiming<'a> {
     timing: &'a Timing,
-    parsed: Option<Rc<Parsed>>,
+    parsed: Option<Rc<CachedCrontab>>,
 }
 
-struct Parsed {
-    calendar: Calendar,
-    fires: Answers,
-    openings: Answers,
+struct CachedCrontab {
+    calendar: ZonedCrontab,
+    fires: NextInstantCache,
+    openings: NextInstantCache,
 }
 
 /// Maps each computed instant to the earliest instant for which it is known to be the next one.
 #[derive(Default)]
-struct Answers(RefCell<BTreeMap<Time, Time>>);
+struct NextInstantCache(RefCell<BTreeMap<Time, Time>>);
 
 impl<'a> TimingCache<'a> {
-    pub(crate) const fn new(clock: Clock<'a>) -> Self {
+    pub(crate) const fn new(clock: CronRules<'a>) -> Self {
         Self { clock, parsed: BTreeMap::new() }
     }
 
@@ -59,40 +59,44 @@ impl<'a> TimingCache<'a> {
         let Timing::Cron { expression, zone } = timing else { return CachedTiming { timing, parsed: None } };
         let clock = self.clock;
         let parsed = self.parsed.entry((expression.as_str(), zone.as_str())).or_insert_with(|| {
-            let calendar = Calendar::parse(expression, zone, clock)?;
-            Some(Rc::new(Parsed { calendar, fires: Answers::default(), openings: Answers::default() }))
+            let calendar = ZonedCrontab::parse(expression, zone, clock)?;
+            Some(Rc::new(CachedCrontab {
+                calendar,
+                fires: NextInstantCache::default(),
+                openings: NextInstantCache::default(),
+            }))
         });
         CachedTiming { timing, parsed: parsed.clone() }
     }
 }
 
 impl CachedTiming<'_> {
-    /// A cached version of [`Timing::next_by`].
+    /// A cached version of [`Timing::next_after_with_rules`].
     pub(crate) fn next_after(&self, after: Time) -> Option<Time> {
         if let Timing::Every { period, phase } = self.timing {
             return next_multiple(*period, *phase, after);
         }
-        let Parsed { calendar, fires, .. } = self.parsed.as_deref()?;
-        fires.after(after, || Some(calendar.next_after(after)?.0))
+        let CachedCrontab { calendar, fires, .. } = self.parsed.as_deref()?;
+        fires.get_or_compute(after, || Some(calendar.next_after(after)?.0))
     }
 
     /// Treats the timing as a window, and returns the first instant at or after `at` when the wall clock shows one of
     /// its minutes. The window is therefore open in both passes of a repeated hour, and a skipped hour does not open
     /// it.
-    pub(crate) fn opening(&self, at: Time) -> Option<Time> {
-        let Parsed { calendar, openings, .. } = self.parsed.as_deref()?;
+    pub(crate) fn next_opening(&self, at: Time) -> Option<Time> {
+        let CachedCrontab { calendar, openings, .. } = self.parsed.as_deref()?;
         if calendar.is_open(at) {
             return Some(at);
         }
-        openings.after(at, || {
-            let minutes = std::iter::successors(Some(at), |at| calendar.next_shown(*at));
-            minutes.skip(1).take(SKIPPED_MAX).find(|at| calendar.is_open(*at))
+        openings.get_or_compute(at, || {
+            let minutes = std::iter::successors(Some(at), |at| calendar.next_including_repeated(*at));
+            minutes.skip(1).take(SKIPPED_WINDOWS_MAX).find(|at| calendar.is_open(*at))
         })
     }
 }
 
-impl Answers {
-    fn after(&self, after: Time, find: impl FnOnce() -> Option<Time>) -> Option<Time> {
+impl NextInstantCache {
+    fn get_or_compute(&self, after: Time, find: impl FnOnce() -> Option<Time>) -> Option<Time> {
         let mut cache = self.0.borrow_mut();
         if let Some((next, from)) = cache.range((Bound::Excluded(after), Bound::Unbounded)).next()
             && *from <= after
@@ -105,15 +109,15 @@ impl Answers {
     }
 }
 
-impl Calendar {
+impl ZonedCrontab {
     fn is_open(&self, at: Time) -> bool {
-        self.zone.local(at).is_some_and(|local| self.crontab.has_minute(local))
+        self.zone.local_time(at).is_some_and(|local| self.crontab.matches_minute(local))
     }
 
     /// Returns the next run, including the second pass of a repeated hour even if the hour field is not a wildcard.
-    fn next_shown(&self, after: Time) -> Option<Time> {
+    fn next_including_repeated(&self, after: Time) -> Option<Time> {
         let first = self.next_after(after).map(|(at, _)| at);
-        let again = self.next_again(after, self.zone.local(after)?, first);
+        let again = self.next_repeated(after, self.zone.local_time(after)?, first);
         first.into_iter().chain(again).min()
     }
 }
@@ -143,7 +147,7 @@ mod tests {
             ("0-9 2 * * *", "2027-10-31T00:30", "2027-10-31T01:00"),
         ] {
             let window = cron(expression, "Europe/Prague");
-            let found = TimingCache::new(Clock::default()).get(&window).opening(utc(at));
+            let found = TimingCache::new(CronRules::default()).get(&window).next_opening(utc(at));
             assert_eq!(found, Some(utc(opens)), "{expression} at {at}");
         }
     }
@@ -158,13 +162,17 @@ mod tests {
         for (zone, start) in changes {
             for expression in ["* 1 * * *", "* 2 * * *", "40-50 1 * * *"] {
                 let timing = cron(expression, zone);
-                let calendar = Calendar::parse(expression, zone, Clock::default()).unwrap();
-                let cached = TimingCache::new(Clock::default()).get(&timing);
+                let calendar = ZonedCrontab::parse(expression, zone, CronRules::default()).unwrap();
+                let cached = TimingCache::new(CronRules::default()).get(&timing);
                 let minutes = |from: Time| (0..).map(move |count| from.plus(Span::minutes(count)));
                 let open = minutes(utc(start)).take(4 * 1_440).filter(|at| calendar.is_open(*at));
                 let open: Vec<Time> = open.collect();
                 for at in minutes(utc(start)).take(1_440).step_by(17) {
-                    assert_eq!(cached.opening(at), open.iter().copied().find(|it| *it >= at), "{zone} {at}");
+                    assert_eq!(
+                        cached.next_opening(at),
+                        open.iter().copied().find(|it| *it >= at),
+                        "{zone} {at}"
+                    );
                     assert_eq!(cached.next_after(at), timing.next_after(at), "{zone} {at}");
                 }
             }

@@ -32,7 +32,7 @@ const MACROS: [(&str, &str); 7] = [
 
 /// What is wrong with a cron expression, and what to write instead.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
-pub enum CronFault {
+pub enum CronSyntaxError {
     #[error("it is {length} bytes long: write at most {CRON_LENGTH_MAX}")]
     TooLong { length: usize },
     #[error("`@reboot` names no time: write {LAYOUT}, or `@daily`")]
@@ -47,7 +47,7 @@ pub enum CronFault {
     #[error("it has {count} fields instead of five: write {LAYOUT}")]
     FieldCount { count: usize },
     /// Six or seven fields, as in dialects with seconds and years.
-    #[error("it has {count} fields, and seconds and years are not accepted: write {}", five_fields(.five))]
+    #[error("it has {count} fields, and seconds and years are not accepted: write {}", suggest_five_fields(.five))]
     Seconds {
         count: usize,
         /// The five fields without the seconds and the year, if they are valid.
@@ -91,7 +91,7 @@ pub enum CronFault {
     Evaluator { reason: String },
 }
 
-fn five_fields(five: &Option<String>) -> String {
+fn suggest_five_fields(five: &Option<String>) -> String {
     five.as_ref().map_or_else(
         || LAYOUT.to_owned(),
         |five| format!("`minute hour day-of-month month day-of-week`, here `{five}`"),
@@ -99,7 +99,7 @@ fn five_fields(five: &Option<String>) -> String {
 }
 
 /// Escapes and truncates `text` so that it is safe to print on a terminal.
-pub(super) fn quoted(text: &str) -> String {
+pub(super) fn escape_for_error(text: &str) -> String {
     let mut quoted: String = text.chars().take(QUOTE_MAX).flat_map(char::escape_debug).collect();
     if text.chars().nth(QUOTE_MAX).is_some() {
         quoted.push('…');
@@ -110,33 +110,33 @@ pub(super) fn quoted(text: &str) -> String {
 /// A cron expression ready to be evaluated: a time matches if any of the schedules does.
 pub(super) struct Crontab {
     schedules: Vec<Schedule>,
-    leaves_the_hour_open: bool,
+    has_wildcard_hour: bool,
 }
 
 impl Crontab {
-    pub(super) fn parse(text: &str) -> Result<Self, CronFault> {
+    pub(super) fn parse(text: &str) -> Result<Self, CronSyntaxError> {
         let text = text.trim();
         if text.len() > CRON_LENGTH_MAX {
-            return Err(CronFault::TooLong { length: text.len() });
+            return Err(CronSyntaxError::TooLong { length: text.len() });
         }
         if text.starts_with('@') {
-            return Self::parse_fields(expand(text)?);
+            return Self::parse_fields(expand_macro(text)?);
         }
         Self::parse_fields(text)
     }
 
-    fn parse_fields(text: &str) -> Result<Self, CronFault> {
+    fn parse_fields(text: &str) -> Result<Self, CronSyntaxError> {
         let fields: Vec<&str> = text.split([' ', '\t']).filter(|field| !field.is_empty()).collect();
         let [minute, hour, day_of_month, month, day_of_week] = fields[..] else {
-            return Err(miscounted(&fields));
+            return Err(field_count_error(&fields));
         };
         let leaves_the_hour_open = hour.starts_with('*');
-        let minute = MINUTE.plain(minute)?;
-        let hour = HOUR.plain(hour)?;
+        let minute = MINUTE.normalize(minute)?;
+        let hour = HOUR.normalize(hour)?;
         let either = !day_of_month.starts_with('*') && !day_of_week.starts_with('*');
-        let day_of_month = DAY_OF_MONTH.plain(day_of_month)?;
-        let month = MONTH.plain(month)?;
-        let day_of_week = DAY_OF_WEEK.plain(day_of_week)?;
+        let day_of_month = DAY_OF_MONTH.normalize(day_of_month)?;
+        let month = MONTH.normalize(month)?;
+        let day_of_week = DAY_OF_WEEK.normalize(day_of_week)?;
 
         let days = if either {
             vec![(day_of_month.as_str(), "*"), ("*", day_of_week.as_str())]
@@ -145,24 +145,25 @@ impl Crontab {
         };
         let schedules = days.into_iter().map(|(day_of_month, day_of_week)| {
             let schedule = format!("0 {minute} {hour} {day_of_month} {month} {day_of_week}");
-            Schedule::from_str(&schedule).map_err(|error| CronFault::Evaluator { reason: error.to_string() })
+            Schedule::from_str(&schedule)
+                .map_err(|error| CronSyntaxError::Evaluator { reason: error.to_string() })
         });
-        Ok(Self { schedules: schedules.collect::<Result<_, _>>()?, leaves_the_hour_open })
+        Ok(Self { schedules: schedules.collect::<Result<_, _>>()?, has_wildcard_hour: leaves_the_hour_open })
     }
 
     /// Whether the hour field starts with `*`.
-    pub(super) const fn leaves_the_hour_open(&self) -> bool {
-        self.leaves_the_hour_open
+    pub(super) const fn has_wildcard_hour(&self) -> bool {
+        self.has_wildcard_hour
     }
 
     /// Whether the minute of `local` matches.
-    pub(super) fn has_minute(&self, local: NaiveDateTime) -> bool {
+    pub(super) fn matches_minute(&self, local: NaiveDateTime) -> bool {
         let minute = local.with_second(0).map(|minute| minute.and_utc());
         minute.is_some_and(|minute| self.schedules.iter().any(|schedule| schedule.includes(minute)))
     }
 
     /// Returns the matching local times after `local` in ascending order, up to the end of the year 2100.
-    pub(super) fn after(&self, local: NaiveDateTime) -> impl Iterator<Item = NaiveDateTime> {
+    pub(super) fn times_after(&self, local: NaiveDateTime) -> impl Iterator<Item = NaiveDateTime> {
         iter::successors(self.next(local), |previous| self.next(*previous))
     }
 
@@ -177,28 +178,28 @@ impl Crontab {
 }
 
 /// Returns the five fields that the macro `text` stands for.
-fn expand(text: &str) -> Result<&'static str, CronFault> {
+fn expand_macro(text: &str) -> Result<&'static str, CronSyntaxError> {
     if text.eq_ignore_ascii_case("@reboot") {
-        return Err(CronFault::Reboot);
+        return Err(CronSyntaxError::Reboot);
     }
     MACROS
         .iter()
         .find(|(name, _)| text.eq_ignore_ascii_case(name))
         .map(|(_, fields)| *fields)
-        .ok_or_else(|| CronFault::UnknownMacro { word: quoted(text) })
+        .ok_or_else(|| CronSyntaxError::UnknownMacro { word: escape_for_error(text) })
 }
 
 /// Returns the error for an expression that does not have five fields.
-fn miscounted(fields: &[&str]) -> CronFault {
+fn field_count_error(fields: &[&str]) -> CronSyntaxError {
     let count = fields.len();
     if !(6..=7).contains(&count) {
-        return CronFault::FieldCount { count };
+        return CronSyntaxError::FieldCount { count };
     }
     let five = fields[1..6].join(" ");
-    CronFault::Seconds { count, five: Crontab::parse_fields(&five).is_ok().then_some(five) }
+    CronSyntaxError::Seconds { count, five: Crontab::parse_fields(&five).is_ok().then_some(five) }
 }
 
-struct Field {
+struct CronField {
     name: &'static str,
     first: u32,
     last: u32,
@@ -208,44 +209,65 @@ struct Field {
     shift: u32,
     /// Three-letter names of the values from `first` on.
     names: &'static [&'static str],
-    choice: &'static str,
+    valid_values: &'static str,
 }
 
-const MINUTE: Field =
-    Field { name: "minute", first: 0, last: 59, size: 60, shift: 0, names: &[], choice: "`0` to `59`" };
+const MINUTE: CronField = CronField {
+    name: "minute",
+    first: 0,
+    last: 59,
+    size: 60,
+    shift: 0,
+    names: &[],
+    valid_values: "`0` to `59`",
+};
 
-const HOUR: Field =
-    Field { name: "hour", first: 0, last: 23, size: 24, shift: 0, names: &[], choice: "`0` to `23`" };
+const HOUR: CronField = CronField {
+    name: "hour",
+    first: 0,
+    last: 23,
+    size: 24,
+    shift: 0,
+    names: &[],
+    valid_values: "`0` to `23`",
+};
 
-const DAY_OF_MONTH: Field =
-    Field { name: "day of month", first: 1, last: 31, size: 31, shift: 0, names: &[], choice: "`1` to `31`" };
+const DAY_OF_MONTH: CronField = CronField {
+    name: "day of month",
+    first: 1,
+    last: 31,
+    size: 31,
+    shift: 0,
+    names: &[],
+    valid_values: "`1` to `31`",
+};
 
-const MONTH: Field = Field {
+const MONTH: CronField = CronField {
     name: "month",
     first: 1,
     last: 12,
     size: 12,
     shift: 0,
     names: &["JAN", "FEB", "MAR", "APR", "MAY", "JUN", "JUL", "AUG", "SEP", "OCT", "NOV", "DEC"],
-    choice: "`1` to `12` or `JAN` to `DEC`",
+    valid_values: "`1` to `12` or `JAN` to `DEC`",
 };
 
-const DAY_OF_WEEK: Field = Field {
+const DAY_OF_WEEK: CronField = CronField {
     name: "day of week",
     first: 0,
     last: 7,
     size: 7,
     shift: 1,
     names: &["SUN", "MON", "TUE", "WED", "THU", "FRI", "SAT"],
-    choice: "`0` to `7` (0 and 7 are Sunday) or `SUN` to `SAT`",
+    valid_values: "`0` to `7` (0 and 7 are Sunday) or `SUN` to `SAT`",
 };
 
-impl Field {
+impl CronField {
     /// Converts a field to the syntax of the `cron` crate: `*`, or numbers and ascending ranges.
-    fn plain(&self, text: &str) -> Result<String, CronFault> {
+    fn normalize(&self, text: &str) -> Result<String, CronSyntaxError> {
         let mut values = BTreeSet::new();
         for item in text.split(',') {
-            values.extend(self.item(item)?);
+            values.extend(self.parse_item(item)?);
         }
         if values.len() == self.size as usize {
             return Ok("*".to_owned());
@@ -264,16 +286,16 @@ impl Field {
     }
 
     /// Returns the values of one list item: a value, a range or `*`. A range or `*` may have a step.
-    fn item(&self, text: &str) -> Result<impl Iterator<Item = u32>, CronFault> {
+    fn parse_item(&self, text: &str) -> Result<impl Iterator<Item = u32>, CronSyntaxError> {
         let (base, step) = match text.split_once('/') {
-            Some((base, step)) => (base, Some(self.step(step, text)?)),
+            Some((base, step)) => (base, Some(self.parse_step(step, text)?)),
             None => (text, None),
         };
         let (from, to) = match (base, base.split_once('-')) {
             ("*", _) => (self.first, self.last),
-            (_, Some((from, to))) => (self.value(from)?, self.value(to)?),
+            (_, Some((from, to))) => (self.parse_value(from)?, self.parse_value(to)?),
             (_, None) => {
-                let value = self.value(base)?;
+                let value = self.parse_value(base)?;
                 if let Some(step) = step {
                     return Err(self.step_without_range(text, base, step));
                 }
@@ -285,47 +307,45 @@ impl Field {
         Ok((from..=to).step_by(step.unwrap_or(1) as usize).map(move |value| (value - first) % size + first))
     }
 
-    fn step(&self, step: &str, text: &str) -> Result<u32, CronFault> {
-        number(step).filter(|step| (1..=self.size).contains(step)).ok_or_else(|| CronFault::Step {
-            field: self.name,
-            text: quoted(text),
-            most: self.size,
+    fn parse_step(&self, step: &str, text: &str) -> Result<u32, CronSyntaxError> {
+        parse_number(step).filter(|step| (1..=self.size).contains(step)).ok_or_else(|| {
+            CronSyntaxError::Step { field: self.name, text: escape_for_error(text), most: self.size }
         })
     }
 
-    fn step_without_range(&self, text: &str, base: &str, step: u32) -> CronFault {
-        let instead = format!("{}-{}/{step}", quoted(base), self.last);
-        CronFault::StepWithoutRange { field: self.name, text: quoted(text), instead }
+    fn step_without_range(&self, text: &str, base: &str, step: u32) -> CronSyntaxError {
+        let instead = format!("{}-{}/{step}", escape_for_error(base), self.last);
+        CronSyntaxError::StepWithoutRange { field: self.name, text: escape_for_error(text), instead }
     }
 
     /// Parses a number or a name of this field.
-    fn value(&self, text: &str) -> Result<u32, CronFault> {
-        self.known(text).ok_or_else(|| self.not_a_value(text))
+    fn parse_value(&self, text: &str) -> Result<u32, CronSyntaxError> {
+        self.lookup_value(text).ok_or_else(|| self.invalid_value_error(text))
     }
 
-    fn known(&self, text: &str) -> Option<u32> {
+    fn lookup_value(&self, text: &str) -> Option<u32> {
         let named = || {
             let index = self.names.iter().position(|name| name.eq_ignore_ascii_case(text))?;
             Some(self.first + u32::try_from(index).ok()?)
         };
-        number(text).filter(|value| (self.first..=self.last).contains(value)).or_else(named)
+        parse_number(text).filter(|value| (self.first..=self.last).contains(value)).or_else(named)
     }
 
-    fn not_a_value(&self, text: &str) -> CronFault {
+    fn invalid_value_error(&self, text: &str) -> CronSyntaxError {
         let field = self.name;
         if text == "?" {
-            return CronFault::QuestionMark { field };
+            return CronSyntaxError::QuestionMark { field };
         }
         let stem = text.trim_end_matches(['l', 'L', 'w', 'W']);
-        let suffixed = stem != text && (stem.is_empty() || self.known(stem).is_some());
+        let suffixed = stem != text && (stem.is_empty() || self.lookup_value(stem).is_some());
         if suffixed || text.contains('#') {
-            return CronFault::Extension { field, text: quoted(text) };
+            return CronSyntaxError::Extension { field, text: escape_for_error(text) };
         }
-        CronFault::Value { field, text: quoted(text), choice: self.choice }
+        CronSyntaxError::Value { field, text: escape_for_error(text), choice: self.valid_values }
     }
 }
 
 /// Parses a number that consists only of digits, without a sign.
-fn number(text: &str) -> Option<u32> {
+fn parse_number(text: &str) -> Option<u32> {
     text.bytes().all(|byte| byte.is_ascii_digit()).then(|| text.parse().ok()).flatten()
 }

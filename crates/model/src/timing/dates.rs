@@ -4,12 +4,12 @@ use chrono::{DateTime, Datelike as _, FixedOffset, NaiveDate, NaiveDateTime, Nai
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
-use super::{Clock, TimingError, crontab::quoted, zone::Zone};
+use super::{CronRules, TimingError, crontab::escape_for_error, zone::ResolvedZone};
 use crate::{level::Level, time::Time};
 
 /// A range between two dates or times, such as `2027-11-26`, `2027-11-26 18:00` or `2027-11-26T18:00:00+01:00`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Dates {
+pub struct DateRange {
     pub from: String,
     /// A date without a time includes the whole day. Empty means the end of the day of `from`.
     pub to: String,
@@ -17,13 +17,13 @@ pub struct Dates {
 
 /// The instants from `start` (inclusive) to `end` (exclusive).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Period {
+pub struct TimePeriod {
     pub start: Time,
     pub end: Time,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
-pub enum DatesError {
+pub enum DateRangeError {
     #[error("`{0}` is not a date of the years 1971 to 2100: write `2027-11-26` or `2027-11-26T18:00`")]
     Syntax(String),
     #[error("no time passes from `{from}` to `{to}`: write a later `to`")]
@@ -32,20 +32,25 @@ pub enum DatesError {
     Zone(#[from] TimingError),
 }
 
-impl Dates {
+impl DateRange {
     /// Resolves the range to instants. A time that the clock skips means the first instant after the jump. A time that
     /// occurs twice is resolved so that the period is as long as possible.
     ///
     /// # Errors
     ///
     /// A date or the zone is invalid, or the end is not after the start.
-    pub fn period(&self, zone: &str, clock: Clock<'_>, level: Level) -> Result<Period, DatesError> {
-        let zone = Zone::parse(zone, clock.zones)?;
-        let from = WrittenDate::parse(&self.from, level)?;
+    pub fn resolve(
+        &self,
+        zone: &str,
+        clock: CronRules<'_>,
+        level: Level,
+    ) -> Result<TimePeriod, DateRangeError> {
+        let zone = ResolvedZone::parse(zone, clock.zones)?;
+        let from = ParsedDate::parse(&self.from, level)?;
         let to = if self.to.is_empty() {
-            WrittenDate { time: None, ..from }
+            ParsedDate { time: None, ..from }
         } else {
-            WrittenDate::parse(&self.to, level)?
+            ParsedDate::parse(&self.to, level)?
         };
         let start = from
             .instants(&zone, from.day.and_time(from.time.unwrap_or(NaiveTime::MIN)))
@@ -56,62 +61,67 @@ impl Dates {
                 to.day.succ_opt().and_then(|day| Some(to.instants(&zone, day.and_time(NaiveTime::MIN))?.0))
             }
         };
-        let period = start.zip(end).map(|(start, end)| Period { start, end }).filter(|it| it.start < it.end);
-        period.ok_or_else(|| DatesError::Empty { from: quoted(&self.from), to: quoted(&self.to) })
+        let period =
+            start.zip(end).map(|(start, end)| TimePeriod { start, end }).filter(|it| it.start < it.end);
+        period.ok_or_else(|| DateRangeError::Empty {
+            from: escape_for_error(&self.from),
+            to: escape_for_error(&self.to),
+        })
     }
 }
 
 #[derive(Clone, Copy)]
-struct WrittenDate {
+struct ParsedDate {
     day: NaiveDate,
     time: Option<NaiveTime>,
     /// Overrides the time zone.
     offset: Option<FixedOffset>,
 }
 
-impl WrittenDate {
-    fn parse(text: &str, level: Level) -> Result<Self, DatesError> {
+impl ParsedDate {
+    fn parse(text: &str, level: Level) -> Result<Self, DateRangeError> {
         let parsed = if level < Level::FOURTH {
-            Self::local(text)
+            Self::parse_local(text)
         } else {
             let joined = text.replacen(' ', "T", 1);
-            Self::local(&joined).or_else(|| Self::with_offset(&joined))
+            Self::parse_local(&joined).or_else(|| Self::parse_with_offset(&joined))
         };
         parsed
             .filter(|it| (1971..=2100).contains(&it.day.year()))
-            .ok_or_else(|| DatesError::Syntax(quoted(text)))
+            .ok_or_else(|| DateRangeError::Syntax(escape_for_error(text)))
     }
 
-    fn local(text: &str) -> Option<Self> {
+    fn parse_local(text: &str) -> Option<Self> {
         let with_time =
             |form| NaiveDateTime::parse_from_str(text, form).map(|it| (it.date(), Some(it.time())));
         let parsed = NaiveDate::parse_from_str(text, "%Y-%m-%d")
             .map(|day| (day, None))
             .or_else(|_| with_time("%Y-%m-%dT%H:%M"))
             .or_else(|_| with_time("%Y-%m-%dT%H:%M:%S"));
-        let (day, time) = parsed.ok().filter(|_| is_plain(text, "2027-11-26T18:00:00"))?;
+        let (day, time) = parsed.ok().filter(|_| is_short_printable_ascii(text, "2027-11-26T18:00:00"))?;
         Some(Self { day, time, offset: None })
     }
 
     /// Parses RFC 3339, with optional seconds.
-    fn with_offset(text: &str) -> Option<Self> {
+    fn parse_with_offset(text: &str) -> Option<Self> {
         let parsed = DateTime::parse_from_rfc3339(text)
             .or_else(|_| DateTime::parse_from_str(text, "%Y-%m-%dT%H:%M%#z"));
-        let at = parsed.ok().filter(|_| is_plain(text, "2027-11-26T18:00:00.123456789+01:00"))?;
+        let at =
+            parsed.ok().filter(|_| is_short_printable_ascii(text, "2027-11-26T18:00:00.123456789+01:00"))?;
         Some(Self { day: at.date_naive(), time: Some(at.time()), offset: Some(*at.offset()) })
     }
 
     /// Returns the first and the last instant at which `local` occurs, at this date's offset or else in `zone`.
-    fn instants(self, zone: &Zone, local: NaiveDateTime) -> Option<(Time, Time)> {
+    fn instants(self, zone: &ResolvedZone, local: NaiveDateTime) -> Option<(Time, Time)> {
         let Some(offset) = self.offset else {
-            return zone.shown(local).map(|it| (it.first, it.again.unwrap_or(it.first)));
+            return zone.instants_of(local).map(|it| (it.first, it.second.unwrap_or(it.first)));
         };
         let at = Time(local.and_local_timezone(offset).single()?.timestamp_millis().try_into().ok()?);
         Some((at, at))
     }
 }
 
-fn is_plain(text: &str, longest: &str) -> bool {
+fn is_short_printable_ascii(text: &str, longest: &str) -> bool {
     text.len() <= longest.len() && text.bytes().all(|it| it.is_ascii_graphic())
 }
 
@@ -120,8 +130,12 @@ mod tests {
     use super::*;
     use crate::timing::tests::utc;
 
-    fn period(from: &str, to: &str) -> Result<Period, DatesError> {
-        Dates { from: from.into(), to: to.into() }.period("Europe/Prague", Clock::default(), Level::NEWEST)
+    fn period(from: &str, to: &str) -> Result<TimePeriod, DateRangeError> {
+        DateRange { from: from.into(), to: to.into() }.resolve(
+            "Europe/Prague",
+            CronRules::default(),
+            Level::NEWEST,
+        )
     }
 
     #[test]
@@ -137,27 +151,30 @@ mod tests {
             ("2027-03-28T02:30", "2027-03-28T04:00:00", "2027-03-28T01:00", "2027-03-28T02:00"),
             ("2027-10-31T02:15", "2027-10-31T02:30", "2027-10-31T00:15", "2027-10-31T01:30"),
         ] {
-            assert_eq!(period(from, to), Ok(Period { start: utc(start), end: utc(end) }), "{from}");
+            assert_eq!(period(from, to), Ok(TimePeriod { start: utc(start), end: utc(end) }), "{from}");
         }
     }
 
     #[test]
     fn invalid_dates_and_empty_ranges_are_refused() {
         for from in ["", "26.11.2027", "2027-02-30", "2027-11-26T18:00+25:00", "1969-01-01", "2027-11-\n26"] {
-            assert!(matches!(period(from, ""), Err(DatesError::Syntax(_))), "{from}");
+            assert!(matches!(period(from, ""), Err(DateRangeError::Syntax(_))), "{from}");
         }
-        assert!(matches!(period("2027-11-26", "2027-11-25"), Err(DatesError::Empty { .. })));
-        let dates = Dates { from: "2027-11-26".into(), to: String::new() };
-        assert!(matches!(dates.period("Mars", Clock::default(), Level::NEWEST), Err(DatesError::Zone(_))));
+        assert!(matches!(period("2027-11-26", "2027-11-25"), Err(DateRangeError::Empty { .. })));
+        let dates = DateRange { from: "2027-11-26".into(), to: String::new() };
+        assert!(matches!(
+            dates.resolve("Mars", CronRules::default(), Level::NEWEST),
+            Err(DateRangeError::Zone(_))
+        ));
     }
 
     #[test]
     fn spaces_and_offsets_are_refused_while_older_nodes_may_apply_the_command() {
         for from in ["2027-11-25 18:00", "2027-11-25T18:00:00Z"] {
-            let dates = Dates { from: from.into(), to: String::new() };
+            let dates = DateRange { from: from.into(), to: String::new() };
             assert!(matches!(
-                dates.period("UTC", Clock::default(), Level::THIRD),
-                Err(DatesError::Syntax(_))
+                dates.resolve("UTC", CronRules::default(), Level::THIRD),
+                Err(DateRangeError::Syntax(_))
             ));
         }
     }

@@ -2,7 +2,7 @@
 //!
 //! Everything here is a pure function of its arguments, so two nodes, or one node before and after a restart,
 //! compute the same instants from the same expression. The built-in time zone rules never change between releases.
-//! Newer rules are passed as an argument ([`Clock`]), and the cluster agrees on them.
+//! Newer rules are passed as an argument ([`CronRules`]), and the cluster agrees on them.
 //!
 //! A cron expression fires at **the first instant at which the wall clock of its zone shows the specified time or a
 //! later one**. The behaviour at clock changes follows from this rule:
@@ -29,13 +29,13 @@ mod properties;
 mod tests;
 mod zone;
 
-pub use cache::WallClocks;
+pub use cache::LocalTimeFormatter;
 pub(crate) use cache::{CachedTiming, TimingCache};
-pub use crontab::{CRON_LENGTH_MAX, CronFault};
-pub use dates::{Dates, DatesError, Period};
+pub use crontab::{CRON_LENGTH_MAX, CronSyntaxError};
+pub use dates::{DateRange, DateRangeError, TimePeriod};
 
-use crontab::{Crontab, quoted};
-use zone::{LocalTime, Zone};
+use crontab::{Crontab, escape_for_error};
+use zone::{LocalTimeKind, ResolvedZone};
 
 /// The shortest interval accepted in production: one minute, the resolution of cron.
 pub const PERIOD_FLOOR: Span = Span::minutes(1);
@@ -44,15 +44,15 @@ pub const PERIOD_FLOOR: Span = Span::minutes(1);
 pub const PREVIEW_MAX: usize = 1_000;
 
 /// A source of time zone rules that are newer than the built-in ones.
-pub trait Zones {
+pub trait TimeZoneSource {
     /// A zone's rules in TZif format (RFC 9636).
     fn rules(&self, zone: &str) -> Option<&[u8]>;
 }
 
 /// Provides no newer rules, so every zone uses the built-in ones.
-struct BuiltIn;
+struct BuiltInZones;
 
-impl Zones for BuiltIn {
+impl TimeZoneSource for BuiltInZones {
     fn rules(&self, _zone: &str) -> Option<&[u8]> {
         None
     }
@@ -60,16 +60,16 @@ impl Zones for BuiltIn {
 
 /// The rules for evaluating a cron expression.
 #[derive(Clone, Copy)]
-pub struct Clock<'a> {
+pub struct CronRules<'a> {
     /// Zones that are missing here use the built-in rules.
-    pub zones: &'a dyn Zones,
+    pub zones: &'a dyn TimeZoneSource,
     /// Whether a wildcard hour fires again in a repeated hour. False only for compatibility with the first release.
-    pub repeats: bool,
+    pub fires_in_repeated_hour: bool,
 }
 
-impl Default for Clock<'_> {
+impl Default for CronRules<'_> {
     fn default() -> Self {
-        Self { zones: &BuiltIn, repeats: true }
+        Self { zones: &BuiltInZones, fires_in_repeated_hour: true }
     }
 }
 
@@ -99,7 +99,7 @@ pub enum Timing {
 
 /// One instant at which a [`Timing`] fires, as shown to a person.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct Fire {
+pub struct PreviewedRun {
     pub at: Time,
     /// The wall clock at that instant, such as `2026-12-01 09:00:00 CET`; UTC for an interval.
     pub local: String,
@@ -123,7 +123,7 @@ pub enum TimingError {
     CronSyntax {
         /// The input, escaped and truncated for printing.
         expression: String,
-        fault: CronFault,
+        fault: CronSyntaxError,
     },
     /// The cron expression is well formed, but no day matches it any more.
     #[error(
@@ -160,9 +160,9 @@ impl TimingError {
 
 impl Timing {
     /// Whether it fires at the start of the minute that contains `at`.
-    pub(crate) fn has_minute(&self, clock: Clock<'_>, at: Time) -> bool {
+    pub(crate) fn matches_minute(&self, clock: CronRules<'_>, at: Time) -> bool {
         let minute = Time(at.0 - at.0 % 60_000);
-        self.next_by(clock, Time(minute.0.saturating_sub(1))) == Some(minute)
+        self.next_after_with_rules(clock, Time(minute.0.saturating_sub(1))) == Some(minute)
     }
 
     /// Returns the name of the time zone in which it is evaluated.
@@ -209,10 +209,10 @@ impl Timing {
     pub fn cron(expression: &str, zone: &str, now: Time) -> Result<Self, TimingError> {
         let expression = expression.trim();
         let crontab = Crontab::parse(expression)
-            .map_err(|fault| TimingError::CronSyntax { expression: quoted(expression), fault })?;
-        let zone = Zone::parse(zone, &BuiltIn)?;
+            .map_err(|fault| TimingError::CronSyntax { expression: escape_for_error(expression), fault })?;
+        let zone = ResolvedZone::parse(zone, &BuiltInZones)?;
         let name = zone.name().to_owned();
-        if (Calendar { crontab, zone, repeats: true }).next_after(now).is_none() {
+        if (ZonedCrontab { crontab, zone, fires_in_repeated_hour: true }).next_after(now).is_none() {
             return Err(TimingError::CronNeverFires { expression: expression.to_owned(), after: now });
         }
         Ok(Self::Cron { expression: expression.to_owned(), zone: name })
@@ -224,16 +224,16 @@ impl Timing {
     /// iterating.
     #[must_use]
     pub fn next_after(&self, after: Time) -> Option<Time> {
-        self.next_by(Clock::default(), after)
+        self.next_after_with_rules(CronRules::default(), after)
     }
 
     /// Like [`Self::next_after`], using the rules in `clock`.
     #[must_use]
-    pub fn next_by(&self, clock: Clock<'_>, after: Time) -> Option<Time> {
+    pub fn next_after_with_rules(&self, clock: CronRules<'_>, after: Time) -> Option<Time> {
         match self {
             Self::Every { period, phase } => next_multiple(*period, *phase, after),
             Self::Cron { expression, zone } => {
-                Some(Calendar::parse(expression, zone, clock)?.next_after(after)?.0)
+                Some(ZonedCrontab::parse(expression, zone, clock)?.next_after(after)?.0)
             }
         }
     }
@@ -241,29 +241,29 @@ impl Timing {
     /// Returns the first `count` runs strictly after `after`, at most [`PREVIEW_MAX`]. Each has its local time, and a
     /// note if a clock change moved it.
     #[must_use]
-    pub fn preview(&self, after: Time, count: usize) -> Vec<Fire> {
-        self.preview_by(Clock::default(), after, count)
+    pub fn preview(&self, after: Time, count: usize) -> Vec<PreviewedRun> {
+        self.preview_with_rules(CronRules::default(), after, count)
     }
 
     /// Like [`Self::preview`], using the rules in `clock`.
     #[must_use]
-    pub fn preview_by(&self, clock: Clock<'_>, after: Time, count: usize) -> Vec<Fire> {
+    pub fn preview_with_rules(&self, clock: CronRules<'_>, after: Time, count: usize) -> Vec<PreviewedRun> {
         let mut after = after;
         let mut fires = Vec::new();
         let calendar = match self {
             Self::Every { .. } => None,
-            Self::Cron { expression, zone } => Calendar::parse(expression, zone, clock),
+            Self::Cron { expression, zone } => ZonedCrontab::parse(expression, zone, clock),
         };
         while fires.len() < count.min(PREVIEW_MAX) {
             let next = match self {
                 Self::Every { period, phase } => {
-                    next_multiple(*period, *phase, after).map(|at| (at, LocalTime::Once))
+                    next_multiple(*period, *phase, after).map(|at| (at, LocalTimeKind::Unique))
                 }
                 Self::Cron { .. } => calendar.as_ref().and_then(|calendar| calendar.next_after(after)),
             };
             let Some((at, reading)) = next else { break };
-            let zone = calendar.as_ref().map_or(&Zone::UTC, |calendar| &calendar.zone);
-            fires.push(Fire { at, local: zone.show(at), note: reading.note() });
+            let zone = calendar.as_ref().map_or(&ResolvedZone::UTC, |calendar| &calendar.zone);
+            fires.push(PreviewedRun { at, local: zone.format(at), note: reading.note() });
             after = at;
         }
         fires
@@ -277,17 +277,17 @@ impl Timing {
 /// runs on every node.
 #[must_use]
 pub fn jitter(id: &str, max: Span) -> Span {
-    point_between("revolve/jitter/", id, max)
+    hash_to_span("revolve/jitter/", id, max)
 }
 
 /// Returns the default phase of the schedule `id`: whole seconds, shorter than `period`.
 #[must_use]
-pub fn phase(id: &str, period: Span) -> Span {
-    let Span(phase) = point_between("revolve/phase/", id, Span(period.0.saturating_sub(1)));
+pub fn default_phase(id: &str, period: Span) -> Span {
+    let Span(phase) = hash_to_span("revolve/phase/", id, Span(period.0.saturating_sub(1)));
     Span(phase - phase % 1_000)
 }
 
-fn point_between(domain: &str, id: &str, max: Span) -> Span {
+fn hash_to_span(domain: &str, id: &str, max: Span) -> Span {
     let hash = Sha256::new().chain_update(domain).chain_update(id).finalize();
     let point = hash.iter().take(8).fold(0_u64, |point, byte| (point << 8) | u64::from(*byte));
     let scaled = (u128::from(point) * (u128::from(max.0) + 1)) >> 64;
@@ -302,20 +302,24 @@ fn next_multiple(period: Span, phase: Span, after: Time) -> Option<Time> {
 }
 
 /// A parsed crontab and the time zone in which it is evaluated.
-struct Calendar {
+struct ZonedCrontab {
     crontab: Crontab,
-    zone: Zone,
-    repeats: bool,
+    zone: ResolvedZone,
+    fires_in_repeated_hour: bool,
 }
 
 /// An upper bound on the minutes that a clock has ever been set back at once.
 const REPEATED_MINUTES_MAX: usize = 24 * 60;
 
-impl Calendar {
+impl ZonedCrontab {
     /// Returns `None` for input that [`Timing::cron`] would have refused.
-    fn parse(expression: &str, zone: &str, clock: Clock<'_>) -> Option<Self> {
+    fn parse(expression: &str, zone: &str, clock: CronRules<'_>) -> Option<Self> {
         let crontab = Crontab::parse(expression).ok()?;
-        Some(Self { crontab, zone: Zone::parse(zone, clock.zones).ok()?, repeats: clock.repeats })
+        Some(Self {
+            crontab,
+            zone: ResolvedZone::parse(zone, clock.zones).ok()?,
+            fires_in_repeated_hour: clock.fires_in_repeated_hour,
+        })
     }
 
     /// Returns the first run after `after`, and how its local time maps to an instant.
@@ -323,41 +327,44 @@ impl Calendar {
     /// The clock reads `local` at `after`, so every matching time up to `local` has fired. Later times may have fired
     /// too, if the clock went back shortly before `after`. Those are skipped, up to the number of minutes in the
     /// longest repetition.
-    fn next_after(&self, after: Time) -> Option<(Time, LocalTime)> {
-        let local = self.zone.local(after)?;
+    fn next_after(&self, after: Time) -> Option<(Time, LocalTimeKind)> {
+        let local = self.zone.local_time(after)?;
         let first = self
             .crontab
-            .after(local)
+            .times_after(local)
             .take(REPEATED_MINUTES_MAX + 1)
-            .filter_map(|matching| self.zone.shown(matching))
+            .filter_map(|matching| self.zone.instants_of(matching))
             .find(|instants| instants.first > after)
-            .map(|instants| (instants.first, instants.reading));
-        if !self.repeats || !self.crontab.leaves_the_hour_open() {
+            .map(|instants| (instants.first, instants.kind));
+        if !self.fires_in_repeated_hour || !self.crontab.has_wildcard_hour() {
             return first;
         }
-        let again = self.next_again(after, local, first.map(|(at, _)| at));
-        [first, again.map(|at| (at, LocalTime::Again))].into_iter().flatten().min_by_key(|(at, _)| *at)
+        let again = self.next_repeated(after, local, first.map(|(at, _)| at));
+        [first, again.map(|at| (at, LocalTimeKind::SecondOfTwo))]
+            .into_iter()
+            .flatten()
+            .min_by_key(|(at, _)| *at)
     }
 
     /// Returns the first instant between `after` and `first` at which the clock shows a matching time for the second
     /// time. The clock may have gone back already, or may do so within the next day. In the latter case the repeated
     /// times begin before `local`, by the amount that the clock goes back.
-    fn next_again(&self, after: Time, local: NaiveDateTime, first: Option<Time>) -> Option<Time> {
+    fn next_repeated(&self, after: Time, local: NaiveDateTime, first: Option<Time>) -> Option<Time> {
         let soon = after.plus(Span::minutes(REPEATED_MINUTES_MAX as u64));
         let until = first.map_or(soon, |first| first.min(soon));
         let passed = TimeDelta::milliseconds(i64::try_from(until.since(after).0).ok()?);
-        let back = (passed - (self.zone.local(until)? - local)).max(TimeDelta::zero());
+        let back = (passed - (self.zone.local_time(until)? - local)).max(TimeDelta::zero());
         let from =
             if back.is_zero() { local } else { local.checked_sub_signed(back + TimeDelta::minutes(1))? };
         self.crontab
-            .after(from)
+            .times_after(from)
             .take(REPEATED_MINUTES_MAX + 1)
             .map_while(|matching| {
                 self.zone
-                    .shown(matching)
-                    .filter(|instants| instants.first < until || instants.again.is_some())
+                    .instants_of(matching)
+                    .filter(|instants| instants.first < until || instants.second.is_some())
             })
-            .filter_map(|instants| instants.again)
+            .filter_map(|instants| instants.second)
             .find(|again| *again > after && *again < until)
     }
 }

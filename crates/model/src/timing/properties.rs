@@ -20,7 +20,7 @@ const REPEATED_MAX: u64 = 6 * 60 * MINUTE;
 #[test]
 fn every_zone_agrees_with_its_own_clock_at_every_change_of_two_years() {
     for zone in TZ_VARIANTS {
-        let calendar = Calendar::parse("*/10 * * * *", zone.name(), Clock::default()).unwrap();
+        let calendar = ZonedCrontab::parse("*/10 * * * *", zone.name(), CronRules::default()).unwrap();
         let mut after = utc("2025-01-01T00:00");
         while let Some(change) = change_after(zone, after).filter(|change| *change < utc("2027-01-01T00:00"))
         {
@@ -43,7 +43,7 @@ proptest! {
         let around = change_after(zone, from).unwrap_or(from);
         let start = Time((around.0 - lead) / MINUTE * MINUTE);
         let window = (start, Time(start.0 + 21 * DAY));
-        let calendar = Calendar::parse(&plan.to_string(), zone.name(), Clock::default()).unwrap();
+        let calendar = ZonedCrontab::parse(&plan.to_string(), zone.name(), CronRules::default()).unwrap();
         prop_assert_eq!(
             all_fires(&calendar, window),
             walk(|clock| plan.matches(clock), plan.leaves_the_hour_open(), zone, window),
@@ -254,7 +254,7 @@ fn walk(
     fires
 }
 
-fn all_fires(calendar: &Calendar, (after, until): (Time, Time)) -> Vec<Time> {
+fn all_fires(calendar: &ZonedCrontab, (after, until): (Time, Time)) -> Vec<Time> {
     let next = |after| calendar.next_after(after).map(|(at, _)| at).filter(|at| *at <= until);
     iter::successors(next(after), |previous| next(*previous)).collect()
 }

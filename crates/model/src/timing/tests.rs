@@ -284,14 +284,17 @@ fn a_restart_within_the_repeated_hour_does_not_fire_again() {
     }
     let open = cron("* * * * *", "Antarctica/Casey");
     assert_eq!(open.next_after(utc("2010-03-04T14:59")).map(minute).unwrap(), "2010-03-04T15:00");
-    let released = Clock { repeats: false, ..Clock::default() };
-    assert_eq!(open.next_by(released, utc("2010-03-04T14:59")).map(minute).unwrap(), "2010-03-04T18:00");
+    let released = CronRules { fires_in_repeated_hour: false, ..CronRules::default() };
+    assert_eq!(
+        open.next_after_with_rules(released, utc("2010-03-04T14:59")).map(minute).unwrap(),
+        "2010-03-04T18:00"
+    );
 }
 
 /// Central European Summer Time all year (RFC 9636: no transitions, and a rule that holds forever).
 struct AlwaysSummer;
 
-impl Zones for AlwaysSummer {
+impl TimeZoneSource for AlwaysSummer {
     fn rules(&self, zone: &str) -> Option<&[u8]> {
         const HEAD: [u8; 44] = {
             let mut head = [0; 44];
@@ -309,16 +312,19 @@ impl Zones for AlwaysSummer {
 
 #[test]
 fn newer_zone_rules_override_the_built_in_ones() {
-    let clock = Clock { zones: &AlwaysSummer, repeats: true };
+    let clock = CronRules { zones: &AlwaysSummer, fires_in_repeated_hour: true };
     let timing = cron("0 9 * * *", "Europe/Prague");
-    let fires = timing.preview_by(clock, utc("2026-12-01T12:00"), 1);
+    let fires = timing.preview_with_rules(clock, utc("2026-12-01T12:00"), 1);
     assert_eq!(
         (minute(fires[0].at).as_str(), fires[0].local.as_str()),
         ("2026-12-02T07:00", "2026-12-02 09:00:00 CEST")
     );
     assert_eq!(minute(timing.next_after(utc("2026-12-01T12:00")).unwrap()), "2026-12-02T08:00");
     let elsewhere = cron("0 9 * * *", "Europe/London");
-    assert_eq!(minute(elsewhere.next_by(clock, utc("2026-12-01T12:00")).unwrap()), "2026-12-02T09:00");
+    assert_eq!(
+        minute(elsewhere.next_after_with_rules(clock, utc("2026-12-01T12:00")).unwrap()),
+        "2026-12-02T09:00"
+    );
 }
 
 #[test]
@@ -374,7 +380,7 @@ fn a_preview_shows_local_times_and_clock_changes() {
     let interval = Timing::every(Span::hours(6), Span(1_500), PERIOD_FLOOR).unwrap();
     let fires = interval.preview(utc("2026-09-21T00:00"), 2);
     let local = "2026-09-21 00:00:01.500 UTC".to_owned();
-    assert_eq!(fires[0], Fire { at: Time(utc("2026-09-21T00:00").0 + 1_500), local, note: None });
+    assert_eq!(fires[0], PreviewedRun { at: Time(utc("2026-09-21T00:00").0 + 1_500), local, note: None });
     assert_eq!(fires[1].local, "2026-09-21 06:00:01.500 UTC");
 }
 

@@ -7,8 +7,8 @@ use jiff::{
     tz::{AmbiguousOffset, TimeZone as Rules},
 };
 
-use super::crontab::quoted;
-use super::{TimingError, Zones};
+use super::crontab::escape_for_error;
+use super::{TimeZoneSource, TimingError};
 use crate::time::Time;
 
 /// 2101-01-02T00:00:00Z. Cron ends with the year 2100, which is over in every zone by this instant. Much later
@@ -17,30 +17,30 @@ const HORIZON: Time = Time(4_134_067_200_000);
 
 /// A zone of the IANA database, with either the built-in rules or newer ones.
 #[derive(Clone)]
-pub(super) enum Zone {
+pub(super) enum ResolvedZone {
     BuiltIn(Tz),
     Newer(Tz, Rules),
 }
 
 /// How often a local time occurs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum LocalTime {
-    Once,
+pub(super) enum LocalTimeKind {
+    Unique,
     /// The clock jumped over it.
-    Never,
+    Skipped,
     /// The clock went back and showed it again.
-    Twice,
+    FirstOfTwo,
     /// This is the second time that the clock shows it.
-    Again,
+    SecondOfTwo,
 }
 
-impl LocalTime {
+impl LocalTimeKind {
     pub(super) const fn note(self) -> Option<&'static str> {
         match self {
-            Self::Once => None,
-            Self::Never => Some("clock goes forward: first valid instant"),
-            Self::Twice => Some("clock goes back: first of the two"),
-            Self::Again => Some("clock goes back: second of the two"),
+            Self::Unique => None,
+            Self::Skipped => Some("clock goes forward: first valid instant"),
+            Self::FirstOfTwo => Some("clock goes back: first of the two"),
+            Self::SecondOfTwo => Some("clock goes back: second of the two"),
         }
     }
 }
@@ -49,20 +49,20 @@ impl LocalTime {
 pub(super) struct LocalInstants {
     /// The first instant at which the clock shows that time or a later one.
     pub(super) first: Time,
-    pub(super) reading: LocalTime,
+    pub(super) kind: LocalTimeKind,
     /// The second occurrence, if the clock went back.
-    pub(super) again: Option<Time>,
+    pub(super) second: Option<Time>,
 }
 
-impl Zone {
+impl ResolvedZone {
     pub(super) const UTC: Self = Self::BuiltIn(Tz::UTC);
 
     /// Names are case-sensitive, as in the IANA database. The error for a name in the wrong case suggests the right
     /// one.
-    pub(super) fn parse(name: &str, newer: &dyn Zones) -> Result<Self, TimingError> {
+    pub(super) fn parse(name: &str, newer: &dyn TimeZoneSource) -> Result<Self, TimingError> {
         let name = name.trim();
         let zone: Tz = name.parse().map_err(|_| TimingError::UnknownTimeZone {
-            zone: quoted(name),
+            zone: escape_for_error(name),
             instead: TZ_VARIANTS
                 .iter()
                 .map(|zone| zone.name())
@@ -79,7 +79,7 @@ impl Zone {
     }
 
     /// Returns the local time at `at`, or `None` past the [`HORIZON`].
-    pub(super) fn local(&self, at: Time) -> Option<NaiveDateTime> {
+    pub(super) fn local_time(&self, at: Time) -> Option<NaiveDateTime> {
         if at >= HORIZON {
             return None;
         }
@@ -95,15 +95,15 @@ impl Zone {
     }
 
     /// Returns the instants at which `local` occurs, or `None` before the Unix epoch.
-    pub(super) fn shown(&self, local: NaiveDateTime) -> Option<LocalInstants> {
+    pub(super) fn instants_of(&self, local: NaiveDateTime) -> Option<LocalInstants> {
         match self {
-            Self::BuiltIn(zone) => shown_by(*zone, local),
-            Self::Newer(_, rules) => shown_by_newer(rules, local),
+            Self::BuiltIn(zone) => instants_by_built_in_rules(*zone, local),
+            Self::Newer(_, rules) => instants_by_newer_rules(rules, local),
         }
     }
 
     /// Formats `at` as a local time. Past the [`HORIZON`], formats the plain instant.
-    pub(super) fn show(&self, at: Time) -> String {
+    pub(super) fn format(&self, at: Time) -> String {
         let ms = i64::try_from(at.0).ok().filter(|_| at < HORIZON);
         let Some((ms, utc)) = ms.and_then(|ms| Some((ms, DateTime::from_timestamp_millis(ms)?))) else {
             return at.to_string();
@@ -111,7 +111,8 @@ impl Zone {
         match self {
             Self::BuiltIn(zone) => utc.with_timezone(zone).format("%Y-%m-%d %H:%M:%S%.f %Z").to_string(),
             Self::Newer(_, rules) => {
-                let (Some(local), Ok(timestamp)) = (self.local(at), Timestamp::from_millisecond(ms)) else {
+                let (Some(local), Ok(timestamp)) = (self.local_time(at), Timestamp::from_millisecond(ms))
+                else {
                     return at.to_string();
                 };
                 let info = rules.to_offset_info(timestamp);
@@ -121,23 +122,25 @@ impl Zone {
     }
 }
 
-fn shown_by(zone: Tz, local: NaiveDateTime) -> Option<LocalInstants> {
-    let at = |clock, offset: TzOffset| instant(clock, offset.fix().local_minus_utc());
+fn instants_by_built_in_rules(zone: Tz, local: NaiveDateTime) -> Option<LocalInstants> {
+    let at = |clock, offset: TzOffset| to_instant(clock, offset.fix().local_minus_utc());
     Some(match zone.offset_from_local_datetime(&local) {
         MappedLocalTime::Single(offset) => {
-            LocalInstants { first: at(local, offset)?, reading: LocalTime::Once, again: None }
+            LocalInstants { first: at(local, offset)?, kind: LocalTimeKind::Unique, second: None }
         }
-        MappedLocalTime::Ambiguous(first, second) => {
-            LocalInstants { first: at(local, first)?, reading: LocalTime::Twice, again: at(local, second) }
-        }
+        MappedLocalTime::Ambiguous(first, second) => LocalInstants {
+            first: at(local, first)?,
+            kind: LocalTimeKind::FirstOfTwo,
+            second: at(local, second),
+        },
         MappedLocalTime::None => {
             let (gap, before) = GapInfo::new(&local, &zone)?.begin?;
-            LocalInstants { first: at(gap, before)?, reading: LocalTime::Never, again: None }
+            LocalInstants { first: at(gap, before)?, kind: LocalTimeKind::Skipped, second: None }
         }
     })
 }
 
-fn shown_by_newer(rules: &Rules, local: NaiveDateTime) -> Option<LocalInstants> {
+fn instants_by_newer_rules(rules: &Rules, local: NaiveDateTime) -> Option<LocalInstants> {
     let to_i8 = |number: u32| i8::try_from(number).ok();
     let clock = civil::DateTime::new(
         i16::try_from(local.year()).ok()?,
@@ -149,27 +152,29 @@ fn shown_by_newer(rules: &Rules, local: NaiveDateTime) -> Option<LocalInstants> 
         0,
     );
     Some(match rules.to_ambiguous_timestamp(clock.ok()?).offset() {
-        AmbiguousOffset::Unambiguous { offset } => {
-            LocalInstants { first: instant(local, offset.seconds())?, reading: LocalTime::Once, again: None }
-        }
+        AmbiguousOffset::Unambiguous { offset } => LocalInstants {
+            first: to_instant(local, offset.seconds())?,
+            kind: LocalTimeKind::Unique,
+            second: None,
+        },
         AmbiguousOffset::Fold { before, after } => LocalInstants {
-            first: instant(local, before.seconds())?,
-            reading: LocalTime::Twice,
-            again: instant(local, after.seconds()),
+            first: to_instant(local, before.seconds())?,
+            kind: LocalTimeKind::FirstOfTwo,
+            second: to_instant(local, after.seconds()),
         },
         AmbiguousOffset::Gap { before, .. } => {
             // Under the old offset this time falls after the jump, so the last transition before it is the jump.
-            let past = instant(local, before.seconds())?;
+            let past = to_instant(local, before.seconds())?;
             let past = Timestamp::from_millisecond(i64::try_from(past.0).ok()? + 1).ok()?;
             let jump = rules.preceding(past).next()?.timestamp();
             let first = Time(u64::try_from(jump.as_millisecond()).ok()?);
-            LocalInstants { first, reading: LocalTime::Never, again: None }
+            LocalInstants { first, kind: LocalTimeKind::Skipped, second: None }
         }
     })
 }
 
 /// Converts `local` to an instant, given its offset from UTC.
-fn instant(local: NaiveDateTime, offset_seconds: i32) -> Option<Time> {
+fn to_instant(local: NaiveDateTime, offset_seconds: i32) -> Option<Time> {
     let ms = local.and_utc().timestamp_millis().checked_sub(i64::from(offset_seconds) * 1_000)?;
     Some(Time(u64::try_from(ms).ok()?))
 }

@@ -11,7 +11,7 @@ use crate::{
 };
 
 /// How long the measurement of a lease waits for its gate's last calls. The login is already refused by then.
-const CALLS_AWAITED_FOR: Span = Span::seconds(3);
+const GATE_CALLS_TIMEOUT: Span = Span::seconds(3);
 
 /// The requests that a gate forwarded for the task of a lease. It is sent to workers and never stored.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -58,10 +58,10 @@ impl State {
                 .filter(|(it, _)| it.outcome != CallOutcome::Refused && it.count > 0)
         };
         let listed = forwarded().map(|(it, _)| it.count).fold(calls.totals.refused, u64::saturating_add);
-        let forgotten = self.calls_forgotten_until(&lease.identity);
+        let forgotten = self.calls_pruned_until(&lease.identity);
         let gap = if listed < calls.totals.calls() {
-            Some(format!("the gate's summary lists only {} distinct requests", caps::CALL_GROUPS))
-        } else if forgotten.is_some_and(|until| started.since(until) <= caps::RUN_PAUSE) {
+            Some(format!("the gate's summary lists only {} distinct requests", caps::MAX_CALL_GROUPS))
+        } else if forgotten.is_some_and(|until| started.since(until) <= caps::RUN_IDLE_TIMEOUT) {
             Some("the cluster may have dropped some of the gate's summaries".to_owned())
         } else {
             None
@@ -77,7 +77,7 @@ impl State {
         self.lease_to_measure(job).is_some_and(|grant| {
             grant.revealed.is_some()
                 && self.gate_of(grant.id).is_some()
-                && grant.refused.is_some_and(|at| now.since(at) < CALLS_AWAITED_FOR)
+                && grant.refused.is_some_and(|at| now.since(at) < GATE_CALLS_TIMEOUT)
                 && self.committed_calls(grant).is_none()
         })
     }

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Coverage, Right, Usage, counted};
-use crate::{apply::clip, caps};
+use super::{AccessRight, ObservedUsage, UsageCoverage, sum_by_right};
+use crate::{apply::truncate_str, caps};
 
 /// Release 0.3 claims full coverage from this source alone, although it misses statements that do not end normally.
 const UNCONFIRMED_SOURCE: &str = "pg_stat_statements";
@@ -13,40 +13,43 @@ pub(super) const UNCONFIRMED_GAP: &str =
     "it was measured by Revolve 0.3, which overlooks statements that fail, are cut or are never committed";
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Measurement {
-    pub granted: BTreeSet<Right>,
+pub struct UsageMeasurement {
+    pub granted: BTreeSet<AccessRight>,
     /// The number of granted rights that `granted` omits.
     pub unlisted: u64,
-    pub usage: Usage,
+    pub usage: ObservedUsage,
 }
 
-impl Measurement {
+impl UsageMeasurement {
     /// Truncates the measurement to the size that is stored. Granted rights that were used are kept, and truncating the
     /// used rights makes the coverage partial.
     #[must_use]
-    pub fn bounded(self) -> Self {
+    pub fn truncated(self) -> Self {
         let Self { granted, unlisted, usage } = self;
-        let fits = |right: &Right| right.object.len() <= caps::PLACE_BYTES;
-        let truncate = |counts: Vec<(Right, u64)>| -> Vec<_> {
-            counts.into_iter().filter(|(right, _)| fits(right)).take(caps::RIGHTS_MEASURED).collect()
+        let fits = |right: &AccessRight| right.object.len() <= caps::PLACE_BYTES;
+        let truncate = |counts: Vec<(AccessRight, u64)>| -> Vec<_> {
+            counts.into_iter().filter(|(right, _)| fits(right)).take(caps::MAX_MEASURED_RIGHTS).collect()
         };
-        let all_used = counted(usage.used);
+        let all_used = sum_by_right(usage.used);
         let used_in_all = all_used.len();
-        let mut usage = Usage {
+        let mut usage = ObservedUsage {
             coverage: usage.coverage,
-            source: clip(&usage.source, caps::PLACE_BYTES).to_owned(),
-            gap: clip(&usage.gap, caps::TEXT_BYTES).to_owned(),
+            source: truncate_str(&usage.source, caps::PLACE_BYTES).to_owned(),
+            gap: truncate_str(&usage.gap, caps::TEXT_BYTES).to_owned(),
             used: truncate(all_used),
-            refused: truncate(counted(usage.refused)),
+            refused: truncate(sum_by_right(usage.refused)),
         };
         if usage.used.len() < used_in_all {
-            usage.note_gap(&format!("only {} of the {used_in_all} rights used are listed", usage.used.len()));
+            usage.record_gap(&format!(
+                "only {} of the {used_in_all} rights used are listed",
+                usage.used.len()
+            ));
         }
         let granted_total = granted.len();
-        let mut listed: Vec<Right> = granted.into_iter().filter(fits).collect();
-        if listed.len() > caps::RIGHTS_MEASURED {
+        let mut listed: Vec<AccessRight> = granted.into_iter().filter(fits).collect();
+        if listed.len() > caps::MAX_MEASURED_RIGHTS {
             listed.sort_by_cached_key(|right| !usage.used.iter().any(|(used, _)| right.covers(used)));
-            listed.truncate(caps::RIGHTS_MEASURED);
+            listed.truncate(caps::MAX_MEASURED_RIGHTS);
         }
         let unlisted = unlisted.saturating_add((granted_total - listed.len()) as u64);
         Self { granted: listed.into_iter().collect(), unlisted, usage }
@@ -54,33 +57,33 @@ impl Measurement {
 
     /// Merges the measurements of a credential's two users.
     #[must_use]
-    pub fn joined(self, other: Self) -> Self {
+    pub fn merge(self, other: Self) -> Self {
         let (worse, better) =
             if self.usage.coverage <= other.usage.coverage { (self, other) } else { (other, self) };
-        let usage = Usage {
+        let usage = ObservedUsage {
             used: [worse.usage.used, better.usage.used].concat(),
             refused: [worse.usage.refused, better.usage.refused].concat(),
             ..worse.usage
         };
         let granted = &worse.granted | &better.granted;
-        Self { granted, unlisted: worse.unlisted.max(better.unlisted), usage }.bounded()
+        Self { granted, unlisted: worse.unlisted.max(better.unlisted), usage }.truncated()
     }
 }
 
-impl Usage {
+impl ObservedUsage {
     /// Downgrades the full coverage that a node or worker of release 0.3 has claimed.
     #[must_use]
-    pub fn corrected(mut self) -> Self {
+    pub fn downgrade_legacy_coverage(mut self) -> Self {
         if self.source == UNCONFIRMED_SOURCE {
-            self.note_gap(UNCONFIRMED_GAP);
+            self.record_gap(UNCONFIRMED_GAP);
         }
         self
     }
 
     /// Marks the coverage as partial. If a gap is already recorded, it is kept.
-    pub fn note_gap(&mut self, gap: &str) {
-        if self.coverage == Coverage::Whole {
-            (self.coverage, self.gap) = (Coverage::Partial, gap.to_owned());
+    pub fn record_gap(&mut self, gap: &str) {
+        if self.coverage == UsageCoverage::Whole {
+            (self.coverage, self.gap) = (UsageCoverage::Partial, gap.to_owned());
         }
     }
 }

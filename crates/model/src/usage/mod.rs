@@ -11,21 +11,21 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 pub use gate::{ForwardedRequest, GateEvidence};
-pub use measurement::Measurement;
-pub(crate) use record::listed;
+pub use measurement::UsageMeasurement;
+pub(crate) use record::format_short_list;
 pub use record::{LoginUsage, RecordUsage, UsageCounters};
-pub use suggest::{Suggestion, Threshold};
-pub use sum::{Access, RightUsage, UsageSum, Verdict};
+pub use suggest::{SuggestedTemplate, UnusedThreshold};
+pub use sum::{AccessSource, RightUsage, UsageSum, UsageVerdict};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum Action {
+pub enum AccessAction {
     Read,
     Write,
     /// Neither a read nor a write, or the target does not distinguish them: a command, a service or a function.
     Other,
 }
 
-impl Action {
+impl AccessAction {
     crate::enum_names! {
         Read = "read",
         Write = "write",
@@ -33,15 +33,15 @@ impl Action {
     }
 }
 
-/// One action on one object, which is named as in [`crate::resource::permissions::Permissions`].
+/// One action on one object, which is named as in [`crate::resource::permissions::LeasePermissions`].
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Right {
-    pub action: Action,
+pub struct AccessRight {
+    pub action: AccessAction,
     pub object: String,
 }
 
-impl Right {
-    pub fn new(action: Action, object: impl Into<String>) -> Self {
+impl AccessRight {
+    pub fn new(action: AccessAction, object: impl Into<String>) -> Self {
         Self { action, object: object.into() }
     }
 
@@ -56,7 +56,7 @@ impl Right {
     }
 }
 
-impl std::fmt::Display for Right {
+impl std::fmt::Display for AccessRight {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "{} {}", self.action.as_str(), self.object)
     }
@@ -64,20 +64,20 @@ impl std::fmt::Display for Right {
 
 /// The target's counts for one login since its creation or the last counter reset. Contains no statement literals.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Usage {
-    pub coverage: Coverage,
+pub struct ObservedUsage {
+    pub coverage: UsageCoverage,
     /// The source of the counts, such as `pg_stat_statements`. Empty if there is none.
     pub source: String,
     /// What could not be observed, and how to make it observable. Empty if the coverage is complete.
     pub gap: String,
     /// How often each right was used.
-    pub used: Vec<(Right, u64)>,
+    pub used: Vec<(AccessRight, u64)>,
     /// How often the target refused an action that the login is not allowed to perform.
-    pub refused: Vec<(Right, u64)>,
+    pub refused: Vec<(AccessRight, u64)>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum Coverage {
+pub enum UsageCoverage {
     #[default]
     Unmeasured,
     /// The listed uses happened, but there may be others, so no right can be considered unused.
@@ -86,15 +86,15 @@ pub enum Coverage {
     Whole,
 }
 
-impl Usage {
+impl ObservedUsage {
     pub fn unmeasured(gap: impl Into<String>) -> Self {
         Self { gap: gap.into(), ..Self::default() }
     }
 }
 
 /// Sums the counts per right, sorted by right.
-pub fn counted(counts: impl IntoIterator<Item = (Right, u64)>) -> Vec<(Right, u64)> {
-    let mut sums: BTreeMap<Right, u64> = BTreeMap::new();
+pub fn sum_by_right(counts: impl IntoIterator<Item = (AccessRight, u64)>) -> Vec<(AccessRight, u64)> {
+    let mut sums: BTreeMap<AccessRight, u64> = BTreeMap::new();
     for (right, count) in counts {
         let sum = sums.entry(right).or_default();
         *sum = sum.saturating_add(count);

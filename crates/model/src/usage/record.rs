@@ -4,15 +4,18 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::{Access, Coverage, Measurement, Right, Usage, UsageSum, measurement::UNCONFIRMED_GAP};
+use super::{
+    AccessRight, AccessSource, ObservedUsage, UsageCoverage, UsageMeasurement, UsageSum,
+    measurement::UNCONFIRMED_GAP,
+};
 use crate::{
     State,
-    apply::{Apply, clip, refuse},
+    apply::{Apply, refuse, truncate_str},
     caps,
     finding::Kind,
     level::Level,
     name::{CredentialName, GrantId, IdentityName, TargetName},
-    outcome::{CommandEffect, Outcome},
+    outcome::{CommandEffect, CommandOutcome},
     process::{
         Job,
         grant::{Grant, GrantStage},
@@ -25,8 +28,8 @@ use crate::{
 /// The usage of one lease's login. It is kept for as long as its grant.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LoginUsage {
-    pub granted: BTreeSet<Right>,
-    pub usage: Usage,
+    pub granted: BTreeSet<AccessRight>,
+    pub usage: ObservedUsage,
     pub at: Time,
     /// The number of granted rights that `granted` omits.
     pub unlisted: u64,
@@ -40,8 +43,8 @@ impl Row for LoginUsage {
 /// The target's counters for a long-lived login at the last measurement.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UsageCounters {
-    pub used: BTreeMap<Right, u64>,
-    pub refused: BTreeMap<Right, u64>,
+    pub used: BTreeMap<AccessRight, u64>,
+    pub refused: BTreeMap<AccessRight, u64>,
 }
 
 impl Row for UsageCounters {
@@ -53,7 +56,7 @@ impl Row for UsageCounters {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RecordUsage {
     pub credential: CredentialName,
-    pub measured: Measurement,
+    pub measured: UsageMeasurement,
 }
 
 impl Apply for RecordUsage {
@@ -68,30 +71,32 @@ impl Apply for RecordUsage {
         false
     }
 
-    fn apply(&self, state: &mut State, _: &str) -> Outcome {
+    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
         let name = &self.credential;
         let Some(row) = state.credentials.get(name) else {
             return refuse(Code::UnknownCredential, format!("there is no credential `{name}`"));
         };
         let (identity, target) = (row.identity.clone(), row.target.clone());
-        let access = Access::Credential(name.clone());
-        let mut run = self.measured.clone().bounded();
-        if run.usage.coverage != Coverage::Unmeasured {
+        let access = AccessSource::Credential(name.clone());
+        let mut run = self.measured.clone().truncated();
+        if run.usage.coverage != UsageCoverage::Unmeasured {
             let is_known = state.usage_sum(&identity, &access).is_some();
             let before = state.usage_counters.get(name).filter(|_| is_known).cloned().unwrap_or_default();
             state.usage_counters.put(name.clone(), before.subtract_from(&mut run.usage));
         }
-        state.add_run(&identity, access, (target, String::new()), &run);
+        state.add_usage_run(&identity, access, (target, String::new()), &run);
         Ok(CommandEffect::Changed)
     }
 }
 
 impl UsageCounters {
     /// Reduces `usage` to the increase since these counters, and returns the new counters.
-    fn subtract_from(&self, usage: &mut Usage) -> Self {
+    fn subtract_from(&self, usage: &mut ObservedUsage) -> Self {
         let new = Self { used: usage.used.drain(..).collect(), refused: usage.refused.drain(..).collect() };
-        let increases = |now: &BTreeMap<Right, u64>, before: &BTreeMap<Right, u64>| -> Vec<(Right, u64)> {
-            let increase = |(right, count): (&Right, &u64)| {
+        let increases = |now: &BTreeMap<AccessRight, u64>,
+                         before: &BTreeMap<AccessRight, u64>|
+         -> Vec<(AccessRight, u64)> {
+            let increase = |(right, count): (&AccessRight, &u64)| {
                 (right.clone(), count.saturating_sub(before.get(right).copied().unwrap_or_default()))
             };
             now.iter().map(increase).filter(|(_, count)| *count > 0).collect()
@@ -99,7 +104,7 @@ impl UsageCounters {
         usage.refused = increases(&new.refused, &self.refused);
         usage.used = increases(&new.used, &self.used);
         if self.used.iter().any(|(right, count)| new.used.get(right) < Some(count)) {
-            usage.note_gap("the target has reset its counters");
+            usage.record_gap("the target has reset its counters");
         }
         new
     }
@@ -122,33 +127,40 @@ impl State {
 
     /// The templates and credentials of an identity, with their targets.
     #[must_use]
-    pub fn accesses_of(&self, identity: &IdentityName) -> Vec<(Access, &TargetName)> {
+    pub fn accesses_of(&self, identity: &IdentityName) -> Vec<(AccessSource, &TargetName)> {
         let leased = self.templates.values().filter(|row| row.identities.contains(identity));
         let long_lived = self.credentials.values().filter(|row| row.identity == *identity);
-        let leased = leased.map(|row| (Access::Template(row.name.clone()), &row.target));
-        leased.chain(long_lived.map(|row| (Access::Credential(row.name.clone()), &row.target))).collect()
+        let leased = leased.map(|row| (AccessSource::Template(row.name.clone()), &row.target));
+        leased
+            .chain(long_lived.map(|row| (AccessSource::Credential(row.name.clone()), &row.target)))
+            .collect()
     }
 
     /// `None` if nothing was measured for the current target and role of the template or credential.
     #[must_use]
-    pub fn usage_sum(&self, identity: &IdentityName, access: &Access) -> Option<&UsageSum> {
-        let (target, role) = self.basis(identity, access)?;
+    pub fn usage_sum(&self, identity: &IdentityName, access: &AccessSource) -> Option<&UsageSum> {
+        let (target, role) = self.target_and_role_of(identity, access)?;
         let sum = self.usage_sums.get(&(identity.clone(), Some(access.clone())))?;
         (sum.target == *target && sum.role == role).then_some(sum)
     }
 
-    pub(crate) fn record_lease_usage(&mut self, id: GrantId, measured: &Measurement) {
+    pub(crate) fn record_lease_usage(&mut self, id: GrantId, measured: &UsageMeasurement) {
         let Some(grant) = self.grants.get(&id).cloned() else { return };
         let mut run = measured.clone();
         if let Some(may) = grant.may.as_ref().filter(|_| run.granted.is_empty()) {
             run.granted = may.rights();
         }
-        let run = run.bounded();
+        let run = run.truncated();
         // A login that was never revealed says nothing about what its task needs.
         if let Some(lease) = grant.lease.filter(|_| grant.revealed.is_some()) {
-            self.add_run(&lease.identity, Access::Template(lease.template), (grant.target, grant.role), &run);
+            self.add_usage_run(
+                &lease.identity,
+                AccessSource::Template(lease.template),
+                (grant.target, grant.role),
+                &run,
+            );
         }
-        let Measurement { granted, unlisted, usage } = run;
+        let UsageMeasurement { granted, unlisted, usage } = run;
         self.login_usages.put(id, LoginUsage { granted, usage, at: self.now(), unlisted });
     }
 
@@ -164,13 +176,14 @@ impl State {
     }
 
     /// Removes the sums of templates and credentials that the identity no longer has.
-    pub(crate) fn forget_usage(&mut self, identity: &IdentityName) {
+    pub(crate) fn prune_usage_sums(&mut self, identity: &IdentityName) {
         let own =
             self.usage_sums.range((identity.clone(), None)..).take_while(|((owner, _), _)| owner == identity);
         let accesses = own.filter_map(|((_, access), _)| access.clone());
-        let gone: Vec<Access> = accesses.filter(|access| self.basis(identity, access).is_none()).collect();
+        let gone: Vec<AccessSource> =
+            accesses.filter(|access| self.target_and_role_of(identity, access).is_none()).collect();
         for access in gone {
-            if let Access::Credential(name) = &access
+            if let AccessSource::Credential(name) = &access
                 && !self.credentials.contains(name)
             {
                 self.usage_counters.remove(name);
@@ -180,13 +193,17 @@ impl State {
     }
 
     /// The target and role that `access` currently gives the identity.
-    fn basis(&self, identity: &IdentityName, access: &Access) -> Option<(&TargetName, &str)> {
+    fn target_and_role_of(
+        &self,
+        identity: &IdentityName,
+        access: &AccessSource,
+    ) -> Option<(&TargetName, &str)> {
         match access {
-            Access::Template(name) => {
+            AccessSource::Template(name) => {
                 let row = self.templates.get(name).filter(|row| row.identities.contains(identity))?;
                 Some((&row.target, row.role.as_str()))
             }
-            Access::Credential(name) => self
+            AccessSource::Credential(name) => self
                 .credentials
                 .get(name)
                 .filter(|row| row.identity == *identity)
@@ -194,58 +211,68 @@ impl State {
         }
     }
 
-    fn add_run(
+    fn add_usage_run(
         &mut self,
         identity: &IdentityName,
-        access: Access,
+        access: AccessSource,
         (target, role): (TargetName, String),
-        run: &Measurement,
+        run: &UsageMeasurement,
     ) {
         let now = self.now();
-        let is_current = self.basis(identity, &access) == Some((&target, role.as_str()));
+        let is_current = self.target_and_role_of(identity, &access) == Some((&target, role.as_str()));
         let existing = self.usage_sum(identity, &access).filter(|_| is_current).cloned();
         let mut sum = existing.unwrap_or_else(|| UsageSum::new(target.clone(), role, now));
-        let volume = sum.volume(&access, &run.usage, now);
-        let (noun, name) = access.parts();
-        for (kind, what) in sum.judge(&access, &run.usage, volume) {
+        let volume = sum.run_volume(&access, &run.usage, now);
+        let (noun, name) = access.kind_and_name();
+        for (kind, what) in sum.detect_anomalies(&access, &run.usage, volume) {
             let (before, object) = (self.content_digest(), format!("identity/{identity}/{noun}/{name}"));
             let text = format!("`{identity}` by {noun} `{name}` {what}");
-            let text = clip(&text, caps::TEXT_BYTES).to_owned();
-            self.note_finding_at(&target, Some(identity), kind, &object, text.clone());
-            self.record_effect(before, "identity.usage", object, text);
+            let text = truncate_str(&text, caps::TEXT_BYTES).to_owned();
+            self.record_finding_at(&target, Some(identity), kind, &object, text.clone());
+            self.audit_system_change(before, "identity.usage", object, text);
         }
         if is_current {
-            sum.add(run, volume, now);
+            sum.record_run(run, volume, now);
             self.usage_sums.put((identity.clone(), Some(access)), sum);
-            self.forget_usage(identity);
+            self.prune_usage_sums(identity);
         }
     }
 }
 
 impl UsageSum {
     /// Returns the anomalies in a run that has not been added to the sum yet.
-    fn judge(&self, access: &Access, usage: &Usage, volume: u64) -> Vec<(Kind, String)> {
+    fn detect_anomalies(
+        &self,
+        access: &AccessSource,
+        usage: &ObservedUsage,
+        volume: u64,
+    ) -> Vec<(Kind, String)> {
         let mut anomalies = Vec::new();
         if !usage.refused.is_empty() {
             let refused = usage.refused.iter().map(|(right, count)| format!("{right} ({count}×)"));
-            anomalies
-                .push((Kind::UseRefused, format!("was refused by `{}`: {}", self.target, listed(refused))));
+            anomalies.push((
+                Kind::UseRefused,
+                format!("was refused by `{}`: {}", self.target, format_short_list(refused)),
+            ));
         }
         let has_full_baseline = self.whole_runs >= caps::BASELINE_RUNS;
         let (runs, unit) = match access {
-            Access::Template(_) => (format!("{} tasks", self.runs), "in one task"),
-            Access::Credential(_) => (format!("{} looks", self.runs), "an hour"),
+            AccessSource::Template(_) => (format!("{} tasks", self.runs), "in one task"),
+            AccessSource::Credential(_) => (format!("{} looks", self.runs), "an hour"),
         };
-        let is_known = |right: &&Right| self.rights.get(*right).is_some_and(|it| it.last_used.is_some());
-        let new: Vec<&Right> = usage.used.iter().map(|(right, _)| right).filter(|it| !is_known(it)).collect();
+        let is_known =
+            |right: &&AccessRight| self.rights.get(*right).is_some_and(|it| it.last_used.is_some());
+        let new: Vec<&AccessRight> =
+            usage.used.iter().map(|(right, _)| right).filter(|it| !is_known(it)).collect();
         if has_full_baseline && !new.is_empty() {
-            let (new, usual) = (listed(new), listed(self.rights.keys().filter(is_known)));
+            let (new, usual) =
+                (format_short_list(new), format_short_list(self.rights.keys().filter(is_known)));
             anomalies.push((Kind::UseNew, format!("did something new: {new}; baseline of {runs}: {usual}")));
         }
         let usual = self.peak.0;
         let has_baseline = has_full_baseline || self.runs >= caps::BASELINE_RUNS && usual > 0;
         if has_baseline
-            && volume >= usual.saturating_mul(caps::UNUSUAL_FACTOR.into()).max(caps::UNUSUAL_FROM.into())
+            && volume >= usual.saturating_mul(caps::UNUSUAL_FACTOR.into()).max(caps::UNUSUAL_MIN_COUNT.into())
         {
             let text = format!("had {volume} uses {unit}; baseline of {runs}: at most {usual}");
             anomalies.push((Kind::UseBurst, text));
@@ -255,7 +282,7 @@ impl UsageSum {
 }
 
 /// Joins the first few items for use in a message.
-pub(crate) fn listed(items: impl IntoIterator<Item = impl ToString>) -> String {
+pub(crate) fn format_short_list(items: impl IntoIterator<Item = impl ToString>) -> String {
     const NAMED: usize = 3;
     let mut items = items.into_iter();
     let first: Vec<String> = items.by_ref().take(NAMED).map(|it| it.to_string()).collect();

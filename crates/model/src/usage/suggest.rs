@@ -2,34 +2,34 @@
 
 use std::collections::BTreeSet;
 
-use super::{Access, Action, Right, UsageSum, listed};
+use super::{AccessAction, AccessRight, AccessSource, UsageSum, format_short_list};
 use crate::{
     State,
-    apply::{Apply as _, SYSTEM, refuse},
+    apply::{Apply as _, SYSTEM_ACTOR_NAME, refuse},
     caps,
     name::{IdentityName, TemplateName},
     refusal::{Code, Refusal},
-    resource::{permissions::Permissions, template::LeaseTemplate},
+    resource::{permissions::LeasePermissions, template::LeaseTemplate},
     time::{Span, Time},
 };
 
 /// How many runs over how much time must be fully measured, without a gap, before a right counts as unneeded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Threshold {
+pub struct UnusedThreshold {
     pub runs: u64,
     pub age: Span,
 }
 
-impl Default for Threshold {
+impl Default for UnusedThreshold {
     fn default() -> Self {
-        Self { runs: caps::NEEDLESS_AFTER_RUNS, age: caps::NEEDLESS_AFTER }
+        Self { runs: caps::UNNEEDED_RIGHT_RUNS, age: caps::UNNEEDED_RIGHT_AGE }
     }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Suggestion {
+pub struct SuggestedTemplate {
     pub template: LeaseTemplate,
-    pub dropped: BTreeSet<Right>,
+    pub dropped: BTreeSet<AccessRight>,
     /// The number of fully measured tasks that the suggestion is based on.
     pub runs: u64,
     /// Points to review before applying the suggestion.
@@ -39,20 +39,21 @@ pub struct Suggestion {
 impl State {
     /// # Errors
     /// There is too little data for one of the template's identities, or `may` cannot express the rights used.
-    pub fn suggest(
+    pub fn suggest_template(
         &self,
         name: &TemplateName,
-        threshold: Threshold,
+        threshold: UnusedThreshold,
         now: Time,
-    ) -> Result<Suggestion, Refusal> {
+    ) -> Result<SuggestedTemplate, Refusal> {
         let Some(row) = self.templates.get(name) else {
             return refuse(Code::UnknownTemplate, format!("there is no template `{name}`"));
         };
-        let sums = row.identities.iter().map(|identity| self.enough_of(identity, name, threshold, now));
+        let sums =
+            row.identities.iter().map(|identity| self.require_enough_usage(identity, name, threshold, now));
         let sums: Vec<&UsageSum> = sums.collect::<Result<_, _>>()?;
-        let is_unneeded = |right: &Right| sums.iter().all(|sum| sum.is_needless(right, threshold, now));
+        let is_unneeded = |right: &AccessRight| sums.iter().all(|sum| sum.is_unneeded(right, threshold, now));
         let gaps =
-            sums.iter().filter_map(|sum| sum.gap.as_ref().filter(|(_, at)| *at >= sum.remembers_from()));
+            sums.iter().filter_map(|sum| sum.gap.as_ref().filter(|(_, at)| *at >= sum.lookback_start()));
         let mut notes = Vec::from_iter(gaps.max_by_key(|(_, at)| *at).map(|(gap, at)| {
             format!("tasks up to {at} are left out, and may have needed more, because one was not wholly measured: {gap}")
         }));
@@ -64,24 +65,24 @@ impl State {
             let message = format!("the leases of `{name}` use none of its rights: remove the template");
             return refuse(Code::NoSuggestion, message);
         }
-        let template = LeaseTemplate { may: Some(permissions(&kept, row.may.as_ref())), ..row.clone() };
-        if let Err(refusal) = template.apply(&mut self.clone(), SYSTEM) {
+        let template = LeaseTemplate { may: Some(build_permissions(&kept, row.may.as_ref())), ..row.clone() };
+        if let Err(refusal) = template.apply(&mut self.clone(), SYSTEM_ACTOR_NAME) {
             notes.push(format!("`apply` refuses it as it is: {}", refusal.message));
         }
         let runs =
             sums.iter().filter_map(|sum| sum.streak).map(|(runs, _)| runs).fold(0, u64::saturating_add);
-        Ok(Suggestion { template, dropped: &granted - &kept, runs, notes })
+        Ok(SuggestedTemplate { template, dropped: &granted - &kept, runs, notes })
     }
 
     /// Checks each identity separately, because one that rarely runs may need rights that the others do not.
-    fn enough_of(
+    fn require_enough_usage(
         &self,
         identity: &IdentityName,
         template: &TemplateName,
-        threshold: Threshold,
+        threshold: UnusedThreshold,
         now: Time,
     ) -> Result<&UsageSum, Refusal> {
-        let sum = self.usage_sum(identity, &Access::Template(template.clone()));
+        let sum = self.usage_sum(identity, &AccessSource::Template(template.clone()));
         let (runs, since) = sum.and_then(|sum| sum.streak).unwrap_or((0, now));
         let (needed, age) = (threshold.runs.max(1), now.since(since));
         if let Some(sum) = sum.filter(|_| runs >= needed && age >= threshold.age) {
@@ -107,14 +108,14 @@ impl State {
 fn narrow_role(
     row: &LeaseTemplate,
     sums: &[&UsageSum],
-    is_unneeded: impl Fn(&Right) -> bool,
+    is_unneeded: impl Fn(&AccessRight) -> bool,
     notes: &mut Vec<String>,
-) -> Result<(BTreeSet<Right>, BTreeSet<Right>), Refusal> {
+) -> Result<(BTreeSet<AccessRight>, BTreeSet<AccessRight>), Refusal> {
     let (mut granted, mut used) = (BTreeSet::new(), BTreeSet::new());
     for sum in sums {
         for (right, it) in &sum.rights {
             granted.extend(it.granted.map(|_| right.clone()));
-            used.extend((it.last_used >= Some(sum.remembers_from())).then(|| right.clone()));
+            used.extend((it.last_used >= Some(sum.lookback_start())).then(|| right.clone()));
         }
     }
     let (role, target) = (&row.role, &row.target);
@@ -124,33 +125,34 @@ fn narrow_role(
             format!("`{target}` does not tell what `{role}` may do: write `may` by hand"),
         );
     }
-    let (mut kept, ungranted): (BTreeSet<Right>, BTreeSet<Right>) =
+    let (mut kept, ungranted): (BTreeSet<AccessRight>, BTreeSet<AccessRight>) =
         used.into_iter().partition(|right| granted.iter().any(|it| it.covers(right)));
     kept.extend(granted.iter().filter(|it| !is_unneeded(it)).cloned());
-    let is_replaced = |pattern: &Right| kept.iter().any(|it| it != pattern && pattern.covers(it));
-    let kept: BTreeSet<Right> = kept.iter().filter(|it| !is_replaced(it)).cloned().collect();
-    let other: Vec<&Right> = kept.iter().filter(|it| it.action == Action::Other).collect();
+    let is_replaced = |pattern: &AccessRight| kept.iter().any(|it| it != pattern && pattern.covers(it));
+    let kept: BTreeSet<AccessRight> = kept.iter().filter(|it| !is_replaced(it)).cloned().collect();
+    let other: Vec<&AccessRight> = kept.iter().filter(|it| it.action == AccessAction::Other).collect();
     if !other.is_empty() {
-        let message = format!("`may` cannot give {}: narrow the role `{role}` at `{target}`", listed(other));
+        let message =
+            format!("`may` cannot give {}: narrow the role `{role}` at `{target}`", format_short_list(other));
         return refuse(Code::NoSuggestion, message);
     }
     notes.push(format!("if `{role}` is limited to some columns or rows, add `columns` and `rows`"));
     if !ungranted.is_empty() {
         notes.push(format!(
             "used, but not among the rights of `{role}`, and so left out: {}",
-            listed(ungranted)
+            format_short_list(ungranted)
         ));
     }
     Ok((granted, kept))
 }
 
 /// Builds the permissions for `rights`, keeping the column and row restrictions of the remaining tables.
-fn permissions(rights: &BTreeSet<Right>, before: Option<&Permissions>) -> Permissions {
+fn build_permissions(rights: &BTreeSet<AccessRight>, before: Option<&LeasePermissions>) -> LeasePermissions {
     let objects =
         |action| rights.iter().filter(|it| it.action == action).map(|it| it.object.clone()).collect();
     let has = |object: &String| rights.iter().any(|it| it.object == *object);
-    let Permissions { mut columns, mut rows, .. } = before.cloned().unwrap_or_default();
+    let LeasePermissions { mut columns, mut rows, .. } = before.cloned().unwrap_or_default();
     columns.retain(|table, _| has(table));
     rows.retain(|table, _| has(table));
-    Permissions { read: objects(Action::Read), write: objects(Action::Write), columns, rows }
+    LeasePermissions { read: objects(AccessAction::Read), write: objects(AccessAction::Write), columns, rows }
 }

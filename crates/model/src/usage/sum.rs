@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::{Coverage, Measurement, Right, Threshold, Usage};
+use super::{AccessRight, ObservedUsage, UnusedThreshold, UsageCoverage, UsageMeasurement};
 use crate::{
     caps,
     name::{CredentialName, IdentityName, TargetName, TemplateName},
@@ -14,18 +14,18 @@ use crate::{
 
 /// The template or credential through which an identity gets logins.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum Access {
+pub enum AccessSource {
     Template(TemplateName),
     Credential(CredentialName),
 }
 
-impl Access {
+impl AccessSource {
     /// The name of each variant.
     pub const KINDS: [&str; 2] = ["template", "credential"];
 
     /// The kind and the name, such as `("template", "read-orders")`.
     #[must_use]
-    pub fn parts(&self) -> (&'static str, &str) {
+    pub fn kind_and_name(&self) -> (&'static str, &str) {
         match self {
             Self::Template(name) => (Self::KINDS[0], name.as_str()),
             Self::Credential(name) => (Self::KINDS[1], name.as_str()),
@@ -54,12 +54,12 @@ pub struct UsageSum {
     pub peak: (u64, Time),
     /// The number of granted rights that `rights` omits.
     pub unlisted: u64,
-    pub rights: BTreeMap<Right, RightUsage>,
+    pub rights: BTreeMap<AccessRight, RightUsage>,
 }
 
 impl Row for UsageSum {
     /// No sum is stored under `None`. It is the lower bound for a range scan over an identity's sums.
-    type Key = (IdentityName, Option<Access>);
+    type Key = (IdentityName, Option<AccessSource>);
     const TAG: u8 = 136;
 }
 
@@ -76,7 +76,7 @@ pub struct RightUsage {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Verdict {
+pub enum UsageVerdict {
     Used,
     Unused,
     /// Its use could not be observed.
@@ -85,7 +85,7 @@ pub enum Verdict {
     Refused,
 }
 
-impl Verdict {
+impl UsageVerdict {
     crate::enum_names! {
         Used = "used",
         Unused = "unused",
@@ -96,17 +96,17 @@ impl Verdict {
 
 impl UsageSum {
     /// The verdict for each right since `from`. Rights that are neither granted nor attempted in that time are omitted.
-    pub fn verdicts(&self, from: Time) -> impl Iterator<Item = (&Right, &RightUsage, Verdict)> {
+    pub fn verdicts(&self, from: Time) -> impl Iterator<Item = (&AccessRight, &RightUsage, UsageVerdict)> {
         let is_whole = self.at >= from && self.gap.as_ref().is_none_or(|(_, at)| *at < from);
         self.rights.iter().filter_map(move |(right, it)| {
             let verdict = if it.last_used >= Some(from) {
-                Verdict::Used
+                UsageVerdict::Used
             } else if it.granted.is_none() {
-                (it.last_refused >= Some(from)).then_some(Verdict::Refused)?
+                (it.last_refused >= Some(from)).then_some(UsageVerdict::Refused)?
             } else if is_whole {
-                Verdict::Unused
+                UsageVerdict::Unused
             } else {
-                Verdict::Unknown
+                UsageVerdict::Unknown
             };
             Some((right, it, verdict))
         })
@@ -114,20 +114,20 @@ impl UsageSum {
 
     /// Whether a granted pattern, such as `read shop.*`, includes `right`.
     #[must_use]
-    pub fn is_granted_by_pattern(&self, right: &Right) -> bool {
+    pub fn is_granted_by_pattern(&self, right: &AccessRight) -> bool {
         self.rights.iter().any(|(pattern, it)| it.granted.is_some() && pattern.covers(right))
     }
 
     /// Whether the right is granted and has gone unused for long enough and in enough runs.
-    pub(crate) fn is_needless(&self, right: &Right, threshold: Threshold, now: Time) -> bool {
+    pub(crate) fn is_unneeded(&self, right: &AccessRight, threshold: UnusedThreshold, now: Time) -> bool {
         let (Some((_, whole_since)), Some(it)) = (self.streak, self.rights.get(right)) else { return false };
         it.granted.is_some_and(|since| now.since(since.max(whole_since)) >= threshold.age)
             && it.idle_runs >= threshold.runs.max(1)
-            && it.last_used < Some(self.remembers_from())
+            && it.last_used < Some(self.lookback_start())
     }
 
     /// A right that was used at or after this time counts as needed.
-    pub(super) const fn remembers_from(&self) -> Time {
+    pub(super) const fn lookback_start(&self) -> Time {
         Time(self.at.0.saturating_sub(caps::UNUSED_AFTER.0))
     }
 
@@ -149,18 +149,18 @@ impl UsageSum {
     }
 
     /// Adds one run, which had `volume` uses.
-    pub(super) fn add(&mut self, run: &Measurement, volume: u64, now: Time) {
+    pub(super) fn record_run(&mut self, run: &UsageMeasurement, volume: u64, now: Time) {
         let mut usage = run.usage.clone();
-        self.take_granted(run, now);
-        self.take_use(&usage, now);
+        self.update_granted(run, now);
+        self.update_uses(&usage, now);
         (self.at, self.runs) = (now, self.runs.saturating_add(1));
-        if !self.make_room() {
-            usage.note_gap(&format!("more than {} rights are in use", caps::RIGHTS_SUMMED));
+        if !self.evict_rights() {
+            usage.record_gap(&format!("more than {} rights are in use", caps::MAX_ACCUMULATED_RIGHTS));
         }
-        if volume >= self.peak.0 || volume > 0 && now.since(self.peak.1) > caps::HABIT_LASTS {
+        if volume >= self.peak.0 || volume > 0 && now.since(self.peak.1) > caps::BASELINE_RETENTION {
             self.peak = (volume, now);
         }
-        if usage.coverage == Coverage::Whole {
+        if usage.coverage == UsageCoverage::Whole {
             let (runs, since) = self.streak.unwrap_or((0, now));
             self.streak = Some((runs.saturating_add(1), since));
             self.whole_runs = self.whole_runs.saturating_add(1);
@@ -179,7 +179,7 @@ impl UsageSum {
     }
 
     /// An empty list means that the target did not report rights. A truncated list does not show which were removed.
-    fn take_granted(&mut self, run: &Measurement, now: Time) {
+    fn update_granted(&mut self, run: &UsageMeasurement, now: Time) {
         if run.granted.is_empty() {
             return;
         }
@@ -194,7 +194,7 @@ impl UsageSum {
         }
     }
 
-    fn take_use(&mut self, usage: &Usage, now: Time) {
+    fn update_uses(&mut self, usage: &ObservedUsage, now: Time) {
         for (right, count) in &usage.refused {
             let it = self.rights.entry(right.clone()).or_default();
             (it.refused, it.last_refused) = (it.refused.saturating_add(*count), Some(now));
@@ -216,15 +216,15 @@ impl UsageSum {
     }
 
     /// Evicts old and excess rights, the used ones last. Returns whether all needed rights were kept.
-    fn make_room(&mut self) -> bool {
-        let from = Some(self.remembers_from());
+    fn evict_rights(&mut self) -> bool {
+        let from = Some(self.lookback_start());
         self.rights.retain(|_, it| it.granted.is_some() || it.last_used.max(it.last_refused) >= from);
-        if self.rights.len() <= caps::RIGHTS_SUMMED {
+        if self.rights.len() <= caps::MAX_ACCUMULATED_RIGHTS {
             return true;
         }
         let rank = |it: &RightUsage| (it.last_used, it.granted.is_some(), it.last_refused);
         let ranked: BTreeSet<_> = self.rights.iter().map(|(right, it)| (rank(it), right.clone())).collect();
-        let surplus = ranked.len() - caps::RIGHTS_SUMMED;
+        let surplus = ranked.len() - caps::MAX_ACCUMULATED_RIGHTS;
         let mut had_room = true;
         for ((last_used, ..), right) in ranked.into_iter().take(surplus) {
             self.rights.remove(&right);
@@ -234,13 +234,13 @@ impl UsageSum {
     }
 
     /// The number of uses in a run. For a long-lived login it is per hour, because measurements are unevenly spaced.
-    pub(super) fn volume(&self, access: &Access, usage: &Usage, now: Time) -> u64 {
+    pub(super) fn run_volume(&self, access: &AccessSource, usage: &ObservedUsage, now: Time) -> u64 {
         let uses = usage.used.iter().map(|(_, count)| *count).fold(0, u64::saturating_add);
         match access {
-            Access::Template(_) => uses,
+            AccessSource::Template(_) => uses,
             // The first measurement includes everything that the target has ever counted.
-            Access::Credential(_) if self.runs == 0 => 0,
-            Access::Credential(_) => uses.div_ceil((now.since(self.at).0 / Span::hours(1).0).max(1)),
+            AccessSource::Credential(_) if self.runs == 0 => 0,
+            AccessSource::Credential(_) => uses.div_ceil((now.since(self.at).0 / Span::hours(1).0).max(1)),
         }
     }
 }

@@ -12,17 +12,17 @@ use crate::{
     finding::Kind,
     level::Level,
     name::{GrantId, IdentityName, TargetName},
-    outcome::{CommandEffect, Outcome},
+    outcome::{CommandEffect, CommandOutcome},
     process::{attempt::Job, grant::Grant},
     resource::credential::{Credential, Strategy},
     table::Row,
 };
 
 /// The name of the marker row which shows that a target's logins were listed once. Logins found later are new.
-pub(super) const LISTED: &str = "";
+pub(super) const LISTED_MARKER: &str = "";
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Account {
+pub struct WatchedAccount {
     /// The number of rights, and a fingerprint of each unless there are too many. `None` if rights are not watched.
     pub rights: Option<(u32, BTreeSet<u32>)>,
     /// Some of the client addresses from the last time that the account had sessions.
@@ -31,7 +31,7 @@ pub struct Account {
     pub most_clients: u32,
 }
 
-impl Row for Account {
+impl Row for WatchedAccount {
     type Key = (TargetName, String);
     const TAG: u8 = 79;
 }
@@ -40,7 +40,7 @@ impl Row for Account {
 pub struct AccountReport {
     pub name: String,
     /// `None` if the account no longer exists.
-    pub now: Option<Account>,
+    pub now: Option<WatchedAccount>,
     /// Describes the rights that the account has gained. May be empty.
     pub gained: String,
     /// Whether the account was active outside the hours of its identity.
@@ -66,11 +66,11 @@ impl Apply for RecordAccounts {
         false
     }
 
-    fn apply(&self, state: &mut State, _: &str) -> Outcome {
+    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
         let target = &self.target;
-        state.known_target(target)?;
-        check::count("reports", self.reports.len(), caps::ACCOUNTS_REPORTED)?;
-        check::count("controls", self.controls.len(), caps::ACCOUNTS_REPORTED)?;
+        state.require_target(target)?;
+        check::max_count("reports", self.reports.len(), caps::MAX_REPORTED_ACCOUNTS)?;
+        check::max_count("controls", self.controls.len(), caps::MAX_REPORTED_ACCOUNTS)?;
         for report in &self.controls {
             state.record_controls(target, report);
         }
@@ -80,11 +80,11 @@ impl Apply for RecordAccounts {
                 state.accounts.remove(&key);
                 continue;
             };
-            let identity = state.holder(target, &report.name).and_then(LoginOwner::identity).cloned();
-            for (kind, object, text) in state.judge_account(target, report, now) {
+            let identity = state.login_owner(target, &report.name).and_then(LoginOwner::identity).cloned();
+            for (kind, object, text) in state.account_findings(target, report, now) {
                 let before = state.content_digest();
-                state.note_finding_at(target, identity.as_ref(), kind, &object, text.clone());
-                state.record_effect(before, "target.watch", object, text);
+                state.record_finding_at(target, identity.as_ref(), kind, &object, text.clone());
+                state.audit_system_change(before, "target.watch", object, text);
             }
             state.accounts.put(key, now.clone());
         }
@@ -107,32 +107,35 @@ impl<'a> LoginOwner<'a> {
     }
 }
 
-pub(super) fn object(target: &TargetName, name: &str) -> String {
+pub(super) fn account_object(target: &TargetName, name: &str) -> String {
     format!("target/{target}/{name}")
 }
 
-fn use_of(id: GrantId) -> String {
+fn grant_use_object(id: GrantId) -> String {
     format!("grant/{id}/used")
 }
 
 impl State {
-    fn judge_account(
+    fn account_findings(
         &self,
         target: &TargetName,
         report: &AccountReport,
-        now: &Account,
+        now: &WatchedAccount,
     ) -> Vec<(Kind, String, String)> {
         let name = &report.name;
         let old = self.accounts.get(&(target.clone(), name.clone()));
-        let owner = self.holder(target, name);
+        let owner = self.login_owner(target, name);
         let from = now.clients.iter().map(String::as_str).collect::<Vec<_>>().join(", ");
         let mut findings = Vec::new();
         let mut note = |kind, what: String| {
-            findings.push((kind, object(target, name), format!("`{name}` at `{target}` {what}")))
+            findings.push((kind, account_object(target, name), format!("`{name}` at `{target}` {what}")))
         };
         // Roles and temporary logins are reported with rights or sessions. A login that was only listed has neither.
-        let is_unknown_login = old.is_none() && owner.is_none() && *now == Account::default();
-        if is_unknown_login && self.has_listed(target) && !self.is_managed_beside(target, name) {
+        let is_unknown_login = old.is_none() && owner.is_none() && *now == WatchedAccount::default();
+        if is_unknown_login
+            && self.has_listed_logins(target)
+            && !self.is_managed_via_other_target(target, name)
+        {
             note(
                 Kind::LoginUnmanaged,
                 format!(
@@ -148,7 +151,7 @@ impl State {
         }
         let previous_max = old.map_or(0, |old| old.most_clients);
         if let Some(owner) = owner.filter(|_| now.most_clients > previous_max) {
-            let expected = self.clients_expected(owner);
+            let expected = self.expected_client_count(owner);
             if now.most_clients > expected {
                 note(
                     Kind::CredentialReused,
@@ -162,7 +165,7 @@ impl State {
                 && previous_max == 0
             {
                 let text = format!("{requester} uses the login of {id} at `{target}` from {from}");
-                findings.push((Kind::BreakglassUsed, use_of(*id), text));
+                findings.push((Kind::BreakglassUsed, grant_use_object(*id), text));
             }
         }
         findings
@@ -170,7 +173,7 @@ impl State {
 
     /// The number of addresses that a login may be used from: the instance count of its consumers, or the most that one
     /// of its users was seen with.
-    fn clients_expected(&self, owner: LoginOwner<'_>) -> u32 {
+    fn expected_client_count(&self, owner: LoginOwner<'_>) -> u32 {
         let LoginOwner::Credential(row) = owner else { return 1 };
         let readers =
             self.consumers.values().filter(|it| it.subscription.covers_credential(&row.name, &row.target));
@@ -184,8 +187,9 @@ impl State {
         accounts.map(|it| it.most_clients).fold(declared.max(workloads), u32::max)
     }
 
-    pub(super) fn holder(&self, target: &TargetName, user: &str) -> Option<LoginOwner<'_>> {
-        let credential = self.index.user_of(target, user).and_then(|name| self.credentials.get(name));
+    pub(super) fn login_owner(&self, target: &TargetName, user: &str) -> Option<LoginOwner<'_>> {
+        let credential =
+            self.index.credential_with_user(target, user).and_then(|name| self.credentials.get(name));
         credential.map(LoginOwner::Credential).or_else(|| {
             self.open_grants_at(target)
                 .find(|row| row.principal.as_deref() == Some(user))
@@ -202,14 +206,16 @@ impl State {
     }
 
     /// Whether a credential manages the user through another target for the same server.
-    fn is_managed_beside(&self, target: &TargetName, user: &str) -> bool {
-        self.targets
-            .get(target)
-            .is_some_and(|row| self.index.beside(row).any(|other| self.index.user_of(other, user).is_some()))
+    fn is_managed_via_other_target(&self, target: &TargetName, user: &str) -> bool {
+        self.targets.get(target).is_some_and(|row| {
+            self.index
+                .targets_on_same_server(row)
+                .any(|other| self.index.credential_with_user(other, user).is_some())
+        })
     }
 
-    pub(super) fn has_listed(&self, target: &TargetName) -> bool {
-        self.accounts.contains(&(target.clone(), LISTED.to_owned()))
+    pub(super) fn has_listed_logins(&self, target: &TargetName) -> bool {
+        self.accounts.contains(&(target.clone(), LISTED_MARKER.to_owned()))
     }
 
     pub(super) fn accounts_at(&self, target: &TargetName) -> impl Iterator<Item = &String> {
@@ -217,21 +223,21 @@ impl State {
         rows.take_while(move |((at, _), _)| at == target).map(|((_, name), _)| name)
     }
 
-    pub(crate) fn forget_accounts(&mut self, target: &TargetName) {
+    pub(crate) fn remove_accounts(&mut self, target: &TargetName) {
         for name in self.accounts_at(target).cloned().collect::<Vec<_>>() {
             self.accounts.remove(&(target.clone(), name));
         }
     }
 
     /// A login that a credential takes over is no longer unmanaged.
-    pub(crate) fn note_managed(&mut self, target: &TargetName, strategy: &Strategy) {
+    pub(crate) fn clear_unmanaged_findings(&mut self, target: &TargetName, strategy: &Strategy) {
         for user in strategy.usernames() {
-            self.forget_finding(Kind::LoginUnmanaged, &object(target, user));
+            self.close_finding(Kind::LoginUnmanaged, &account_object(target, user));
         }
     }
 
     /// The review of a grant covers its use.
-    pub(crate) fn forget_use_of(&mut self, id: GrantId) {
-        self.forget_finding(Kind::BreakglassUsed, &use_of(id));
+    pub(crate) fn clear_grant_use_finding(&mut self, id: GrantId) {
+        self.close_finding(Kind::BreakglassUsed, &grant_use_object(id));
     }
 }

@@ -4,14 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::{Accounts, Session, account::LoginOwner};
+use super::{TargetAccounts, TargetSession, account::LoginOwner};
 use crate::{
     State,
-    apply::clip,
+    apply::truncate_str,
     caps,
     finding::Kind,
     name::{CredentialName, TargetName},
-    resource::credential::{Controls, Credential},
+    resource::credential::{CompensatingControls, Credential},
     table::Row,
     time::Time,
 };
@@ -20,7 +20,7 @@ use crate::{
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ControlWatch {
     pub since: Time,
-    /// When the target last reported sessions and rights, to within [`caps::CONTROL_SEEN_EVERY`].
+    /// When the target last reported sessions and rights, to within [`caps::CONTROL_RECORD_INTERVAL`].
     pub seen: Option<Time>,
     /// The clients that were already reported.
     pub clients: BTreeSet<String>,
@@ -48,27 +48,27 @@ impl State {
     pub(super) fn control_reports(
         &self,
         target: &TargetName,
-        sessions: &BTreeMap<&String, Vec<&Session>>,
-        accounts: Option<&Accounts>,
+        sessions: &BTreeMap<&String, Vec<&TargetSession>>,
+        accounts: Option<&TargetAccounts>,
         now: Time,
     ) -> Vec<ControlReport> {
         let credentials = self.index.credentials_at(target).collect::<BTreeSet<_>>();
         let report = |name: &CredentialName| {
             let row = self.credentials.get(name)?;
             let controls = row.watched_controls()?;
-            if self.is_being_tried(LoginOwner::Credential(row)) {
+            if self.is_being_tested(LoginOwner::Credential(row)) {
                 return None;
             }
             let watch = self.control_watches.get(name).cloned().unwrap_or_default();
             let users = row.strategy.usernames();
             let own = users.iter().filter_map(|user| sessions.get(&(*user).to_owned())).flatten();
-            let clients = own.map(|it| clip(&it.client, caps::PLACE_BYTES)).collect();
+            let clients = own.map(|it| truncate_str(&it.client, caps::PLACE_BYTES)).collect();
             let clients = self.clients_to_report(name, controls, &watch, clients);
             let needs_sessions = !controls.networks.is_empty() || controls.report_use;
             let accounts = accounts.filter(|it| !(needs_sessions && it.are_sessions_hidden));
-            let excess = accounts.map(|accounts| excess(controls, &users, accounts));
+            let excess = accounts.map(|accounts| excess_rights(controls, &users, accounts));
             let recorded = watch.excess.as_ref().map_or("", |(rights, _)| rights);
-            let is_stale = watch.seen.is_none_or(|seen| now.since(seen) >= caps::CONTROL_SEEN_EVERY);
+            let is_stale = watch.seen.is_none_or(|seen| now.since(seen) >= caps::CONTROL_RECORD_INTERVAL);
             let is_new = !clients.is_empty() || excess.as_ref().is_some_and(|it| is_stale || it != recorded);
             is_new.then(|| ControlReport { credential: name.clone(), clients, excess })
         };
@@ -80,13 +80,13 @@ impl State {
     fn clients_to_report(
         &self,
         name: &CredentialName,
-        controls: &Controls,
+        controls: &CompensatingControls,
         watch: &ControlWatch,
         clients: BTreeSet<&str>,
     ) -> Vec<String> {
         let [is_breach_open, is_use_open] = [Kind::ControlBreached, Kind::LegacyKeyUsed]
-            .map(|kind| self.finding(kind, &object(name)).is_some());
-        let has_room = watch.clients.len() < caps::CONTROL_ENTRIES;
+            .map(|kind| self.recorded_finding(kind, &key_use_object(name)).is_some());
+        let has_room = watch.clients.len() < caps::MAX_CONTROL_ENTRIES;
         let is_unknown = |client: &str| !watch.clients.contains(client);
         let (inside, outside): (Vec<_>, Vec<_>) =
             clients.into_iter().partition(|it| controls.allows_client(it));
@@ -94,7 +94,7 @@ impl State {
         let inside = inside
             .into_iter()
             .filter(|it| controls.report_use && is_unknown(it) && (has_room || !is_use_open));
-        outside.chain(inside).take(caps::ACCOUNT_CLIENTS).map(str::to_owned).collect()
+        outside.chain(inside).take(caps::MAX_ACCOUNT_CLIENTS).map(str::to_owned).collect()
     }
 
     pub(super) fn record_controls(&mut self, target: &TargetName, report: &ControlReport) {
@@ -104,7 +104,7 @@ impl State {
         };
         let Some(controls) = row.watched_controls() else { return };
         let mut watch = self.control_watches.get(name).cloned().unwrap_or_default();
-        let room = caps::CONTROL_ENTRIES.saturating_sub(watch.clients.len());
+        let room = caps::MAX_CONTROL_ENTRIES.saturating_sub(watch.clients.len());
         watch.clients.extend(report.clients.iter().take(room).cloned());
         let (inside, outside): (Vec<_>, Vec<_>) =
             report.clients.iter().map(String::as_str).partition(|it| controls.allows_client(it));
@@ -113,7 +113,7 @@ impl State {
             (Kind::LegacyKeyUsed, inside, "from a new address"),
         ] {
             if !clients.is_empty() {
-                self.note_key_use(
+                self.raise_key_use_finding(
                     &row,
                     kind,
                     format!("`{name}` at `{target}` is used {how}: {}", clients.join(", ")),
@@ -128,15 +128,15 @@ impl State {
         self.control_watches.put(name.clone(), watch);
     }
 
-    fn note_key_use(&mut self, row: &Credential, kind: Kind, text: String) {
-        let (before, object) = (self.content_digest(), object(&row.name));
-        self.note_finding_at(&row.target, Some(&row.identity), kind, &object, text.clone());
-        if let Some(id) = self.finding(kind, &object).map(|it| it.id) {
+    fn raise_key_use_finding(&mut self, row: &Credential, kind: Kind, text: String) {
+        let (before, object) = (self.content_digest(), key_use_object(&row.name));
+        self.record_finding_at(&row.target, Some(&row.identity), kind, &object, text.clone());
+        if let Some(id) = self.recorded_finding(kind, &object).map(|it| it.id) {
             let mut owners = self.owners_of([&row.identity]);
             owners.extend(row.unrotated.as_ref().map(|it| it.owner.clone()));
             self.findings.update(&id, |it| it.owners = owners);
         }
-        self.record_effect(before, "target.watch", object, text);
+        self.audit_system_change(before, "target.watch", object, text);
     }
 
     /// Discards the observations, because those of earlier controls prove nothing about the current ones.
@@ -151,17 +151,18 @@ impl State {
 }
 
 impl Credential {
-    pub(crate) fn watched_controls(&self) -> Option<&Controls> {
-        self.settings.controls.as_deref().filter(|it| it.is_watched())
+    pub(crate) fn watched_controls(&self) -> Option<&CompensatingControls> {
+        self.settings.controls.as_deref().filter(|it| it.has_verifiable_controls())
     }
 }
 
-fn excess(controls: &Controls, users: &[&str], accounts: &Accounts) -> String {
+fn excess_rights(controls: &CompensatingControls, users: &[&str], accounts: &TargetAccounts) -> String {
     let rights = users.iter().filter_map(|user| accounts.rights.get(*user)).flatten();
-    let beyond: BTreeSet<&str> = rights.map(String::as_str).filter(|it| !controls.allows_right(it)).collect();
-    clip(&Vec::from_iter(beyond).join("; "), caps::TEXT_BYTES).to_owned()
+    let beyond: BTreeSet<&str> =
+        rights.map(String::as_str).filter(|it| !controls.allows_privilege(it)).collect();
+    truncate_str(&Vec::from_iter(beyond).join("; "), caps::TEXT_BYTES).to_owned()
 }
 
-fn object(name: &CredentialName) -> String {
+fn key_use_object(name: &CredentialName) -> String {
     format!("credential/{name}/use")
 }

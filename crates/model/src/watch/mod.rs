@@ -2,10 +2,10 @@
 
 mod account;
 mod control;
-mod habit;
+mod lease_rate;
 mod survey;
 
-pub use account::{Account, AccountReport, RecordAccounts};
+pub use account::{AccountReport, RecordAccounts, WatchedAccount};
 pub use control::{ControlReport, ControlWatch};
-pub use habit::LeaseRate;
-pub use survey::{Accounts, Session, Survey};
+pub use lease_rate::LeaseRate;
+pub use survey::{TargetAccounts, TargetSession, TargetSurvey};

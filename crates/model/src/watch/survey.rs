@@ -6,11 +6,11 @@ use sha2::{Digest as _, Sha256};
 
 use super::{
     ControlReport,
-    account::{Account, AccountReport, LISTED, LoginOwner, RecordAccounts, object},
+    account::{AccountReport, LISTED_MARKER, LoginOwner, RecordAccounts, WatchedAccount, account_object},
 };
 use crate::{
     State,
-    apply::clip,
+    apply::truncate_str,
     caps,
     finding::Kind,
     name::TargetName,
@@ -23,14 +23,14 @@ const ACTIVE_WITHIN: Span = Span::minutes(2);
 
 /// A snapshot of a target's sessions and accounts.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Survey {
-    pub sessions: Vec<Session>,
+pub struct TargetSurvey {
+    pub sessions: Vec<TargetSession>,
     /// `None` if only sessions were requested.
-    pub accounts: Option<Accounts>,
+    pub accounts: Option<TargetAccounts>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
-pub struct Session {
+pub struct TargetSession {
     pub user: String,
     /// The client's address, without the port.
     pub client: String,
@@ -39,7 +39,7 @@ pub struct Session {
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Accounts {
+pub struct TargetAccounts {
     /// The users that may log in, excluding temporary users.
     pub logins: BTreeSet<String>,
     /// The rights of each watched user and role, one right per string.
@@ -52,7 +52,7 @@ impl State {
     /// The users and roles of a target whose rights are watched: those of its credentials, templates and break-glass
     /// grants. A lease with `may` has no role, so its own login is watched.
     #[must_use]
-    pub fn watched_at(&self, target: &TargetName) -> BTreeSet<String> {
+    pub fn watched_principals_at(&self, target: &TargetName) -> BTreeSet<String> {
         let credentials = self.index.credentials_at(target).filter_map(|name| self.credentials.get(name));
         let users = credentials.flat_map(|row| row.strategy.usernames()).map(str::to_owned);
         let templates = self.templates.values().filter(|row| row.target == *target && row.may.is_none());
@@ -66,7 +66,7 @@ impl State {
 
     /// Whether a break-glass login at the target was revealed and has not been seen in use yet.
     #[must_use]
-    pub fn awaits_use_at(&self, target: &TargetName) -> bool {
+    pub fn has_unused_break_glass_at(&self, target: &TargetName) -> bool {
         let non_leases = self.open_grants_at(target).take_while(|row| row.lease.is_none());
         let mut users = non_leases
             .filter(|row| row.stage == GrantStage::Active && row.revealed.is_some())
@@ -76,29 +76,34 @@ impl State {
 
     /// The commands that record the changes in `survey`, in order. Empty if nothing has changed.
     #[must_use]
-    pub fn account_changes(&self, target: &TargetName, survey: &Survey, now: Time) -> Vec<RecordAccounts> {
-        let mut sessions: BTreeMap<&String, Vec<&Session>> = BTreeMap::new();
+    pub fn account_changes(
+        &self,
+        target: &TargetName,
+        survey: &TargetSurvey,
+        now: Time,
+    ) -> Vec<RecordAccounts> {
+        let mut sessions: BTreeMap<&String, Vec<&TargetSession>> = BTreeMap::new();
         for session in &survey.sessions {
             sessions.entry(&session.user).or_default().push(session);
         }
-        sessions.retain(|user, _| self.holder(target, user).is_some_and(|it| !self.is_being_tried(it)));
+        sessions.retain(|user, _| self.login_owner(target, user).is_some_and(|it| !self.is_being_tested(it)));
         let mut names: BTreeSet<&String> = sessions.keys().copied().collect();
         names.extend(survey.accounts.iter().flat_map(|it| it.logins.iter().chain(it.rights.keys())));
-        let changed = names.iter().filter(|name| **name != LISTED).filter_map(|name| {
+        let changed = names.iter().filter(|name| **name != LISTED_MARKER).filter_map(|name| {
             let rights = survey.accounts.as_ref().and_then(|it| it.rights.get(*name));
             self.account_change(target, name, rights, sessions.get(name).map_or(&[], Vec::as_slice), now)
         });
         let mut reports: Vec<AccountReport> = changed.collect();
         if survey.accounts.is_some() {
             let is_gone = |name: &&String| {
-                *name != LISTED && !names.contains(name) && self.holder(target, name).is_none()
+                *name != LISTED_MARKER && !names.contains(name) && self.login_owner(target, name).is_none()
             };
             let gone = self.accounts_at(target).filter(is_gone);
             reports.extend(gone.map(|name| AccountReport { name: name.clone(), ..AccountReport::default() }));
-            if !self.has_listed(target) {
+            if !self.has_listed_logins(target) {
                 reports.push(AccountReport {
-                    name: LISTED.to_owned(),
-                    now: Some(Account::default()),
+                    name: LISTED_MARKER.to_owned(),
+                    now: Some(WatchedAccount::default()),
                     ..AccountReport::default()
                 });
             }
@@ -109,12 +114,14 @@ impl State {
             reports: reports.to_vec(),
             controls: controls.to_vec(),
         };
-        let of_accounts = reports.chunks(caps::ACCOUNTS_REPORTED).map(|part| record(part, &[]));
-        of_accounts.chain(controls.chunks(caps::ACCOUNTS_REPORTED).map(|part| record(&[], part))).collect()
+        let of_accounts = reports.chunks(caps::MAX_REPORTED_ACCOUNTS).map(|part| record(part, &[]));
+        of_accounts
+            .chain(controls.chunks(caps::MAX_REPORTED_ACCOUNTS).map(|part| record(&[], part)))
+            .collect()
     }
 
     /// Whether a worker may be testing the login. Such a login does not count as use.
-    pub(super) fn is_being_tried(&self, owner: LoginOwner<'_>) -> bool {
+    pub(super) fn is_being_tested(&self, owner: LoginOwner<'_>) -> bool {
         match owner {
             LoginOwner::Credential(row) => row
                 .rotation
@@ -130,24 +137,25 @@ impl State {
         target: &TargetName,
         name: &str,
         rights: Option<&BTreeSet<String>>,
-        sessions: &[&Session],
+        sessions: &[&TargetSession],
         now: Time,
     ) -> Option<AccountReport> {
         let old = self.accounts.get(&(target.clone(), name.to_owned()));
         let mut new = old.cloned().unwrap_or_default();
-        let gained = rights.map(|rights| new.take_rights(rights)).unwrap_or_default();
-        let clients: BTreeSet<&str> = sessions.iter().map(|it| clip(&it.client, caps::PLACE_BYTES)).collect();
+        let gained = rights.map(|rights| new.replace_rights(rights)).unwrap_or_default();
+        let clients: BTreeSet<&str> =
+            sessions.iter().map(|it| truncate_str(&it.client, caps::PLACE_BYTES)).collect();
         let mut is_off_hours = false;
         if !clients.is_empty() {
-            new.most_clients = new.most_clients.max(count(clients.len()));
-            new.clients = clients.into_iter().take(caps::ACCOUNT_CLIENTS).map(str::to_owned).collect();
-            let identity = self.holder(target, name).and_then(LoginOwner::identity);
+            new.most_clients = new.most_clients.max(saturating_u32(clients.len()));
+            new.clients = clients.into_iter().take(caps::MAX_ACCOUNT_CLIENTS).map(str::to_owned).collect();
+            let identity = self.login_owner(target, name).and_then(LoginOwner::identity);
             let mut active = sessions
                 .iter()
                 .filter(|it| it.idle <= ACTIVE_WITHIN)
                 .map(|it| Time(now.0.saturating_sub(it.idle.0)));
             is_off_hours = identity.is_some_and(|identity| active.any(|at| self.is_off_hours(identity, at)))
-                && self.finding(Kind::UseOffHours, &object(target, name)).is_none();
+                && self.recorded_finding(Kind::UseOffHours, &account_object(target, name)).is_none();
         }
         (is_off_hours || old != Some(&new)).then(|| AccountReport {
             name: name.to_owned(),
@@ -158,20 +166,22 @@ impl State {
     }
 }
 
-impl Account {
+impl WatchedAccount {
     /// Replaces the account's rights and describes the new ones. Rights in the first observation do not count as new.
-    fn take_rights(&mut self, rights: &BTreeSet<String>) -> String {
-        let fingerprints =
-            rights.iter().filter(|_| rights.len() <= caps::ACCOUNT_RIGHTS).map(|it| fingerprint(it));
-        let has = count(rights.len());
+    fn replace_rights(&mut self, rights: &BTreeSet<String>) -> String {
+        let fingerprints = rights
+            .iter()
+            .filter(|_| rights.len() <= caps::MAX_ACCOUNT_RIGHTS)
+            .map(|it| right_fingerprint(it));
+        let has = saturating_u32(rights.len());
         match self.rights.replace((has, fingerprints.collect())) {
-            Some((had, previous)) if had <= count(caps::ACCOUNT_RIGHTS) => {
+            Some((had, previous)) if had <= saturating_u32(caps::MAX_ACCOUNT_RIGHTS) => {
                 let new: Vec<&str> = rights
                     .iter()
                     .map(String::as_str)
-                    .filter(|it| !previous.contains(&fingerprint(it)))
+                    .filter(|it| !previous.contains(&right_fingerprint(it)))
                     .collect();
-                clip(&new.join("; "), caps::TEXT_BYTES).to_owned()
+                truncate_str(&new.join("; "), caps::TEXT_BYTES).to_owned()
             }
             Some((had, _)) if has > had => format!("rights: {has} instead of {had}"),
             Some(_) | None => String::new(),
@@ -179,11 +189,11 @@ impl Account {
     }
 }
 
-fn fingerprint(right: &str) -> u32 {
+fn right_fingerprint(right: &str) -> u32 {
     let hash = Sha256::digest(right);
     u32::from_le_bytes([hash[0], hash[1], hash[2], hash[3]])
 }
 
-fn count(length: usize) -> u32 {
+fn saturating_u32(length: usize) -> u32 {
     u32::try_from(length).unwrap_or(u32::MAX)
 }

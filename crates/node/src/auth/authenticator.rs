@@ -16,13 +16,13 @@ use model::{
     refusal::Code,
     time::{Span, Time},
 };
-use tls::Chain;
+use tls::CertificateChain;
 use tokio::sync::Semaphore;
 use tonic::metadata::MetadataMap;
 
 use super::{
     bearer_token::BearerToken,
-    scope::{Scope, ScopedToken},
+    scope::{ScopedToken, TokenScope},
 };
 use crate::{
     consensus::{Consensus, shared_read::SharedRead},
@@ -37,11 +37,11 @@ pub const NOT_BEARER: &str = "`authorization` must read `Bearer <token>`";
 
 /// Maximum number of concurrent cluster lookups for tokens that this node does not know. The limit is separate, so that
 /// a flood of unknown tokens cannot lock out known callers.
-const UNKNOWN_TOKEN_LOOKUPS: usize = 64;
+const MAX_UNKNOWN_TOKEN_LOOKUPS: usize = 64;
 /// How soon after its use a token is renewed.
-const RENEWED_WITHIN: Duration = Duration::from_secs(1);
+const RENEWAL_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a call to a new cluster waits for the first token.
-const FIRST_TOKEN_WITHIN: Duration = Duration::from_secs(4);
+const FIRST_TOKEN_TIMEOUT: Duration = Duration::from_secs(4);
 
 #[derive(Clone, Debug)]
 pub struct Caller {
@@ -54,7 +54,7 @@ pub struct Caller {
     pub identity: Option<IdentityName>,
     pub expires: Option<Time>,
     /// Further restricts what the role allows.
-    pub scope: Option<Scope>,
+    pub scope: Option<TokenScope>,
     hash: [u8; 32],
 }
 
@@ -73,17 +73,17 @@ impl Caller {
     }
 
     /// Fails if the token has expired, was revoked, or was replaced by another token with the same name.
-    pub fn check_alive(&self, state: &State, now: Time) -> Result<(), CallError> {
+    pub fn check_token_valid(&self, state: &State, now: Time) -> Result<(), CallError> {
         match state.tokens().get(&self.token) {
             Some(token) if token.hash == self.hash && token.is_live(now) => Ok(()),
-            Some(_) | None => Err(dead_token(&self.token)),
+            Some(_) | None => Err(dead_token_error(&self.token)),
         }
     }
 }
 
 /// Request extension: the client certificate of the connection.
 #[derive(Clone, Debug)]
-pub struct ClientCertificate(pub Chain);
+pub struct ClientCertificate(pub CertificateChain);
 
 /// Request extension: the client's IP address.
 #[derive(Clone, Copy, Debug)]
@@ -107,7 +107,7 @@ pub struct Authenticator {
     keys: Arc<Keyring>,
     unknown_lookups: Semaphore,
     /// Tokens that were used and whose renewal is not committed yet.
-    used: Mutex<BTreeSet<TokenName>>,
+    pending_renewals: Mutex<BTreeSet<TokenName>>,
 }
 
 impl Authenticator {
@@ -116,37 +116,38 @@ impl Authenticator {
             consensus,
             shared_read,
             keys,
-            unknown_lookups: Semaphore::new(UNKNOWN_TOKEN_LOOKUPS),
-            used: Mutex::default(),
+            unknown_lookups: Semaphore::new(MAX_UNKNOWN_TOKEN_LOOKUPS),
+            pending_renewals: Mutex::default(),
         }
     }
 
     /// Creates a short-lived token that carries only `scope` of the caller's permissions.
-    pub fn scoped_token(
+    pub fn issue_scoped_token(
         &self,
         caller: &Caller,
-        scope: Scope,
+        scope: TokenScope,
         ttl: Duration,
     ) -> Result<BearerToken, CallError> {
         let roots = self.keys.root_keys(&self.consensus.local());
         let expires = self.consensus.now().plus(Span(ttl.as_secs().saturating_mul(1_000)));
-        let root = roots.first().ok_or(KeyError::NotYet)?;
+        let root = roots.first().ok_or(KeyError::NoDataKey)?;
         Ok(ScopedToken { scope, expires }.sign(caller.token.clone(), &caller.hash, root))
     }
 
     /// Records the use of a token with a sliding expiry.
-    pub(crate) fn note_use(&self, token: &Token) {
-        if token.terms.slides() && token.renewal(self.consensus.now()).is_some() {
-            self.used.lock().unwrap_or_else(PoisonError::into_inner).insert(token.name.clone());
+    pub(crate) fn record_use(&self, token: &Token) {
+        if token.terms.has_sliding_expiry() && token.renewed_expiry(self.consensus.now()).is_some() {
+            self.pending_renewals.lock().unwrap_or_else(PoisonError::into_inner).insert(token.name.clone());
         }
     }
 
     /// Commits the renewals of used tokens in the background, so that no call waits for one. A failed renewal is
     /// retried on the token's next use.
-    pub(crate) async fn renew_used(&self) -> Infallible {
+    pub(crate) async fn renew_used_tokens(&self) -> Infallible {
         loop {
-            tokio::time::sleep(RENEWED_WITHIN).await;
-            let used = std::mem::take(&mut *self.used.lock().unwrap_or_else(PoisonError::into_inner));
+            tokio::time::sleep(RENEWAL_INTERVAL).await;
+            let used =
+                std::mem::take(&mut *self.pending_renewals.lock().unwrap_or_else(PoisonError::into_inner));
             for name in used {
                 if let Err(error) =
                     self.consensus.propose("system".to_owned(), RenewToken { name }.into()).await
@@ -163,22 +164,22 @@ impl Authenticator {
             return result;
         }
         let anonymous = |error| AuthenticationError { actor: ANONYMOUS.to_owned(), error };
-        let bearer = bearer_token(metadata).map_err(anonymous)?;
-        match self.find(&bearer).await.map_err(anonymous)? {
+        let bearer = parse_authorization(metadata).map_err(anonymous)?;
+        match self.find_caller(&bearer).await.map_err(anonymous)? {
             Some((caller, true)) => Ok(caller),
             Some((caller, false)) => {
-                Err(AuthenticationError { error: dead_token(&caller.token), actor: caller.principal })
+                Err(AuthenticationError { error: dead_token_error(&caller.token), actor: caller.principal })
             }
             // The token name is unverified, so the audit log must not attribute the call to the token's holder.
             None => Err(AuthenticationError {
                 actor: format!("{ANONYMOUS} as token/{}", bearer.name()),
-                error: CallError::refused(Code::Unauthenticated, self.unknown_token()),
+                error: CallError::refused(Code::Unauthenticated, self.unknown_token_message()),
             }),
         }
     }
 
     /// Returns the message for an unknown token. A new cluster gets its first token shortly after its first leader.
-    fn unknown_token(&self) -> &'static str {
+    fn unknown_token_message(&self) -> &'static str {
         if self.consensus.local().tokens().is_empty() {
             "the cluster is being formed and has no tokens yet: try again in a moment"
         } else {
@@ -188,8 +189,8 @@ impl Authenticator {
 
     /// Returns the token's caller and whether the token is still valid. A token that this node does not know may have
     /// just been issued on another node, so it is looked up once more with a linearizable read.
-    async fn find(&self, bearer: &BearerToken) -> Result<Option<(Caller, bool)>, CallError> {
-        let find_in = |state: &State| self.find_in(state, bearer);
+    async fn find_caller(&self, bearer: &BearerToken) -> Result<Option<(Caller, bool)>, CallError> {
+        let find_in = |state: &State| self.find_caller_in(state, bearer);
         if let Some(caller) = find_in(&self.consensus.local()) {
             return Ok(Some(caller));
         }
@@ -202,15 +203,15 @@ impl Authenticator {
         let mut progress = self.consensus.watch();
         let first_token =
             async { while self.consensus.local().tokens().is_empty() && progress.changed().await.is_ok() {} };
-        Ok(tokio::time::timeout(FIRST_TOKEN_WITHIN, first_token)
+        Ok(tokio::time::timeout(FIRST_TOKEN_TIMEOUT, first_token)
             .await
             .ok()
             .and_then(|()| find_in(&self.consensus.local())))
     }
 
-    pub(crate) fn find_in(&self, state: &State, bearer: &BearerToken) -> Option<(Caller, bool)> {
+    pub(crate) fn find_caller_in(&self, state: &State, bearer: &BearerToken) -> Option<(Caller, bool)> {
         let (token, now) = (state.tokens().get(bearer.name()), self.consensus.now());
-        let is_stored_token = bearer.matches(token.map(|token| &token.hash));
+        let is_stored_token = bearer.matches_hash(token.map(|token| &token.hash));
         let token = token?;
         let mut caller = Caller::new(token);
         if !is_stored_token {
@@ -221,12 +222,12 @@ impl Authenticator {
                 return Some((caller, false));
             }
         }
-        self.note_use(token);
+        self.record_use(token);
         Some((caller, token.is_live(now)))
     }
 }
 
-fn bearer_token(metadata: &MetadataMap) -> Result<BearerToken, CallError> {
+fn parse_authorization(metadata: &MetadataMap) -> Result<BearerToken, CallError> {
     let refused = |message: &str| CallError::refused(Code::Unauthenticated, message);
     let mut values = metadata.get_all("authorization").iter();
     let value = values.next().ok_or_else(|| refused(NO_TOKEN))?;
@@ -242,7 +243,7 @@ fn bearer_token(metadata: &MetadataMap) -> Result<BearerToken, CallError> {
     }
 }
 
-fn dead_token(name: &TokenName) -> CallError {
+fn dead_token_error(name: &TokenName) -> CallError {
     CallError::refused(Code::TokenDead, format!("token `{name}` has expired or was revoked"))
 }
 
@@ -259,7 +260,7 @@ mod tests {
             for value in values {
                 metadata.append("authorization", value.parse().unwrap());
             }
-            bearer_token(&metadata).is_ok()
+            parse_authorization(&metadata).is_ok()
         };
         assert!(with(&[format!("Bearer {good}")]));
         assert!(with(&[format!("bearer {good}")]));

@@ -14,7 +14,7 @@ const PREFIX: &str = "rvlt_";
 const SECRET_BYTES: usize = 32;
 const SECRET_TEXT_BYTES: usize = 43;
 /// Maximum length of a token.
-const TEXT_BYTES: usize = PREFIX.len() + model::caps::NAME_BYTES + 1 + SECRET_TEXT_BYTES;
+const MAX_TOKEN_BYTES: usize = PREFIX.len() + model::caps::NAME_BYTES + 1 + SECRET_TEXT_BYTES;
 
 pub struct BearerToken {
     name: TokenName,
@@ -35,7 +35,7 @@ impl BearerToken {
 
     /// Accepts only what [`BearerToken::to_text`] writes.
     pub fn parse(text: &str) -> Result<Self, InvalidTokenError> {
-        if text.len() > TEXT_BYTES {
+        if text.len() > MAX_TOKEN_BYTES {
             return Err(InvalidTokenError);
         }
         let (name, encoded) =
@@ -66,7 +66,7 @@ impl BearerToken {
     }
 
     pub fn to_text(&self) -> SecretString {
-        let mut text = String::with_capacity(TEXT_BYTES);
+        let mut text = String::with_capacity(MAX_TOKEN_BYTES);
         text.push_str(PREFIX);
         text.push_str(self.name.as_str());
         text.push('.');
@@ -75,7 +75,7 @@ impl BearerToken {
     }
 
     /// Whether `hash` is this token's hash. Takes the same time if `hash` is `None`.
-    pub fn matches(&self, hash: Option<&[u8; 32]>) -> bool {
+    pub fn matches_hash(&self, hash: Option<&[u8; 32]>) -> bool {
         let equal = verify_slices_are_equal(&self.hash(), hash.unwrap_or(&[0; 32])).is_ok();
         equal && hash.is_some()
     }
@@ -102,7 +102,7 @@ mod tests {
             let text = bearer.to_text();
             let read = BearerToken::parse(text.expose_secret()).unwrap();
             assert_eq!(read.name().as_str(), "ci.deploy-1");
-            assert!(read.matches(Some(&bearer.hash())));
+            assert!(read.matches_hash(Some(&bearer.hash())));
         }
     }
 
@@ -132,9 +132,9 @@ mod tests {
     fn a_token_matches_only_its_own_hash() {
         let bearer = bearer();
         let other = BearerToken::generate(bearer.name().clone());
-        assert!(!bearer.matches(Some(&other.hash())));
-        assert!(!bearer.matches(None));
-        assert!(!bearer.matches(Some(&[0; 32])));
+        assert!(!bearer.matches_hash(Some(&other.hash())));
+        assert!(!bearer.matches_hash(None));
+        assert!(!bearer.matches_hash(Some(&[0; 32])));
     }
 
     #[test]

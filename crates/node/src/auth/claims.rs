@@ -7,7 +7,7 @@ use jsonwebtoken::{dangerous::insecure_decode_claims, decode_header};
 use model::{
     access::origin::RUN_CLAIMS,
     caps,
-    resource::identity::Authentication,
+    resource::identity::WorkloadAuthentication,
     time::{Span, Time},
 };
 use serde::Serialize;
@@ -15,14 +15,14 @@ use serde_json::Value;
 
 /// How far the clocks of an issuer and a node may differ.
 pub(crate) const LEEWAY_SECONDS: u64 = 60;
-const SPIFFE: &str = "spiffe://";
+const SPIFFE_SCHEME: &str = "spiffe://";
 
 /// The claims of a JWT. The signature is not verified here.
-pub struct Claims(Value);
+pub struct JwtClaims(Value);
 
 /// A declared value and the corresponding value in the token.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct Comparison {
+pub struct ClaimComparison {
     pub claim: String,
     pub declared: String,
     /// Null when the token lacks the claim.
@@ -31,50 +31,53 @@ pub struct Comparison {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Validity {
+pub enum JwtValidity {
     Current,
     Expired(Time),
     NotBefore(Time),
     NoExpiry,
 }
 
-impl Claims {
+impl JwtClaims {
     /// Returns `None` if `token` is not a JWT.
     #[must_use]
-    pub fn read(token: &str) -> Option<Self> {
+    pub fn parse_unverified(token: &str) -> Option<Self> {
         decode_header(token).ok()?;
         insecure_decode_claims(token).ok().filter(Value::is_object).map(Self)
     }
 
     /// Compares the issuer, the audience, and then each declared claim.
     #[must_use]
-    pub fn compare(&self, auth: &Authentication) -> Vec<Comparison> {
-        let comparison = |name: &str, declared: &str, found: &Value, fits| Comparison {
+    pub fn compare(&self, auth: &WorkloadAuthentication) -> Vec<ClaimComparison> {
+        let comparison = |name: &str, declared: &str, found: &Value, fits| ClaimComparison {
             claim: name.to_owned(),
             declared: declared.to_owned(),
             found: found.clone(),
             fits,
         };
-        let issuer = match trust_domain(self.text("sub")).filter(|_| is_trust_domain(&auth.issuer)) {
-            Some(domain) => comparison("trust domain", &auth.issuer, &domain.into(), self.is_of_issuer(auth)),
-            None => comparison("iss", &auth.issuer, &self.0["iss"], self.is_of_issuer(auth)),
+        let issuer = match trust_domain(self.string_claim("sub")).filter(|_| is_trust_domain(&auth.issuer)) {
+            Some(domain) => {
+                comparison("trust domain", &auth.issuer, &domain.into(), self.matches_issuer(auth))
+            }
+            None => comparison("iss", &auth.issuer, &self.0["iss"], self.matches_issuer(auth)),
         };
-        let audience = comparison("aud", &auth.audience, &self.0["aud"], self.is_for(auth));
+        let audience = comparison("aud", &auth.audience, &self.0["aud"], self.matches_audience(auth));
         let declared = auth.claims.iter().map(|(name, expected)| {
-            let found = claim(&self.0, name);
-            comparison(name, expected, found, is_equal(found, expected))
+            let found = lookup_claim(&self.0, name);
+            comparison(name, expected, found, claim_equals(found, expected))
         });
         [issuer, audience].into_iter().chain(declared).collect()
     }
 
     /// A JWT-SVID needs no `iss`: it belongs to the trust domain of its `sub`.
     #[must_use]
-    pub fn is_of_issuer(&self, auth: &Authentication) -> bool {
+    pub fn matches_issuer(&self, auth: &WorkloadAuthentication) -> bool {
         let issuer = auth.issuer.as_str();
-        !issuer.is_empty() && (self.text("iss") == issuer || trust_domain(self.text("sub")) == Some(issuer))
+        !issuer.is_empty()
+            && (self.string_claim("iss") == issuer || trust_domain(self.string_claim("sub")) == Some(issuer))
     }
 
-    pub fn is_for(&self, auth: &Authentication) -> bool {
+    pub fn matches_audience(&self, auth: &WorkloadAuthentication) -> bool {
         let audience = &self.0["aud"];
         *audience == auth.audience
             || audience.as_array().is_some_and(|all| all.iter().any(|it| *it == auth.audience))
@@ -82,34 +85,34 @@ impl Claims {
 
     /// Whether every declared claim has exactly the declared value.
     #[must_use]
-    pub fn has_claims(&self, auth: &Authentication) -> bool {
-        auth.claims.iter().all(|(name, expected)| is_equal(claim(&self.0, name), expected))
+    pub fn matches_claims(&self, auth: &WorkloadAuthentication) -> bool {
+        auth.claims.iter().all(|(name, expected)| claim_equals(lookup_claim(&self.0, name), expected))
     }
 
     #[must_use]
-    pub fn validity(&self, now: Time) -> Validity {
+    pub fn validity(&self, now: Time) -> JwtValidity {
         let time = |name: &str| {
             let seconds = std::time::Duration::try_from_secs_f64(self.0[name].as_f64()?).ok()?;
             u64::try_from(seconds.as_millis()).ok().map(Time)
         };
         let leeway = Span::seconds(LEEWAY_SECONDS);
         match (time("nbf"), time("exp")) {
-            (_, None) => Validity::NoExpiry,
-            (_, Some(end)) if now.since(end) > leeway => Validity::Expired(end),
-            (Some(start), _) if start.since(now) > leeway => Validity::NotBefore(start),
-            (_, Some(_)) => Validity::Current,
+            (_, None) => JwtValidity::NoExpiry,
+            (_, Some(end)) if now.since(end) > leeway => JwtValidity::Expired(end),
+            (Some(start), _) if start.since(now) > leeway => JwtValidity::NotBefore(start),
+            (_, Some(_)) => JwtValidity::Current,
         }
     }
 
     /// Returns an empty string if the claim is missing or not a string.
     #[must_use]
-    pub fn text(&self, name: &str) -> &str {
+    pub fn string_claim(&self, name: &str) -> &str {
         self.0[name].as_str().unwrap_or_default()
     }
 
     /// Flattens the claims, keyed by the name or JSON pointer that a declaration would use.
     #[must_use]
-    pub fn by_name(&self) -> BTreeMap<String, Value> {
+    pub fn flatten(&self) -> BTreeMap<String, Value> {
         let mut found = BTreeMap::new();
         let mut objects = vec![(String::new(), &self.0)];
         while let Some((path, object)) = objects.pop() {
@@ -128,14 +131,14 @@ impl Claims {
 
     /// Returns the claims that a task can be bound to: scalar values within the size limits. Claims that identify a run
     /// take priority.
-    pub fn kept(&self) -> BTreeMap<String, String> {
+    pub fn bindable_claims(&self) -> BTreeMap<String, String> {
         let is_plain = |text: &str| text.len() <= caps::CLAIM_BYTES && !text.contains(char::is_control);
         let as_text = |(name, value): (String, Value)| match value {
             Value::String(text) => Some((name, text)),
             Value::Bool(_) | Value::Number(_) => Some((name, value.to_string())),
             Value::Null | Value::Array(_) | Value::Object(_) => None,
         };
-        let mut claims: Vec<_> = self.by_name().into_iter().filter_map(as_text).collect();
+        let mut claims: Vec<_> = self.flatten().into_iter().filter_map(as_text).collect();
         claims.retain(|(name, value)| is_plain(name) && is_plain(value));
         claims.sort_by_key(|(name, value)| (!RUN_CLAIMS.contains(&name.as_str()), name.len() + value.len()));
         let mut bytes = 0;
@@ -148,21 +151,21 @@ impl Claims {
 }
 
 /// Looks up a claim by name or JSON pointer. Returns null if it is missing.
-fn claim<'a>(claims: &'a Value, name: &str) -> &'a Value {
+fn lookup_claim<'a>(claims: &'a Value, name: &str) -> &'a Value {
     if name.starts_with('/') { claims.pointer(name).unwrap_or(&Value::Null) } else { &claims[name] }
 }
 
 /// Returns the trust domain of a SPIFFE ID: `spiffe://corp` for `spiffe://corp/reports`.
 pub(crate) fn trust_domain(id: &str) -> Option<&str> {
-    let name = id.strip_prefix(SPIFFE)?.split('/').next().filter(|name| !name.is_empty())?;
-    Some(&id[..SPIFFE.len() + name.len()])
+    let name = id.strip_prefix(SPIFFE_SCHEME)?.split('/').next().filter(|name| !name.is_empty())?;
+    Some(&id[..SPIFFE_SCHEME.len() + name.len()])
 }
 
 pub(crate) fn is_trust_domain(issuer: &str) -> bool {
     trust_domain(issuer) == Some(issuer)
 }
 
-fn is_equal(found: &Value, expected: &str) -> bool {
+fn claim_equals(found: &Value, expected: &str) -> bool {
     match found {
         Value::String(text) => text == expected,
         Value::Bool(_) | Value::Number(_) => {
@@ -178,8 +181,8 @@ mod tests {
 
     use super::*;
 
-    fn by(issuer: &str, claims: &[(&str, &str)]) -> Authentication {
-        Authentication {
+    fn authentication(issuer: &str, claims: &[(&str, &str)]) -> WorkloadAuthentication {
+        WorkloadAuthentication {
             issuer: issuer.into(),
             audience: "revolve".into(),
             claims: claims.iter().map(|(name, value)| ((*name).into(), (*value).into())).collect(),
@@ -191,7 +194,7 @@ mod tests {
 
     #[test]
     fn each_claim_must_have_exactly_the_declared_value() {
-        let claims = Claims(json!({
+        let claims = JwtClaims(json!({
             "iss": "https://issuer.example",
             "aud": ["other", "revolve"],
             "sub": "repo:shop/orders:ref:refs/heads/main",
@@ -206,8 +209,8 @@ mod tests {
             (vec![("run", "7"), ("missing", "")], false),
             (vec![("groups", "a")], false),
         ] {
-            let by = by("https://issuer.example", &wanted);
-            assert_eq!(claims.has_claims(&by), expected, "{wanted:?}");
+            let by = authentication("https://issuer.example", &wanted);
+            assert_eq!(claims.matches_claims(&by), expected, "{wanted:?}");
             assert_eq!(claims.compare(&by).iter().all(|it| it.fits), expected, "{wanted:?}");
         }
     }
@@ -220,18 +223,21 @@ mod tests {
             ("spiffe://evil/spiffe://corp", false),
             ("corp", false),
         ] {
-            let claims = Claims(json!({ "sub": subject }));
-            assert_eq!(claims.is_of_issuer(&by("spiffe://corp", &[])), expected, "{subject}");
-            assert!(!claims.is_of_issuer(&by("", &[])), "an identity with a certificate accepts no JWT");
+            let claims = JwtClaims(json!({ "sub": subject }));
+            assert_eq!(claims.matches_issuer(&authentication("spiffe://corp", &[])), expected, "{subject}");
+            assert!(
+                !claims.matches_issuer(&authentication("", &[])),
+                "an identity with a certificate accepts no JWT"
+            );
         }
     }
 
     #[test]
     fn every_name_that_is_shown_can_be_declared() {
-        let claims = Claims(json!({ "a/b": "1", "/c": "2", "k.io": { "x/y~": { "uid": "3" } } }));
-        let shown = claims.by_name();
+        let claims = JwtClaims(json!({ "a/b": "1", "/c": "2", "k.io": { "x/y~": { "uid": "3" } } }));
+        let shown = claims.flatten();
         assert_eq!(shown.keys().collect::<Vec<_>>(), ["/k.io/x~1y~0/uid", "/~1c", "a/b"]);
-        assert!(shown.iter().all(|(name, value)| claim(&claims.0, name) == value));
+        assert!(shown.iter().all(|(name, value)| lookup_claim(&claims.0, name) == value));
     }
 
     #[test]
@@ -242,11 +248,11 @@ mod tests {
         });
         let wanted = [("/kubernetes.io/pod/uid", "5f0c"), ("job_id", "7")];
         let wanted = wanted.map(|(name, value)| (name.to_owned(), value.to_owned()));
-        assert_eq!(Claims(all.clone()).kept(), BTreeMap::from(wanted.clone()));
+        assert_eq!(JwtClaims(all.clone()).bindable_claims(), BTreeMap::from(wanted.clone()));
         for number in 0..1_000 {
             all[format!("a{number}")] = "b".into();
         }
-        let kept = Claims(all).kept();
+        let kept = JwtClaims(all).bindable_claims();
         assert!(wanted.iter().all(|(name, value)| kept.get(name) == Some(value)));
         assert!(
             kept.iter().map(|(name, value)| name.len() + value.len()).sum::<usize>()
@@ -256,10 +262,10 @@ mod tests {
 
     #[test]
     fn validity_is_checked_with_a_minute_of_leeway() {
-        let at = |claims: Value| Claims(claims).validity(Time(1_000_000));
-        assert_eq!(at(json!({ "exp": 940, "nbf": 1_060 })), Validity::Current);
-        assert_eq!(at(json!({ "exp": 939 })), Validity::Expired(Time(939_000)));
-        assert_eq!(at(json!({ "exp": 2_000, "nbf": 1_061 })), Validity::NotBefore(Time(1_061_000)));
-        assert_eq!(at(json!({ "exp": "soon" })), Validity::NoExpiry);
+        let at = |claims: Value| JwtClaims(claims).validity(Time(1_000_000));
+        assert_eq!(at(json!({ "exp": 940, "nbf": 1_060 })), JwtValidity::Current);
+        assert_eq!(at(json!({ "exp": 939 })), JwtValidity::Expired(Time(939_000)));
+        assert_eq!(at(json!({ "exp": 2_000, "nbf": 1_061 })), JwtValidity::NotBefore(Time(1_061_000)));
+        assert_eq!(at(json!({ "exp": "soon" })), JwtValidity::NoExpiry);
     }
 }

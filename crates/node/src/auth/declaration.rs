@@ -3,13 +3,13 @@
 
 use api::FieldError;
 use jsonwebtoken::jwk::JwkSet;
-use model::resource::identity::{Authentication, Identity, KeySource};
-use provider_sdk::http::guard::Reach;
+use model::resource::identity::{Identity, KeySource, WorkloadAuthentication};
+use provider_sdk::http::guard::AddressGuard;
 
 use super::claims::{is_trust_domain, trust_domain};
 
 /// Field paths in errors are relative to `authentication`.
-pub fn check(identity: &Identity, reach: &Reach) -> Result<(), FieldError> {
+pub fn check_authentication(identity: &Identity, reach: &AddressGuard) -> Result<(), FieldError> {
     let Some(auth) = &identity.authentication else { return Ok(()) };
     let source = identity.keys_from.as_deref();
     let has_external_ca = !auth.certificate.is_empty() && (source.is_some() || !auth.authorities.is_empty());
@@ -19,17 +19,17 @@ pub fn check(identity: &Identity, reach: &Reach) -> Result<(), FieldError> {
         return Err(FieldError::new("certificate", problem));
     }
     match source {
-        Some(source) => check_source(auth, source, reach),
-        None if has_external_ca => tls::verifier_of([auth.authorities.as_str()])
+        Some(source) => check_key_source(auth, source, reach),
+        None if has_external_ca => tls::build_client_verifier([auth.authorities.as_str()])
             .map(drop)
             .map_err(|_| FieldError::new("authorities", "contains no PEM-encoded CA certificate")),
         None if !auth.certificate.is_empty() => Ok(()),
-        None if is_trust_domain(&auth.issuer) && auth.keys.is_empty() => Err(endpoint_missing()),
+        None if is_trust_domain(&auth.issuer) && auth.keys.is_empty() => Err(missing_endpoint_error()),
         None => check_issuer(&auth.issuer, &auth.keys, reach),
     }
 }
 
-pub(crate) fn check_issuer(issuer: &str, keys: &str, reach: &Reach) -> Result<(), FieldError> {
+pub(crate) fn check_issuer(issuer: &str, keys: &str, reach: &AddressGuard) -> Result<(), FieldError> {
     if keys.is_empty() {
         return reach.check_url(issuer).map_err(|error| FieldError::new("issuer", error));
     }
@@ -37,11 +37,15 @@ pub(crate) fn check_issuer(issuer: &str, keys: &str, reach: &Reach) -> Result<()
     parsed.map(drop).map_err(|_| FieldError::new("keys", r#"is not a JWKS such as {"keys": [...]}"#))
 }
 
-fn check_source(auth: &Authentication, source: &KeySource, reach: &Reach) -> Result<(), FieldError> {
+fn check_key_source(
+    auth: &WorkloadAuthentication,
+    source: &KeySource,
+    reach: &AddressGuard,
+) -> Result<(), FieldError> {
     let KeySource { url, ca_file, token_file, spiffe_id } = source;
     let is_spiffe = !auth.certificate.is_empty() || is_trust_domain(&auth.issuer);
     if is_spiffe && url.is_empty() {
-        return Err(endpoint_missing());
+        return Err(missing_endpoint_error());
     }
     let is_relative = |file: &str| !file.is_empty() && !file.starts_with('/');
     let has_id = !spiffe_id.is_empty();
@@ -75,7 +79,7 @@ fn check_source(auth: &Authentication, source: &KeySource, reach: &Reach) -> Res
     reach.check_url(url).map_err(|error| FieldError::new("keysFrom.url", error))
 }
 
-fn endpoint_missing() -> FieldError {
+fn missing_endpoint_error() -> FieldError {
     FieldError::new("keysFrom.url", "is missing: give the bundle endpoint of the trust domain")
 }
 
@@ -95,7 +99,9 @@ mod tests {
             ..Default::default()
         });
         let wire = v1::Identity { name: "report".into(), authentication, ..Default::default() };
-        check(&wire.try_into().unwrap(), &Reach::default()).err().map(|error| error.field().to_owned())
+        check_authentication(&wire.try_into().unwrap(), &AddressGuard::default())
+            .err()
+            .map(|error| error.field().to_owned())
     }
 
     #[test]

@@ -7,13 +7,13 @@ use super::authenticator::ANONYMOUS;
 /// The actor in the audit log when a node was admitted by the root key alone.
 pub(crate) const ROOT_KEY_ACTOR: &str = "root-key";
 
-const PRINCIPAL_BYTES: usize = 2 * model::caps::NAME_BYTES;
+const MAX_PRINCIPAL_BYTES: usize = 2 * model::caps::NAME_BYTES;
 
 /// Principals appear in the audit log, so they must be printable and must not look like a node or a reserved actor.
 pub(crate) fn check_principal(principal: &str) -> Result<(), FieldError> {
     let printable = principal.chars().all(|c| !c.is_control() && !c.is_whitespace());
-    if !printable || principal.is_empty() || principal.len() > PRINCIPAL_BYTES {
-        let problem = format!("use 1 to {PRINCIPAL_BYTES} printable characters without spaces");
+    if !printable || principal.is_empty() || principal.len() > MAX_PRINCIPAL_BYTES {
+        let problem = format!("use 1 to {MAX_PRINCIPAL_BYTES} printable characters without spaces");
         return Err(FieldError::new("principal", problem));
     }
     let reserved = ["system", ANONYMOUS, "several", ROOT_KEY_ACTOR].contains(&principal)

@@ -9,7 +9,7 @@ use std::{
 
 use model::{
     caps,
-    command::{EdgeRefusal, RecordRefusals, acting, who},
+    command::{EdgeRefusal, RecordRefusals, actor_with_token, split_actor},
 };
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
@@ -17,12 +17,12 @@ use tokio_util::sync::CancellationToken;
 use crate::consensus::Consensus;
 
 /// How long refusals are gathered before they are committed.
-const LINGER: Duration = Duration::from_millis(250);
+const BATCH_DELAY: Duration = Duration::from_millis(250);
 /// Maximum number of distinct pending refusals. Further ones are counted by their code only.
-const KINDS: usize = 256;
+const MAX_PENDING_KEYS: usize = 256;
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Kind {
+struct RefusalKey {
     actor: String,
     action: &'static str,
     object: String,
@@ -31,16 +31,16 @@ struct Kind {
 
 /// The refusals that are not committed yet, with their counts.
 #[derive(Default)]
-pub struct Refusals {
-    pending: Mutex<BTreeMap<Kind, u32>>,
+pub struct RefusalBatcher {
+    pending: Mutex<BTreeMap<RefusalKey, u32>>,
     wake: Notify,
 }
 
-impl Refusals {
+impl RefusalBatcher {
     /// Returns whether this is the first such refusal since the last commit.
     pub fn record(&self, actor: &str, action: &'static str, object: &str, code: &'static str) -> bool {
-        let kind = Kind { actor: printable_actor(actor), action, object: printable(object), code };
-        let is_first = self.add(kind, 1);
+        let kind = RefusalKey { actor: sanitize_actor(actor), action, object: sanitize_text(object), code };
+        let is_first = self.add_count(kind, 1);
         self.wake.notify_one();
         is_first
     }
@@ -53,7 +53,7 @@ impl Refusals {
                 () = shutdown.cancelled() => break,
             }
             tokio::select! {
-                () = tokio::time::sleep(LINGER) => {}
+                () = tokio::time::sleep(BATCH_DELAY) => {}
                 () = shutdown.cancelled() => break,
             }
             self.commit(&*consensus).await;
@@ -63,7 +63,7 @@ impl Refusals {
 
     /// If the commit fails, the refusals stay pending.
     async fn commit(&self, consensus: &dyn Consensus) {
-        let batch = std::mem::take(&mut *self.pending());
+        let batch = std::mem::take(&mut *self.lock_pending());
         if batch.is_empty() {
             return;
         }
@@ -80,18 +80,23 @@ impl Refusals {
             // If the proposal was committed after all, they are counted twice, which is better than losing them.
             tracing::warn!(kinds = batch.len(), "failed to audit refusals, will retry: {error}");
             for (kind, count) in batch {
-                self.add(kind, count);
+                self.add_count(kind, count);
             }
             self.wake.notify_one();
         }
     }
 
-    fn add(&self, kind: Kind, count: u32) -> bool {
-        let mut pending = self.pending();
-        let kind = if pending.len() < KINDS || pending.contains_key(&kind) {
+    fn add_count(&self, kind: RefusalKey, count: u32) -> bool {
+        let mut pending = self.lock_pending();
+        let kind = if pending.len() < MAX_PENDING_KEYS || pending.contains_key(&kind) {
             kind
         } else {
-            Kind { actor: "several".into(), action: "access.refused", object: String::new(), code: kind.code }
+            RefusalKey {
+                actor: "several".into(),
+                action: "access.refused",
+                object: String::new(),
+                code: kind.code,
+            }
         };
         let total = pending.entry(kind).or_default();
         let is_first = *total == 0;
@@ -99,20 +104,21 @@ impl Refusals {
         is_first
     }
 
-    fn pending(&self) -> MutexGuard<'_, BTreeMap<Kind, u32>> {
+    fn lock_pending(&self) -> MutexGuard<'_, BTreeMap<RefusalKey, u32>> {
         self.pending.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 /// Sanitizes the principal in `actor` and keeps the token name.
-fn printable_actor(actor: &str) -> String {
-    let (principal, token) = who(actor);
+fn sanitize_actor(actor: &str) -> String {
+    let (principal, token) = split_actor(actor);
     let token = token.and_then(|token| token.parse().ok());
-    token.map_or_else(|| printable(principal), |token| acting(&printable(principal), &token))
+    token
+        .map_or_else(|| sanitize_text(principal), |token| actor_with_token(&sanitize_text(principal), &token))
 }
 
 /// Removes control characters from untrusted text and truncates it.
-fn printable(text: &str) -> String {
+fn sanitize_text(text: &str) -> String {
     const MAX_BYTES: usize = 4 * caps::NAME_BYTES;
     let mut text: String = text.chars().filter(|c| !c.is_control()).collect();
     text.truncate(text.floor_char_boundary(MAX_BYTES));
@@ -128,7 +134,7 @@ mod tests {
 
     fn recorded(consensus: &FakeCluster) -> Vec<RecordRefusals> {
         consensus
-            .proposed()
+            .proposed_commands()
             .into_iter()
             .filter_map(
                 |(_, command)| if let Command::RecordRefusals(body) = command { Some(body) } else { None },
@@ -139,7 +145,7 @@ mod tests {
     #[tokio::test]
     async fn identical_refusals_become_one_entry() {
         let consensus = FakeCluster::new();
-        let refusals = Refusals::default();
+        let refusals = RefusalBatcher::default();
         for _ in 0..1_000 {
             refusals.record("mallory", "secret.read", "credential/orders-db", "permission_denied");
         }
@@ -154,39 +160,39 @@ mod tests {
     #[tokio::test]
     async fn a_flood_of_different_refusals_is_counted_and_not_kept() {
         let consensus = FakeCluster::new();
-        let refusals = Refusals::default();
+        let refusals = RefusalBatcher::default();
         for n in 0..100_000 {
             refusals.record(&format!("anonymous as token/t{n}"), "state.read", "", "unauthenticated");
         }
         refusals.commit(&*consensus).await;
         let all = &recorded(&consensus)[0].refusals;
-        assert_eq!(all.len(), KINDS + 1);
+        assert_eq!(all.len(), MAX_PENDING_KEYS + 1);
         assert_eq!(all.iter().map(|refusal| refusal.count).sum::<u32>(), 100_000);
     }
 
     #[tokio::test]
     async fn refusals_stay_pending_when_the_commit_fails() {
         let consensus = FakeCluster::new();
-        let refusals = Refusals::default();
+        let refusals = RefusalBatcher::default();
         refusals.record("alice", "resource.apply", "", "invalid_request");
-        consensus.lose_leader(true);
+        consensus.set_leaderless(true);
         refusals.commit(&*consensus).await;
         assert!(recorded(&consensus).is_empty());
-        consensus.lose_leader(false);
+        consensus.set_leaderless(false);
         refusals.commit(&*consensus).await;
         assert_eq!(recorded(&consensus)[0].refusals[0].count, 1);
     }
 
     #[test]
     fn sanitizing_an_actor_keeps_principal_and_token_separate() {
-        let acting = acting("ada", &"ada-staging".parse().unwrap());
-        assert_eq!(who(&printable_actor(&acting)), ("ada", Some("ada-staging")));
-        assert_eq!(printable_actor("a\u{1b}da"), "ada");
+        let acting = actor_with_token("ada", &"ada-staging".parse().unwrap());
+        assert_eq!(split_actor(&sanitize_actor(&acting)), ("ada", Some("ada-staging")));
+        assert_eq!(sanitize_actor("a\u{1b}da"), "ada");
     }
 
     #[test]
     fn untrusted_text_is_truncated_and_sanitized() {
-        assert_eq!(printable("a\u{1b}[31mb\nc"), "a[31mbc");
-        assert!(printable(&"ä".repeat(10_000)).len() <= 4 * caps::NAME_BYTES);
+        assert_eq!(sanitize_text("a\u{1b}[31mb\nc"), "a[31mbc");
+        assert!(sanitize_text(&"ä".repeat(10_000)).len() <= 4 * caps::NAME_BYTES);
     }
 }

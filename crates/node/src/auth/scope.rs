@@ -18,18 +18,18 @@ const CLAIM_BYTES: usize = 8;
 
 /// `Manage` includes `Read`. As a request extension, it gives the scope that the request requires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Scope {
+pub enum TokenScope {
     Read = 1,
     Manage = 2,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct ScopedToken {
-    pub(super) scope: Scope,
+    pub(super) scope: TokenScope,
     pub(super) expires: Time,
 }
 
-impl Scope {
+impl TokenScope {
     const ALL: [Self; 2] = [Self::Manage, Self::Read];
 
     pub const fn as_str(self) -> &'static str {
@@ -40,7 +40,7 @@ impl Scope {
     }
 
     /// Ignores unknown scopes, as RFC 6749 section 3.3 allows.
-    pub fn among(requested: &str) -> Vec<Self> {
+    pub fn parse_list(requested: &str) -> Vec<Self> {
         Self::ALL
             .into_iter()
             .filter(|scope| requested.split(' ').any(|word| word == scope.as_str()))
@@ -48,7 +48,7 @@ impl Scope {
     }
 
     /// Checks that this scope allows `action`. No scope allows reading a secret.
-    pub fn check(self, action: Action, request: &Extensions) -> Result<(), CallError> {
+    pub fn check_allows(self, action: Action, request: &Extensions) -> Result<(), CallError> {
         let manages = matches!(action, Action::ManageStream | Action::Acknowledge).then_some(Self::Manage);
         let reads = (action == Action::ReadStatusList).then_some(Self::Read);
         let remedy = match request.get::<Self>().copied().or(manages).or(reads) {
@@ -64,19 +64,19 @@ impl Scope {
 impl ScopedToken {
     /// `hash` is the hash of the consumer's own token, so the scoped token is valid only as long as that token is.
     pub(super) fn sign(self, name: TokenName, hash: &[u8; 32], root: &RootKey) -> BearerToken {
-        BearerToken::with_secret(name, self.secret(hash, root))
+        BearerToken::with_secret(name, self.compute_secret(hash, root))
     }
 
     /// Does not check the expiry.
     pub(super) fn verify(bearer: &BearerToken, hash: &[u8; 32], root: &RootKey) -> Option<Self> {
         let mut claims: [u8; CLAIM_BYTES] = *bearer.secret().first_chunk()?;
         let number = std::mem::take(&mut claims[0]);
-        let scope = Scope::ALL.into_iter().find(|scope| *scope as u8 == number)?;
+        let scope = TokenScope::ALL.into_iter().find(|scope| *scope as u8 == number)?;
         let claimed = Self { scope, expires: Time(u64::from_be_bytes(claims)) };
-        verify_slices_are_equal(&claimed.secret(hash, root), bearer.secret()).ok().map(|()| claimed)
+        verify_slices_are_equal(&claimed.compute_secret(hash, root), bearer.secret()).ok().map(|()| claimed)
     }
 
-    fn secret(self, hash: &[u8; 32], root: &RootKey) -> [u8; 32] {
+    fn compute_secret(self, hash: &[u8; 32], root: &RootKey) -> [u8; 32] {
         let mut claims = self.expires.0.to_be_bytes();
         claims[0] = self.scope as u8;
         let key = hmac::Key::new(hmac::HMAC_SHA256, &*root.derive(PURPOSE));
@@ -95,7 +95,7 @@ mod tests {
     #[test]
     fn a_scoped_token_verifies_only_unmodified_and_with_its_parent_token_and_root_key() {
         let (root, hash) = (RootKey::generate(), [7; 32]);
-        let token = ScopedToken { scope: Scope::Read, expires: Time(1_800_000_000_000) };
+        let token = ScopedToken { scope: TokenScope::Read, expires: Time(1_800_000_000_000) };
         let bearer = token.sign("gate".parse().unwrap(), &hash, &root);
         assert_eq!(ScopedToken::verify(&bearer, &hash, &root), Some(token));
         assert_eq!(ScopedToken::verify(&bearer, &[8; 32], &root), None);

@@ -11,7 +11,7 @@ use std::{
 
 use model::name::NodeId;
 
-use super::{ClientTls, Config};
+use super::{ClientTls, NodeConfig};
 use crate::files::text::TomlError;
 
 const MAX_CONCURRENT_STEPS: usize = 10_000;
@@ -25,14 +25,14 @@ pub enum ConfigError {
     #[error("`{path}` is not a configuration: {error}")]
     Malformed { path: PathBuf, error: TomlError },
     #[error("`{variable}` is not {wanted}")]
-    Variable { variable: &'static str, wanted: &'static str },
+    InvalidVariable { variable: &'static str, wanted: &'static str },
     #[error("`{0}` under `peers` is not a node number such as `1`")]
-    PeerNumber(String),
+    InvalidPeerId(String),
     #[error(
         "the node has no number: set `node` (or REVOLVE_NODE) and list it under `peers`, or leave both out and name the \
          cluster under `join.servers`"
     )]
-    NoNumber,
+    MissingNodeId,
     #[error("node {0} is not listed under `peers`")]
     NotAPeer(u64),
     #[error("the client port listens on {0}, which others can reach: remove `listen.client_tls = \"off\"`")]
@@ -40,24 +40,24 @@ pub enum ConfigError {
     #[error("`tls` names a certificate, but `listen.client_tls = \"off\"` disables TLS: remove one of them")]
     UnusedCertificate,
     #[error("`certificates.lifetime_hours` is {0}: give at least 2 seconds (0.0006) and at most 10 years")]
-    Lifetime(f64),
+    InvalidLifetime(f64),
     #[error("`{setting}` is {value}: {wanted}")]
-    Setting { setting: &'static str, value: String, wanted: &'static str },
+    InvalidSetting { setting: &'static str, value: String, wanted: &'static str },
     #[error("`{0}` is empty: give a value, or leave it out")]
-    Empty(&'static str),
+    EmptySetting(&'static str),
     /// Never quotes the value, which may hold a password.
     #[error("`{setting}` is refused: {why}")]
-    Refused { setting: &'static str, why: String },
+    RejectedSetting { setting: &'static str, why: String },
     #[error("no root key: set `root_key_file`, or REVOLVE_ROOT_KEY; `revolve server init` creates one")]
     NoRootKey,
 }
 
-impl Config {
+impl NodeConfig {
     /// Returns the first problem that parsing cannot find.
     pub fn check(&self) -> Result<(), ConfigError> {
         let peers = self.peer_addresses()?;
         if self.node == 0 && (!peers.is_empty() || self.join.servers.is_empty()) {
-            return Err(ConfigError::NoNumber);
+            return Err(ConfigError::MissingNodeId);
         }
         if self.node > 0 && !peers.contains_key(&NodeId(self.node)) {
             return Err(ConfigError::NotAPeer(self.node));
@@ -70,16 +70,16 @@ impl Config {
                 return Err(ConfigError::UnusedCertificate);
             }
         }
-        self.check_texts()?;
+        self.check_not_blank()?;
         self.check_values()?;
         self.parse_outbound()?;
         if !CERTIFICATE_LIFETIMES.contains(&self.certificates.lifetime()) {
-            return Err(ConfigError::Lifetime(self.certificates.lifetime_hours));
+            return Err(ConfigError::InvalidLifetime(self.certificates.lifetime_hours));
         }
         Ok(())
     }
 
-    fn check_texts(&self) -> Result<(), ConfigError> {
+    fn check_not_blank(&self) -> Result<(), ConfigError> {
         let texts = [
             ("listen.advertise", self.listen.advertise.as_slice()),
             ("listen.advertise_peer", self.listen.advertise_peer.as_slice()),
@@ -87,13 +87,13 @@ impl Config {
             ("outbound.proxy_user", self.outbound.proxy_user.as_slice()),
         ];
         let empty = texts.into_iter().find(|(_, texts)| texts.iter().any(|text| text.trim().is_empty()));
-        empty.map_or(Ok(()), |(setting, _)| Err(ConfigError::Empty(setting)))
+        empty.map_or(Ok(()), |(setting, _)| Err(ConfigError::EmptySetting(setting)))
     }
 
     /// Rejects values with which a node would not work, or would do nothing.
     fn check_values(&self) -> Result<(), ConfigError> {
         let invalid = |setting, value: &dyn Display, wanted| {
-            Err(ConfigError::Setting { setting, value: value.to_string(), wanted })
+            Err(ConfigError::InvalidSetting { setting, value: value.to_string(), wanted })
         };
         let (limits, timing) = (&self.limits, &self.timing);
         if !(1..=MAX_CONCURRENT_STEPS).contains(&limits.concurrent_steps) {

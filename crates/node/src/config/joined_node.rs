@@ -9,7 +9,7 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
-use crate::files::create_whole;
+use crate::files::create_atomically;
 
 #[derive(Deserialize, Serialize)]
 pub struct JoinedNode {
@@ -33,6 +33,6 @@ impl JoinedNode {
     }
 
     pub fn write(&self, data: &Path) -> io::Result<()> {
-        create_whole(&Self::path(data), &toml::to_string(self).map_err(io::Error::other)?)
+        create_atomically(&Self::path(data), &toml::to_string(self).map_err(io::Error::other)?)
     }
 }

@@ -5,17 +5,17 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use super::{Config, ConfigError};
+use super::{ConfigError, NodeConfig};
 use crate::files::text;
 
-impl Config {
+impl NodeConfig {
     /// Reads and validates a configuration. Relative paths are resolved against the file's directory. Per-node settings
     /// can come from the environment, so that all nodes can share one file.
     pub fn load(path: &Path) -> Result<Self, ConfigError> {
-        Self::load_in(path, |variable| std::env::var(variable).ok())
+        Self::load_with_env(path, |variable| std::env::var(variable).ok())
     }
 
-    pub(super) fn load_in(
+    pub(super) fn load_with_env(
         path: &Path,
         environment: impl Fn(&str) -> Option<String>,
     ) -> Result<Self, ConfigError> {
@@ -49,7 +49,7 @@ impl Config {
         let store_files = self.store_files.iter_mut().flatten().map(|path| ("store_files", path));
         for (setting, path) in given.chain(tls).chain(store_files) {
             if path.as_os_str().is_empty() {
-                return Err(ConfigError::Empty(setting));
+                return Err(ConfigError::EmptySetting(setting));
             }
             *path = folder.join(&path);
         }
@@ -59,8 +59,9 @@ impl Config {
     fn apply_environment(&mut self, environment: impl Fn(&str) -> Option<String>) -> Result<(), ConfigError> {
         if let Some(number) = environment("REVOLVE_NODE") {
             let wanted = "a node number such as `1`";
-            self.node =
-                number.parse().map_err(|_| ConfigError::Variable { variable: "REVOLVE_NODE", wanted })?;
+            self.node = number
+                .parse()
+                .map_err(|_| ConfigError::InvalidVariable { variable: "REVOLVE_NODE", wanted })?;
             // A node that is not one of the founding peers gets its id from the cluster, regardless of its ordinal.
             if !self.join.servers.is_empty() && !self.peers.contains_key(&self.node.to_string()) {
                 (self.node, self.peers) = (0, BTreeMap::new());
@@ -70,7 +71,7 @@ impl Config {
             self.data = PathBuf::from(folder);
             if !self.data.is_absolute() {
                 let wanted = "an absolute path";
-                return Err(ConfigError::Variable { variable: "REVOLVE_DATA", wanted });
+                return Err(ConfigError::InvalidVariable { variable: "REVOLVE_DATA", wanted });
             }
         }
         if let Some(address) = environment("REVOLVE_ADVERTISE") {

@@ -10,17 +10,17 @@ use std::{collections::BTreeMap, net::SocketAddr, path::PathBuf, time::Duration}
 pub use check::ConfigError;
 pub use joined_node::JoinedNode;
 use model::{name::NodeId, time::Span, timing};
-pub use outbound::Outbound;
-use provider_sdk::http::guard::Network;
+pub use outbound::OutboundConfig;
+use provider_sdk::http::guard::IpNetwork;
 use serde::Deserialize;
 
 const SECONDS_PER_HOUR: f64 = 3_600.0;
 
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Config {
+pub struct NodeConfig {
     /// The node's id, which is unique in the cluster and never reused. `REVOLVE_NODE` overrides it. If 0, the cluster
-    /// assigns one; see [`Config::join`].
+    /// assigns one; see [`NodeConfig::join`].
     #[serde(default)]
     pub node: u64,
     /// The directory for the log and the state. `REVOLVE_DATA` overrides it.
@@ -40,31 +40,31 @@ pub struct Config {
     pub store_files: Option<Vec<PathBuf>>,
     /// The dashboard's URL, for links in notifications. Defaults to `/ui` at the advertised address.
     pub dashboard_url: Option<String>,
-    pub listen: Listen,
+    pub listen: ListenConfig,
     /// The peer address (`host:port`) of every node, including this one, by node id.
     #[serde(default)]
     pub peers: BTreeMap<String, String>,
     #[serde(default)]
-    pub join: Join,
+    pub join: JoinConfig,
     /// A certificate for the client port, in place of the one that the node issues itself.
-    pub tls: Option<Tls>,
+    pub tls: Option<TlsFilesConfig>,
     #[serde(default)]
-    pub certificates: Certificates,
+    pub certificates: CertificatesConfig,
     #[serde(default)]
-    pub rejoin: Rejoin,
+    pub rejoin: RejoinConfig,
     #[serde(default)]
-    pub timing: Timing,
+    pub timing: TimingConfig,
     #[serde(default)]
-    pub limits: Limits,
+    pub limits: LimitsConfig,
     #[serde(default)]
-    pub webhooks: Webhooks,
+    pub webhooks: WebhooksConfig,
     #[serde(default)]
-    pub outbound: Outbound,
+    pub outbound: OutboundConfig,
 }
 
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Listen {
+pub struct ListenConfig {
     pub client: SocketAddr,
     pub peer: SocketAddr,
     /// The advertised address (`host:port`) of the client port. Defaults to the listen address. `REVOLVE_ADVERTISE`
@@ -80,7 +80,7 @@ pub struct Listen {
 /// How this node joins a cluster, and how others join through it.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-pub struct Join {
+pub struct JoinConfig {
     /// The client ports (`host:port`) from which a node without an id requests one at its first start.
     pub servers: Vec<String>,
     /// The join token for that request. Without one, the node proves only that it holds the root key.
@@ -89,12 +89,12 @@ pub struct Join {
     /// key.
     pub ca_file: Option<PathBuf>,
     /// What new nodes must prove to this one.
-    pub admit: Admit,
+    pub admit: AdmissionPolicy,
 }
 
 #[derive(Clone, Copy, Debug, Default, Deserialize, PartialEq, Eq)]
 #[serde(rename_all = "kebab-case")]
-pub enum Admit {
+pub enum AdmissionPolicy {
     /// A join token and the root key.
     #[default]
     Token,
@@ -117,20 +117,20 @@ pub enum ClientTls {
 /// The certificates that the node issues itself.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-pub struct Certificates {
+pub struct CertificatesConfig {
     /// May be a fraction. Certificates are renewed when a third of it is left.
     pub lifetime_hours: f64,
     /// Additional host names and IP addresses under which clients reach this node.
     pub names: Vec<String>,
 }
 
-impl Default for Certificates {
+impl Default for CertificatesConfig {
     fn default() -> Self {
         Self { lifetime_hours: 720.0, names: Vec::new() }
     }
 }
 
-impl Certificates {
+impl CertificatesConfig {
     #[must_use]
     pub fn lifetime(&self) -> Duration {
         Duration::try_from_secs_f64(self.lifetime_hours * SECONDS_PER_HOUR).unwrap_or_default()
@@ -139,7 +139,7 @@ impl Certificates {
 
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Tls {
+pub struct TlsFilesConfig {
     /// The certificate chain, as PEM.
     pub cert_file: PathBuf,
     pub key_file: PathBuf,
@@ -148,18 +148,18 @@ pub struct Tls {
 /// How a node rejoins after its data directory was wiped, restored or damaged. It always rejoins as a learner.
 #[derive(Clone, Copy, Debug, Default, Deserialize, PartialEq, Eq)]
 #[serde(rename_all = "lowercase")]
-pub enum Rejoin {
+pub enum RejoinConfig {
     #[default]
     Automatic,
     /// Only when it is started with `--rejoin`.
     Manual,
 }
 
-impl From<Rejoin> for cluster::Rejoin {
-    fn from(rejoin: Rejoin) -> Self {
+impl From<RejoinConfig> for cluster::RejoinPolicy {
+    fn from(rejoin: RejoinConfig) -> Self {
         match rejoin {
-            Rejoin::Automatic => Self::Automatic,
-            Rejoin::Manual => Self::Manual,
+            RejoinConfig::Automatic => Self::Automatic,
+            RejoinConfig::Manual => Self::Manual,
         }
     }
 }
@@ -167,7 +167,7 @@ impl From<Rejoin> for cluster::Rejoin {
 /// Must be the same on all nodes.
 #[derive(Clone, Copy, Debug, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-pub struct Timing {
+pub struct TimingConfig {
     pub heartbeat_ms: u64,
     /// A follower campaigns when the leader was silent for between `election_min_ms` + `election_max_ms` and twice
     /// `election_max_ms`.
@@ -175,9 +175,9 @@ pub struct Timing {
     pub election_max_ms: u64,
 }
 
-impl Default for Timing {
+impl Default for TimingConfig {
     fn default() -> Self {
-        let defaults = cluster::Timing::default();
+        let defaults = cluster::RaftTiming::default();
         let ms = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
         Self {
             heartbeat_ms: ms(defaults.heartbeat),
@@ -187,8 +187,8 @@ impl Default for Timing {
     }
 }
 
-impl From<Timing> for cluster::Timing {
-    fn from(timing: Timing) -> Self {
+impl From<TimingConfig> for cluster::RaftTiming {
+    fn from(timing: TimingConfig) -> Self {
         Self {
             heartbeat: Duration::from_millis(timing.heartbeat_ms),
             election_min: Duration::from_millis(timing.election_min_ms),
@@ -199,7 +199,7 @@ impl From<Timing> for cluster::Timing {
 
 #[derive(Clone, Copy, Debug, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-pub struct Limits {
+pub struct LimitsConfig {
     /// Shortest interval of a schedule.
     pub schedule_floor_ms: u64,
     /// Maximum number of steps that this node performs concurrently.
@@ -212,9 +212,9 @@ pub struct Limits {
     pub watch_every_ms: u64,
 }
 
-impl Default for Limits {
+impl Default for LimitsConfig {
     fn default() -> Self {
-        let defaults = cluster::Retention::default();
+        let defaults = cluster::LogRetention::default();
         Self {
             schedule_floor_ms: timing::PERIOD_FLOOR.0,
             concurrent_steps: 64,
@@ -225,8 +225,8 @@ impl Default for Limits {
     }
 }
 
-impl From<Limits> for cluster::Retention {
-    fn from(limits: Limits) -> Self {
+impl From<LimitsConfig> for cluster::LogRetention {
+    fn from(limits: LimitsConfig) -> Self {
         Self {
             snapshot_every: limits.snapshot_every_entries,
             kept_entries: limits.kept_entries,
@@ -237,13 +237,13 @@ impl From<Limits> for cluster::Retention {
 
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-pub struct Webhooks {
+pub struct WebhooksConfig {
     /// Networks that webhooks may be in, in addition to public addresses. Must be the same on all nodes, because any of
     /// them may become the leader.
-    pub allow: Vec<Network>,
+    pub allow: Vec<IpNetwork>,
 }
 
-impl Config {
+impl NodeConfig {
     /// This node's id: configured, or given by the cluster when the node joined.
     pub(crate) fn node_id(&self) -> Option<NodeId> {
         if self.node > 0 {
@@ -256,7 +256,7 @@ impl Config {
         self.peers
             .iter()
             .map(|(number, address)| {
-                let id = number.parse().map_err(|_| ConfigError::PeerNumber(number.clone()))?;
+                let id = number.parse().map_err(|_| ConfigError::InvalidPeerId(number.clone()))?;
                 Ok((NodeId(id), address.clone()))
             })
             .collect()
@@ -276,7 +276,7 @@ impl Config {
             "listen": { "client": listen.client, "peer": listen.peer, "advertise": listen.advertise },
             "peers": peers,
             "tls": tls.is_some(),
-            "rejoin": if rejoin == Rejoin::Automatic { "automatic" } else { "manual" },
+            "rejoin": if rejoin == RejoinConfig::Automatic { "automatic" } else { "manual" },
             "timing": {
                 "heartbeatMs": timing.heartbeat_ms,
                 "electionMinMs": timing.election_min_ms,

@@ -2,16 +2,16 @@
 
 use std::{path::PathBuf, sync::Arc};
 
-use provider_sdk::http::{check_url, guard::Network, proxy::Proxy};
+use provider_sdk::http::{check_url, guard::IpNetwork, proxy::OutboundProxy};
 use serde::Deserialize;
 
-use super::{ClientTls, Config, ConfigError, check::is_host};
+use super::{ClientTls, ConfigError, NodeConfig, check::is_host};
 
-const LONGEST_DASHBOARD_URL: usize = 300;
+const MAX_DASHBOARD_URL_BYTES: usize = 300;
 
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-pub struct Outbound {
+pub struct OutboundConfig {
     /// `http://HOST:PORT`.
     pub proxy: Option<String>,
     pub proxy_user: Option<String>,
@@ -24,19 +24,19 @@ pub struct Outbound {
     pub ca_file: Option<PathBuf>,
 }
 
-impl Config {
+impl NodeConfig {
     /// Converts the settings for the workers. Reads the files that they name, so that a node does not start with
     /// unusable ones.
-    pub fn outbound(&self) -> Result<provider_sdk::outbound::Outbound, ConfigError> {
+    pub fn load_outbound(&self) -> Result<provider_sdk::outbound::OutboundSettings, ConfigError> {
         let outbound = self.parse_outbound()?;
-        outbound.check().map_err(|fault| refused("outbound", fault.message))?;
+        outbound.check().map_err(|fault| rejected_setting("outbound", fault.message))?;
         Ok(outbound)
     }
 
     /// Reads no files, because `revolve health` also loads the configuration, possibly as another user.
-    pub(super) fn parse_outbound(&self) -> Result<provider_sdk::outbound::Outbound, ConfigError> {
-        Ok(provider_sdk::outbound::Outbound {
-            proxy: self.outbound.proxy()?.map(Arc::new),
+    pub(super) fn parse_outbound(&self) -> Result<provider_sdk::outbound::OutboundSettings, ConfigError> {
+        Ok(provider_sdk::outbound::OutboundSettings {
+            proxy: self.outbound.build_proxy()?.map(Arc::new),
             ca_file: self.outbound.ca_file.clone(),
             dashboard_url: self.dashboard_url()?,
         })
@@ -50,38 +50,46 @@ impl Config {
             return Ok(listen.advertise.clone().or(own).map(|address| format!("{scheme}://{address}/ui")));
         };
         let is_plain = url.bytes().all(|byte| byte.is_ascii_graphic() && !b"?#".contains(&byte));
-        if check_url(url).is_err() || !is_plain || url.len() > LONGEST_DASHBOARD_URL {
-            return Err(refused("dashboard_url", "write an address such as `https://revolve.example/ui`"));
+        if check_url(url).is_err() || !is_plain || url.len() > MAX_DASHBOARD_URL_BYTES {
+            return Err(rejected_setting(
+                "dashboard_url",
+                "write an address such as `https://revolve.example/ui`",
+            ));
         }
         Ok(Some(url.trim_end_matches('/').to_owned()))
     }
 }
 
-impl Outbound {
-    fn proxy(&self) -> Result<Option<Proxy>, ConfigError> {
+impl OutboundConfig {
+    fn build_proxy(&self) -> Result<Option<OutboundProxy>, ConfigError> {
         let login = match (&self.proxy_user, &self.proxy_password_file) {
             (Some(user), Some(file)) if !user.contains(':') => Some((user.clone(), file.clone())),
             (None, None) => None,
             _ => {
                 let reason = "give both a user without `:` and `proxy_password_file`";
-                return Err(refused("outbound.proxy_user", reason));
+                return Err(rejected_setting("outbound.proxy_user", reason));
             }
         };
         let Some(url) = &self.proxy else {
             if login.is_some() || self.proxy_resolves_names || !self.no_proxy.is_empty() {
-                return Err(refused("outbound.proxy", "it is missing, but other proxy settings are present"));
+                return Err(rejected_setting(
+                    "outbound.proxy",
+                    "it is missing, but other proxy settings are present",
+                ));
             }
             return Ok(None);
         };
-        if let Some(invalid) = self.no_proxy.iter().find(|it| it.parse::<Network>().is_err() && !is_host(it))
+        if let Some(invalid) =
+            self.no_proxy.iter().find(|it| it.parse::<IpNetwork>().is_err() && !is_host(it))
         {
-            return Err(refused(
+            return Err(rejected_setting(
                 "outbound.no_proxy",
                 format!("`{invalid}` is not a domain, address or network"),
             ));
         }
-        let proxy = Proxy::new(url, &self.no_proxy).map_err(|reason| refused("outbound.proxy", reason))?;
-        let proxy = proxy.resolving_names(self.proxy_resolves_names);
+        let proxy = OutboundProxy::new(url, &self.no_proxy)
+            .map_err(|reason| rejected_setting("outbound.proxy", reason))?;
+        let proxy = proxy.with_name_resolution(self.proxy_resolves_names);
         Ok(Some(match login {
             Some((user, file)) => proxy.with_login(user, file),
             None => proxy,
@@ -89,6 +97,6 @@ impl Outbound {
     }
 }
 
-fn refused(setting: &'static str, why: impl Into<String>) -> ConfigError {
-    ConfigError::Refused { setting, why: why.into() }
+fn rejected_setting(setting: &'static str, why: impl Into<String>) -> ConfigError {
+    ConfigError::RejectedSetting { setting, why: why.into() }
 }

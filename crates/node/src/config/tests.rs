@@ -2,16 +2,16 @@ use std::fs;
 
 use super::*;
 
-fn load(text: &str) -> Result<Config, ConfigError> {
+fn load(text: &str) -> Result<NodeConfig, ConfigError> {
     load_in(text, &[])
 }
 
-fn load_in(text: &str, environment: &[(&str, &str)]) -> Result<Config, ConfigError> {
+fn load_in(text: &str, environment: &[(&str, &str)]) -> Result<NodeConfig, ConfigError> {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("node.toml");
     fs::write(&path, text).unwrap();
     let find = |wanted: &str| environment.iter().find(|(name, _)| *name == wanted);
-    Config::load_in(&path, |variable| find(variable).map(|(_, value)| (*value).to_owned()))
+    NodeConfig::load_with_env(&path, |variable| find(variable).map(|(_, value)| (*value).to_owned()))
 }
 
 const GOOD: &str = r#"
@@ -35,7 +35,7 @@ fn paths_are_relative_to_the_directory_of_the_file() {
 #[test]
 fn nodes_can_share_a_file_and_take_their_id_from_the_environment() {
     let shared = GOOD.replace("node = 1", "");
-    assert!(matches!(load(&shared), Err(ConfigError::NoNumber)));
+    assert!(matches!(load(&shared), Err(ConfigError::MissingNodeId)));
     let own = [("REVOLVE_NODE", "1"), ("REVOLVE_DATA", "/srv/r"), ("REVOLVE_ADVERTISE", "r-1.r:7800")];
     let config = load_in(&shared, &own).unwrap();
     assert_eq!((config.node, config.data.to_str().unwrap()), (1, "/srv/r"));
@@ -73,7 +73,7 @@ fn plaintext_beyond_loopback_is_refused() {
 fn an_out_of_range_lifetime_is_refused() {
     for wrong in ["0.0", "-1.0", "1e9", "nan"] {
         let text = format!("{GOOD}\n[certificates]\nlifetime_hours = {wrong}");
-        assert!(matches!(load(&text), Err(ConfigError::Lifetime(_))), "{wrong}");
+        assert!(matches!(load(&text), Err(ConfigError::InvalidLifetime(_))), "{wrong}");
     }
     let short = load(&format!("{GOOD}\n[certificates]\nlifetime_hours = 0.001")).unwrap();
     assert_eq!(short.certificates.lifetime(), Duration::from_millis(3_600));
@@ -85,10 +85,10 @@ fn a_node_without_an_id_needs_join_servers() {
         .replace("node = 1", "")
         .replace("[peers]\n    1 = \"127.0.0.1:7801\"", "[join]\n        servers = [\"h:1\"]");
     let config = load(&joins).unwrap();
-    assert_eq!((config.node, config.join.admit), (0, Admit::Token));
-    assert!(matches!(load(&GOOD.replace("node = 1", "")), Err(ConfigError::NoNumber)));
+    assert_eq!((config.node, config.join.admit), (0, AdmissionPolicy::Token));
+    assert!(matches!(load(&GOOD.replace("node = 1", "")), Err(ConfigError::MissingNodeId)));
     let nowhere = joins.replace("[\"h:1\"]", "[]");
-    assert!(matches!(load(&nowhere), Err(ConfigError::NoNumber)));
+    assert!(matches!(load(&nowhere), Err(ConfigError::MissingNodeId)));
 }
 
 #[test]
@@ -125,7 +125,7 @@ fn outbound_settings_that_cannot_work_are_refused_without_showing_a_password() {
         ("ca_file = \"/dev/null\"".to_owned(), "it contains no certificate"),
     ] {
         let loaded = load(&format!("{GOOD}\n[outbound]\n{lines}"));
-        let error = loaded.and_then(|config| config.outbound()).unwrap_err().to_string();
+        let error = loaded.and_then(|config| config.load_outbound()).unwrap_err().to_string();
         assert!(error.contains(expected) && !error.contains("hunter2"), "{error}");
     }
     load(&format!("{GOOD}\n[outbound]\n{proxy}\nno_proxy = [\".svc\", \"*.corp\", \"fd00::/8\"]")).unwrap();
@@ -133,7 +133,7 @@ fn outbound_settings_that_cannot_work_are_refused_without_showing_a_password() {
 
 #[test]
 fn links_lead_to_the_advertised_address_unless_another_is_given() {
-    let url = |text: &str| load(text).map(|config| config.outbound().unwrap().dashboard_url);
+    let url = |text: &str| load(text).map(|config| config.load_outbound().unwrap().dashboard_url);
     assert_eq!(url(GOOD).unwrap().unwrap(), "https://127.0.0.1:7800/ui");
     let open = GOOD.replace("127.0.0.1:7800", "0.0.0.0:7800");
     assert_eq!(url(&open).unwrap(), None);
@@ -153,6 +153,9 @@ fn an_empty_path_or_address_is_refused() {
         ("listen.advertise", GOOD.replace("[listen]", "[listen]\nadvertise = \"\"")),
         ("join.servers", format!("{GOOD}\n[join]\nservers = [\"\"]")),
     ] {
-        assert!(matches!(load(&text), Err(ConfigError::Empty(named)) if named == setting), "{setting}");
+        assert!(
+            matches!(load(&text), Err(ConfigError::EmptySetting(named)) if named == setting),
+            "{setting}"
+        );
     }
 }

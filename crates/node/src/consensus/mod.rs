@@ -6,16 +6,22 @@ mod view;
 
 use std::{io, sync::Arc};
 
-use cluster::{Cluster, NodeOperationError, Progress, ProposeError, ReadError};
+use cluster::{Cluster, NodeOperationError, ProposeError, RaftProgress, ReadError};
 use futures::future::BoxFuture;
-use model::{State, command::Command, ledger::LedgerEntry, name::NodeId, outcome::Outcome, time::Time};
+use model::{
+    State, command::Command, ledger::LedgerEntry, name::NodeId, outcome::CommandOutcome, time::Time,
+};
 use tokio::sync::watch;
-pub use view::{ClusterView, Member};
+pub use view::{ClusterMemberView, ClusterView};
 
 /// Reads and writes of the replicated state.
 pub trait Consensus: Send + Sync + 'static {
     /// Commits `command` on behalf of `actor` and returns the outcome of applying it.
-    fn propose(&self, actor: String, command: Command) -> BoxFuture<'_, Result<Outcome, ConsensusError>>;
+    fn propose(
+        &self,
+        actor: String,
+        command: Command,
+    ) -> BoxFuture<'_, Result<CommandOutcome, ConsensusError>>;
 
     /// A linearizable read: the state includes everything that was committed before the call.
     fn read(&self) -> BoxFuture<'_, Result<Arc<State>, ConsensusError>>;
@@ -24,7 +30,7 @@ pub trait Consensus: Send + Sync + 'static {
     fn local(&self) -> Arc<State>;
 
     /// Changes whenever this node has applied something.
-    fn watch(&self) -> watch::Receiver<Progress>;
+    fn watch(&self) -> watch::Receiver<RaftProgress>;
 
     fn view(&self) -> ClusterView;
 
@@ -34,7 +40,7 @@ pub trait Consensus: Send + Sync + 'static {
 }
 
 /// Administrative operations on the cluster's nodes.
-pub trait Operations: Send + Sync + 'static {
+pub trait ClusterOperations: Send + Sync + 'static {
     /// Returns once `to` is the leader.
     fn transfer_leader(&self, to: NodeId) -> BoxFuture<'_, Result<(), NodeOperationError>>;
 
@@ -45,7 +51,7 @@ pub trait Operations: Send + Sync + 'static {
     fn change_members(&self, change: MemberChange) -> BoxFuture<'_, Result<(), NodeOperationError>>;
 
     /// Reads the ledger entries after sequence number `after`, up to about `bytes` in total.
-    fn ledger(&self, after: u64, bytes: usize) -> BoxFuture<'_, io::Result<Vec<LedgerEntry>>>;
+    fn read_ledger(&self, after: u64, bytes: usize) -> BoxFuture<'_, io::Result<Vec<LedgerEntry>>>;
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -81,7 +87,11 @@ pub enum ConsensusError {
 }
 
 impl Consensus for Cluster {
-    fn propose(&self, actor: String, command: Command) -> BoxFuture<'_, Result<Outcome, ConsensusError>> {
+    fn propose(
+        &self,
+        actor: String,
+        command: Command,
+    ) -> BoxFuture<'_, Result<CommandOutcome, ConsensusError>> {
         Box::pin(async move { Ok(Self::propose(self, actor, command).await?) })
     }
 
@@ -90,10 +100,10 @@ impl Consensus for Cluster {
     }
 
     fn local(&self) -> Arc<State> {
-        Self::local(self)
+        Self::local_state(self)
     }
 
-    fn watch(&self) -> watch::Receiver<Progress> {
+    fn watch(&self) -> watch::Receiver<RaftProgress> {
         Self::watch(self)
     }
 
@@ -102,11 +112,11 @@ impl Consensus for Cluster {
     }
 
     fn now(&self) -> Time {
-        self.local().now().max(Self::now(self))
+        self.local_state().now().max(Self::now(self))
     }
 }
 
-impl Operations for Cluster {
+impl ClusterOperations for Cluster {
     fn transfer_leader(&self, to: NodeId) -> BoxFuture<'_, Result<(), NodeOperationError>> {
         Box::pin(self.transfer_leadership(to))
     }
@@ -119,14 +129,14 @@ impl Operations for Cluster {
         Box::pin(async move {
             match change {
                 MemberChange::Promote(node) => self.promote(node).await,
-                MemberChange::CheckRemove(node) => self.may_remove(node).await,
-                MemberChange::Remove(node) => self.remove(node).await,
+                MemberChange::CheckRemove(node) => self.check_removal(node).await,
+                MemberChange::Remove(node) => self.remove_node(node).await,
             }
         })
     }
 
-    fn ledger(&self, after: u64, bytes: usize) -> BoxFuture<'_, io::Result<Vec<LedgerEntry>>> {
-        Box::pin(Self::ledger(self, after, bytes))
+    fn read_ledger(&self, after: u64, bytes: usize) -> BoxFuture<'_, io::Result<Vec<LedgerEntry>>> {
+        Box::pin(Self::read_ledger(self, after, bytes))
     }
 }
 

@@ -1,18 +1,18 @@
 //! Whether a node is ready to serve calls.
 
-use cluster::{Admission, Status};
+use cluster::{AdmissionStatus, ClusterNodeStatus};
 use model::name::NodeId;
 
 /// Returns one reason for each unmet readiness condition, or nothing if the node is ready.
-pub fn unready(status: &Status, is_stopping: bool) -> Vec<String> {
+pub fn unready_reasons(status: &ClusterNodeStatus, is_stopping: bool) -> Vec<String> {
     let mut reasons = Vec::new();
     if is_stopping {
         reasons.push("this node is stopping".to_owned());
     }
     match &status.admission {
-        Admission::Admitted => {}
-        Admission::Asking => reasons.push("this node is waiting for its peers to admit it".to_owned()),
-        Admission::Excluded(exclusion) => reasons.push(exclusion.to_string()),
+        AdmissionStatus::Admitted => {}
+        AdmissionStatus::Pending => reasons.push("this node is waiting for its peers to admit it".to_owned()),
+        AdmissionStatus::Excluded(exclusion) => reasons.push(exclusion.to_string()),
     }
     if status.leader.is_none() {
         reasons.push("no leader is known".to_owned());
@@ -21,11 +21,11 @@ pub fn unready(status: &Status, is_stopping: bool) -> Vec<String> {
     if status.is_leader && !reaches_majority(status) {
         reasons.push("this node is the leader but cannot reach a majority of the voters".to_owned());
     }
-    reasons.extend(status.fatal.clone());
+    reasons.extend(status.fatal_error.clone());
     reasons
 }
 
-fn reaches_majority(status: &Status) -> bool {
+fn reaches_majority(status: &ClusterNodeStatus) -> bool {
     let is_reachable =
         |id: &&NodeId| **id == status.node || status.peers.get(*id).is_some_and(|peer| peer.reachable);
     status.voters.iter().filter(is_reachable).count() * 2 > status.voters.len()
@@ -37,22 +37,29 @@ mod tests {
 
     use super::*;
 
-    fn status() -> Status {
-        Status { leader: Some(NodeId(2)), admission: Admission::Admitted, ..Status::default() }
+    fn status() -> ClusterNodeStatus {
+        ClusterNodeStatus {
+            leader: Some(NodeId(2)),
+            admission: AdmissionStatus::Admitted,
+            ..ClusterNodeStatus::default()
+        }
     }
 
     #[test]
     fn a_node_is_ready_when_it_is_admitted_and_knows_a_leader() {
-        assert!(unready(&status(), false).is_empty());
-        assert_eq!(unready(&status(), true), ["this node is stopping"]);
-        assert_eq!(unready(&Status { leader: None, ..status() }, false), ["no leader is known"]);
+        assert!(unready_reasons(&status(), false).is_empty());
+        assert_eq!(unready_reasons(&status(), true), ["this node is stopping"]);
+        assert_eq!(
+            unready_reasons(&ClusterNodeStatus { leader: None, ..status() }, false),
+            ["no leader is known"]
+        );
         let voters = (1..=3).map(NodeId).collect();
-        let leads = Status { node: NodeId(2), is_leader: true, voters, ..status() };
-        assert_eq!(unready(&leads, false).len(), 1, "no peer is reachable");
+        let leads = ClusterNodeStatus { node: NodeId(2), is_leader: true, voters, ..status() };
+        assert_eq!(unready_reasons(&leads, false).len(), 1, "no peer is reachable");
         let peers = [(NodeId(3), PeerStatus { reachable: true, matched: None, silent_for: None })].into();
-        assert!(unready(&Status { peers, ..leads }, false).is_empty());
-        let excluded = Admission::Excluded(ExclusionReason::NoMember);
-        let causes = unready(&Status { admission: excluded, ..status() }, false);
-        assert_eq!(causes, [ExclusionReason::NoMember.to_string()]);
+        assert!(unready_reasons(&ClusterNodeStatus { peers, ..leads }, false).is_empty());
+        let excluded = AdmissionStatus::Excluded(ExclusionReason::NotMember);
+        let causes = unready_reasons(&ClusterNodeStatus { admission: excluded, ..status() }, false);
+        assert_eq!(causes, [ExclusionReason::NotMember.to_string()]);
     }
 }

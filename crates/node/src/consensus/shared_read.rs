@@ -9,7 +9,7 @@ use tokio::sync::Mutex;
 use super::{Consensus, ConsensusError};
 
 #[derive(Clone)]
-pub struct CompleteState {
+pub struct LinearizedState {
     /// Everything committed before this instant is in the state.
     pub at: Time,
     pub state: Arc<State>,
@@ -17,7 +17,7 @@ pub struct CompleteState {
 
 pub struct SharedRead {
     consensus: Arc<dyn Consensus>,
-    last: Mutex<Option<(Instant, Result<CompleteState, ConsensusError>)>>,
+    last: Mutex<Option<(Instant, Result<LinearizedState, ConsensusError>)>>,
 }
 
 impl SharedRead {
@@ -26,7 +26,7 @@ impl SharedRead {
     }
 
     /// Returns a state that includes everything committed before the call.
-    pub async fn read(&self) -> Result<CompleteState, ConsensusError> {
+    pub async fn read(&self) -> Result<LinearizedState, ConsensusError> {
         let requested_at = Instant::now();
         let mut last = self.last.lock().await;
         if let Some((started_at, result)) = &*last
@@ -35,7 +35,7 @@ impl SharedRead {
             return result.clone();
         }
         let (started_at, at) = (Instant::now(), self.consensus.now());
-        let result = self.consensus.read().await.map(|state| CompleteState { at, state });
+        let result = self.consensus.read().await.map(|state| LinearizedState { at, state });
         *last = Some((started_at, result.clone()));
         result
     }

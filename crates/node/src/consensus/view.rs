@@ -2,8 +2,8 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use cluster::Status;
-use model::{State, level::Level, name::NodeId, table::Digest, time::Time};
+use cluster::ClusterNodeStatus;
+use model::{State, level::Level, name::NodeId, table::StateDigest, time::Time};
 
 use super::readiness;
 
@@ -19,22 +19,22 @@ pub struct ClusterView {
     pub last_log: u64,
     pub applied: u64,
     /// Digest of the state at `applied`.
-    pub digest: Digest,
-    pub members: Vec<Member>,
+    pub digest: StateDigest,
+    pub members: Vec<ClusterMemberView>,
     /// Why this node is not ready; empty when it is.
-    pub unready: Vec<String>,
+    pub unready_reasons: Vec<String>,
     pub disk_full: bool,
     /// The offset of this node's wall clock from the cluster's time in milliseconds, while the wall clock is being
     /// ignored.
-    pub clock_off: Option<i64>,
+    pub clock_offset_ms: Option<i64>,
     /// When the certificate of the peer port expires.
     pub certificate_expires: Time,
     /// Whether a change of the voters is in progress.
-    pub changing: bool,
+    pub is_changing_voters: bool,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Member {
+pub struct ClusterMemberView {
     pub id: NodeId,
     pub peer_address: String,
     pub voter: bool,
@@ -55,7 +55,7 @@ impl ClusterView {
     /// meaningless while there is no leader, and a leader that cannot commit cannot update it. So the leader's latest
     /// report counts too.
     #[must_use]
-    pub fn reaches(&self, state: &State, node: NodeId) -> bool {
+    pub fn can_reach(&self, state: &State, node: NodeId) -> bool {
         let is_silent =
             || self.members.iter().any(|member| member.id == node && member.reachable == Some(false));
         let is_committed = || state.nodes().get(&node).is_some_and(|found| found.reachable);
@@ -67,10 +67,10 @@ impl ClusterView {
     }
 }
 
-impl From<Status> for ClusterView {
-    fn from(status: Status) -> Self {
-        let peers = if status.is_leader { &status.peers } else { &status.leader_hears };
-        let member = |(id, peer_address): (&NodeId, &String)| Member {
+impl From<ClusterNodeStatus> for ClusterView {
+    fn from(status: ClusterNodeStatus) -> Self {
+        let peers = if status.is_leader { &status.peers } else { &status.leader_peer_statuses };
+        let member = |(id, peer_address): (&NodeId, &String)| ClusterMemberView {
             id: *id,
             peer_address: peer_address.clone(),
             voter: status.voters.contains(id),
@@ -78,7 +78,7 @@ impl From<Status> for ClusterView {
             matched: peers.get(id).and_then(|peer| peer.matched),
             silent_for: peers.get(id).and_then(|peer| peer.silent_for),
             reachable: peers.get(id).map(|peer| peer.reachable),
-            level: status.levels.get(id).copied(),
+            level: status.feature_levels.get(id).copied(),
         };
         Self {
             node: status.node,
@@ -89,12 +89,12 @@ impl From<Status> for ClusterView {
             last_log: status.last_log.unwrap_or_default(),
             applied: status.applied.unwrap_or_default(),
             digest: status.digest,
-            unready: readiness::unready(&status, false),
-            disk_full: status.full,
+            unready_reasons: readiness::unready_reasons(&status, false),
+            disk_full: status.disk_full,
             members: status.members.iter().map(member).collect(),
-            clock_off: status.clock_off,
+            clock_offset_ms: status.clock_offset_ms,
             certificate_expires: status.certificate_expires,
-            changing: status.changing,
+            is_changing_voters: status.voters_changing,
         }
     }
 }
@@ -111,7 +111,8 @@ mod tests {
         let (cluster, other) = (FakeCluster::new(), NodeId(2));
         let announce = AnnounceNode { id: other, client_address: "b:1".into(), version: "1".into() };
         cluster.apply("test", announce.into()).unwrap();
-        let reachable = |reachable| Member { id: other, reachable, ..Member::default() };
+        let reachable =
+            |reachable| ClusterMemberView { id: other, reachable, ..ClusterMemberView::default() };
         let view = |leader, member| ClusterView {
             node: NodeId(1),
             leader,
@@ -119,13 +120,13 @@ mod tests {
             ..ClusterView::default()
         };
         let leads = Some(NodeId(1));
-        assert!(!view(leads, reachable(Some(true))).reaches(&cluster.local(), other), "not committed yet");
+        assert!(!view(leads, reachable(Some(true))).can_reach(&cluster.local(), other), "not committed yet");
         cluster.apply("test", ReportReachable { nodes: [NodeId(1), other].into() }.into()).unwrap();
         let state = cluster.local();
-        assert!(view(leads, reachable(Some(true))).reaches(&state, other));
-        assert!(view(leads, reachable(None)).reaches(&state, other), "the leader has not reported yet");
-        assert!(!view(leads, reachable(Some(false))).reaches(&state, other), "committed, and silent since");
-        assert!(!view(None, reachable(None)).reaches(&state, other));
-        assert!(view(None, reachable(None)).reaches(&state, NodeId(1)), "itself");
+        assert!(view(leads, reachable(Some(true))).can_reach(&state, other));
+        assert!(view(leads, reachable(None)).can_reach(&state, other), "the leader has not reported yet");
+        assert!(!view(leads, reachable(Some(false))).can_reach(&state, other), "committed, and silent since");
+        assert!(!view(None, reachable(None)).can_reach(&state, other));
+        assert!(view(None, reachable(None)).can_reach(&state, NodeId(1)), "itself");
     }
 }

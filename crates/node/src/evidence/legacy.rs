@@ -7,7 +7,7 @@ use api::v1::{self, resource::Kind as Wire};
 use model::{finding, time::Time};
 
 /// The findings that make a legacy key non-compliant.
-const FAULTS: [finding::Kind; 5] = [
+const VIOLATION_KINDS: [finding::Kind; 5] = [
     finding::Kind::LegacyKeyOverdue,
     finding::Kind::ControlMissing,
     finding::Kind::ControlUnseen,
@@ -16,7 +16,7 @@ const FAULTS: [finding::Kind; 5] = [
 ];
 
 /// Returns a description of each legacy key in `resources`. `scheduled` names the credentials that have a schedule.
-pub(super) fn sentences(
+pub(super) fn describe_all(
     resources: &[v1::Resource],
     scheduled: &BTreeSet<String>,
     findings: &[v1::Finding],
@@ -24,7 +24,7 @@ pub(super) fn sentences(
     let credentials = resources
         .iter()
         .filter_map(|it| if let Some(Wire::Credential(it)) = &it.kind { Some(it) } else { None });
-    credentials.filter(|it| is_legacy(it, scheduled)).map(|key| describe(key, findings).1).collect()
+    credentials.filter(|it| is_legacy(it, scheduled)).map(|key| describe_key(key, findings).1).collect()
 }
 
 #[must_use]
@@ -35,18 +35,19 @@ pub fn is_legacy(credential: &v1::Credential, scheduled: &BTreeSet<String>) -> b
 
 /// Returns whether the key is compliant, and a one-line description of it.
 #[must_use]
-pub fn describe(key: &v1::Credential, findings: &[v1::Finding]) -> (bool, String) {
+pub fn describe_key(key: &v1::Credential, findings: &[v1::Finding]) -> (bool, String) {
     let Some(exception) = &key.unrotated else {
         return (false, format!("`{}`: no owner, control or exit date", key.name));
     };
     let objects = [format!("credential/{}", key.name), format!("credential/{}/use", key.name)];
     let has_finding =
         |kind: &&str| findings.iter().any(|it| it.kind == *kind && objects.contains(&it.object));
-    let violations: Vec<&str> = FAULTS.map(finding::Kind::as_str).into_iter().filter(has_finding).collect();
+    let violations: Vec<&str> =
+        VIOLATION_KINDS.map(finding::Kind::as_str).into_iter().filter(has_finding).collect();
     let controls = key.compensating_controls.clone().unwrap_or_default();
     let parts = [
         (true, format!("owner {}", exception.owner)),
-        (true, format!("exit {}", seconds(Time(exception.ends_ms)))),
+        (true, format!("exit {}", format_whole_seconds(Time(exception.ends_ms)))),
         (!controls.networks.is_empty(), format!("networks {}", controls.networks.join(", "))),
         (!controls.privileges.is_empty(), format!("privileges {}", controls.privileges.join(", "))),
         (controls.report_use, "use is reported".to_owned()),
@@ -60,7 +61,7 @@ pub fn describe(key: &v1::Credential, findings: &[v1::Finding]) -> (bool, String
     (violations.is_empty() && key.compensating_controls.is_some(), format!("`{}`: {line}", key.name))
 }
 
-fn seconds(at: Time) -> String {
+fn format_whole_seconds(at: Time) -> String {
     let text = at.to_string();
     text.split_once('.').map_or_else(|| text.clone(), |(whole, _)| format!("{whole}Z"))
 }

@@ -16,11 +16,11 @@ use serde::Serialize;
 use task_receipt::{ReceiptError, SignedTaskReceipt, TaskReceipt};
 
 /// How far back the audit records go by default.
-pub const USUAL_PERIOD: Span = Span::days(90);
+pub const DEFAULT_EVIDENCE_PERIOD: Span = Span::days(90);
 
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Evidence {
+pub struct EvidenceReport {
     pub made: Timestamp,
     pub from: Timestamp,
     pub identity: Resource,
@@ -44,12 +44,12 @@ pub struct Evidence {
     #[serde(skip)]
     pub tasks: Vec<TaskReceipt>,
     #[serde(skip)]
-    objects: Objects,
+    objects: AuditObjectSet,
 }
 
 /// The inputs of an evidence report. `credentials` and `rotations` must belong to the identity. The other lists may
 /// contain unrelated entries, which are filtered out.
-pub struct Sources {
+pub struct EvidenceSources {
     pub identity: Resource,
     pub credentials: Vec<v1::Resource>,
     pub rotations: Vec<v1::Rotation>,
@@ -61,10 +61,10 @@ pub struct Sources {
     pub chain: v1::VerifyAuditResponse,
 }
 
-impl Evidence {
+impl EvidenceReport {
     /// Creates a report without receipts or audit records. The caller adds the records that it [covers](Self::covers).
     #[must_use]
-    pub fn new(mut sources: Sources, from: Time, now: Time) -> Self {
+    pub fn new(mut sources: EvidenceSources, from: Time, now: Time) -> Self {
         let name = sources.identity.metadata.name.clone();
         sources
             .templates
@@ -77,7 +77,7 @@ impl Evidence {
         });
         let scheduled = schedules.clone().map(|it| it.credential.clone()).collect();
 
-        let mut objects = Objects(BTreeSet::from([format!("identity/{name}")]));
+        let mut objects = AuditObjectSet(BTreeSet::from([format!("identity/{name}")]));
         objects.add("credential", &names);
         objects.add("version", &names);
         objects.add("schedule", schedules.map(|it| &it.name));
@@ -95,7 +95,7 @@ impl Evidence {
             made: Timestamp(now.0),
             from: Timestamp(from.0),
             credentials: to_documents(&sources.credentials),
-            legacy_keys: legacy::sentences(&sources.credentials, &scheduled, &sources.findings),
+            legacy_keys: legacy::describe_all(&sources.credentials, &scheduled, &sources.findings),
             templates: to_documents(&sources.templates),
             rotations: sources.rotations.iter().map(Rotation::from).collect(),
             revocations: sources.revocations.iter().map(Revocation::from).collect(),
@@ -114,7 +114,7 @@ impl Evidence {
     /// Adds a task receipt. Call this before selecting audit records: it extends the report to the task and its leases.
     pub fn add_receipt(&mut self, jws: String) -> Result<(), ReceiptError> {
         let signed = SignedTaskReceipt::from_node(jws);
-        let task = signed.read()?;
+        let task = signed.parse_content()?;
         self.objects.add("task", [&task.task]);
         self.objects.add("lease", task.logins.iter().map(|it| &it.lease));
         self.objects.add("grant", task.logins.iter().map(|it| &it.lease));
@@ -125,7 +125,7 @@ impl Evidence {
 
     /// Returns a warning if receipts from the report's period may be missing.
     #[must_use]
-    pub fn lost_receipts(&self) -> Option<String> {
+    pub fn missing_receipts_warning(&self) -> Option<String> {
         let until = Time(self.receipts_forgotten_until.0);
         (until.0 >= self.from.0.max(1)).then(|| format!("Tasks that began until {until} may be forgotten."))
     }
@@ -139,9 +139,9 @@ impl Evidence {
 
 /// A set of object names in the audit log's format.
 #[derive(Debug)]
-struct Objects(BTreeSet<String>);
+struct AuditObjectSet(BTreeSet<String>);
 
-impl Objects {
+impl AuditObjectSet {
     fn add(&mut self, kind: &str, names: impl IntoIterator<Item = impl AsRef<str>>) {
         self.0.extend(names.into_iter().map(|name| format!("{kind}/{}", name.as_ref())));
     }
@@ -163,7 +163,7 @@ mod tests {
 
     #[test]
     fn objects_match_parts_and_lists_but_not_longer_names() {
-        let objects = Objects(["credential/db", "version/db"].map(str::to_owned).into());
+        let objects = AuditObjectSet(["credential/db", "version/db"].map(str::to_owned).into());
         for own in ["credential/db", "credential/db/use", "version/db@3", "credentials/a,db and 2 more"] {
             assert!(objects.contains(own), "{own}");
         }

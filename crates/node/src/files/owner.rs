@@ -14,67 +14,67 @@ use rustix::{
     process::geteuid,
 };
 
-const FOLDER: OFlags = OFlags::DIRECTORY.union(OFlags::RDONLY).union(OFlags::CLOEXEC);
+const OPEN_DIR_FLAGS: OFlags = OFlags::DIRECTORY.union(OFlags::RDONLY).union(OFlags::CLOEXEC);
 
 /// Runs `create`, which creates files in `folder`. When running as root, transfers the new files to the owner of
 /// `folder`, or of its nearest existing ancestor. `map_error` converts an error from that transfer.
-pub fn make_for_owner<T, E>(
+pub fn create_for_owner<T, E>(
     folder: &Path,
     map_error: impl Fn(io::Error) -> E,
     create: impl FnOnce() -> Result<T, E>,
 ) -> Result<T, E> {
     let existing = folder.ancestors().find(|level| level.is_dir()).unwrap_or(Path::new("."));
-    let Some(foreign) = ForeignFolder::open(existing).map_err(&map_error)? else { return create() };
-    let before = foreign.names().map_err(&map_error)?;
+    let Some(foreign) = ForeignDir::open(existing).map_err(&map_error)? else { return create() };
+    let before = foreign.entry_names().map_err(&map_error)?;
     let created = create();
     // Change the owner even after a failure, so that the service can retry.
-    let chowned = foreign.give_all_except(&before);
+    let chowned = foreign.chown_all_except(&before);
     let created = created?;
     chowned.map_err(map_error)?;
     Ok(created)
 }
 
 /// When running as root, transfers everything in `folder` to the directory's owner.
-pub fn give_to_owner(folder: &Path) -> io::Result<()> {
-    match ForeignFolder::open(folder)? {
-        Some(foreign) => foreign.give_all_except(&BTreeSet::new()),
+pub fn chown_to_owner(folder: &Path) -> io::Result<()> {
+    match ForeignDir::open(folder)? {
+        Some(foreign) => foreign.chown_all_except(&BTreeSet::new()),
         None => Ok(()),
     }
 }
 
 /// Another user's directory in which root works. It is held open and symlinks are not followed, so that its owner never
 /// receives files outside of it.
-struct ForeignFolder {
+struct ForeignDir {
     folder: OwnedFd,
     owner: (Uid, Gid),
 }
 
-impl ForeignFolder {
+impl ForeignDir {
     fn open(folder: &Path) -> io::Result<Option<Self>> {
         if !geteuid().is_root() {
             return Ok(None);
         }
         let folder = if folder.as_os_str().is_empty() { Path::new(".") } else { folder };
-        let folder = openat(CWD, folder, FOLDER, Mode::empty())?;
+        let folder = openat(CWD, folder, OPEN_DIR_FLAGS, Mode::empty())?;
         let stat = fstat(&folder)?;
         let owner = (Uid::from_raw(stat.st_uid), Gid::from_raw(stat.st_gid));
         Ok((!owner.0.is_root()).then_some(Self { folder, owner }))
     }
 
-    fn names(&self) -> io::Result<BTreeSet<CString>> {
-        names(&self.folder)
+    fn entry_names(&self) -> io::Result<BTreeSet<CString>> {
+        list_entries(&self.folder)
     }
 
-    fn give_all_except(&self, before: &BTreeSet<CString>) -> io::Result<()> {
-        give(&self.folder, self.owner, before)
+    fn chown_all_except(&self, before: &BTreeSet<CString>) -> io::Result<()> {
+        chown_recursively(&self.folder, self.owner, before)
     }
 }
 
-fn give(folder: impl AsFd, owner: (Uid, Gid), except: &BTreeSet<CString>) -> io::Result<()> {
-    for name in names(&folder)?.difference(except) {
+fn chown_recursively(folder: impl AsFd, owner: (Uid, Gid), except: &BTreeSet<CString>) -> io::Result<()> {
+    for name in list_entries(&folder)?.difference(except) {
         chownat(&folder, name, Some(owner.0), Some(owner.1), AtFlags::SYMLINK_NOFOLLOW)?;
-        match openat(&folder, name, FOLDER | OFlags::NOFOLLOW, Mode::empty()) {
-            Ok(inside) => give(inside, owner, &BTreeSet::new())?,
+        match openat(&folder, name, OPEN_DIR_FLAGS | OFlags::NOFOLLOW, Mode::empty()) {
+            Ok(inside) => chown_recursively(inside, owner, &BTreeSet::new())?,
             Err(Errno::NOTDIR | Errno::LOOP) => {}
             Err(error) => return Err(error.into()),
         }
@@ -82,7 +82,7 @@ fn give(folder: impl AsFd, owner: (Uid, Gid), except: &BTreeSet<CString>) -> io:
     Ok(())
 }
 
-fn names(folder: impl AsFd) -> io::Result<BTreeSet<CString>> {
+fn list_entries(folder: impl AsFd) -> io::Result<BTreeSet<CString>> {
     let names = Dir::read_from(folder)?.map(|entry| Ok(entry?.file_name().to_owned()));
     let names: BTreeSet<CString> = names.collect::<io::Result<_>>()?;
     Ok(names.into_iter().filter(|name| ![c".", c".."].contains(&name.as_c_str())).collect())
@@ -121,7 +121,7 @@ mod tests {
             fs::create_dir_all(folder.join("log"))?;
             fs::write(folder.join("log/1"), "")
         };
-        make_for_owner(folder, |error| error, make)
+        create_for_owner(folder, |error| error, make)
     }
 
     #[test]
@@ -133,7 +133,7 @@ mod tests {
             assert_eq!(owner(&folder.join(new)), service, "{new}");
         }
         assert_eq!(owner(&folder.join("old")), root, "it was there before");
-        give_to_owner(&folder).unwrap();
+        chown_to_owner(&folder).unwrap();
         assert_eq!(owner(&folder.join("old")), service);
     }
 
@@ -143,7 +143,7 @@ mod tests {
         let elsewhere = place.path().join("elsewhere");
         make(&elsewhere).unwrap();
         symlink(&elsewhere, folder.join("link")).unwrap();
-        give_to_owner(&folder).unwrap();
+        chown_to_owner(&folder).unwrap();
         assert_eq!(owner(&folder.join("link")), service);
         assert_eq!([owner(&elsewhere), owner(&elsewhere.join("log/1"))], [root; 2]);
     }
@@ -155,7 +155,7 @@ mod tests {
             fs::write(folder.join("half"), "")?;
             Err::<(), _>(io::Error::other("no"))
         };
-        assert_eq!(make_for_owner(&folder, |error| error, make).unwrap_err().to_string(), "no");
+        assert_eq!(create_for_owner(&folder, |error| error, make).unwrap_err().to_string(), "no");
         assert_eq!(owner(&folder.join("half")), service);
     }
 }

@@ -8,9 +8,9 @@ mod token;
 
 use std::{fmt::Display, io, path::Path};
 
-pub(crate) use proof::{JOIN_KEY_PURPOSE, Statement};
+pub(crate) use proof::{JOIN_KEY_PURPOSE, JoinStatement};
 pub use recovery::recovery_request;
-pub use request::{Assignment, JoinRequestError, SignedRequest};
+pub use request::{JoinRequestError, NodeAssignment, SignedJoinRequest};
 pub use token::{InvalidJoinTokenError, JoinToken};
 pub use workers::RootKey;
 
@@ -23,7 +23,7 @@ pub(crate) fn token_actor(name: &impl Display) -> String {
 
 /// Creates the data directory of a new node and returns its storage UUID. Fails if a node has already run in it.
 pub fn fresh_storage(data: &Path) -> io::Result<[u8; 16]> {
-    cluster::fresh_storage(data)
+    cluster::prepare_fresh_storage(data)
 }
 
 /// Whether the text is `host:port`.

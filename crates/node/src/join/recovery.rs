@@ -4,7 +4,7 @@ use api::v1;
 use secrecy::SecretString;
 use workers::RootKey;
 
-use super::{JOIN_KEY_PURPOSE, Statement};
+use super::{JOIN_KEY_PURPOSE, JoinStatement};
 use crate::auth::bearer_token::BearerToken;
 
 /// Generates a token, and the request that registers it with the cluster.
@@ -18,6 +18,6 @@ pub fn recovery_request(
     let bearer = BearerToken::generate(token.parse().expect("the name is well formed"));
     let mut request =
         v1::RecoverRequest { token, hash: bearer.hash().to_vec(), principal, reason, proof: Vec::new() };
-    request.proof = Statement::of_recovery(&request).proof(&root.derive(JOIN_KEY_PURPOSE));
+    request.proof = JoinStatement::for_recovery(&request).compute_proof(&root.derive(JOIN_KEY_PURPOSE));
     (bearer.to_text(), request)
 }

@@ -7,16 +7,16 @@ use model::name::NodeId;
 use workers::RootKey;
 use zeroize::Zeroizing;
 
-use super::{JOIN_KEY_PURPOSE, JoinToken, NONCE_BYTES, Statement, is_address};
+use super::{JOIN_KEY_PURPOSE, JoinStatement, JoinToken, NONCE_BYTES, is_address};
 use crate::pki::authority;
 
-pub struct SignedRequest {
+pub struct SignedJoinRequest {
     request: v1::JoinRequest,
     key: Zeroizing<[u8; 32]>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Assignment {
+pub struct NodeAssignment {
     pub node: NodeId,
     /// The peer addresses of the members.
     pub peers: BTreeMap<NodeId, String>,
@@ -25,18 +25,18 @@ pub struct Assignment {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum JoinRequestError {
     #[error("`{0}` is not an address such as `node-4.example:7801` at which the other nodes reach this one")]
-    Address(String),
+    InvalidAddress(String),
     #[error("the root key does not belong to the cluster that issued the join token")]
-    OtherRootKey,
+    WrongRootKey,
     #[error("the root key cannot be used: {0}")]
     RootKey(String),
     #[error("the server does not hold the same root key: it belongs to another cluster, or is not a node")]
-    OtherCluster,
+    WrongCluster,
     #[error("the response lists no members")]
     NoMembers,
 }
 
-impl SignedRequest {
+impl SignedJoinRequest {
     /// Fails before anything is sent when the root key is not the one that the join token belongs to.
     pub fn new(
         root: &RootKey,
@@ -46,12 +46,12 @@ impl SignedRequest {
         learner: bool,
     ) -> Result<Self, JoinRequestError> {
         if !is_address(peer_address) {
-            return Err(JoinRequestError::Address(peer_address.to_owned()));
+            return Err(JoinRequestError::InvalidAddress(peer_address.to_owned()));
         }
-        if let Some(expected) = token.and_then(JoinToken::authority) {
+        if let Some(expected) = token.and_then(JoinToken::authority_fingerprint) {
             let own = authority(root).map_err(|error| JoinRequestError::RootKey(error.to_string()))?;
             if own.fingerprint() != expected {
-                return Err(JoinRequestError::OtherRootKey);
+                return Err(JoinRequestError::WrongRootKey);
             }
         }
         let mut nonce = vec![0; NONCE_BYTES];
@@ -66,9 +66,9 @@ impl SignedRequest {
             ..Default::default()
         };
         if let Some(token) = token {
-            request.token_proof = Statement::of_token(&request).proof(&token.hash());
+            request.token_proof = JoinStatement::for_token(&request).compute_proof(&token.hash());
         }
-        request.proof = Statement::of_request(&request).proof(&key);
+        request.proof = JoinStatement::for_request(&request).compute_proof(&key);
         Ok(Self { request, key })
     }
 
@@ -78,14 +78,14 @@ impl SignedRequest {
     }
 
     /// Checks that the response comes from a cluster with the same root key, and belongs to this request.
-    pub fn verify(&self, response: &v1::JoinResponse) -> Result<Assignment, JoinRequestError> {
-        if !Statement::of_response(&self.request, response).is_proven(&self.key, &response.proof) {
-            return Err(JoinRequestError::OtherCluster);
+    pub fn verify(&self, response: &v1::JoinResponse) -> Result<NodeAssignment, JoinRequestError> {
+        if !JoinStatement::for_response(&self.request, response).verify_proof(&self.key, &response.proof) {
+            return Err(JoinRequestError::WrongCluster);
         }
         if response.peers.is_empty() {
             return Err(JoinRequestError::NoMembers);
         }
         let peers = response.peers.iter().map(|(node, address)| (NodeId(*node), address.clone()));
-        Ok(Assignment { node: NodeId(response.node), peers: peers.collect() })
+        Ok(NodeAssignment { node: NodeId(response.node), peers: peers.collect() })
     }
 }

@@ -12,17 +12,17 @@ use sha2::{Digest as _, Sha256};
 
 /// A fixed prefix lets secret scanners find leaked join tokens in code and logs.
 const PREFIX: &str = "rvj_";
-const BYTES: usize = 32;
+const SECRET_BYTES: usize = 32;
 const ENCODED_BYTES: usize = 43;
 /// Stands for a client port without a certificate.
-const PLAIN: &str = "-";
+const NO_AUTHORITY: &str = "-";
 /// Maximum length of a join token.
-const TEXT_BYTES: usize = PREFIX.len() + model::caps::NAME_BYTES + 2 * (1 + ENCODED_BYTES);
+const MAX_TOKEN_BYTES: usize = PREFIX.len() + model::caps::NAME_BYTES + 2 * (1 + ENCODED_BYTES);
 
 pub struct JoinToken {
     name: JoinTokenName,
-    secret: SecretBox<[u8; BYTES]>,
-    authority: Option<[u8; BYTES]>,
+    secret: SecretBox<[u8; SECRET_BYTES]>,
+    authority: Option<[u8; SECRET_BYTES]>,
 }
 
 /// Never includes the input, which may be a secret.
@@ -32,27 +32,27 @@ pub struct InvalidJoinTokenError;
 
 impl JoinToken {
     #[must_use]
-    pub fn generate(name: JoinTokenName, authority: Option<[u8; BYTES]>) -> Self {
-        let mut secret = SecretBox::new(Box::new([0; BYTES]));
+    pub fn generate(name: JoinTokenName, authority: Option<[u8; SECRET_BYTES]>) -> Self {
+        let mut secret = SecretBox::new(Box::new([0; SECRET_BYTES]));
         aws_lc_rs::rand::fill(secret.expose_secret_mut()).expect("the system's random generator works");
         Self { name, secret, authority }
     }
 
     /// Accepts only what [`JoinToken::to_text`] writes.
     pub fn parse(text: &str) -> Result<Self, InvalidJoinTokenError> {
-        if text.len() > TEXT_BYTES {
+        if text.len() > MAX_TOKEN_BYTES {
             return Err(InvalidJoinTokenError);
         }
         let rest = text.strip_prefix(PREFIX).ok_or(InvalidJoinTokenError)?;
         let (rest, authority) = rest.rsplit_once('.').ok_or(InvalidJoinTokenError)?;
         let (name, encoded) = rest.rsplit_once('.').ok_or(InvalidJoinTokenError)?;
         let name = name.parse().map_err(|_| InvalidJoinTokenError)?;
-        let mut secret = SecretBox::new(Box::new([0; BYTES]));
+        let mut secret = SecretBox::new(Box::new([0; SECRET_BYTES]));
         decode(encoded, secret.expose_secret_mut())?;
-        let authority = if authority == PLAIN {
+        let authority = if authority == NO_AUTHORITY {
             None
         } else {
-            let mut bytes = [0; BYTES];
+            let mut bytes = [0; SECRET_BYTES];
             decode(authority, &mut bytes)?;
             Some(bytes)
         };
@@ -66,19 +66,19 @@ impl JoinToken {
 
     /// The SHA-256 that the cluster stores.
     #[must_use]
-    pub fn hash(&self) -> [u8; BYTES] {
+    pub fn hash(&self) -> [u8; SECRET_BYTES] {
         Sha256::digest(self.secret.expose_secret()).into()
     }
 
     /// The SHA-256 of the client port's CA public key; none for a plain text port.
     #[must_use]
-    pub const fn authority(&self) -> Option<[u8; BYTES]> {
+    pub const fn authority_fingerprint(&self) -> Option<[u8; SECRET_BYTES]> {
         self.authority
     }
 
     #[must_use]
     pub fn to_text(&self) -> SecretString {
-        let mut text = String::with_capacity(TEXT_BYTES);
+        let mut text = String::with_capacity(MAX_TOKEN_BYTES);
         text.push_str(PREFIX);
         text.push_str(self.name.as_str());
         text.push('.');
@@ -86,15 +86,15 @@ impl JoinToken {
         text.push('.');
         match self.authority {
             Some(authority) => URL_SAFE_NO_PAD.encode_string(authority, &mut text),
-            None => text.push_str(PLAIN),
+            None => text.push_str(NO_AUTHORITY),
         }
         text.into()
     }
 }
 
-fn decode(text: &str, into: &mut [u8; BYTES]) -> Result<(), InvalidJoinTokenError> {
+fn decode(text: &str, into: &mut [u8; SECRET_BYTES]) -> Result<(), InvalidJoinTokenError> {
     match URL_SAFE_NO_PAD.decode_slice(text, into) {
-        Ok(BYTES) if text.len() == ENCODED_BYTES => Ok(()),
+        Ok(SECRET_BYTES) if text.len() == ENCODED_BYTES => Ok(()),
         Ok(_) | Err(_) => Err(InvalidJoinTokenError),
     }
 }
@@ -111,18 +111,21 @@ mod tests {
 
     #[test]
     fn a_join_token_is_read_back_as_written() {
-        for authority in [None, Some([7; BYTES])] {
+        for authority in [None, Some([7; SECRET_BYTES])] {
             let token = JoinToken::generate("rack.4".parse().unwrap(), authority);
             let text = token.to_text();
             let read = JoinToken::parse(text.expose_secret()).unwrap();
-            assert_eq!((read.name(), read.hash(), read.authority()), (token.name(), token.hash(), authority));
+            assert_eq!(
+                (read.name(), read.hash(), read.authority_fingerprint()),
+                (token.name(), token.hash(), authority)
+            );
             assert!(!format!("{token:?}").contains(text.expose_secret().split('.').nth_back(1).unwrap()));
         }
     }
 
     #[test]
     fn malformed_join_tokens_are_rejected() {
-        let token = JoinToken::generate("a".parse().unwrap(), Some([7; BYTES])).to_text();
+        let token = JoinToken::generate("a".parse().unwrap(), Some([7; SECRET_BYTES])).to_text();
         let text = token.expose_secret();
         for at in 0..text.len() {
             assert!(JoinToken::parse(&text[..at]).is_err(), "cut at {at}");

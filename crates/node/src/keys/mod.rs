@@ -15,7 +15,7 @@ use model::{
     cluster::key::{DataKey as Row, DataKeyState, RootKeyId, RootKeyState},
     command::{AddDataKey, RewrapDataKeys},
     name::NodeId,
-    sealed::{Ciphertext, Place},
+    sealed::{Ciphertext, SecretLocation},
 };
 use secrecy::SecretString;
 use workers::{DataKey, RootKey, seal::SealError};
@@ -28,15 +28,15 @@ pub struct Keyring {
     /// Cache of unwrapped data keys, by id.
     data_keys: Mutex<BTreeMap<u32, Arc<DataKey>>>,
     /// Cache of decrypted signing keys, by id.
-    signing: Mutex<BTreeMap<u32, Arc<rsa::OpenedKey>>>,
+    signing_keys: Mutex<BTreeMap<u32, Arc<rsa::OpenedKey>>>,
 }
 
 #[derive(Debug, thiserror::Error)]
 pub enum KeyError {
     #[error("the cluster has no data key yet")]
-    NotYet,
+    NoDataKey,
     #[error("data key {0} no longer exists")]
-    Gone(u32),
+    DataKeyGone(u32),
     #[error("the cluster has no signing key yet: it creates one when a consumer needs it")]
     NoSigningKey,
     #[error("the signing key is damaged")]
@@ -57,7 +57,7 @@ pub enum KeyError {
 
 impl KeyError {
     /// Formats the error and its remedy on one line.
-    pub fn with_remedy(&self) -> String {
+    pub fn to_string_with_remedy(&self) -> String {
         format!("{self}; {}", self.remedy())
     }
 
@@ -67,15 +67,20 @@ impl KeyError {
                 "set `root_key_file` to the file with that root key; if it is lost, restore it from its separate \
                  backup: without it none of the cluster's sealed secrets can be decrypted"
             }
-            Self::NotYet | Self::Gone(_) | Self::NoSigningKey | Self::DamagedSigningKey | Self::Seal(_) => {
-                "see the keys with `revolve key status`"
-            }
+            Self::NoDataKey
+            | Self::DataKeyGone(_)
+            | Self::NoSigningKey
+            | Self::DamagedSigningKey
+            | Self::Seal(_) => "see the keys with `revolve key status`",
         }
     }
 
     /// Whether the operation may succeed on another node, or on this one a little later.
     pub(crate) const fn may_work_elsewhere(&self) -> bool {
-        matches!(self, Self::NotYet | Self::Gone(_) | Self::NoSigningKey | Self::WrongRootKey { .. })
+        matches!(
+            self,
+            Self::NoDataKey | Self::DataKeyGone(_) | Self::NoSigningKey | Self::WrongRootKey { .. }
+        )
     }
 }
 
@@ -86,20 +91,20 @@ impl Keyring {
         Self {
             roots: Mutex::new(roots.into_iter().map(Arc::new).collect()),
             data_keys: Mutex::default(),
-            signing: Mutex::default(),
+            signing_keys: Mutex::default(),
         }
     }
 
     #[must_use]
     pub fn root_key_ids(&self) -> BTreeSet<RootKeyId> {
-        self.roots().iter().map(|root| root.id()).collect()
+        self.lock_roots().iter().map(|root| root.id()).collect()
     }
 
     /// The root keys that are not retired: the active one first, then the others in the order of the configuration.
     #[must_use]
     pub fn root_keys(&self, state: &State) -> Vec<Arc<RootKey>> {
         let key_state = |root: &Arc<RootKey>| state.root_keys().get(&root.id()).map(|row| row.state);
-        let mut roots = self.roots().clone();
+        let mut roots = self.lock_roots().clone();
         roots.retain(|root| key_state(root) != Some(RootKeyState::Retired));
         roots.sort_by_key(|root| key_state(root) != Some(RootKeyState::Active));
         roots
@@ -117,20 +122,20 @@ impl Keyring {
     }
 
     /// Replaces the root keys. Keeps the current ones if the new ones cannot unwrap the data keys in `state`.
-    pub fn replace(&self, roots: Vec<RootKey>, state: &State) -> Result<(), KeyError> {
+    pub fn replace_root_keys(&self, roots: Vec<RootKey>, state: &State) -> Result<(), KeyError> {
         let roots: Vec<Arc<RootKey>> = roots.into_iter().map(Arc::new).collect();
-        check(&roots, state)?;
-        *self.roots() = roots;
+        check_unwrappable(&roots, state)?;
+        *self.lock_roots() = roots;
         Ok(())
     }
 
     /// Checks that this node can unwrap every data key of `state`.
-    pub fn check(&self, state: &State) -> Result<(), KeyError> {
-        check(&self.roots(), state)
+    pub fn check_data_keys(&self, state: &State) -> Result<(), KeyError> {
+        check_unwrappable(&self.lock_roots(), state)
     }
 
     pub fn data_key(&self, state: &State) -> Result<Arc<DataKey>, KeyError> {
-        self.unwrapped(state.data_key().ok_or(KeyError::NotYet)?)
+        self.cached_data_key(state.active_data_key().ok_or(KeyError::NoDataKey)?)
     }
 
     /// `associated` identifies where the secret is stored. The secret cannot be opened with any other value.
@@ -150,15 +155,21 @@ impl Keyring {
         sealed: &Ciphertext,
         associated: &[u8],
     ) -> Result<SecretString, KeyError> {
-        let needed = DataKey::needed(sealed)?;
+        let needed = DataKey::required_key_id(sealed)?;
         let row = state.data_keys().values().find(|row| row.id == needed);
-        let row = row.filter(|row| row.state != DataKeyState::Destroyed).ok_or(KeyError::Gone(needed))?;
-        Ok(self.unwrapped(row)?.open(sealed, associated)?)
+        let row =
+            row.filter(|row| row.state != DataKeyState::Destroyed).ok_or(KeyError::DataKeyGone(needed))?;
+        Ok(self.cached_data_key(row)?.open(sealed, associated)?)
     }
 
     /// Seals the secret at `place` again, under the active data key.
-    pub fn reseal(&self, state: &State, place: &Place, sealed: &Ciphertext) -> Result<Ciphertext, KeyError> {
-        let associated = place.associated();
+    pub fn reseal(
+        &self,
+        state: &State,
+        place: &SecretLocation,
+        sealed: &Ciphertext,
+    ) -> Result<Ciphertext, KeyError> {
+        let associated = place.associated_data();
         self.seal(state, &self.open(state, sealed, &associated)?, &associated)
     }
 
@@ -166,17 +177,17 @@ impl Keyring {
     pub fn new_data_key(&self, state: &State, reason: String) -> Result<AddDataKey, KeyError> {
         let last = state.data_keys().values().next_back();
         let id = last.map_or(FIRST_DATA_KEY, |last| last.id.saturating_add(1));
-        let roots = self.roots().clone();
-        let root = match state.data_key() {
-            Some(active) => unwrap(&roots, active)?.1,
-            None => Arc::clone(roots.first().ok_or(KeyError::NotYet)?),
+        let roots = self.lock_roots().clone();
+        let root = match state.active_data_key() {
+            Some(active) => unwrap_data_key(&roots, active)?.1,
+            None => Arc::clone(roots.first().ok_or(KeyError::NoDataKey)?),
         };
         Ok(AddDataKey { id, wrapped: DataKey::generate(id).wrap(&root), root: root.id(), reason })
     }
 
     /// The root key that wraps the active data key. Fails when this node does not hold it.
     pub fn active_root_key(&self, state: &State) -> Result<RootKeyId, KeyError> {
-        Ok(unwrap(&self.roots(), state.data_key().ok_or(KeyError::NotYet)?)?.1.id())
+        Ok(unwrap_data_key(&self.lock_roots(), state.active_data_key().ok_or(KeyError::NoDataKey)?)?.1.id())
     }
 
     /// Rewraps all data keys with the root key `to`. `nodes` are the nodes that must hold that key.
@@ -187,56 +198,56 @@ impl Keyring {
         nodes: BTreeSet<NodeId>,
         reason: String,
     ) -> Result<RewrapDataKeys, KeyError> {
-        let roots = self.roots().clone();
-        let active = state.data_key().ok_or(KeyError::NotYet)?;
-        let from = unwrap(&roots, active)?.1.id();
+        let roots = self.lock_roots().clone();
+        let active = state.active_data_key().ok_or(KeyError::NoDataKey)?;
+        let from = unwrap_data_key(&roots, active)?.1.id();
         let new = roots.iter().find(|root| root.id() == to).ok_or_else(|| KeyError::WrongRootKey {
             data_key: active.id,
             wanted: Some(to),
-            held: ids_of(&roots),
+            held: format_ids(&roots),
         })?;
         let live_keys = state.data_keys().values().filter(|row| row.state != DataKeyState::Destroyed);
-        let keys = live_keys.map(|row| Ok((row.id, unwrap(&roots, row)?.0.wrap(new))));
+        let keys = live_keys.map(|row| Ok((row.id, unwrap_data_key(&roots, row)?.0.wrap(new))));
         Ok(RewrapDataKeys { from, to, keys: keys.collect::<Result<_, KeyError>>()?, nodes, reason })
     }
 
     /// Drops the data keys that are destroyed in `state`.
-    pub fn forget_destroyed(&self, state: &State) {
+    pub fn evict_destroyed(&self, state: &State) {
         let live_keys = state.data_keys().values().filter(|row| row.state != DataKeyState::Destroyed);
         let live_keys: BTreeSet<u32> = live_keys.map(|row| row.id).collect();
-        self.data_keys().retain(|id, _| live_keys.contains(id));
+        self.lock_data_keys().retain(|id, _| live_keys.contains(id));
     }
 
-    fn unwrapped(&self, row: &Row) -> Result<Arc<DataKey>, KeyError> {
-        if let Some(key) = self.data_keys().get(&row.id) {
+    fn cached_data_key(&self, row: &Row) -> Result<Arc<DataKey>, KeyError> {
+        if let Some(key) = self.lock_data_keys().get(&row.id) {
             return Ok(Arc::clone(key));
         }
-        let key = Arc::new(unwrap(&self.roots(), row)?.0);
-        self.data_keys().insert(row.id, Arc::clone(&key));
+        let key = Arc::new(unwrap_data_key(&self.lock_roots(), row)?.0);
+        self.lock_data_keys().insert(row.id, Arc::clone(&key));
         Ok(key)
     }
 
-    fn roots(&self) -> MutexGuard<'_, Vec<Arc<RootKey>>> {
+    fn lock_roots(&self) -> MutexGuard<'_, Vec<Arc<RootKey>>> {
         self.roots.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn data_keys(&self) -> MutexGuard<'_, BTreeMap<u32, Arc<DataKey>>> {
+    fn lock_data_keys(&self) -> MutexGuard<'_, BTreeMap<u32, Arc<DataKey>>> {
         self.data_keys.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-fn check(roots: &[Arc<RootKey>], state: &State) -> Result<(), KeyError> {
+fn check_unwrappable(roots: &[Arc<RootKey>], state: &State) -> Result<(), KeyError> {
     let rows = state.data_keys();
     let mut live_keys = rows.values().filter(|row| row.state != DataKeyState::Destroyed);
-    live_keys.try_for_each(|row| unwrap(roots, row).map(drop))
+    live_keys.try_for_each(|row| unwrap_data_key(roots, row).map(drop))
 }
 
 /// Unwraps a data key, and also returns the root key that unwrapped it.
-fn unwrap(roots: &[Arc<RootKey>], row: &Row) -> Result<(DataKey, Arc<RootKey>), KeyError> {
+fn unwrap_data_key(roots: &[Arc<RootKey>], row: &Row) -> Result<(DataKey, Arc<RootKey>), KeyError> {
     let candidates = roots.iter().filter(|root| row.root.is_none_or(|wanted| root.id() == wanted));
     let opened = candidates.map(|root| Ok((DataKey::unwrap(row.id, &row.wrapped, root)?, Arc::clone(root))));
     let wrong_root_key =
-        || KeyError::WrongRootKey { data_key: row.id, wanted: row.root, held: ids_of(roots) };
+        || KeyError::WrongRootKey { data_key: row.id, wanted: row.root, held: format_ids(roots) };
     let mut results = opened.collect::<Vec<Result<_, SealError>>>();
     match results.iter().position(Result::is_ok) {
         Some(index) => Ok(results.swap_remove(index)?),
@@ -248,7 +259,7 @@ fn unwrap(roots: &[Arc<RootKey>], row: &Row) -> Result<(DataKey, Arc<RootKey>), 
     }
 }
 
-fn ids_of(roots: &[Arc<RootKey>]) -> String {
+fn format_ids(roots: &[Arc<RootKey>]) -> String {
     roots.iter().map(|root| root.id().to_string()).collect::<Vec<_>>().join(", ")
 }
 

@@ -10,14 +10,14 @@ use std::{
 use workers::{RootKey, root_key::RootKeyError};
 use zeroize::Zeroizing;
 
-use crate::config::{Config, ConfigError};
+use crate::config::{ConfigError, NodeConfig};
 
 /// The environment variables that hold the keys if there are no files.
-const OWN_VARIABLE: &str = "REVOLVE_ROOT_KEY";
-const NEXT_VARIABLE: &str = "REVOLVE_NEXT_ROOT_KEY";
+const CURRENT_KEY_VARIABLE: &str = "REVOLVE_ROOT_KEY";
+const NEXT_KEY_VARIABLE: &str = "REVOLVE_NEXT_ROOT_KEY";
 
 pub struct RootKeyFiles {
-    own: Option<PathBuf>,
+    current: Option<PathBuf>,
     next: Option<PathBuf>,
     last_read: [Option<FileStamp>; 2],
 }
@@ -34,7 +34,7 @@ pub enum RootKeyFileError {
 }
 
 impl RootKeyFiles {
-    pub fn new(config: &Config) -> Self {
+    pub fn new(config: &NodeConfig) -> Self {
         let with_next_suffix = |own: &PathBuf| {
             let mut name = own.clone().into_os_string();
             name.push(".next");
@@ -42,18 +42,18 @@ impl RootKeyFiles {
         };
         let next =
             config.next_root_key_file.clone().or_else(|| config.root_key_file.as_ref().map(with_next_suffix));
-        Self { own: config.root_key_file.clone(), next, last_read: [None, None] }
+        Self { current: config.root_key_file.clone(), next, last_read: [None, None] }
     }
 
     /// Returns the current key, followed by the next one if there is one.
     pub fn read(&mut self) -> Result<Vec<RootKey>, RootKeyFileError> {
         self.last_read = self.stamps();
-        let own = match (&self.own, std::env::var(OWN_VARIABLE)) {
+        let own = match (&self.current, std::env::var(CURRENT_KEY_VARIABLE)) {
             (Some(path), _) => RootKey::read_from(path)?,
             (None, Ok(text)) => RootKey::from_text(&Zeroizing::new(text))?,
             (None, Err(_)) => return Err(ConfigError::NoRootKey.into()),
         };
-        let next = match (&self.next, std::env::var(NEXT_VARIABLE)) {
+        let next = match (&self.next, std::env::var(NEXT_KEY_VARIABLE)) {
             (Some(path), _) if exists(path) => Some(RootKey::read_from(path)?),
             (_, Ok(text)) => Some(RootKey::from_text(&Zeroizing::new(text))?),
             (_, Err(_)) => None,
@@ -68,7 +68,7 @@ impl RootKeyFiles {
     }
 
     fn stamps(&self) -> [Option<FileStamp>; 2] {
-        [&self.own, &self.next].map(|path| stamp(path.as_deref()?))
+        [&self.current, &self.next].map(|path| file_stamp(path.as_deref()?))
     }
 }
 
@@ -77,7 +77,7 @@ fn exists(path: &Path) -> bool {
     !matches!(fs::symlink_metadata(path), Err(error) if error.kind() == io::ErrorKind::NotFound)
 }
 
-fn stamp(path: &Path) -> Option<FileStamp> {
+fn file_stamp(path: &Path) -> Option<FileStamp> {
     let metadata = fs::metadata(path).ok()?;
     Some((metadata.dev(), metadata.ino(), metadata.len(), metadata.ctime(), metadata.ctime_nsec()))
 }

@@ -16,7 +16,7 @@ use base64::{
 };
 use model::{
     State,
-    sealed::{Ciphertext, Place, associated},
+    sealed::{Ciphertext, SecretLocation, associated},
 };
 use secrecy::{ExposeSecret as _, SecretString};
 use serde::Serialize;
@@ -24,14 +24,14 @@ use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 use zeroize::Zeroizing;
 
-use super::{KeyError, Keyring, signing::compact};
+use super::{KeyError, Keyring, signing::compact_jws};
 
 pub(super) struct OpenedKey {
     /// The digest of the ciphertext that this key was decrypted from.
-    sealed: [u8; 32],
+    sealed_digest: [u8; 32],
     pair: KeyPair,
     /// The key material from which webhook keys are derived.
-    pub(super) derivation: hkdf::Prk,
+    pub(super) webhook_prk: hkdf::Prk,
 }
 
 impl Keyring {
@@ -54,8 +54,8 @@ impl Keyring {
     ) -> Result<String, KeyError> {
         let opened = self.signing_key(state, state.active_signing_key().ok_or(KeyError::NoSigningKey)?)?;
         let key = &opened.pair;
-        let header = json!({ "alg": "RS256", "typ": media_type, "kid": id(key) });
-        Ok(compact(&header, claims, |signed| {
+        let header = json!({ "alg": "RS256", "typ": media_type, "kid": key_thumbprint(key) });
+        Ok(compact_jws(&header, claims, |signed| {
             let mut signature = vec![0; key.public_modulus_len()];
             key.sign(&RSA_PKCS1_SHA256, &SystemRandom::new(), signed, &mut signature)
                 .expect("the key is long enough for the digest");
@@ -64,7 +64,7 @@ impl Keyring {
     }
 
     /// The public key as a JWK.
-    pub(super) fn rsa_key(&self, state: &State, number: u32) -> Option<Value> {
+    pub(super) fn rsa_public_jwk(&self, state: &State, number: u32) -> Option<Value> {
         let key = match self.signing_key(state, number) {
             Ok(key) => key,
             Err(error) => {
@@ -72,23 +72,25 @@ impl Keyring {
                 return None;
             }
         };
-        let [n, e] = public(&key.pair);
-        Some(json!({ "kty": "RSA", "use": "sig", "alg": "RS256", "kid": id(&key.pair), "n": n, "e": e }))
+        let [n, e] = public_components(&key.pair);
+        Some(
+            json!({ "kty": "RSA", "use": "sig", "alg": "RS256", "kid": key_thumbprint(&key.pair), "n": n, "e": e }),
+        )
     }
 
     pub(super) fn signing_key(&self, state: &State, number: u32) -> Result<Arc<OpenedKey>, KeyError> {
         let sealed = &state.signing_keys().get(&number).ok_or(KeyError::NoSigningKey)?.sealed;
         let digest = sealed.digest();
-        let mut cache = self.signing.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(opened) = cache.get(&number).filter(|opened| opened.sealed == digest) {
+        let mut cache = self.signing_keys.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(opened) = cache.get(&number).filter(|opened| opened.sealed_digest == digest) {
             return Ok(Arc::clone(opened));
         }
-        let text = self.open(state, sealed, &Place::SigningKey(number).associated())?;
+        let text = self.open(state, sealed, &SecretLocation::SigningKey(number).associated_data())?;
         let der = STANDARD.decode(text.expose_secret()).map(Zeroizing::new);
         let der = der.map_err(|_| KeyError::DamagedSigningKey)?;
         let pair = KeyPair::from_pkcs8(&der).map_err(|_| KeyError::DamagedSigningKey)?;
         let derivation = hkdf::Salt::new(hkdf::HKDF_SHA256, &[]).extract(&der);
-        let opened = Arc::new(OpenedKey { sealed: digest, pair, derivation });
+        let opened = Arc::new(OpenedKey { sealed_digest: digest, pair, webhook_prk: derivation });
         cache.retain(|number, _| state.signing_keys().get(number).is_some());
         cache.insert(number, Arc::clone(&opened));
         Ok(opened)
@@ -102,15 +104,15 @@ impl std::fmt::Debug for OpenedKey {
 }
 
 /// Modulus and exponent.
-fn public(key: &KeyPair) -> [String; 2] {
+fn public_components(key: &KeyPair) -> [String; 2] {
     let key = key.public_key();
     [key.modulus(), key.exponent()]
         .map(|number| URL_SAFE_NO_PAD.encode(number.big_endian_without_leading_zero()))
 }
 
 /// The thumbprint of the public key (RFC 7638).
-fn id(key: &KeyPair) -> String {
-    let [n, e] = public(key);
+fn key_thumbprint(key: &KeyPair) -> String {
+    let [n, e] = public_components(key);
     URL_SAFE_NO_PAD.encode(Sha256::digest(format!(r#"{{"e":"{e}","kty":"RSA","n":"{n}"}}"#)))
 }
 
@@ -119,11 +121,11 @@ mod tests {
     use aws_lc_rs::signature::{RSA_PKCS1_2048_8192_SHA256, RsaPublicKeyComponents};
 
     use super::*;
-    use crate::{consensus::Consensus as _, testing::Node};
+    use crate::{consensus::Consensus as _, testing::TestNode};
 
     #[tokio::test]
     async fn the_key_outlives_its_data_key_and_every_node_signs_identically() {
-        let Node { cluster, context, .. } = Node::start();
+        let TestNode { cluster, context, .. } = TestNode::start();
         let keys = &context.keys;
         let claims = json!({ "jti": "event-7" });
         assert!(matches!(keys.sign_rsa(&cluster.local(), "t", &claims), Err(KeyError::NoSigningKey)));
@@ -133,13 +135,14 @@ mod tests {
         cluster.apply("test", keys.new_data_key(&cluster.local(), "test".into()).unwrap().into()).unwrap();
 
         let state = cluster.local();
-        let (place, sealed) = (Place::SigningKey(first), &state.signing_keys().get(&first).unwrap().sealed);
+        let (place, sealed) =
+            (SecretLocation::SigningKey(first), &state.signing_keys().get(&first).unwrap().sealed);
         let value = model::command::ResealedValue {
             was: sealed.digest(),
             sealed: keys.reseal(&state, &place, sealed).unwrap(),
             place,
         };
-        cluster.apply("test", model::command::Reseal { from: 1, values: vec![value] }.into()).unwrap();
+        cluster.apply("test", model::command::ResealValues { from: 1, values: vec![value] }.into()).unwrap();
         let state = cluster.local();
         assert_eq!(keys.sign_rsa(&state, "secevent+jwt", &claims).unwrap(), signed);
 

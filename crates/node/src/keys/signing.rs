@@ -17,21 +17,21 @@ impl Keyring {
     /// Signs `claims` as a compact JWS (RFC 7515) with Ed25519 (RFC 8037), under the active root key.
     pub fn sign(&self, state: &State, media_type: &str, claims: &impl Serialize) -> Result<String, KeyError> {
         let roots = self.root_keys(state);
-        let key = key_pair(roots.first().ok_or(KeyError::NotYet)?);
-        let header = json!({ "alg": "EdDSA", "typ": media_type, "kid": id(&key) });
-        Ok(compact(&header, claims, |signed| key.sign(signed).as_ref().to_vec()))
+        let key = derive_key_pair(roots.first().ok_or(KeyError::NoDataKey)?);
+        let header = json!({ "alg": "EdDSA", "typ": media_type, "kid": key_thumbprint(&key) });
+        Ok(compact_jws(&header, claims, |signed| key.sign(signed).as_ref().to_vec()))
     }
 
     /// Returns the signer for ledger entries, under the active root key.
     pub fn ledger_signer(&self, state: &State) -> Result<LedgerSigner, KeyError> {
-        Ok(LedgerSigner(key_pair(self.root_keys(state).first().ok_or(KeyError::NotYet)?)))
+        Ok(LedgerSigner(derive_key_pair(self.root_keys(state).first().ok_or(KeyError::NoDataKey)?)))
     }
 
     /// Returns the public keys as a JWK set (RFC 7517): one for each root key, including one that is being replaced,
     /// and the published RSA keys.
     pub fn verification_keys(&self, state: &State) -> Value {
-        let keys = self.root_keys(state).into_iter().map(|root| jwk(&key_pair(&root)));
-        let rsa = state.published_signing_keys().filter_map(|number| self.rsa_key(state, number));
+        let keys = self.root_keys(state).into_iter().map(|root| public_jwk(&derive_key_pair(&root)));
+        let rsa = state.published_signing_keys().filter_map(|number| self.rsa_public_jwk(state, number));
         json!({ "keys": keys.chain(rsa).collect::<Vec<_>>() })
     }
 }
@@ -40,16 +40,16 @@ pub struct LedgerSigner(Ed25519KeyPair);
 
 impl LedgerSigner {
     pub fn sign(&self, hash: &[u8; 32]) -> Vec<u8> {
-        self.0.sign(&crate::ledger_file::signed_form(hash)).as_ref().to_vec()
+        self.0.sign(&crate::ledger_file::signing_input(hash)).as_ref().to_vec()
     }
 
     pub fn public_key(&self) -> String {
-        public(&self.0)
+        encode_public_key(&self.0)
     }
 }
 
 /// A compact JWS (RFC 7515).
-pub(super) fn compact(
+pub(super) fn compact_jws(
     header: &Value,
     claims: &impl Serialize,
     sign: impl FnOnce(&[u8]) -> Vec<u8>,
@@ -61,21 +61,21 @@ pub(super) fn compact(
     format!("{signed}.{signature}")
 }
 
-pub(super) fn jwk(key: &Ed25519KeyPair) -> Value {
-    json!({ "kty": "OKP", "crv": "Ed25519", "use": "sig", "alg": "EdDSA", "kid": id(key), "x": public(key) })
+pub(super) fn public_jwk(key: &Ed25519KeyPair) -> Value {
+    json!({ "kty": "OKP", "crv": "Ed25519", "use": "sig", "alg": "EdDSA", "kid": key_thumbprint(key), "x": encode_public_key(key) })
 }
 
-fn key_pair(root: &RootKey) -> Ed25519KeyPair {
+fn derive_key_pair(root: &RootKey) -> Ed25519KeyPair {
     Ed25519KeyPair::from_seed_unchecked(&*root.derive(PURPOSE)).expect("a seed has 32 bytes")
 }
 
-fn public(key: &Ed25519KeyPair) -> String {
+fn encode_public_key(key: &Ed25519KeyPair) -> String {
     URL_SAFE_NO_PAD.encode(key.public_key())
 }
 
 /// The thumbprint of the public key (RFC 7638).
-fn id(key: &Ed25519KeyPair) -> String {
-    let members = format!(r#"{{"crv":"Ed25519","kty":"OKP","x":"{}"}}"#, public(key));
+fn key_thumbprint(key: &Ed25519KeyPair) -> String {
+    let members = format!(r#"{{"crv":"Ed25519","kty":"OKP","x":"{}"}}"#, encode_public_key(key));
     URL_SAFE_NO_PAD.encode(Sha256::digest(members))
 }
 
@@ -108,6 +108,6 @@ mod tests {
     fn the_key_of_a_root_key_is_fixed() {
         let root =
             RootKey::from_text("000102030405060708090a0b0c0d0e0f101112131415161718191a1b1c1d1e1f").unwrap();
-        assert_eq!(id(&key_pair(&root)), "ZIzCv9M5A902iCdJLjHqGce6ISyjfR7a8ASnonWBd0w");
+        assert_eq!(key_thumbprint(&derive_key_pair(&root)), "ZIzCv9M5A902iCdJLjHqGce6ISyjfR7a8ASnonWBd0w");
     }
 }

@@ -1,5 +1,5 @@
 use model::{
-    command::{Command, DestroyDataKey, PutTarget, Reseal, ResealedValue, StampedCommand},
+    command::{Command, DestroyDataKey, PutTarget, ResealValues, ResealedValue, StampedCommand},
     resource::target::SecretPolicy,
     time::Time,
 };
@@ -12,8 +12,8 @@ fn apply(state: &mut State, command: impl Into<Command>) {
     state.apply(&stamped).unwrap_or_else(|refusal| panic!("{refusal}"));
 }
 
-fn place() -> Place {
-    Place::Target("db".parse().unwrap())
+fn place() -> SecretLocation {
+    SecretLocation::Target("db".parse().unwrap())
 }
 
 fn added(keys: &Keyring, state: &State) -> AddDataKey {
@@ -26,7 +26,7 @@ fn add(keys: &Keyring, state: &mut State) {
 }
 
 fn put(keys: &Keyring, state: &mut State, secret: &str) {
-    let admin = Some(keys.seal(state, &secret.into(), &place().associated()).unwrap());
+    let admin = Some(keys.seal(state, &secret.into(), &place().associated_data()).unwrap());
     let target = PutTarget {
         name: "db".parse().unwrap(),
         provider: "postgres".into(),
@@ -41,8 +41,8 @@ fn put(keys: &Keyring, state: &mut State, secret: &str) {
 }
 
 fn opened(keys: &Keyring, state: &State) -> Result<String, KeyError> {
-    let sealed = state.sealed_at(&place()).unwrap();
-    keys.open(state, sealed, &place().associated()).map(|secret| secret.expose_secret().to_owned())
+    let sealed = state.sealed_value_at(&place()).unwrap();
+    keys.open(state, sealed, &place().associated_data()).map(|secret| secret.expose_secret().to_owned())
 }
 
 fn announce(state: &mut State, keys: &Keyring) {
@@ -57,22 +57,22 @@ fn roots() -> [RootKey; 2] {
 fn a_secret_opens_before_during_and_after_its_key_is_replaced() {
     let keys = Keyring::new(vec![RootKey::generate()]);
     let mut state = State::default();
-    assert!(matches!(keys.data_key(&state), Err(KeyError::NotYet)));
+    assert!(matches!(keys.data_key(&state), Err(KeyError::NoDataKey)));
     add(&keys, &mut state);
     put(&keys, &mut state, "hunter2");
     add(&keys, &mut state);
     assert_eq!(opened(&keys, &state).unwrap(), "hunter2");
     let before = state.clone();
-    let sealed = state.sealed_at(&place()).unwrap().clone();
+    let sealed = state.sealed_value_at(&place()).unwrap().clone();
     let resealed = keys.reseal(&state, &place(), &sealed).unwrap();
-    assert_eq!((sealed.key(), resealed.key()), (Some(1), Some(2)));
+    assert_eq!((sealed.data_key_id(), resealed.data_key_id()), (Some(1), Some(2)));
     let value = ResealedValue { place: place(), was: sealed.digest(), sealed: resealed };
-    apply(&mut state, Reseal { from: 1, values: vec![value] });
+    apply(&mut state, ResealValues { from: 1, values: vec![value] });
     apply(&mut state, DestroyDataKey { id: 1 });
-    keys.forget_destroyed(&state);
+    keys.evict_destroyed(&state);
     assert_eq!(opened(&keys, &state).unwrap(), "hunter2");
-    let gone = keys.open(&state, &sealed, &place().associated());
-    assert!(matches!(gone, Err(KeyError::Gone(1))));
+    let gone = keys.open(&state, &sealed, &place().associated_data());
+    assert!(matches!(gone, Err(KeyError::DataKeyGone(1))));
     // A call that read the state earlier can still open the secret.
     assert_eq!(opened(&keys, &before).unwrap(), "hunter2");
 }
@@ -90,7 +90,7 @@ fn a_root_key_is_replaced_and_the_former_one_opens_nothing() {
         keys.root_keys(state).iter().map(|root| root.id()).collect()
     };
     assert_eq!((ids(&keys, &state), keys.active_root_key(&state).unwrap()), (vec![old_id, new_id], old_id));
-    former.check(&state).unwrap();
+    former.check_data_keys(&state).unwrap();
     let rewrap = former.rewrap(&state, new_id, [NodeId(1)].into(), "test".into());
     assert!(matches!(rewrap, Err(KeyError::WrongRootKey { .. })), "it does not hold the new one");
 
@@ -100,7 +100,7 @@ fn a_root_key_is_replaced_and_the_former_one_opens_nothing() {
     let shown = keys.peer_root_keys(&state)[0].id();
     assert_eq!(shown, old_id, "peers' certificates stay under the former key until it is retired");
     assert_eq!(opened(&keys, &state).unwrap(), "hunter2");
-    let refused = former.check(&state).unwrap_err();
+    let refused = former.check_data_keys(&state).unwrap_err();
     let message = refused.to_string();
     assert!(message.contains(&new_id.to_string()) && message.contains(&old_id.to_string()), "{message}");
     assert!(refused.remedy().contains("root_key_file"));
@@ -120,10 +120,10 @@ fn root_keys_that_cannot_unwrap_the_data_keys_are_rejected() {
     add(&keys, &mut state);
     put(&keys, &mut state, "hunter2");
     let held = keys.root_key_ids();
-    assert!(matches!(keys.replace(vec![new], &state), Err(KeyError::WrongRootKey { .. })));
+    assert!(matches!(keys.replace_root_keys(vec![new], &state), Err(KeyError::WrongRootKey { .. })));
     assert_eq!(keys.root_key_ids(), held);
     let [old, new] = roots();
-    keys.replace(vec![new, old], &state).unwrap();
+    keys.replace_root_keys(vec![new, old], &state).unwrap();
     assert_eq!(keys.root_key_ids().len(), 2);
 }
 
@@ -134,5 +134,5 @@ fn an_altered_data_key_is_not_reported_as_a_wrong_root_key() {
     let mut altered = added(&keys, &state);
     altered.wrapped[20] ^= 1;
     apply(&mut state, altered);
-    assert!(matches!(keys.check(&state), Err(KeyError::Seal(SealError::WrongRootKey(1)))));
+    assert!(matches!(keys.check_data_keys(&state), Err(KeyError::Seal(SealError::WrongRootKey(1)))));
 }

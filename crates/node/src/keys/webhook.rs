@@ -11,7 +11,7 @@ use model::{State, name::ConsumerName};
 use serde_json::{Value, json};
 use zeroize::Zeroizing;
 
-use super::{KeyError, Keyring, signing::jwk};
+use super::{KeyError, Keyring, signing::public_jwk};
 
 /// The key derivation label, followed by the consumer's name.
 const PURPOSE: &[u8] = b"revolve/webhook/";
@@ -26,7 +26,7 @@ impl Keyring {
         let derive = |number: u32| -> Result<Ed25519KeyPair, KeyError> {
             let (key, mut seed) = (self.signing_key(state, number)?, Zeroizing::new([0; 32]));
             let info = [PURPOSE, consumer.as_str().as_bytes()];
-            let derived = key.derivation.expand(&info, hkdf::HKDF_SHA256);
+            let derived = key.webhook_prk.expand(&info, hkdf::HKDF_SHA256);
             derived.and_then(|okm| okm.fill(&mut *seed)).expect("HKDF-SHA256 yields 32 bytes");
             Ok(Ed25519KeyPair::from_seed_unchecked(&*seed).expect("a seed has 32 bytes"))
         };
@@ -40,7 +40,7 @@ impl Keyring {
         consumer: &ConsumerName,
     ) -> Result<Value, KeyError> {
         let to_jwk = |key: &Ed25519KeyPair| {
-            let mut value = jwk(key);
+            let mut value = public_jwk(key);
             value["whpk"] = format!("whpk_{}", STANDARD.encode(key.public_key())).into();
             value
         };

@@ -1,21 +1,21 @@
 //! The certificate authority of the client port.
 
 use model::name::NodeId;
-use tls::{Authority, Kind, TlsError};
+use tls::{Authority, AuthorityKind, TlsError};
 use workers::RootKey;
 
-use crate::config::Config;
+use crate::config::NodeConfig;
 
 /// The key derivation label.
 const PURPOSE: &str = "client-tls";
 
 pub(crate) fn authority(root: &RootKey) -> Result<Authority, TlsError> {
-    Authority::derive(&root.derive(PURPOSE), Kind::Client)
+    Authority::derive(&root.derive(PURPOSE), AuthorityKind::Client)
 }
 
 /// Returns the name in the self-issued certificate of the configured node, or `None` while the node has no id.
 #[must_use]
-pub fn server_certificate_name(config: &Config) -> Option<String> {
+pub fn server_certificate_name(config: &NodeConfig) -> Option<String> {
     config.node_id().map(server_name)
 }
 

@@ -8,12 +8,12 @@ use std::{
 };
 
 use secrecy::SecretString;
-use tls::{Authority, CertificateWithKey, Clock, Leaf, TlsError, facts};
+use tls::{Authority, CertificateClock, CertificateSpec, CertificateWithKey, TlsError, parse_certificate};
 use workers::RootKey;
 
 use super::authority;
 use crate::{
-    config::Config,
+    config::NodeConfig,
     files::create_new,
     keys::root_key_files::{RootKeyFileError, RootKeyFiles},
 };
@@ -33,14 +33,17 @@ pub struct TemporaryCertificate {
 
 pub fn temporary_certificate(root: &RootKey, name: &str) -> Result<TemporaryCertificate, PkiError> {
     let authority = authority(root)?;
-    let issued = issue(&authority, name, TEMPORARY_LIFETIME)?;
+    let issued = issue_client_certificate(&authority, name, TEMPORARY_LIFETIME)?;
     let (certificate, key) = (issued.pem.clone(), issued.key_pem.as_str().into());
     Ok(TemporaryCertificate { ca: authority.pem().to_owned(), certificate, key })
 }
 
 /// Issues one certificate for each configured root key. Try them in turn: while a root key is being replaced, the
 /// cluster may accept either.
-pub fn temporary_certificates(config: &Config, name: &str) -> Result<Vec<TemporaryCertificate>, PkiError> {
+pub fn temporary_certificates(
+    config: &NodeConfig,
+    name: &str,
+) -> Result<Vec<TemporaryCertificate>, PkiError> {
     let roots = RootKeyFiles::new(config).read()?;
     let mut certificates =
         roots.iter().map(|root| temporary_certificate(root, name)).collect::<Result<Vec<_>, _>>()?;
@@ -78,33 +81,43 @@ pub fn issue_files(
     lifetime: Duration,
 ) -> Result<IssuedFiles, PkiError> {
     let authority = authority(root)?;
-    let issued = issue(&authority, name, lifetime)?;
+    let issued = issue_client_certificate(&authority, name, lifetime)?;
     let files = IssuedFiles {
         ca: write_ca(&authority, folder)?,
         certificate: folder.join(format!("{name}.pem")),
         key: folder.join(format!("{name}.key")),
-        serial: facts(&issued.certificate)?.serial,
+        serial: parse_certificate(&issued.certificate)?.serial,
     };
-    write(&files.key, 0o600, &issued.key_pem)?;
-    write(&files.certificate, 0o644, &issued.pem)?;
+    write_new_file(&files.key, 0o600, &issued.key_pem)?;
+    write_new_file(&files.certificate, 0o644, &issued.pem)?;
     Ok(files)
 }
 
-fn issue(authority: &Authority, name: &str, lifetime: Duration) -> Result<CertificateWithKey, TlsError> {
-    let leaf = Leaf { name: name.to_owned(), hosts: Vec::new(), serves: false, calls: true, lifetime };
-    let clock = Clock::new(|| SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default());
+fn issue_client_certificate(
+    authority: &Authority,
+    name: &str,
+    lifetime: Duration,
+) -> Result<CertificateWithKey, TlsError> {
+    let leaf = CertificateSpec {
+        name: name.to_owned(),
+        hosts: Vec::new(),
+        server_auth: false,
+        client_auth: true,
+        lifetime,
+    };
+    let clock = CertificateClock::new(|| SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default());
     authority.issue(&leaf, &clock)
 }
 
 fn write_ca(authority: &Authority, folder: &Path) -> Result<PathBuf, PkiError> {
     let path = folder.join(CA_FILE);
     if !path.exists() {
-        write(&path, 0o644, authority.pem())?;
+        write_new_file(&path, 0o644, authority.pem())?;
     }
     Ok(path)
 }
 
-fn write(path: &Path, mode: u32, text: &str) -> Result<(), PkiError> {
+fn write_new_file(path: &Path, mode: u32, text: &str) -> Result<(), PkiError> {
     create_new(path, mode, text).map_err(|source| PkiError::File { path: path.to_owned(), source })
 }
 
@@ -122,7 +135,9 @@ mod tests {
         let first = issue_files(&root, folder.path(), "admin", hour).unwrap();
         let mode = std::fs::metadata(&first.key).unwrap().permissions().mode();
         assert_eq!(mode & 0o777, 0o600);
-        tls::Files { certificate: first.certificate.clone(), key: first.key.clone() }.load().unwrap();
+        tls::CertificateFiles { certificate: first.certificate.clone(), key: first.key.clone() }
+            .load()
+            .unwrap();
         assert!(matches!(issue_files(&root, folder.path(), "admin", hour), Err(PkiError::File { .. })));
         let second = issue_files(&root, folder.path(), "ops", hour).unwrap();
         assert!(second.ca == first.ca && second.serial != first.serial);

@@ -19,8 +19,8 @@ use rustls::{
     version::{TLS12, TLS13},
 };
 use tls::{
-    AcceptOptions, AcceptedConnection, Authority, Clock, Connections, Files, Leaf, Own, Throttle, TlsError,
-    Trust, accept, server_config,
+    AcceptOptions, AcceptedConnection, Authority, CertificateClock, CertificateFiles, CertificateResolver,
+    CertificateSpec, ConnectionTracker, LogThrottle, TlsError, TrustStore, accept, server_config,
 };
 use tokio::net::TcpListener;
 use tokio_stream::wrappers::ReceiverStream;
@@ -29,61 +29,65 @@ use workers::RootKey;
 
 use super::{authority, server_name};
 use crate::{
-    auth::{authenticator::ANONYMOUS, refusals::Refusals},
-    config::{ClientTls, Config},
+    auth::{authenticator::ANONYMOUS, refusals::RefusalBatcher},
+    config::{ClientTls, NodeConfig},
     consensus::Consensus,
 };
 
 /// `h2` for gRPC, and `http/1.1` for browsers and Prometheus.
 const ALPN: [&str; 2] = ["h2", "http/1.1"];
 /// Maximum wait between expiry checks, because the clock may be corrected.
-const EXPIRY_CHECK: Duration = Duration::from_secs(1);
+const EXPIRY_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const RENEWAL_RETRY: Duration = Duration::from_secs(5);
 /// How often certificate files are checked for changes.
-const FILES_CHECK: Duration = Duration::from_secs(1);
+const FILES_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Clones share the same state.
 #[derive(Clone)]
-pub struct ClientPortTls(Arc<Inner>);
+pub struct ClientPortTls(Arc<ClientPortTlsInner>);
 
-struct Inner {
-    leaf: Leaf,
-    clock: Clock,
+struct ClientPortTlsInner {
+    leaf: CertificateSpec,
+    clock: CertificateClock,
     /// One CA for each root key. The first one issues certificates.
     authorities: Mutex<Vec<Authority>>,
-    own: Own,
+    server_certificate: CertificateResolver,
     /// The operator's own certificate, if one is configured.
-    files: Option<Files>,
-    trust: Trust,
-    connections: Connections,
+    files: Option<CertificateFiles>,
+    trust: TrustStore,
+    connections: ConnectionTracker,
     /// `None` if the port uses plain text.
     config: Option<Arc<ServerConfig>>,
     is_mutual: bool,
-    throttle: Throttle,
+    throttle: LogThrottle,
 }
 
 impl ClientPortTls {
     /// Issues under the first root key, and accepts certificates issued under any of them.
-    pub fn new<K: Borrow<RootKey>>(config: &Config, roots: &[K], clock: Clock) -> Result<Self, TlsError> {
-        let authorities = derive(roots)?;
-        let leaf = Leaf {
+    pub fn new<K: Borrow<RootKey>>(
+        config: &NodeConfig,
+        roots: &[K],
+        clock: CertificateClock,
+    ) -> Result<Self, TlsError> {
+        let authorities = derive_authorities(roots)?;
+        let leaf = CertificateSpec {
             name: server_name(NodeId(config.node)),
             hosts: host_names(config),
-            serves: true,
-            calls: false,
+            server_auth: true,
+            client_auth: false,
             lifetime: config.certificates.lifetime(),
         };
         let files = config
             .tls
             .as_ref()
-            .map(|tls| Files { certificate: tls.cert_file.clone(), key: tls.key_file.clone() });
+            .map(|tls| CertificateFiles { certificate: tls.cert_file.clone(), key: tls.key_file.clone() });
         let own = match &files {
             Some(files) => files.load()?,
-            None => issuer(&authorities)?.issue(&leaf, &clock)?.certified()?,
+            None => issuing_authority(&authorities)?.issue(&leaf, &clock)?.to_certified_key()?,
         };
-        let own = Own::new(own)?;
-        let connections = Connections::default();
-        let trust = Trust::new(&authorities, connections.revoked().clone())?;
+        let own = CertificateResolver::new(own)?;
+        let connections = ConnectionTracker::default();
+        let trust = TrustStore::new(&authorities, connections.revocation_list().clone())?;
         let server = |clients| server_config(own.clone(), clients, &clock, &[&TLS13, &TLS12], &ALPN);
         let is_mutual = matches!(config.listen.client_tls, ClientTls::Mutual);
         let config = match config.listen.client_tls {
@@ -91,49 +95,49 @@ impl ClientPortTls {
             ClientTls::Server => Some(server(None)?),
             ClientTls::Off => None,
         };
-        Ok(Self(Arc::new(Inner {
+        Ok(Self(Arc::new(ClientPortTlsInner {
             leaf,
             clock,
             authorities: Mutex::new(authorities),
-            own,
+            server_certificate: own,
             files,
             trust,
             connections,
             config: config.map(Arc::new),
             is_mutual,
-            throttle: Throttle::default(),
+            throttle: LogThrottle::default(),
         })))
     }
 
     /// Leaves open connections untouched. Fails without changing anything if `roots` is empty.
     pub fn set_root_keys<K: Borrow<RootKey>>(&self, roots: &[K]) -> Result<(), TlsError> {
-        let authorities = derive(roots)?;
+        let authorities = derive_authorities(roots)?;
         self.0.trust.replace(&authorities)?;
-        *self.authorities() = authorities;
+        *self.lock_authorities() = authorities;
         if self.0.files.is_none() { self.renew() } else { Ok(()) }
     }
 
     /// The CA certificates that clients check this port against.
     pub(crate) fn authorities_pem(&self) -> String {
-        self.authorities().iter().map(Authority::pem).collect()
+        self.lock_authorities().iter().map(Authority::pem).collect()
     }
 
     /// The CA fingerprint that a join token carries, or `None` if the port uses plain text.
     pub(crate) fn authority_fingerprint(&self) -> Option<[u8; 32]> {
         self.0.config.as_ref()?;
-        self.authorities().first().map(Authority::fingerprint)
+        self.lock_authorities().first().map(Authority::fingerprint)
     }
 
-    pub fn speaks_plain_text(&self) -> bool {
+    pub fn is_plaintext(&self) -> bool {
         self.0.config.is_none()
     }
 
-    pub fn asks_for_certificates(&self) -> bool {
+    pub fn is_mutual_tls(&self) -> bool {
         self.0.is_mutual
     }
 
     /// Issues a client certificate for the key of `request`, a PEM certificate signing request.
-    pub fn sign(
+    pub fn sign_client_certificate(
         &self,
         root: &RootKey,
         request: &str,
@@ -141,18 +145,27 @@ impl ClientPortTls {
         serial: &[u8],
         lifetime: Duration,
     ) -> Result<String, TlsError> {
-        let leaf = Leaf { name: name.to_owned(), hosts: Vec::new(), serves: false, calls: true, lifetime };
+        let leaf = CertificateSpec {
+            name: name.to_owned(),
+            hosts: Vec::new(),
+            server_auth: false,
+            client_auth: true,
+            lifetime,
+        };
         authority(root)?.sign(request, &leaf, serial, &self.0.clock)
     }
 
     /// When the server certificate expires, or `None` if the port uses plain text.
-    pub fn expires(&self) -> Option<Time> {
-        let end = Time(u64::try_from(self.0.own.facts().not_after.as_millis()).unwrap_or(u64::MAX));
+    pub fn certificate_expiry(&self) -> Option<Time> {
+        let end = Time(
+            u64::try_from(self.0.server_certificate.certificate_info().not_after.as_millis())
+                .unwrap_or(u64::MAX),
+        );
         self.0.config.as_ref().map(|_| end)
     }
 
     /// The lifetime of the certificates that this node issues to itself.
-    pub fn lifetime(&self) -> Span {
+    pub fn certificate_lifetime(&self) -> Span {
         Span(u64::try_from(self.0.leaf.lifetime.as_millis()).unwrap_or(u64::MAX))
     }
 
@@ -161,7 +174,7 @@ impl ClientPortTls {
     pub fn incoming(
         &self,
         listener: TcpListener,
-        refusals: Arc<Refusals>,
+        refusals: Arc<RefusalBatcher>,
         shutdown: CancellationToken,
     ) -> Result<ReceiverStream<std::io::Result<AcceptedConnection>>, TcpListener> {
         let Some(config) = &self.0.config else { return Err(listener) };
@@ -169,9 +182,9 @@ impl ClientPortTls {
         let options = AcceptOptions {
             config: Arc::clone(config),
             connections: self.0.connections.clone(),
-            refused: Arc::new(move |from: SocketAddr, refusal| {
+            on_refused: Arc::new(move |from: SocketAddr, refusal| {
                 let (from, code) = (from.ip(), refusal.code);
-                if tls.0.throttle.is_news(Some(from), code) {
+                if tls.0.throttle.should_log(Some(from), code) {
                     tracing::warn!(%from, code, "refused on the client port: {}", refusal.message);
                     refusals.record(ANONYMOUS, "client.connect", &format!("address/{from}"), code);
                 }
@@ -191,11 +204,11 @@ impl ClientPortTls {
 
     async fn renew_before_expiry(self, shutdown: CancellationToken) {
         loop {
-            let wait = self.0.own.renew_in(self.0.clock.now());
+            let wait = self.0.server_certificate.renew_in(self.0.clock.now());
             let wait = if wait.is_zero() {
                 match self.renew() {
                     Ok(()) => {
-                        let serial = self.0.own.facts().serial;
+                        let serial = self.0.server_certificate.certificate_info().serial;
                         tracing::info!(serial, "the certificate of the client port was renewed");
                         Duration::ZERO
                     }
@@ -206,7 +219,7 @@ impl ClientPortTls {
                     }
                 }
             } else {
-                wait.min(EXPIRY_CHECK)
+                wait.min(EXPIRY_CHECK_INTERVAL)
             };
             if shutdown.run_until_cancelled(tokio::time::sleep(wait)).await.is_none() {
                 return;
@@ -214,10 +227,10 @@ impl ClientPortTls {
         }
     }
 
-    async fn reload_changed_files(self, files: Files, shutdown: CancellationToken) {
-        let mut loaded = files.stamp().ok();
-        while shutdown.run_until_cancelled(tokio::time::sleep(FILES_CHECK)).await.is_some() {
-            let stamp = files.stamp().ok();
+    async fn reload_changed_files(self, files: CertificateFiles, shutdown: CancellationToken) {
+        let mut loaded = files.change_stamps().ok();
+        while shutdown.run_until_cancelled(tokio::time::sleep(FILES_CHECK_INTERVAL)).await.is_some() {
+            let stamp = files.change_stamps().ok();
             if stamp == loaded || stamp.is_none() {
                 continue;
             }
@@ -225,7 +238,7 @@ impl ClientPortTls {
             loaded = stamp;
             match self.reload_files() {
                 Ok(()) => {
-                    let serial = self.0.own.facts().serial;
+                    let serial = self.0.server_certificate.certificate_info().serial;
                     tracing::info!(serial, "the certificate of the client port was reloaded");
                 }
                 Err(error) => {
@@ -244,12 +257,12 @@ impl ClientPortTls {
     }
 
     pub fn reload_files(&self) -> Result<(), TlsError> {
-        self.0.files.as_ref().map_or(Ok(()), |files| self.0.own.replace(files.load()?))
+        self.0.files.as_ref().map_or(Ok(()), |files| self.0.server_certificate.replace(files.load()?))
     }
 
     fn renew(&self) -> Result<(), TlsError> {
-        let issued = issuer(&self.authorities())?.issue(&self.0.leaf, &self.0.clock)?;
-        self.0.own.replace(issued.certified()?)
+        let issued = issuing_authority(&self.lock_authorities())?.issue(&self.0.leaf, &self.0.clock)?;
+        self.0.server_certificate.replace(issued.to_certified_key()?)
     }
 
     /// Refuses client certificates that are revoked in `state`, and closes their connections.
@@ -265,32 +278,32 @@ impl ClientPortTls {
     pub async fn watch_revocations(self, consensus: Arc<dyn Consensus>, shutdown: CancellationToken) {
         let version = || consensus.local().certificates().digest();
         let apply = || self.apply_revocations(&consensus.local());
-        self.0.connections.keep_good(&self.0.clock, consensus.watch(), version, apply, shutdown).await;
+        self.0.connections.enforce_validity(&self.0.clock, consensus.watch(), version, apply, shutdown).await;
     }
 
     /// Replaces the external CAs (PEM) whose client certificates are accepted.
-    pub(crate) fn invite(&self, authorities: &BTreeSet<String>) -> Result<(), TlsError> {
-        self.0.trust.invite(&authorities.iter().map(String::as_str).collect::<Vec<_>>())
+    pub(crate) fn set_external_authorities(&self, authorities: &BTreeSet<String>) -> Result<(), TlsError> {
+        self.0.trust.set_external_authorities(&authorities.iter().map(String::as_str).collect::<Vec<_>>())
     }
 
-    fn authorities(&self) -> MutexGuard<'_, Vec<Authority>> {
+    fn lock_authorities(&self) -> MutexGuard<'_, Vec<Authority>> {
         self.0.authorities.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-fn derive<K: Borrow<RootKey>>(roots: &[K]) -> Result<Vec<Authority>, TlsError> {
+fn derive_authorities<K: Borrow<RootKey>>(roots: &[K]) -> Result<Vec<Authority>, TlsError> {
     if roots.is_empty() {
         return Err(TlsError::NoAuthority);
     }
     roots.iter().map(|root| authority(root.borrow())).collect()
 }
 
-fn issuer(authorities: &[Authority]) -> Result<&Authority, TlsError> {
+fn issuing_authority(authorities: &[Authority]) -> Result<&Authority, TlsError> {
     authorities.first().ok_or(TlsError::NoAuthority)
 }
 
 /// Returns the host names and addresses under which clients may reach this node.
-fn host_names(config: &Config) -> Vec<String> {
+fn host_names(config: &NodeConfig) -> Vec<String> {
     let mut names = BTreeSet::from([server_name(NodeId(config.node))]);
     let ip = config.listen.client.ip();
     if !ip.is_unspecified() {
@@ -315,7 +328,7 @@ mod tests {
 
     use super::*;
 
-    fn config(more: &str) -> Config {
+    fn config(more: &str) -> NodeConfig {
         let text = format!(
             "node = 1\ndata = \"d\"\n[listen]\nclient = \"127.0.0.1:7800\"\npeer = \"127.0.0.1:7801\"\n\
              advertise = \"db.example.org:7800\"\n[peers]\n1 = \"127.0.0.1:7801\"\n{more}"
@@ -323,8 +336,8 @@ mod tests {
         toml::from_str(&text).unwrap()
     }
 
-    fn clock() -> Clock {
-        Clock::new(|| Duration::from_secs(1_800_000_000))
+    fn clock() -> CertificateClock {
+        CertificateClock::new(|| Duration::from_secs(1_800_000_000))
     }
 
     #[test]
@@ -339,9 +352,9 @@ mod tests {
     fn a_new_root_key_reissues_the_certificate_and_both_cas_are_published() {
         let (old, new) = (RootKey::generate(), RootKey::generate());
         let port = ClientPortTls::new(&config(""), &[&old], clock()).unwrap();
-        let before = port.0.own.facts().serial;
+        let before = port.0.server_certificate.certificate_info().serial;
         port.set_root_keys(&[&new, &old]).unwrap();
-        assert_ne!(port.0.own.facts().serial, before);
+        assert_ne!(port.0.server_certificate.certificate_info().serial, before);
         assert_eq!(port.authorities_pem().matches("BEGIN CERTIFICATE").count(), 2);
         assert!(port.set_root_keys::<RootKey>(&[]).is_err());
     }

@@ -8,12 +8,12 @@ use workers::RootKey;
 use super::{PkiError, TemporaryCertificate, temporary_certificate};
 
 /// The name in the certificate of a node that has no id yet.
-const NEW_NODE: &str = "new-node";
+const NEW_NODE_NAME: &str = "new-node";
 
 #[derive(Clone, Debug, Default)]
 pub struct TlsOptions {
     /// Whether to connect in plain text to a loopback address that has no scheme.
-    pub plain: bool,
+    pub allow_plaintext: bool,
     /// The CA certificate (PEM) of servers that use custom certificates. By default the CA is derived from the root
     /// key.
     pub ca: Option<String>,
@@ -46,9 +46,9 @@ pub fn client_endpoint(
     match scheme {
         "http" if !is_loopback => Err(EndpointError::PlaintextBeyondLoopback { server: server.to_owned() }),
         "http" => Ok((server.to_owned(), None)),
-        "" if tls.plain && is_loopback => Ok((format!("http://{address}"), None)),
+        "" if tls.allow_plaintext && is_loopback => Ok((format!("http://{address}"), None)),
         "" | "https" => {
-            let mut certificate = temporary_certificate(root, NEW_NODE)?;
+            let mut certificate = temporary_certificate(root, NEW_NODE_NAME)?;
             certificate.ca = tls.ca.clone().unwrap_or(certificate.ca);
             Ok((format!("https://{address}"), Some(certificate)))
         }
@@ -67,7 +67,7 @@ mod tests {
 
     #[test]
     fn plain_text_is_used_only_on_loopback_and_on_request() {
-        let (root, plain) = (RootKey::generate(), TlsOptions { plain: true, ca: None });
+        let (root, plain) = (RootKey::generate(), TlsOptions { allow_plaintext: true, ca: None });
         let url = |server: &str, tls: &TlsOptions| {
             client_endpoint(&root, server, tls)
                 .map(|(url, temporary_certificate)| (url, temporary_certificate.is_some()))
@@ -81,7 +81,7 @@ mod tests {
         assert_eq!(url("http://[::1]:7800", &TlsOptions::default()), open("http://[::1]:7800"));
         assert!(url("http://node-1.example:7800", &plain).unwrap_err().contains("only on loopback"));
         assert!(url("ftp://localhost:1", &plain).is_err() && url("a b", &plain).is_err());
-        let own = TlsOptions { plain: false, ca: Some("theirs".into()) };
+        let own = TlsOptions { allow_plaintext: false, ca: Some("theirs".into()) };
         assert_eq!(client_endpoint(&root, "n:1", &own).unwrap().1.unwrap().ca, "theirs");
     }
 }

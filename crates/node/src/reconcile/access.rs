@@ -6,37 +6,45 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use model::{
     State,
     process::{
-        attempt::{Failure, FailureClass, Liveness, Step, StepOutcome},
-        rotation::Stage,
+        attempt::{FailureClass, Liveness, Step, StepFailure, StepOutcome},
+        rotation::RotationStage,
     },
     resource::{
-        credential::{Credential, Strategy, System},
+        credential::{Credential, ManagedSystem, Strategy},
         store::Store,
         target::Target,
     },
     sealed::associated,
     time::Span,
 };
-use provider_sdk::{IssueSeverity, Login, Material, PreflightIssue, preflight::pass, secret::PASSWORD};
+use provider_sdk::{
+    IssueSeverity, Login, Material, PreflightIssue, preflight::fail_if_blocking, secret::PASSWORD,
+};
 use secrecy::{ExposeSecret as _, SecretString};
 use workers::{
-    Task, Tools,
-    task::{Subject, Trial},
+    StepTask, StepTools,
+    task::{LoginProbeRequest, StepSubject},
 };
 
-use super::task::{Secrets, TaskError, open, opened};
+use super::task::{SecretCipher, TaskError, open_secret, open_version};
 
 /// How many times a refused step is retried, because Revolve's own password may have just changed.
-const REFUSALS_RETRIED: u32 = 2;
+const MAX_REFUSAL_RETRIES: u32 = 2;
 
-pub(crate) fn of_target(
+pub(crate) fn target_access(
     state: &State,
-    secrets: &dyn Secrets,
+    secrets: &dyn SecretCipher,
     target: &Target,
 ) -> Result<Option<Material>, TaskError> {
-    let declared = declared(state, secrets, target)?;
+    let declared = declared_access(state, secrets, target)?;
     match admin_credential(state, secrets, target)? {
-        Some(own) => with_version(state, secrets, declared, own, versions(state, own).first().copied()),
+        Some(own) => access_with_version(
+            state,
+            secrets,
+            declared,
+            own,
+            candidate_versions(state, own).first().copied(),
+        ),
         None => Ok(declared),
     }
 }
@@ -46,10 +54,10 @@ pub(crate) fn of_target(
 /// entitled to the login.
 fn admin_credential<'a>(
     state: &'a State,
-    secrets: &dyn Secrets,
+    secrets: &dyn SecretCipher,
     target: &'a Target,
 ) -> Result<Option<&'a Credential>, TaskError> {
-    let own_login = |it: &Target| state.own_login(&System::Target(it.name.clone()));
+    let own_login = |it: &Target| state.access_credential(&ManagedSystem::Target(it.name.clone()));
     if let Some(own) = own_login(target) {
         return Ok(Some(own));
     }
@@ -65,11 +73,13 @@ fn admin_credential<'a>(
 
 fn has_same_declared_secret(
     state: &State,
-    secrets: &dyn Secrets,
+    secrets: &dyn SecretCipher,
     one: &Target,
     other: &Target,
 ) -> Result<bool, TaskError> {
-    let (Some(one), Some(other)) = (declared(state, secrets, one)?, declared(state, secrets, other)?) else {
+    let (Some(one), Some(other)) =
+        (declared_access(state, secrets, one)?, declared_access(state, secrets, other)?)
+    else {
         return Ok(false);
     };
     let (one, other) = (one.get(PASSWORD).as_bytes(), other.get(PASSWORD).as_bytes());
@@ -77,12 +87,13 @@ fn has_same_declared_secret(
 }
 
 /// Reports, for each other target with the same administrative user, whether it follows the rotation of `credential`.
-pub(crate) fn shared_admin_obstacles(
+pub(crate) fn shared_admin_issues(
     state: &State,
-    secrets: &dyn Secrets,
+    secrets: &dyn SecretCipher,
     credential: &Credential,
 ) -> Vec<PreflightIssue> {
-    let Some(System::Target(name)) = credential.settings.access_for.as_ref().map(|it| &it.system) else {
+    let Some(ManagedSystem::Target(name)) = credential.settings.access_for.as_ref().map(|it| &it.system)
+    else {
         return Vec::new();
     };
     let Some(target) = state.targets().get(name) else { return Vec::new() };
@@ -104,26 +115,40 @@ pub(crate) fn shared_admin_obstacles(
     state.targets_with_same_admin(target).map(describe).collect()
 }
 
-fn declared(state: &State, secrets: &dyn Secrets, target: &Target) -> Result<Option<Material>, TaskError> {
-    let opened = target.admin.as_ref().map(|it| open(state, secrets, it, &associated::target(&target.name)));
+fn declared_access(
+    state: &State,
+    secrets: &dyn SecretCipher,
+    target: &Target,
+) -> Result<Option<Material>, TaskError> {
+    let opened =
+        target.admin.as_ref().map(|it| open_secret(state, secrets, it, &associated::target(&target.name)));
     Ok(opened.transpose()?.map(Material::from_text))
 }
 
 /// Returns a store's access secrets as a JSON object.
-pub(super) fn of_store(
+pub(super) fn store_access(
     state: &State,
-    secrets: &dyn Secrets,
+    secrets: &dyn SecretCipher,
     store: &Store,
 ) -> Result<Option<SecretString>, TaskError> {
-    let declared = store.access.as_ref().map(|it| open(state, secrets, it, &associated::store(&store.name)));
+    let declared =
+        store.access.as_ref().map(|it| open_secret(state, secrets, it, &associated::store(&store.name)));
     let declared = declared.transpose()?;
-    let Some(own) = state.own_login(&System::Store(store.name.clone())) else { return Ok(declared) };
+    let Some(own) = state.access_credential(&ManagedSystem::Store(store.name.clone())) else {
+        return Ok(declared);
+    };
     let fields =
         declared.map(|json| serde_json::from_str::<BTreeMap<String, SecretString>>(json.expose_secret()));
-    let fields =
-        fields.transpose().map_err(|_| TaskError::Gone(format!("the access of store `{}`", store.name)))?;
-    let access =
-        with_version(state, secrets, fields.map(Material::new), own, versions(state, own).first().copied())?;
+    let fields = fields
+        .transpose()
+        .map_err(|_| TaskError::NotFound(format!("the access of store `{}`", store.name)))?;
+    let access = access_with_version(
+        state,
+        secrets,
+        fields.map(Material::new),
+        own,
+        candidate_versions(state, own).first().copied(),
+    )?;
     Ok(access.map(|access| {
         let fields: BTreeMap<_, _> = access.iter().map(|(name, it)| (name, it.expose_secret())).collect();
         serde_json::to_string(&fields).expect("strings serialize to JSON").into()
@@ -132,48 +157,48 @@ pub(super) fn of_store(
 
 /// Performs a step. While the target's administrative password is being rotated, test logins determine which version is
 /// valid.
-pub(super) async fn perform(
+pub(super) async fn perform_with_valid_access(
     state: &State,
-    secrets: &dyn Secrets,
-    mut task: Task,
-    tools: &Arc<dyn Tools>,
+    secrets: &dyn SecretCipher,
+    mut task: StepTask,
+    tools: &Arc<dyn StepTools>,
     timeout: Duration,
 ) -> Result<StepOutcome, TaskError> {
     let declared_target = task.target.clone();
     let Some(own) = admin_credential(state, secrets, &declared_target)? else {
-        return Ok(workers::perform(task, Arc::clone(tools), timeout).await);
+        return Ok(workers::perform_step(task, Arc::clone(tools), timeout).await);
     };
     if task.step == Step::Install
-        && matches!(&task.subject, Subject::Rotation(it) if it.credential == own.name)
-        && let Err(fault) = pass(&shared_admin_obstacles(state, secrets, own))
+        && matches!(&task.subject, StepSubject::Rotation(it) if it.credential == own.name)
+        && let Err(fault) = fail_if_blocking(&shared_admin_issues(state, secrets, own))
     {
-        let failure = Failure { class: fault.class, message: fault.message };
+        let failure = StepFailure { class: fault.class, message: fault.message };
         return Ok(StepOutcome::Failed { failure, retry_after: Span::minutes(1) });
     }
     let started = tokio::time::Instant::now();
-    let mut numbers = versions(state, own);
-    let is_own_step =
-        matches!(&task.subject, Subject::Rotation(it) if it.credential == own.name) && own.rotates_itself();
+    let mut numbers = candidate_versions(state, own);
+    let is_own_step = matches!(&task.subject, StepSubject::Rotation(it) if it.credential == own.name)
+        && own.is_admin_of_own_target();
     if is_own_step || numbers.len() > 1 {
         let candidate = own.rotation.and_then(|id| state.rotations().get(&id)?.to);
         numbers.extend(candidate.filter(|number| !numbers.contains(number)));
-        let declared = declared(state, secrets, &task.target)?;
+        let declared = declared_access(state, secrets, &task.target)?;
         // Try the declared secret last. It lets an operator recover after the password was changed outside Revolve.
         for number in numbers.into_iter().map(Some).chain([None]) {
-            let access = with_version(state, secrets, declared.clone(), own, number)?;
+            let access = access_with_version(state, secrets, declared.clone(), own, number)?;
             let (Some(material), Some(link)) = (&access, &own.settings.access_for) else { continue };
             let login =
-                Login::new(own.strategy.successor_of(None), SecretString::from(material.get(&link.field)));
-            let trial = Trial { target: task.target.clone(), access: access.clone(), login };
+                Login::new(own.strategy.next_username(None), SecretString::from(material.get(&link.field)));
+            let trial = LoginProbeRequest { target: task.target.clone(), access: access.clone(), login };
             if workers::try_login(trial, Arc::clone(tools), timeout / 6).await.0 == Liveness::Live {
                 task.access = access;
                 break;
             }
         }
     }
-    let may_retry = task.failures < REFUSALS_RETRIED;
+    let may_retry = task.failures < MAX_REFUSAL_RETRIES;
     let mut outcome =
-        workers::perform(task, Arc::clone(tools), timeout.saturating_sub(started.elapsed())).await;
+        workers::perform_step(task, Arc::clone(tools), timeout.saturating_sub(started.elapsed())).await;
     if let StepOutcome::Failed { failure, retry_after } = &mut outcome
         && failure.class == FailureClass::WrongCredential
         && may_retry
@@ -184,24 +209,24 @@ pub(super) async fn perform(
 }
 
 /// Returns the versions that may be valid, most likely first.
-fn versions(state: &State, own: &Credential) -> Vec<u32> {
+fn candidate_versions(state: &State, own: &Credential) -> Vec<u32> {
     let rotation = own.rotation.and_then(|id| state.rotations().get(&id));
     let order = match rotation.filter(|_| matches!(own.strategy, Strategy::SingleUser { .. })) {
-        Some(it) if it.passed.contains(Stage::Install) => [it.to, state.version_in_use(it)],
+        Some(it) if it.passed.contains(RotationStage::Install) => [it.to, state.version_in_use(it)],
         Some(it) => [own.current, it.to],
         None => [own.current, None],
     };
     order.into_iter().flatten().collect()
 }
 
-fn with_version(
+fn access_with_version(
     state: &State,
-    secrets: &dyn Secrets,
+    secrets: &dyn SecretCipher,
     declared: Option<Material>,
     own: &Credential,
     number: Option<u32>,
 ) -> Result<Option<Material>, TaskError> {
-    let version = number.map(|number| opened(state, secrets, &own.name, number)).transpose()?.flatten();
+    let version = number.map(|number| open_version(state, secrets, &own.name, number)).transpose()?.flatten();
     let login = version.map(|it| it.login).filter(|login| !login.material.is_empty());
     let (Some(login), Some(access)) = (login, &own.settings.access_for) else { return Ok(declared) };
     let mut fields: BTreeMap<_, _> =

@@ -7,9 +7,13 @@ use model::resource::{credential::ConsumerAddress, target::Target};
 const DATABASE_PARAMS: [&str; 3] = ["consumer_database", "database", "vhost"];
 
 /// Fails if the target's kind has no parameter for a part of the address.
-pub(crate) fn apply(target: &Target, address: Option<&ConsumerAddress>) -> Result<Target, FieldError> {
+pub(crate) fn apply_consumer_address(
+    target: &Target,
+    address: Option<&ConsumerAddress>,
+) -> Result<Target, FieldError> {
     let mut target = target.clone();
-    let (Some(address), Ok(kind)) = (address, provider_sdk::target::kind(&target.provider)) else {
+    let (Some(address), Ok(kind)) = (address, provider_sdk::target::find_target_kind(&target.provider))
+    else {
         return Ok(target);
     };
     let port = if address.port == 0 { String::new() } else { address.port.to_string() };

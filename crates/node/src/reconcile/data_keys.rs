@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use model::{
     State, caps,
-    command::{Command, DestroyDataKey, Reseal, ResealedValue},
-    sealed::Place,
+    command::{Command, DestroyDataKey, ResealValues, ResealedValue},
+    sealed::SecretLocation,
     time::Span,
 };
 use tokio_util::sync::CancellationToken;
 
-use super::{Context, SYSTEM_ACTOR};
+use super::{ReconcileContext, SYSTEM_ACTOR};
 
 /// Limits of a batch, which is one log entry.
 const BATCH_VALUES: usize = 64;
@@ -19,11 +19,11 @@ const BATCH_BYTES: usize = 128 * 1024;
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// How long a retired key is kept, so that calls that still seal with it can finish.
-const GRACE: Span = Span::seconds(10);
+const DESTROY_GRACE: Span = Span::seconds(10);
 
-const _: () = assert!(BATCH_VALUES <= caps::RESEALED, "a batch must fit the model's limit");
+const _: () = assert!(BATCH_VALUES <= caps::MAX_RESEALED_VALUES, "a batch must fit the model's limit");
 
-pub async fn run(context: Context, shutdown: CancellationToken) {
+pub async fn run(context: ReconcileContext, shutdown: CancellationToken) {
     let mut changes = context.consensus.watch();
     let mut cursor = None;
     loop {
@@ -35,34 +35,34 @@ pub async fn run(context: Context, shutdown: CancellationToken) {
         if max_wait.is_zero() && !shutdown.is_cancelled() {
             continue;
         }
-        if !context.wake(&mut changes, max_wait, &shutdown).await {
+        if !context.wait_for_change(&mut changes, max_wait, &shutdown).await {
             return;
         }
     }
 }
 
 /// Does one piece of the work, and returns how long to wait for the next.
-async fn run_once(context: &Context, cursor: &mut Option<Place>) -> Duration {
+async fn run_once(context: &ReconcileContext, cursor: &mut Option<SecretLocation>) -> Duration {
     let state = context.consensus.local();
     let Some(old) = state.retiring_data_key() else {
         *cursor = None;
         return POLL_INTERVAL;
     };
-    if state.sealed_under(old.id) == 0 {
+    if state.count_sealed_under(old.id) == 0 {
         *cursor = None;
-        let wait = context.runtime.until(old.since.plus(GRACE));
+        let wait = context.runtime.time_until(old.since.plus(DESTROY_GRACE));
         if !wait.is_zero() {
             return wait.min(POLL_INTERVAL);
         }
         return propose(context, DestroyDataKey { id: old.id }.into()).await.unwrap_or(RETRY_PAUSE);
     }
-    let values = batch(context, &state, old.id, cursor);
+    let values = reseal_batch(context, &state, old.id, cursor);
     if values.is_empty() {
         // The scan is complete. Any remaining values were added in the meantime or could not be opened.
         *cursor = None;
         return POLL_INTERVAL;
     }
-    let done = propose(context, Reseal { from: old.id, values }.into()).await;
+    let done = propose(context, ResealValues { from: old.id, values }.into()).await;
     done.unwrap_or_else(|| {
         *cursor = None;
         RETRY_PAUSE
@@ -70,10 +70,16 @@ async fn run_once(context: &Context, cursor: &mut Option<Place>) -> Duration {
 }
 
 /// Reseals the next values that are sealed under `key`, and moves the cursor past them.
-fn batch(context: &Context, state: &State, key: u32, cursor: &mut Option<Place>) -> Vec<ResealedValue> {
+fn reseal_batch(
+    context: &ReconcileContext,
+    state: &State,
+    key: u32,
+    cursor: &mut Option<SecretLocation>,
+) -> Vec<ResealedValue> {
     let (mut values, mut bytes) = (Vec::new(), 0);
     let after = cursor.clone();
-    for (place, stored) in state.sealed_after(after.as_ref()).filter(|(_, stored)| stored.key() == Some(key))
+    for (place, stored) in
+        state.sealed_values_after(after.as_ref()).filter(|(_, stored)| stored.data_key_id() == Some(key))
     {
         if let Some(sealed) = context.executor.reseal(state, &place, stored) {
             bytes += sealed.as_bytes().len();
@@ -88,7 +94,7 @@ fn batch(context: &Context, state: &State, key: u32, cursor: &mut Option<Place>)
 }
 
 /// Returns `None` if the command was refused or not committed.
-async fn propose(context: &Context, command: Command) -> Option<Duration> {
+async fn propose(context: &ReconcileContext, command: Command) -> Option<Duration> {
     let action = command.action();
     match context.consensus.propose(SYSTEM_ACTOR.to_owned(), command).await {
         Ok(Ok(_)) => Some(Duration::ZERO),
@@ -124,19 +130,19 @@ mod tests {
     /// More than two batches.
     const TARGETS: usize = 150;
 
-    fn place(number: usize) -> Place {
-        Place::Target(format!("t-{number}").parse().unwrap())
+    fn place(number: usize) -> SecretLocation {
+        SecretLocation::Target(format!("t-{number}").parse().unwrap())
     }
 
     /// Many secrets under data key 1, which data key 2 has replaced.
-    fn replaced() -> (Arc<FakeCluster>, Arc<Keyring>) {
+    fn cluster_with_retiring_key() -> (Arc<FakeCluster>, Arc<Keyring>) {
         let cluster = FakeCluster::new();
         let keys = Arc::new(Keyring::new(vec![workers::RootKey::generate()]));
         let add = || keys.new_data_key(&cluster.local(), "test".into()).unwrap().into();
         cluster.apply("test", add()).unwrap();
         for number in 0..TARGETS {
             let secret = format!("secret-{number}").into();
-            let admin = Some(keys.seal(&cluster.local(), &secret, &place(number).associated()).unwrap());
+            let admin = Some(keys.seal(&cluster.local(), &secret, &place(number).associated_data()).unwrap());
             let target = PutTarget {
                 name: format!("t-{number}").parse().unwrap(),
                 provider: "postgres".into(),
@@ -153,8 +159,8 @@ mod tests {
         (cluster, keys)
     }
 
-    fn context(cluster: &Arc<FakeCluster>, keys: &Arc<Keyring>) -> Context {
-        Context {
+    fn context(cluster: &Arc<FakeCluster>, keys: &Arc<Keyring>) -> ReconcileContext {
+        ReconcileContext {
             node: NodeId(1),
             consensus: Arc::clone(cluster) as Arc<dyn Consensus>,
             executor: Arc::new(NodeExecutor {
@@ -170,7 +176,7 @@ mod tests {
 
     #[tokio::test]
     async fn all_values_are_resealed_in_bounded_batches_before_the_old_key_is_destroyed() {
-        let (cluster, keys) = replaced();
+        let (cluster, keys) = cluster_with_retiring_key();
         let shutdown = CancellationToken::new();
         let running = tokio::spawn(run(context(&cluster, &keys), shutdown.clone()));
         let mut changes = cluster.watch();
@@ -180,46 +186,46 @@ mod tests {
         shutdown.cancel();
         running.await.unwrap();
         let state = cluster.local();
-        assert_eq!((state.sealed_under(1), state.sealed_under(2)), (0, TARGETS as u64));
+        assert_eq!((state.count_sealed_under(1), state.count_sealed_under(2)), (0, TARGETS as u64));
         for number in 0..TARGETS {
-            let sealed = state.sealed_at(&place(number)).unwrap();
-            let opened = keys.open(&state, sealed, &place(number).associated()).unwrap();
+            let sealed = state.sealed_value_at(&place(number)).unwrap();
+            let opened = keys.open(&state, sealed, &place(number).associated_data()).unwrap();
             assert_eq!(opened.expose_secret(), format!("secret-{number}"));
         }
         let sizes: Vec<usize> = cluster
-            .proposed()
+            .proposed_commands()
             .into_iter()
             .filter_map(|(_, command)| {
-                let Command::Reseal(reseal) = command else { return None };
+                let Command::ResealValues(reseal) = command else { return None };
                 Some(reseal.values.len())
             })
             .collect();
         assert_eq!(sizes, [BATCH_VALUES, BATCH_VALUES, TARGETS - 2 * BATCH_VALUES]);
         let retired =
             state.data_keys().get(&1).unwrap().since.since(state.data_keys().get(&2).unwrap().created);
-        assert!(retired >= GRACE, "{retired} after the new one came");
+        assert!(retired >= DESTROY_GRACE, "{retired} after the new one came");
     }
 
     #[tokio::test]
     async fn a_new_leader_resumes_the_work() {
-        let (cluster, keys) = replaced();
+        let (cluster, keys) = cluster_with_retiring_key();
         let mut cursor = None;
         let first = context(&cluster, &keys);
         assert_eq!(run_once(&first, &mut cursor).await, Duration::ZERO);
-        assert_eq!(cluster.local().sealed_under(1), (TARGETS - BATCH_VALUES) as u64);
+        assert_eq!(cluster.local().count_sealed_under(1), (TARGETS - BATCH_VALUES) as u64);
         let (second, mut fresh) = (context(&cluster, &keys), None);
-        while cluster.local().sealed_under(1) > 0 {
+        while cluster.local().count_sealed_under(1) > 0 {
             run_once(&second, &mut fresh).await;
         }
         // The former leader does no harm.
         run_once(&first, &mut cursor).await;
-        assert_eq!(cluster.local().sealed_under(2), TARGETS as u64);
+        assert_eq!(cluster.local().count_sealed_under(2), TARGETS as u64);
     }
 
     #[tokio::test]
     async fn a_value_that_cannot_be_opened_keeps_its_key_alive() {
-        let (cluster, keys) = replaced();
-        let moved = cluster.local().sealed_at(&place(0)).unwrap().clone();
+        let (cluster, keys) = cluster_with_retiring_key();
+        let moved = cluster.local().sealed_value_at(&place(0)).unwrap().clone();
         let state = cluster.local();
         let target = state.targets().get(&"t-1".parse().unwrap()).unwrap();
         let put = PutTarget {
@@ -239,7 +245,7 @@ mod tests {
             run_once(&context, &mut cursor).await;
         }
         let state = cluster.local();
-        assert_eq!(state.sealed_under(1), 1, "all but the one that was moved from its place");
+        assert_eq!(state.count_sealed_under(1), 1, "all but the one that was moved from its place");
         assert_eq!(state.data_keys().get(&1).unwrap().state, DataKeyState::Retiring);
     }
 }

@@ -4,8 +4,8 @@ use std::{sync::Arc, time::Duration};
 
 use futures::future::BoxFuture;
 use model::{
-    State, Work,
-    command::{Command, IssueToken, RecordNews, SetZones},
+    State, WorkItem,
+    command::{Command, IssueToken, RecordNotificationDelivery, SetZones},
     name::CredentialName,
     process::{
         attempt::{Liveness, StepOutcome},
@@ -15,13 +15,13 @@ use model::{
         notification::{FindingChanges, Notification},
         target::Target,
     },
-    sealed::{Ciphertext, Place},
+    sealed::{Ciphertext, SecretLocation},
     time::Time,
-    usage::{Measurement, Usage},
+    usage::{ObservedUsage, UsageMeasurement},
 };
 use workers::{
-    Tools,
-    steps::{RepairMode, StoreLook},
+    StepTools,
+    steps::{RepairMode, StoreCheckReport},
 };
 
 use super::{
@@ -32,13 +32,13 @@ use super::{
 use crate::{auth::bootstrap_token::BootstrapToken, keys::Keyring, time_zones::NewestTimeZones};
 
 /// The reason in the audit log.
-const FIRST_DATA_KEY: &str = "the cluster is formed";
+const FIRST_DATA_KEY_REASON: &str = "the cluster is formed";
 /// How long the removal of a login waits for its measurement. The target already refuses the login at that point.
-const MEASURE_WITHIN: Duration = Duration::from_secs(5);
+const MEASURE_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub struct NodeExecutor {
     pub keys: Arc<Keyring>,
-    pub tools: Arc<dyn Tools>,
+    pub tools: Arc<dyn StepTools>,
     pub bootstrap_token: Option<BootstrapToken>,
     pub zones: NewestTimeZones,
 }
@@ -46,27 +46,28 @@ pub struct NodeExecutor {
 impl StepExecutor for NodeExecutor {
     fn bootstrap_commands(&self, state: &State) -> Vec<Command> {
         let mut commands = Vec::new();
-        if state.data_key().is_none() {
-            match self.keys.new_data_key(state, FIRST_DATA_KEY.to_owned()) {
+        if state.active_data_key().is_none() {
+            match self.keys.new_data_key(state, FIRST_DATA_KEY_REASON.to_owned()) {
                 Ok(added) => commands.push(added.into()),
                 Err(error) => tracing::error!(%error, "failed to create the cluster's first data key"),
             }
         }
         if state.tokens().is_empty() {
-            commands.extend(self.bootstrap_token.as_ref().map(first_token));
+            commands.extend(self.bootstrap_token.as_ref().map(first_token_command));
         }
         commands
     }
 
-    fn zones(&self, state: &State) -> Option<SetZones> {
+    fn newer_time_zones(&self, state: &State) -> Option<SetZones> {
         self.zones.missing_rules(state)
     }
 
-    fn steps_at_once(&self, target: &Target) -> usize {
-        provider_sdk::target::kind(&target.provider).map_or(1, |kind| kind.steps_at_once(target))
+    fn max_concurrent_steps(&self, target: &Target) -> usize {
+        provider_sdk::target::find_target_kind(&target.provider)
+            .map_or(1, |kind| kind.max_concurrent_steps(target))
     }
 
-    fn reseal(&self, state: &State, place: &Place, sealed: &Ciphertext) -> Option<Ciphertext> {
+    fn reseal(&self, state: &State, place: &SecretLocation, sealed: &Ciphertext) -> Option<Ciphertext> {
         let resealed = self.keys.reseal(state, place, sealed);
         // On failure the value stays sealed under its old key, which is therefore not destroyed.
         resealed.inspect_err(|error| tracing::error!(%place, %error, "cannot reseal a secret")).ok()
@@ -80,54 +81,53 @@ impl StepExecutor for NodeExecutor {
         timeout: Duration,
     ) -> BoxFuture<'a, (Liveness, String)> {
         Box::pin(async move {
-            match task::login_probe(state, &*self.keys, credential, version) {
+            match task::build_login_probe(state, &*self.keys, credential, version) {
                 Ok(trial) => workers::try_login(trial, Arc::clone(&self.tools), timeout).await,
                 Err(error) => (Liveness::Unknown, error.to_string_with_causes()),
             }
         })
     }
 
-    fn look_at_stores<'a>(
+    fn check_stores<'a>(
         &'a self,
         state: &'a State,
         credential: &'a CredentialName,
         timeout: Duration,
-    ) -> BoxFuture<'a, StoreLook> {
+    ) -> BoxFuture<'a, StoreCheckReport> {
         Box::pin(async move {
             let row = state.credentials().get(credential).filter(|row| !row.stores.is_empty());
-            match row.map(|row| task::publication(state, &*self.keys, row)) {
+            match row.map(|row| task::build_publication(state, &*self.keys, row)) {
                 Some(Ok(published)) => {
-                    workers::look_at_stores(
-                        published,
-                        Arc::clone(&self.tools),
-                        timeout,
-                        RepairMode::WhereSafe,
-                    )
-                    .await
+                    workers::check_stores(published, Arc::clone(&self.tools), timeout, RepairMode::WhereSafe)
+                        .await
                 }
                 Some(Err(error)) => {
                     tracing::info!(%credential, error = error.to_string_with_causes(), "failed to check the credential's stores");
-                    StoreLook::default()
+                    StoreCheckReport::default()
                 }
-                None => StoreLook::default(),
+                None => StoreCheckReport::default(),
             }
         })
     }
 
-    fn measure<'a>(&'a self, state: &'a State, lease: &'a Grant) -> BoxFuture<'a, Measurement> {
+    fn measure_lease<'a>(&'a self, state: &'a State, lease: &'a Grant) -> BoxFuture<'a, UsageMeasurement> {
         Box::pin(async move {
             let (user, tools) = (lease.principal.clone().unwrap_or_default(), Arc::clone(&self.tools));
-            let measured = match task::check(state, &*self.keys, &lease.target, None) {
-                Ok(check) => {
-                    workers::steps::measure(check, user, state.gate_evidence(lease), tools, MEASURE_WITHIN)
-                        .await
-                        .map_err(|fault| fault.message)
-                }
+            let measured = match task::build_check(state, &*self.keys, &lease.target, None) {
+                Ok(check) => workers::steps::measure_usage(
+                    check,
+                    user,
+                    state.gate_evidence(lease),
+                    tools,
+                    MEASURE_TIMEOUT,
+                )
+                .await
+                .map_err(|fault| fault.message),
                 Err(error) => Err(error.to_string_with_causes()),
             };
             measured.unwrap_or_else(|cause| {
-                let usage = Usage::unmeasured(format!("the target did not tell: {cause}"));
-                Measurement { usage, ..Measurement::default() }.bounded()
+                let usage = ObservedUsage::unmeasured(format!("the target did not tell: {cause}"));
+                UsageMeasurement { usage, ..UsageMeasurement::default() }.truncated()
             })
         })
     }
@@ -138,20 +138,20 @@ impl StepExecutor for NodeExecutor {
         row: &'a Notification,
         changes: FindingChanges,
         now: Time,
-    ) -> BoxFuture<'a, RecordNews> {
-        Box::pin(delivery::tell(state, &*self.keys, row, changes, now))
+    ) -> BoxFuture<'a, RecordNotificationDelivery> {
+        Box::pin(delivery::deliver_changes(state, &*self.keys, row, changes, now))
     }
 
     fn perform<'a>(
         &'a self,
         state: &'a State,
-        work: &'a Work,
+        work: &'a WorkItem,
         fence: u64,
         timeout: Duration,
     ) -> BoxFuture<'a, StepOutcome> {
         Box::pin(async move {
             tracing::debug!(job = %work.job, step = work.step.as_str(), fence, "performing");
-            self.perform_step(state, work, timeout).await.unwrap_or_else(|error| error.outcome())
+            self.perform_step(state, work, timeout).await.unwrap_or_else(|error| error.to_outcome())
         })
     }
 }
@@ -160,23 +160,24 @@ impl NodeExecutor {
     async fn perform_step(
         &self,
         state: &State,
-        work: &Work,
+        work: &WorkItem,
         timeout: Duration,
     ) -> Result<StepOutcome, TaskError> {
-        if former_servers::is_needless(state, work) {
+        if former_servers::is_only_for_former_servers(state, work) {
             return Ok(StepOutcome::Done {
                 note: "nothing is left to end at the current address".to_owned(),
             });
         }
         let started = tokio::time::Instant::now();
-        let task = task::build(state, &*self.keys, work)?;
-        let former_logins = former_servers::endings(state, &*self.keys, work, &task)?;
-        let outcome = access::perform(state, &*self.keys, task, &self.tools, timeout).await?;
+        let task = task::build_task(state, &*self.keys, work)?;
+        let former_logins = former_servers::logins_to_invalidate(state, &*self.keys, work, &task)?;
+        let outcome =
+            access::perform_with_valid_access(state, &*self.keys, task, &self.tools, timeout).await?;
         let remaining = timeout.saturating_sub(started.elapsed());
-        Ok(former_servers::end(former_logins, outcome, work.job, &self.tools, remaining).await)
+        Ok(former_servers::invalidate_logins(former_logins, outcome, work.job, &self.tools, remaining).await)
     }
 }
 
-fn first_token(token: &BootstrapToken) -> Command {
+fn first_token_command(token: &BootstrapToken) -> Command {
     IssueToken::admin(token.name.clone(), token.name.to_string(), token.hash).into()
 }

@@ -5,20 +5,22 @@ use std::{sync::Arc, time::Duration};
 
 use futures::future::join_all;
 use model::{
-    State, Work,
-    process::attempt::{AtPlace, Failure, FailureClass, Job, PlaceStatus, Sight, Step, StepOutcome},
+    State, WorkItem,
+    process::attempt::{
+        FailureClass, Job, PlaceObservation, PlaceStatus, Step, StepFailure, StepOutcome, VersionObservation,
+    },
     resource::{former_server::FormerServer, target::Target},
     time::Span,
 };
 use provider_sdk::{Fault, Login, Material};
 use secrecy::SecretString;
 use workers::{
-    Task, Tools,
+    StepTask, StepTools,
     steps::{FormerLogin, end_at_former_server},
-    task::{Subject, Trial},
+    task::{LoginProbeRequest, StepSubject},
 };
 
-use super::task::{Secrets, TaskError, opened};
+use super::task::{SecretCipher, TaskError, open_version};
 
 /// Prefix of the place name of a former server.
 const PLACE_PREFIX: &str = "old server ";
@@ -33,11 +35,11 @@ pub(super) struct FormerServerLogin {
 }
 
 /// Returns the logins that a step must invalidate on former servers. Only `ProveRefused` has any.
-pub(super) fn endings(
+pub(super) fn logins_to_invalidate(
     state: &State,
-    secrets: &dyn Secrets,
-    work: &Work,
-    task: &Task,
+    secrets: &dyn SecretCipher,
+    work: &WorkItem,
+    task: &StepTask,
 ) -> Result<Vec<FormerServerLogin>, TaskError> {
     let mut logins = Vec::new();
     let mut add = |version: u32, created, login: &Login, survivors: &[Login], role: Option<&String>| {
@@ -45,7 +47,7 @@ pub(super) fn endings(
             version,
             place: format!("{PLACE_PREFIX}{}", server.address),
             login: FormerLogin {
-                trial: trial(task, server, login),
+                trial: build_trial(task, server, login),
                 can_administer: server.has_same_access,
                 survivors: survivors.to_vec(),
                 temporary_role: role.cloned(),
@@ -53,11 +55,11 @@ pub(super) fn endings(
         }));
     };
     match (&task.subject, work.job, work.step) {
-        (Subject::Rotation(rotation), _, Step::ProveRefused) => {
+        (StepSubject::Rotation(rotation), _, Step::ProveRefused) => {
             let name = &rotation.credential;
             let mut survivors = Vec::new();
             for version in state.versions_of(name).filter(|it| it.state.is_live() && it.sealed.is_some()) {
-                survivors.extend(opened(state, secrets, name, version.number)?.map(|it| it.login));
+                survivors.extend(open_version(state, secrets, name, version.number)?.map(|it| it.login));
             }
             for retiring in &rotation.retiring {
                 if let Some(version) = state.versions().get(&(name.clone(), retiring.number)) {
@@ -65,17 +67,17 @@ pub(super) fn endings(
                 }
             }
         }
-        (Subject::Grant(grant), Job::Grant(id), Step::ProveRefused) => {
+        (StepSubject::Grant(grant), Job::Grant(id), Step::ProveRefused) => {
             if let (Some(login), Some(row)) = (&grant.login, state.grants().get(&id)) {
                 add(0, row.requested, login, &[], Some(&grant.role));
             }
         }
-        (Subject::Rotation(_) | Subject::Grant(_), _, _) => {}
+        (StepSubject::Rotation(_) | StepSubject::Grant(_), _, _) => {}
     }
     Ok(logins)
 }
 
-fn trial(task: &Task, server: &FormerServer, login: &Login) -> Trial {
+fn build_trial(task: &StepTask, server: &FormerServer, login: &Login) -> LoginProbeRequest {
     let target =
         Target { params: server.params.clone(), network: server.network.clone(), ..task.target.clone() };
     let placeholder = |access: &Material| {
@@ -83,27 +85,27 @@ fn trial(task: &Task, server: &FormerServer, login: &Login) -> Trial {
     };
     let access =
         if server.has_same_access { task.access.clone() } else { task.access.as_ref().map(placeholder) };
-    Trial { target, access, login: login.clone() }
+    LoginProbeRequest { target, access, login: login.clone() }
 }
 
 /// Whether a step would repeat on the current server what is outstanding only on former ones. That would close sessions
 /// that are in use.
-pub(super) fn is_needless(state: &State, work: &Work) -> bool {
+pub(super) fn is_only_for_former_servers(state: &State, work: &WorkItem) -> bool {
     let (Job::Rotation(id), Step::Retire | Step::Sever) = (work.job, work.step) else { return false };
     let Some(rotation) = state.rotations().get(&id) else { return false };
     let is_retry = state.credentials().get(&rotation.credential).is_some_and(|row| row.owed == Some(id));
     let versions =
         rotation.retiring.iter().filter_map(|it| state.versions().get(&(rotation.credential.clone(), *it)));
-    let mut unreached = versions.flat_map(|version| version.unreached()).peekable();
+    let mut unreached = versions.flat_map(|version| version.unreachable_places()).peekable();
     is_retry && unreached.peek().is_some() && unreached.all(|at| at.place.starts_with(PLACE_PREFIX))
 }
 
 /// Invalidates the logins, and merges the results into `outcome`, the result of the proof on the current server.
-pub(super) async fn end(
+pub(super) async fn invalidate_logins(
     logins: Vec<FormerServerLogin>,
     outcome: StepOutcome,
     job: Job,
-    tools: &Arc<dyn Tools>,
+    tools: &Arc<dyn StepTools>,
     timeout: Duration,
 ) -> StepOutcome {
     let (mut note, mut places) = match &outcome {
@@ -128,14 +130,16 @@ pub(super) async fn end(
             Err(fault) => (PlaceStatus::NotReached, with_advice(former, &fault)),
         };
         if let (Job::Grant(_), PlaceStatus::NotReached) = (job, found) {
-            let failure =
-                Failure { class: FailureClass::Unreachable, message: format!("{}: {detail}", former.place) };
+            let failure = StepFailure {
+                class: FailureClass::Unreachable,
+                message: format!("{}: {detail}", former.place),
+            };
             return StepOutcome::Failed { failure, retry_after: RETRY_AFTER };
         }
         note.push_str(&format!("; at {}: {}, {detail}", former.place, found.as_str()));
-        places.push(Sight {
+        places.push(VersionObservation {
             version: former.version,
-            at: AtPlace { place: former.place.clone(), found, note: detail },
+            at: PlaceObservation { place: former.place.clone(), found, note: detail },
         });
     }
     if let Job::Grant(_) = job {

@@ -12,15 +12,15 @@ use model::{
 };
 use tokio_util::sync::CancellationToken;
 
-use super::{Context, SYSTEM_ACTOR};
+use super::{ReconcileContext, SYSTEM_ACTOR};
 use crate::consensus::ClusterView;
 
 /// Reachability changes without a log entry, so the leader polls at least this often.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// How long a new cluster waits for absent members to report their level.
-const FOUNDERS_AWAITED: Span = Span::seconds(3);
+const FOUNDER_WAIT: Span = Span::seconds(3);
 
-pub async fn run(context: Context, shutdown: CancellationToken) {
+pub async fn run(context: ReconcileContext, shutdown: CancellationToken) {
     let mut changes = context.consensus.watch();
     loop {
         let is_leader = changes.borrow_and_update().is_leader;
@@ -32,16 +32,16 @@ pub async fn run(context: Context, shutdown: CancellationToken) {
                 propose(&context, command).await;
             }
             if let Some(due) = context.consensus.local().next_due() {
-                max_wait = max_wait.min(context.runtime.until(due).max(Duration::from_millis(1)));
+                max_wait = max_wait.min(context.runtime.time_until(due).max(Duration::from_millis(1)));
             }
         }
-        if !context.wake(&mut changes, max_wait, &shutdown).await {
+        if !context.wait_for_change(&mut changes, max_wait, &shutdown).await {
             return;
         }
     }
 }
 
-fn due_commands(context: &Context, view: &ClusterView) -> Vec<Command> {
+fn due_commands(context: &ReconcileContext, view: &ClusterView) -> Vec<Command> {
     let state = context.consensus.local();
     let mut commands = context.executor.bootstrap_commands(&state);
     if awaits_level(view, &state, context.runtime.now()) {
@@ -50,7 +50,7 @@ fn due_commands(context: &Context, view: &ClusterView) -> Vec<Command> {
     commands.extend(reachability_report(view, &state));
     commands.extend(level_raise(view, &state));
     if state.level() >= Level::SECOND {
-        commands.extend(context.executor.zones(&state).map(Command::from));
+        commands.extend(context.executor.newer_time_zones(&state).map(Command::from));
     }
     if state.next_due().is_some_and(|due| due <= context.runtime.now()) {
         commands.push(Tick {}.into());
@@ -63,7 +63,7 @@ fn due_commands(context: &Context, view: &ClusterView) -> Vec<Command> {
 fn awaits_level(view: &ClusterView, state: &State, now: Time) -> bool {
     let is_unknown =
         state.level() < Level::NEWEST && view.members.iter().any(|member| member.level.is_none());
-    let is_new_cluster = state.data_key().is_none_or(|key| now.since(key.created) < FOUNDERS_AWAITED);
+    let is_new_cluster = state.active_data_key().is_none_or(|key| now.since(key.created) < FOUNDER_WAIT);
     is_unknown && is_new_cluster || level_raise(view, state).is_some()
 }
 
@@ -81,7 +81,7 @@ fn level_raise(view: &ClusterView, state: &State) -> Option<Command> {
     (to > state.level()).then(|| RaiseLevel { to }.into())
 }
 
-async fn propose(context: &Context, command: Command) {
+async fn propose(context: &ReconcileContext, command: Command) {
     let action = command.action();
     match context.consensus.propose(SYSTEM_ACTOR.to_owned(), command).await {
         Ok(Ok(_)) => {}
@@ -97,12 +97,15 @@ mod tests {
     use model::{command::StampedCommand, time::Time};
 
     use super::*;
-    use crate::consensus::Member;
+    use crate::consensus::ClusterMemberView;
 
     #[test]
     fn the_level_rises_when_every_member_responds_and_supports_it() {
         let raise = |levels: &[Option<u32>], state: &State| {
-            let member = |level: &Option<u32>| Member { level: level.map(Level), ..Member::default() };
+            let member = |level: &Option<u32>| ClusterMemberView {
+                level: level.map(Level),
+                ..ClusterMemberView::default()
+            };
             level_raise(
                 &ClusterView { members: levels.iter().map(member).collect(), ..ClusterView::default() },
                 state,

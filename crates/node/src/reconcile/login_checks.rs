@@ -7,39 +7,39 @@ use std::{sync::Arc, time::Duration};
 use futures::{StreamExt as _, stream};
 use model::{
     State, caps,
-    command::{CheckedLogin, CheckedStores, RecordLoginChecks},
+    command::{LoginCheckResult, RecordLoginChecks, StoreCheckResult},
     level::Level,
     name::CredentialName,
     resource::credential::Credential,
 };
 use tokio_util::sync::CancellationToken;
 
-use super::{Context, SYSTEM_ACTOR};
-use crate::pace::aside;
+use super::{ReconcileContext, SYSTEM_ACTOR};
+use crate::cooperative::run_blocking;
 
 /// Versions per batch. Each batch is one log entry.
-const BATCH: usize = 64;
+const BATCH_SIZE: usize = 64;
 /// Maximum number of concurrent logins while the cluster is observing.
-const AT_ONCE: usize = 8;
+const OBSERVING_CONCURRENCY: usize = 8;
 /// Maximum number of concurrent logins in normal operation.
-const AT_ONCE_BESIDE_WORK: usize = 2;
+const NORMAL_CONCURRENCY: usize = 2;
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time limit for checking all stores of one credential.
 const STORES_TIMEOUT: Duration = Duration::from_secs(20);
 /// Minimum time between two passes.
 const MIN_PAUSE: Duration = Duration::from_millis(250);
 /// Pause when no version is due, while the cluster is observing.
-const IDLE: Duration = Duration::from_secs(5);
+const OBSERVING_IDLE_PAUSE: Duration = Duration::from_secs(5);
 /// The same pause in normal operation. It is longer because finding due versions scans all of them.
-const IDLE_BESIDE_WORK: Duration = Duration::from_secs(60);
+const NORMAL_IDLE_PAUSE: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-const _: () = assert!(BATCH <= caps::LOGIN_CHECKS, "a batch must fit the model's limit");
+const _: () = assert!(BATCH_SIZE <= caps::MAX_LOGIN_CHECKS, "a batch must fit the model's limit");
 
 /// The version that was checked last.
-type Cursor = Option<(CredentialName, u32)>;
+type LoginCheckCursor = Option<(CredentialName, u32)>;
 
-pub async fn run(context: Context, shutdown: CancellationToken) {
+pub async fn run(context: ReconcileContext, shutdown: CancellationToken) {
     let mut changes = context.consensus.watch();
     let mut cursor = None;
     loop {
@@ -49,7 +49,7 @@ pub async fn run(context: Context, shutdown: CancellationToken) {
             // Run on a timer rather than on changes: a pass scans all versions, and its own log entry would trigger
             // another.
             let check_and_pause = async {
-                let pause = check_next(&context, &state, &mut cursor).await;
+                let pause = check_next_batch(&context, &state, &mut cursor).await;
                 context.runtime.sleep(pause).await;
             };
             if shutdown.run_until_cancelled(check_and_pause).await.is_none() {
@@ -57,7 +57,7 @@ pub async fn run(context: Context, shutdown: CancellationToken) {
             }
         } else {
             cursor = None;
-            if !context.wake(&mut changes, POLL_INTERVAL, &shutdown).await {
+            if !context.wait_for_change(&mut changes, POLL_INTERVAL, &shutdown).await {
                 return;
             }
         }
@@ -65,23 +65,27 @@ pub async fn run(context: Context, shutdown: CancellationToken) {
 }
 
 /// Checks the next versions, and returns how long to pause.
-async fn check_next(context: &Context, state: &State, cursor: &mut Cursor) -> Duration {
-    let due: Vec<(CredentialName, u32)> = aside(|| {
-        let due = state.to_look_at(cursor.as_ref(), context.runtime.now()).take(BATCH);
+async fn check_next_batch(
+    context: &ReconcileContext,
+    state: &State,
+    cursor: &mut LoginCheckCursor,
+) -> Duration {
+    let due: Vec<(CredentialName, u32)> = run_blocking(|| {
+        let due = state.versions_due_for_login_check(cursor.as_ref(), context.runtime.now()).take(BATCH_SIZE);
         due.map(|version| (version.credential.clone(), version.number)).collect()
     });
     let Some(last) = due.last().cloned() else {
         // The pass is complete. The next one starts over and retries the checks that failed.
         *cursor = None;
-        return if state.is_observing() { IDLE } else { IDLE_BESIDE_WORK };
+        return if state.is_observing() { OBSERVING_IDLE_PAUSE } else { NORMAL_IDLE_PAUSE };
     };
-    let concurrency = if state.is_observing() { AT_ONCE } else { AT_ONCE_BESIDE_WORK };
-    let confirmed = current_for_stores(context, state, &due).await;
+    let concurrency = if state.is_observing() { OBSERVING_CONCURRENCY } else { NORMAL_CONCURRENCY };
+    let confirmed = state_for_store_checks(context, state, &due).await;
     let confirmed = confirmed.as_deref();
     let checks = stream::iter(due).map(|(credential, version)| async move {
         let (found, note) = context.executor.probe_login(state, &credential, version, LOGIN_TIMEOUT).await;
-        let stores = look_at_stores(context, confirmed, &credential, version).await;
-        (CheckedLogin { credential, version, found, note }, stores)
+        let stores = check_stores(context, confirmed, &credential, version).await;
+        (LoginCheckResult { credential, version, found, note }, stores)
     });
     let checks: Vec<_> = checks.buffer_unordered(concurrency).collect().await;
     let (login_checks, stores): (Vec<_>, Vec<_>) = checks.into_iter().unzip();
@@ -98,8 +102,8 @@ async fn check_next(context: &Context, state: &State, cursor: &mut Cursor) -> Du
 
 /// A leader-confirmed state for store checks, so that repairs never write stale values. A restored cluster writes
 /// nothing until the restore is confirmed.
-async fn current_for_stores(
-    context: &Context,
+async fn state_for_store_checks(
+    context: &ReconcileContext,
     state: &State,
     due: &[(CredentialName, u32)],
 ) -> Option<Arc<State>> {
@@ -111,23 +115,23 @@ async fn current_for_stores(
     read.inspect_err(|error| tracing::debug!(%error, "store checks are postponed")).ok()
 }
 
-async fn look_at_stores(
-    context: &Context,
+async fn check_stores(
+    context: &ReconcileContext,
     confirmed: Option<&State>,
     credential: &CredentialName,
     version: u32,
-) -> Option<CheckedStores> {
+) -> Option<StoreCheckResult> {
     let state = confirmed?;
     let is_current =
         |row: &&Credential| row.current == Some(version) && row.rotation.is_none() && !row.stores.is_empty();
     state.credentials().get(credential).filter(is_current)?;
-    let result = context.executor.look_at_stores(state, credential, STORES_TIMEOUT).await;
-    for mended in &result.mended {
+    let result = context.executor.check_stores(state, credential, STORES_TIMEOUT).await;
+    for mended in &result.repaired {
         tracing::warn!(%credential, mended, "a store did not hold the version in use");
     }
-    let (wrong, mended) = (result.in_words(), result.mended.join("; "));
+    let (wrong, mended) = (result.summary(), result.repaired.join("; "));
     let should_report = !wrong.is_empty() || !mended.is_empty();
-    should_report.then(|| CheckedStores { credential: credential.clone(), version, wrong, mended })
+    should_report.then(|| StoreCheckResult { credential: credential.clone(), version, wrong, mended })
 }
 
 #[cfg(test)]

@@ -16,12 +16,12 @@ pub mod worker;
 
 use std::{sync::Arc, time::Duration};
 
-use cluster::Progress;
+use cluster::RaftProgress;
 pub use executor::NodeExecutor;
 use futures::future::BoxFuture;
 use model::{
-    State, Work,
-    command::{Command, RecordNews, SetZones},
+    State, WorkItem,
+    command::{Command, RecordNotificationDelivery, SetZones},
     name::{CredentialName, NodeId},
     process::{
         attempt::{Liveness, StepOutcome},
@@ -31,14 +31,14 @@ use model::{
         notification::{FindingChanges, Notification},
         target::Target,
     },
-    sealed::{Ciphertext, Place},
+    sealed::{Ciphertext, SecretLocation},
     time::{Span, Time},
-    usage::{Measurement, Usage},
+    usage::{ObservedUsage, UsageMeasurement},
 };
-use runtime::Runtime;
+use runtime::ReconcileRuntime;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
-use workers::steps::StoreLook;
+use workers::steps::StoreCheckReport;
 
 use crate::consensus::Consensus;
 
@@ -53,17 +53,17 @@ pub trait StepExecutor: Send + Sync + 'static {
     fn bootstrap_commands(&self, state: &State) -> Vec<Command>;
 
     /// Time zone rules that are newer than the cluster's.
-    fn zones(&self, _state: &State) -> Option<SetZones> {
+    fn newer_time_zones(&self, _state: &State) -> Option<SetZones> {
         None
     }
 
     /// The maximum number of concurrent steps that this node may perform at the target.
-    fn steps_at_once(&self, _target: &Target) -> usize {
+    fn max_concurrent_steps(&self, _target: &Target) -> usize {
         usize::MAX
     }
 
     /// Reseals a value under the active data key. Returns `None` if it cannot be opened.
-    fn reseal(&self, _state: &State, _place: &Place, _sealed: &Ciphertext) -> Option<Ciphertext> {
+    fn reseal(&self, _state: &State, _place: &SecretLocation, _sealed: &Ciphertext) -> Option<Ciphertext> {
         None
     }
 
@@ -79,20 +79,20 @@ pub trait StepExecutor: Send + Sync + 'static {
     }
 
     /// Checks a credential's stores and repairs them where that is safe.
-    fn look_at_stores<'a>(
+    fn check_stores<'a>(
         &'a self,
         _state: &'a State,
         _credential: &'a CredentialName,
         _timeout: Duration,
-    ) -> BoxFuture<'a, StoreLook> {
-        Box::pin(async { StoreLook::default() })
+    ) -> BoxFuture<'a, StoreCheckReport> {
+        Box::pin(async { StoreCheckReport::default() })
     }
 
     /// Queries the target for the privileges and activity of a lease's login. A failure also yields a measurement,
     /// which records the cause as its gap.
-    fn measure<'a>(&'a self, _state: &'a State, _lease: &'a Grant) -> BoxFuture<'a, Measurement> {
-        let usage = Usage::unmeasured("this node cannot ask targets");
-        Box::pin(async { Measurement { usage, ..Measurement::default() } })
+    fn measure_lease<'a>(&'a self, _state: &'a State, _lease: &'a Grant) -> BoxFuture<'a, UsageMeasurement> {
+        let usage = ObservedUsage::unmeasured("this node cannot ask targets");
+        Box::pin(async { UsageMeasurement { usage, ..UsageMeasurement::default() } })
     }
 
     /// Sends a notification and returns the result to commit.
@@ -102,41 +102,43 @@ pub trait StepExecutor: Send + Sync + 'static {
         row: &'a Notification,
         _changes: FindingChanges,
         _now: Time,
-    ) -> BoxFuture<'a, RecordNews> {
+    ) -> BoxFuture<'a, RecordNotificationDelivery> {
         let failure = Some(("this node cannot tell anybody".to_owned(), Span::minutes(1)));
         let (name, since) = (row.name.clone(), row.since);
-        Box::pin(async move { RecordNews { failure, ..RecordNews::empty(name, since) } })
+        Box::pin(async move {
+            RecordNotificationDelivery { failure, ..RecordNotificationDelivery::empty(name, since) }
+        })
     }
 
     /// Performs a step. `fence` is the fencing number of its intent, which `state` includes.
     fn perform<'a>(
         &'a self,
         state: &'a State,
-        work: &'a Work,
+        work: &'a WorkItem,
         fence: u64,
         timeout: Duration,
     ) -> BoxFuture<'a, StepOutcome>;
 }
 
 #[derive(Clone)]
-pub struct Context {
+pub struct ReconcileContext {
     pub node: NodeId,
     pub consensus: Arc<dyn Consensus>,
     pub executor: Arc<dyn StepExecutor>,
-    pub runtime: Arc<dyn Runtime>,
+    pub runtime: Arc<dyn ReconcileRuntime>,
     pub concurrent_steps: usize,
 }
 
-impl Context {
+impl ReconcileContext {
     /// The actor in the audit log.
     fn actor(&self) -> String {
         self.node.to_string()
     }
 
     /// Waits for a change or for `max_wait`, and returns false at shutdown. Changes within [`MIN_PAUSE`] are coalesced.
-    async fn wake(
+    async fn wait_for_change(
         &self,
-        changes: &mut watch::Receiver<Progress>,
+        changes: &mut watch::Receiver<RaftProgress>,
         max_wait: Duration,
         shutdown: &CancellationToken,
     ) -> bool {
@@ -150,7 +152,7 @@ impl Context {
 
     async fn change_after_pause(
         &self,
-        changes: &mut watch::Receiver<Progress>,
+        changes: &mut watch::Receiver<RaftProgress>,
     ) -> Result<(), watch::error::RecvError> {
         self.runtime.sleep(MIN_PAUSE).await;
         changes.changed().await

@@ -4,19 +4,19 @@ use std::{sync::Arc, time::Duration};
 
 use model::{command::ReportWorkers, level::Level};
 use tokio_util::sync::CancellationToken;
-use workers::remote::Networks;
+use workers::remote::WorkerRegistry;
 
-use super::Context;
+use super::ReconcileContext;
 
 /// Limits the rate of log entries that a flapping worker can cause.
-const INTERVAL: Duration = Duration::from_millis(500);
+const REPORT_INTERVAL: Duration = Duration::from_millis(500);
 
-pub async fn run(context: Context, networks: Arc<Networks>, shutdown: CancellationToken) {
-    while shutdown.run_until_cancelled(report(&context, &networks)).await.is_some() {}
+pub async fn run(context: ReconcileContext, networks: Arc<WorkerRegistry>, shutdown: CancellationToken) {
+    while shutdown.run_until_cancelled(report_workers(&context, &networks)).await.is_some() {}
 }
 
-async fn report(context: &Context, networks: &Networks) {
-    context.runtime.sleep(INTERVAL).await;
+async fn report_workers(context: &ReconcileContext, networks: &WorkerRegistry) {
+    context.runtime.sleep(REPORT_INTERVAL).await;
     let (state, workers) = (context.consensus.local(), networks.workers());
     if state.level() < Level::THIRD || state.workers_at(context.node) == workers {
         return;

@@ -12,51 +12,53 @@ use std::{
 
 use model::{
     State,
-    command::{Command, RecordNews},
+    command::{Command, RecordNotificationDelivery},
     name::{NodeId, NotificationName},
     resource::notification::{FindingChanges, Notification},
     time::{Span, Time},
 };
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
-use super::{Context, SYSTEM_ACTOR};
-use crate::{consensus::ClusterView, pace::aside};
+use super::{ReconcileContext, SYSTEM_ACTOR};
+use crate::consensus::ClusterView;
+use crate::cooperative::run_blocking;
 
 /// How long changes are batched into one message.
-const GATHER: Duration = Duration::from_secs(3);
+const BATCH_DELAY: Duration = Duration::from_secs(3);
 /// Findings also arise with time, such as an overdue event.
 const POLL_INTERVAL: Duration = Duration::from_secs(10);
 /// How long a message in flight gets to finish when the node stops.
-const GRACE: Duration = Duration::from_secs(1);
+const SHUTDOWN_GRACE: Duration = Duration::from_secs(1);
 /// Pause before a delivery record is proposed again.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 const COMMIT_ATTEMPTS: usize = 100;
 
-struct Teller {
-    context: Context,
+struct NotificationDispatcher {
+    context: ReconcileContext,
     /// Notifications with a message in flight. They do not block each other.
-    busy: Mutex<BTreeSet<NotificationName>>,
+    in_flight: Mutex<BTreeSet<NotificationName>>,
     sends: TaskTracker,
     shutdown: CancellationToken,
 }
 
-pub async fn run(context: Context, shutdown: CancellationToken) {
+pub async fn run(context: ReconcileContext, shutdown: CancellationToken) {
     let mut changes = context.consensus.watch();
     let (busy, sends) = (Mutex::default(), TaskTracker::new());
-    let dispatcher = Arc::new(Teller { context, busy, sends, shutdown: shutdown.clone() });
+    let dispatcher =
+        Arc::new(NotificationDispatcher { context, in_flight: busy, sends, shutdown: shutdown.clone() });
     let mut silent = BTreeMap::new();
     loop {
         let is_leader = changes.borrow_and_update().is_leader;
         let mut max_wait = POLL_INTERVAL;
         if is_leader {
-            max_wait = dispatcher.look(&mut silent).await;
+            max_wait = dispatcher.send_due(&mut silent).await;
         } else {
             silent.clear();
         }
-        if !dispatcher.context.wake(&mut changes, max_wait, &shutdown).await {
+        if !dispatcher.context.wait_for_change(&mut changes, max_wait, &shutdown).await {
             break;
         }
-        if shutdown.run_until_cancelled(dispatcher.context.runtime.sleep(GATHER)).await.is_none() {
+        if shutdown.run_until_cancelled(dispatcher.context.runtime.sleep(BATCH_DELAY)).await.is_none() {
             break;
         }
     }
@@ -64,17 +66,17 @@ pub async fn run(context: Context, shutdown: CancellationToken) {
     dispatcher.sends.wait().await;
 }
 
-impl Teller {
+impl NotificationDispatcher {
     /// Starts sending the messages that are due, and returns how long to wait before checking again.
-    async fn look(self: &Arc<Self>, silent: &mut BTreeMap<NodeId, Time>) -> Duration {
-        let Context { consensus, runtime, .. } = &self.context;
+    async fn send_due(self: &Arc<Self>, silent: &mut BTreeMap<NodeId, Time>) -> Duration {
+        let ReconcileContext { consensus, runtime, .. } = &self.context;
         let now = consensus.now();
-        note_silent(silent, &consensus.view(), now);
+        track_unreachable(silent, &consensus.view(), now);
         if consensus.local().notifications().is_empty() {
             return POLL_INTERVAL;
         }
         // Read before the state, so that the state includes every finished delivery.
-        let busy = self.busy().clone();
+        let busy = self.lock_in_flight().clone();
         // The current state includes the previous leader's deliveries.
         let state = match consensus.read().await {
             Ok(state) if !state.is_observing() => state,
@@ -83,40 +85,41 @@ impl Teller {
         let mut max_wait = POLL_INTERVAL;
         for row in state.notifications().values().filter(|row| !busy.contains(&row.name)) {
             if let Some(failure) = row.failure.as_ref().filter(|_| !row.is_ready(now)) {
-                max_wait = max_wait.min(runtime.until(failure.not_before));
+                max_wait = max_wait.min(runtime.time_until(failure.not_before));
                 continue;
             }
-            let changes = row.news(aside(|| state.conditions(row, now, silent)), now);
+            let changes =
+                row.pending_changes(run_blocking(|| state.findings_for_notification(row, now, silent)), now);
             if !changes.is_empty() {
-                self.start(&state, row.clone(), changes);
+                self.start_delivery(&state, row.clone(), changes);
             }
         }
         max_wait
     }
 
-    fn start(self: &Arc<Self>, state: &Arc<State>, row: Notification, changes: FindingChanges) {
-        self.busy().insert(row.name.clone());
+    fn start_delivery(self: &Arc<Self>, state: &Arc<State>, row: Notification, changes: FindingChanges) {
+        self.lock_in_flight().insert(row.name.clone());
         let (dispatcher, state) = (Arc::clone(self), Arc::clone(state));
         self.context.runtime.spawn(Box::pin(self.sends.track_future(async move {
             let record =
                 dispatcher.context.executor.notify(&state, &row, changes, dispatcher.context.consensus.now());
             let record = tokio::select! {
                 record = record => Some(record),
-                () = dispatcher.no_more_time() => None,
+                () = dispatcher.shutdown_deadline() => None,
             };
-            for record in record.into_iter().flat_map(apart) {
-                dispatcher.commit(record).await;
+            for record in record.into_iter().flat_map(split_record) {
+                dispatcher.commit_delivery(record).await;
             }
-            dispatcher.busy().remove(&row.name);
+            dispatcher.lock_in_flight().remove(&row.name);
         })));
     }
 
-    async fn no_more_time(&self) {
+    async fn shutdown_deadline(&self) {
         self.shutdown.cancelled().await;
-        self.context.runtime.sleep(GRACE).await;
+        self.context.runtime.sleep(SHUTDOWN_GRACE).await;
     }
 
-    async fn commit(&self, record: RecordNews) {
+    async fn commit_delivery(&self, record: RecordNotificationDelivery) {
         if let Some((why, _)) = &record.failure {
             tracing::warn!(notification = %record.name, why, "failed to send a notification");
         }
@@ -131,24 +134,26 @@ impl Teller {
         }
     }
 
-    fn busy(&self) -> MutexGuard<'_, BTreeSet<NotificationName>> {
-        self.busy.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock_in_flight(&self) -> MutexGuard<'_, BTreeSet<NotificationName>> {
+        self.in_flight.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 /// Splits a partly failed delivery into two records, so that the audit log names the findings that were delivered.
-fn apart(mut record: RecordNews) -> Vec<RecordNews> {
+fn split_record(mut record: RecordNotificationDelivery) -> Vec<RecordNotificationDelivery> {
     if record.told.is_empty() || record.failure.is_none() {
         return vec![record];
     }
-    let failed =
-        RecordNews { failure: record.failure.take(), ..RecordNews::empty(record.name.clone(), record.since) };
+    let failed = RecordNotificationDelivery {
+        failure: record.failure.take(),
+        ..RecordNotificationDelivery::empty(record.name.clone(), record.since)
+    };
     vec![record, failed]
 }
 
 /// Tracks since when each node has been unreachable. A new leader starts from the node's last response that it knows
 /// of.
-fn note_silent(silent: &mut BTreeMap<NodeId, Time>, view: &ClusterView, now: Time) {
+fn track_unreachable(silent: &mut BTreeMap<NodeId, Time>, view: &ClusterView, now: Time) {
     let unreachable = view.members.iter().filter(|it| it.id != view.node && !view.reachable.contains(&it.id));
     let unreachable: BTreeMap<NodeId, Time> = unreachable
         .map(|member| {

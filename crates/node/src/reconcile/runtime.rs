@@ -9,7 +9,7 @@ use cluster::Cluster;
 use futures::future::BoxFuture;
 use model::time::{Span, Time};
 
-pub trait Runtime: Send + Sync + 'static {
+pub trait ReconcileRuntime: Send + Sync + 'static {
     /// This node's best estimate of the time. It may jump when it is corrected.
     fn now(&self) -> Time;
 
@@ -21,15 +21,15 @@ pub trait Runtime: Send + Sync + 'static {
     fn spawn(&self, task: BoxFuture<'static, ()>);
 
     /// Zero when `at` has passed.
-    fn until(&self, at: Time) -> Duration {
-        duration(at.since(self.now()))
+    fn time_until(&self, at: Time) -> Duration {
+        to_duration(at.since(self.now()))
     }
 }
 
 /// Takes the time from the cluster, not from the wall clock.
 pub struct TokioRuntime(pub Cluster);
 
-impl Runtime for TokioRuntime {
+impl ReconcileRuntime for TokioRuntime {
     fn now(&self) -> Time {
         self.0.now()
     }
@@ -48,6 +48,6 @@ impl Runtime for TokioRuntime {
     }
 }
 
-pub(crate) const fn duration(span: Span) -> Duration {
+pub(crate) const fn to_duration(span: Span) -> Duration {
     Duration::from_millis(span.0)
 }

@@ -3,11 +3,11 @@
 use std::{error::Error as _, sync::Arc};
 
 use model::{
-    State, Work,
+    State, WorkItem,
     name::{CredentialName, GrantId, RotationId, TargetName},
     process::{
-        attempt::{Failure, FailureClass, Job, StepOutcome},
-        rotation::{self, Order, Stage, TargetChange},
+        attempt::{FailureClass, Job, StepFailure, StepOutcome},
+        rotation::{self, RotationOrder, RotationStage, TargetChange},
     },
     resource::{
         credential::{Credential, Version, VersionState},
@@ -20,11 +20,11 @@ use model::{
 use provider_sdk::{Login, Material, store};
 use secrecy::SecretString;
 use workers::{
-    Seal, Task,
-    placement::Claims,
+    Seal, StepTask,
+    placement::SecretOwnership,
     task::{
-        Check, Grant, InstallProgress, OpenedVersion, Publication, Rotation, StorePlacement, Subject,
-        TemplateAccess, Trial,
+        GrantContext, InstallProgress, LoginProbeRequest, OpenedVersion, Publication, RotationContext,
+        StepSubject, StorePlacement, TargetCheck, TemplateAccess,
     },
 };
 
@@ -32,23 +32,23 @@ use super::{access, consumer_address};
 use crate::keys::{KeyError, Keyring};
 
 /// How long a new password must stay valid beyond the next overlap.
-const SPARE: Span = Span::days(30);
+const VALIDITY_MARGIN: Span = Span::days(30);
 
 /// Opens the sealed secrets of a state, and seals new ones.
-pub trait Secrets: Send + Sync {
+pub trait SecretCipher: Send + Sync {
     /// Fails when the key is unavailable, or the secret was sealed for another place.
     fn open(&self, state: &State, sealed: &Ciphertext, place: &[u8]) -> Result<SecretString, KeyError>;
 
     /// Fails when the cluster has no data key yet, or this node cannot open it.
-    fn sealing(&self, state: &State) -> Result<Arc<dyn Seal>, KeyError>;
+    fn sealing_key(&self, state: &State) -> Result<Arc<dyn Seal>, KeyError>;
 }
 
-impl Secrets for Keyring {
+impl SecretCipher for Keyring {
     fn open(&self, state: &State, sealed: &Ciphertext, place: &[u8]) -> Result<SecretString, KeyError> {
         Self::open(self, state, sealed, place)
     }
 
-    fn sealing(&self, state: &State) -> Result<Arc<dyn Seal>, KeyError> {
+    fn sealing_key(&self, state: &State) -> Result<Arc<dyn Seal>, KeyError> {
         Ok(self.data_key(state)?)
     }
 }
@@ -56,9 +56,9 @@ impl Secrets for Keyring {
 #[derive(Debug, thiserror::Error)]
 pub enum TaskError {
     #[error("{0} is gone")]
-    Gone(String),
+    NotFound(String),
     #[error("a secret of {place} cannot be opened")]
-    Sealed {
+    CannotOpen {
         place: String,
         #[source]
         source: KeyError,
@@ -69,16 +69,16 @@ impl TaskError {
     /// Whether the task may succeed on another node.
     pub(crate) const fn may_work_elsewhere(&self) -> bool {
         match self {
-            Self::Gone(_) => false,
-            Self::Sealed { source, .. } => source.may_work_elsewhere(),
+            Self::NotFound(_) => false,
+            Self::CannotOpen { source, .. } => source.may_work_elsewhere(),
         }
     }
 
     /// Converts the error to the outcome of the step that could not start.
     #[must_use]
-    pub fn outcome(&self) -> StepOutcome {
+    pub fn to_outcome(&self) -> StepOutcome {
         let class = if self.may_work_elsewhere() { FailureClass::Retryable } else { FailureClass::Permanent };
-        let failure = Failure { class, message: self.to_string_with_causes() };
+        let failure = StepFailure { class, message: self.to_string_with_causes() };
         StepOutcome::Failed { failure, retry_after: Span::seconds(1) }
     }
 
@@ -94,54 +94,60 @@ impl TaskError {
 }
 
 /// Fails when the state lacks something that `work` needs, or a secret cannot be opened.
-pub fn build(state: &State, secrets: &dyn Secrets, work: &Work) -> Result<Task, TaskError> {
-    let key =
-        secrets.sealing(state).map_err(|source| TaskError::Sealed { place: "the cluster".into(), source })?;
+pub fn build_task(state: &State, secrets: &dyn SecretCipher, work: &WorkItem) -> Result<StepTask, TaskError> {
+    let key = secrets
+        .sealing_key(state)
+        .map_err(|source| TaskError::CannotOpen { place: "the cluster".into(), source })?;
     let (subject, target) = match work.job {
-        Job::Rotation(id) => rotation(state, secrets, id)?,
-        Job::Grant(id) => grant(state, secrets, id)?,
+        Job::Rotation(id) => rotation_subject(state, secrets, id)?,
+        Job::Grant(id) => grant_subject(state, secrets, id)?,
     };
-    let access = access::of_target(state, secrets, &target)?;
-    Ok(Task { step: work.step, subject, target, access, key, failures: work.failures })
+    let access = access::target_access(state, secrets, &target)?;
+    Ok(StepTask { step: work.step, subject, target, access, key, failures: work.failures })
 }
 
-pub(crate) fn login_probe(
+pub(crate) fn build_login_probe(
     state: &State,
-    secrets: &dyn Secrets,
+    secrets: &dyn SecretCipher,
     name: &CredentialName,
     number: u32,
-) -> Result<Trial, TaskError> {
-    let gone = |object: String| TaskError::Gone(object);
+) -> Result<LoginProbeRequest, TaskError> {
+    let gone = |object: String| TaskError::NotFound(object);
     let credential = state.credentials().get(name).ok_or_else(|| gone(format!("credential `{name}`")))?;
-    let target = target_of(state, credential)?;
-    let access = access::of_target(state, secrets, &target)?;
-    let opened = opened(state, secrets, name, number)?.filter(|opened| !opened.login.material.is_empty());
+    let target = credential_target(state, credential)?;
+    let access = access::target_access(state, secrets, &target)?;
+    let opened =
+        open_version(state, secrets, name, number)?.filter(|opened| !opened.login.material.is_empty());
     let opened = opened.ok_or_else(|| gone(format!("the secret of `{name}@{number}`")))?;
-    Ok(Trial { target, access, login: opened.login })
+    Ok(LoginProbeRequest { target, access, login: opened.login })
 }
 
-fn rotation(state: &State, secrets: &dyn Secrets, id: RotationId) -> Result<(Subject, Target), TaskError> {
-    let rotation = state.rotations().get(&id).ok_or_else(|| TaskError::Gone(id.to_string()))?;
+fn rotation_subject(
+    state: &State,
+    secrets: &dyn SecretCipher,
+    id: RotationId,
+) -> Result<(StepSubject, Target), TaskError> {
+    let rotation = state.rotations().get(&id).ok_or_else(|| TaskError::NotFound(id.to_string()))?;
     let name = &rotation.credential;
     let credential =
-        state.credentials().get(name).ok_or_else(|| TaskError::Gone(format!("credential `{name}`")))?;
-    let opened = |number: u32| opened(state, secrets, name, number);
+        state.credentials().get(name).ok_or_else(|| TaskError::NotFound(format!("credential `{name}`")))?;
+    let opened = |number: u32| open_version(state, secrets, name, number);
     let candidate = rotation.to.map(opened).transpose()?.flatten();
-    let installed = candidate.as_ref().filter(|_| rotation.passed.contains(Stage::Install)).cloned();
+    let installed = candidate.as_ref().filter(|_| rotation.passed.contains(RotationStage::Install)).cloned();
     let current = credential.current.filter(|current| !rotation.retiring.contains(current));
     let survivor = match installed {
         Some(installed) => Some(installed),
         None => current.map(opened).transpose()?.flatten(),
     };
     let previous = rotation.from.and_then(|from| state.versions().get(&(name.clone(), from)));
-    let subject = Rotation {
+    let subject = RotationContext {
         credential: name.clone(),
         strategy: credential.strategy.clone(),
         former_user: previous.map(|version| version.principal.clone()),
         next_version: state.next_version(name),
         candidate,
         install: install_progress(rotation),
-        is_reverting: rotation.reverting.is_some() && rotation.order == Order::OverlapFirst,
+        is_reverting: rotation.reverting.is_some() && rotation.order == RotationOrder::OverlapFirst,
         current: state.version_in_use(rotation).map(opened).transpose()?.flatten(),
         retiring: rotation
             .retiring
@@ -150,21 +156,21 @@ fn rotation(state: &State, secrets: &dyn Secrets, id: RotationId) -> Result<(Sub
             .filter(|version| version.as_ref().map_or(true, |version| !version.login.material.is_empty()))
             .collect::<Result<_, _>>()?,
         survivor,
-        placements: placements(state, secrets, credential)?,
+        placements: store_placements(state, secrets, credential)?,
         inherited: rotation.inherited.clone(),
-        is_own_login: credential.rotates_itself(),
-        recorded: recorded(state, name),
+        is_own_login: credential.is_admin_of_own_target(),
+        recorded_principals: stored_principals(state, name),
         needed_until: needed_until(state, name),
         watched_since: watched_since(state, rotation),
         last_used: rotation.last_used,
-        lifetime: lifetime(state, name),
+        lifetime: required_lifetime(state, name),
         places: state.versions_of(name).map(|version| (version.number, version.places.clone())).collect(),
     };
-    Ok((Subject::Rotation(subject), target_of(state, credential)?))
+    Ok((StepSubject::Rotation(subject), credential_target(state, credential)?))
 }
 
 fn install_progress(rotation: &rotation::Rotation) -> InstallProgress {
-    if rotation.passed.contains(Stage::Install) {
+    if rotation.passed.contains(RotationStage::Install) {
         InstallProgress::Installed
     } else if rotation.target_change == TargetChange::NotYet {
         InstallProgress::NotInstalled
@@ -174,18 +180,19 @@ fn install_progress(rotation: &rotation::Rotation) -> InstallProgress {
 }
 
 /// Returns the principals of the versions whose secrets are still stored.
-fn recorded(state: &State, credential: &CredentialName) -> Vec<String> {
+fn stored_principals(state: &State, credential: &CredentialName) -> Vec<String> {
     let kept = state.versions_of(credential).filter(|version| version.sealed.is_some());
     kept.map(|version| version.principal.clone()).collect()
 }
 
-/// Like [`recorded`], but `None` if the target's values cannot be compared with the stored ones: a person issues them,
+/// Like [`stored_principals`], but `None` if the target's values cannot be compared with the stored ones: a person issues them,
 /// or a rotation is issuing one now.
-pub(crate) fn recorded_for_check(state: &State, credential: &Credential) -> Option<Vec<String>> {
+pub(crate) fn stored_principals_for_check(state: &State, credential: &Credential) -> Option<Vec<String>> {
     let is_manual = state.targets().get(&credential.target).is_some_and(|it| it.is_manual());
     let rotation = credential.rotation.and_then(|id| state.rotations().get(&id));
-    let is_issuing = rotation.is_some_and(|it| matches!(it.stage, Stage::Install | Stage::Uncertain));
-    (!is_manual && !is_issuing).then(|| recorded(state, &credential.name))
+    let is_issuing =
+        rotation.is_some_and(|it| matches!(it.stage, RotationStage::Install | RotationStage::Uncertain));
+    (!is_manual && !is_issuing).then(|| stored_principals(state, &credential.name))
 }
 
 /// A password with an expiry must outlive the next rotation.
@@ -193,12 +200,12 @@ fn needed_until(state: &State, credential: &CredentialName) -> Time {
     let schedule = state.schedule_of(credential);
     let next = schedule.and_then(|schedule| schedule.next).unwrap_or_else(|| state.now());
     let overlap = schedule.map_or(Span(0), |schedule| schedule.policy.overlap_max);
-    next.plus(overlap).plus(SPARE)
+    next.plus(overlap).plus(VALIDITY_MARGIN)
 }
 
 fn watched_since(state: &State, rotation: &rotation::Rotation) -> Time {
     let target = state.target_of_job(Job::Rotation(rotation.id));
-    let kind = target.and_then(|target| provider_sdk::target::kind(&target.provider).ok());
+    let kind = target.and_then(|target| provider_sdk::target::find_target_kind(&target.provider).ok());
     if let Some(used) = rotation
         .last_used
         .filter(|_| kind.is_some_and(provider_sdk::target::TargetKind::sees_session_activity))
@@ -210,7 +217,7 @@ fn watched_since(state: &State, rotation: &rotation::Rotation) -> Time {
 }
 
 /// Returns how long each value must stay valid: the interval between two scheduled runs, plus the overlap.
-pub(crate) fn lifetime(state: &State, credential: &CredentialName) -> Option<Span> {
+pub(crate) fn required_lifetime(state: &State, credential: &CredentialName) -> Option<Span> {
     let schedule = state.schedule_of(credential)?;
     let first = schedule.timing.next_after(state.now())?;
     let second = schedule.timing.next_after(first)?;
@@ -218,16 +225,17 @@ pub(crate) fn lifetime(state: &State, credential: &CredentialName) -> Option<Spa
 }
 
 /// Collects the inputs for checking a target, or one credential at it.
-pub fn check(
+pub fn build_check(
     state: &State,
-    secrets: &dyn Secrets,
+    secrets: &dyn SecretCipher,
     target: &TargetName,
     credential: Option<&Credential>,
-) -> Result<Check, TaskError> {
-    let mut target = credential.map_or_else(|| find_target(state, target), |row| target_of(state, row))?;
-    let access = access::of_target(state, secrets, &target)?;
+) -> Result<TargetCheck, TaskError> {
+    let mut target =
+        credential.map_or_else(|| find_target(state, target), |row| credential_target(state, row))?;
+    let access = access::target_access(state, secrets, &target)?;
     let Some(credential) = credential else {
-        return Ok(Check {
+        return Ok(TargetCheck {
             target,
             access,
             strategy: None,
@@ -240,50 +248,55 @@ pub fn check(
     };
     // The break-glass roles are checked with the target itself.
     target.break_glass_roles.clear();
-    let current = credential.current.map(|current| opened(state, secrets, &credential.name, current));
+    let current = credential.current.map(|current| open_version(state, secrets, &credential.name, current));
     let login = current.transpose()?.flatten().map(|opened| opened.login);
-    let lifetime = lifetime(state, &credential.name);
-    Ok(Check {
+    let lifetime = required_lifetime(state, &credential.name);
+    Ok(TargetCheck {
         target,
         access,
         strategy: Some(credential.strategy.clone()),
         login,
         lifetime,
-        is_own_login: credential.rotates_itself(),
-        recorded: recorded_for_check(state, credential),
+        is_own_login: credential.is_admin_of_own_target(),
+        recorded: stored_principals_for_check(state, credential),
         template: None,
     })
 }
 
 pub(crate) fn template_access(state: &State, template: &LeaseTemplate) -> TemplateAccess {
-    let is_confined = template.identities.iter().any(|identity| state.is_confined(template, identity));
+    let is_confined =
+        template.identities.iter().any(|identity| state.requires_narrow_role(template, identity));
     TemplateAccess { role: template.role.clone(), may: template.may.clone(), is_confined }
 }
 
-fn grant(state: &State, secrets: &dyn Secrets, id: GrantId) -> Result<(Subject, Target), TaskError> {
-    let grant = state.grants().get(&id).ok_or_else(|| TaskError::Gone(id.to_string()))?;
+fn grant_subject(
+    state: &State,
+    secrets: &dyn SecretCipher,
+    id: GrantId,
+) -> Result<(StepSubject, Target), TaskError> {
+    let grant = state.grants().get(&id).ok_or_else(|| TaskError::NotFound(id.to_string()))?;
     let sealed = grant.sealed.as_ref();
     // The secret is erased once the end is proven; the name is still needed to remove the user.
-    let material = match sealed.map(|sealed| open(state, secrets, sealed, &associated::grant(id))) {
+    let material = match sealed.map(|sealed| open_secret(state, secrets, sealed, &associated::grant(id))) {
         Some(opened) => Material::from_text(opened?),
         None => Material::default(),
     };
     let login = grant.principal.as_ref().map(|principal| Login::new(principal, material));
-    let subject = Grant {
+    let subject = GrantContext {
         id,
         role: grant.role.clone(),
         may: grant.may.as_deref().cloned(),
-        is_confined: state.is_lease_confined(grant),
+        is_confined: state.lease_requires_narrow_role(grant),
         login,
         valid_until: grant.expires.unwrap_or(Time(0)),
     };
-    Ok((Subject::Grant(subject), find_target(state, &grant.target)?))
+    Ok((StepSubject::Grant(subject), find_target(state, &grant.target)?))
 }
 
 /// Opens a version's secret, which is empty until the target has issued it. Returns `None` if the version is destroyed.
-pub(super) fn opened(
+pub(super) fn open_version(
     state: &State,
-    secrets: &dyn Secrets,
+    secrets: &dyn SecretCipher,
     name: &CredentialName,
     number: u32,
 ) -> Result<Option<OpenedVersion>, TaskError> {
@@ -293,23 +306,23 @@ pub(super) fn opened(
     };
     let material = match &version.sealed {
         Some(sealed) => {
-            Material::from_text(open(state, secrets, sealed, &associated::version(name, number))?)
+            Material::from_text(open_secret(state, secrets, sealed, &associated::version(name, number))?)
         }
         None => Material::default(),
     };
     Ok(Some(OpenedVersion { number, login: Login::new(&version.principal, material) }))
 }
 
-fn placements(
+fn store_placements(
     state: &State,
-    secrets: &dyn Secrets,
+    secrets: &dyn SecretCipher,
     credential: &Credential,
 ) -> Result<Vec<StorePlacement>, TaskError> {
-    let claims = claims(state);
-    let place = |placement: &model::resource::credential::Placement| {
+    let claims = secret_claims(state);
+    let place = |placement: &model::resource::credential::SecretPlacement| {
         let name = &placement.store;
-        let store = state.stores().get(name).ok_or_else(|| TaskError::Gone(format!("store `{name}`")))?;
-        let access = access::of_store(state, secrets, store)?;
+        let store = state.stores().get(name).ok_or_else(|| TaskError::NotFound(format!("store `{name}`")))?;
+        let access = access::store_access(state, secrets, store)?;
         let (path, keys) = (placement.path.clone(), placement.keys.clone());
         Ok(StorePlacement { store: store.clone(), access, path, keys, claims: claims.clone() })
     };
@@ -318,71 +331,74 @@ fn placements(
 
 /// Decides whether a secret in a store belongs to the credential that it names. It does unless that credential was
 /// moved or removed. An unknown name may belong to another cluster.
-fn claims(state: &State) -> Claims {
+fn secret_claims(state: &State) -> SecretOwnership {
     let (credentials, versions) = (state.credentials().clone(), state.versions().clone());
     let stores = state.stores().clone();
-    Claims::new(move |name, path| {
+    SecretOwnership::new(move |name, path| {
         let Ok(name) = name.parse::<CredentialName>() else { return false };
         let Some(row) = credentials.get(&name) else {
             let first = (name.clone(), 0);
             return versions.range(first..).next().is_none_or(|((other, _), _)| *other != name);
         };
         row.stores.iter().any(|place| {
-            let kind = stores.get(&place.store).and_then(|store| store::kind(&store.kind).ok());
-            kind.is_some_and(|kind| kind.may_be_same(&place.path, path))
+            let kind = stores.get(&place.store).and_then(|store| store::find_store_kind(&store.kind).ok());
+            kind.is_some_and(|kind| kind.may_be_same_secret(&place.path, path))
         })
     })
 }
 
 /// Returns what a credential's stores should contain: the current version, or else the next one, which has no secret
 /// yet.
-pub(crate) fn publication(
+pub(crate) fn build_publication(
     state: &State,
-    secrets: &dyn Secrets,
+    secrets: &dyn SecretCipher,
     credential: &Credential,
 ) -> Result<Publication, TaskError> {
     let name = &credential.name;
-    let current = credential.current.map(|current| opened(state, secrets, name, current)).transpose()?;
+    let current =
+        credential.current.map(|current| open_version(state, secrets, name, current)).transpose()?;
     let version = current.flatten().unwrap_or_else(|| {
-        let user = credential.strategy.successor_of(None);
+        let user = credential.strategy.next_username(None);
         OpenedVersion { number: state.next_version(name), login: Login::new(user, Material::default()) }
     });
     let row = state.versions().get(&(name.clone(), version.number));
-    let target = target_of(state, credential)?;
+    let target = credential_target(state, credential)?;
     let is_former = |row: &&Version| row.number < version.number && row.sealed.is_some();
     let former = state.versions_of(name).filter(is_former);
     let former: Vec<_> =
-        former.map(|row| opened(state, secrets, name, row.number)).collect::<Result<_, _>>()?;
+        former.map(|row| open_version(state, secrets, name, row.number)).collect::<Result<_, _>>()?;
     Ok(Publication {
         credential: name.clone(),
-        access: access::of_target(state, secrets, &target)?,
+        access: access::target_access(state, secrets, &target)?,
         target,
         is_written: row.is_some_and(|row| row.verified.is_some()),
         version,
         users: credential.strategy.usernames().into_iter().map(str::to_owned).collect(),
-        former: former.into_iter().flatten().map(|version| version.login).collect(),
-        stores: placements(state, secrets, credential)?,
+        former_logins: former.into_iter().flatten().map(|version| version.login).collect(),
+        stores: store_placements(state, secrets, credential)?,
     })
 }
 
 /// The target of a credential, with the credential's own address for consumers.
-pub(crate) fn target_of(state: &State, credential: &Credential) -> Result<Target, TaskError> {
+pub(crate) fn credential_target(state: &State, credential: &Credential) -> Result<Target, TaskError> {
     let target = find_target(state, &credential.target)?;
     // This cannot fail, because a declaration is refused if the target's kind lacks one of the parameters.
-    Ok(consumer_address::apply(&target, credential.settings.address.as_deref()).unwrap_or(target))
+    Ok(consumer_address::apply_consumer_address(&target, credential.settings.address.as_deref())
+        .unwrap_or(target))
 }
 
 fn find_target(state: &State, name: &TargetName) -> Result<Target, TaskError> {
-    state.targets().get(name).cloned().ok_or_else(|| TaskError::Gone(format!("target `{name}`")))
+    state.targets().get(name).cloned().ok_or_else(|| TaskError::NotFound(format!("target `{name}`")))
 }
 
-pub(super) fn open(
+pub(super) fn open_secret(
     state: &State,
-    secrets: &dyn Secrets,
+    secrets: &dyn SecretCipher,
     sealed: &Ciphertext,
     place: &[u8],
 ) -> Result<SecretString, TaskError> {
-    secrets
-        .open(state, sealed, place)
-        .map_err(|source| TaskError::Sealed { place: String::from_utf8_lossy(place).into_owned(), source })
+    secrets.open(state, sealed, place).map_err(|source| TaskError::CannotOpen {
+        place: String::from_utf8_lossy(place).into_owned(),
+        source,
+    })
 }

@@ -8,58 +8,64 @@ use std::{
 };
 
 use model::{
-    State, Work, caps,
-    command::{Begin, Command, Finish},
+    State, WorkItem, caps,
+    command::{BeginAttempt, Command, FinishAttempt},
     mutations::{Mutation, is_mutated},
     name::TargetName,
-    outcome::{CommandEffect, Outcome},
-    process::attempt::{Attempt, Failure, FailureClass, Job, Step, StepOutcome},
+    outcome::{CommandEffect, CommandOutcome},
+    process::attempt::{Attempt, FailureClass, Job, Step, StepFailure, StepOutcome},
     time::{Span, Time},
-    usage::Measurement,
+    usage::UsageMeasurement,
 };
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
-use super::{Context, runtime};
+use super::{ReconcileContext, runtime};
 use crate::consensus::ConsensusError;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Extra slots beyond all limits, reserved for revocations and for ending grants.
-const RESERVE: usize = 4;
+const RESERVED_SLOTS: usize = 4;
 /// Pause before a failed proposal is retried.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
-struct Worker {
-    context: Context,
+struct StepWorker {
+    context: ReconcileContext,
     /// The jobs running in this process, with their targets, so that no job is started twice.
-    busy: Mutex<BTreeMap<Job, Option<TargetName>>>,
+    running_jobs: Mutex<BTreeMap<Job, Option<TargetName>>>,
     slots: Arc<Semaphore>,
     /// For urgent steps, when all slots are taken or the target has no free one.
-    reserve: Arc<Semaphore>,
-    freed: Notify,
+    reserved_slots: Arc<Semaphore>,
+    slot_freed: Notify,
 }
 
 /// The slot and the `busy` entry of a running step. Both are released on drop, even after a panic.
-struct Place {
-    worker: Arc<Worker>,
+struct StepGuard {
+    worker: Arc<StepWorker>,
     job: Job,
     slot: Option<OwnedSemaphorePermit>,
 }
 
-impl Drop for Place {
+impl Drop for StepGuard {
     fn drop(&mut self) {
-        self.worker.busy().remove(&self.job);
+        self.worker.lock_running_jobs().remove(&self.job);
         // Release the slot first, because the woken loop looks for a free one immediately.
         drop(self.slot.take());
-        self.worker.freed.notify_one();
+        self.worker.slot_freed.notify_one();
     }
 }
 
 /// Runs until `shutdown`, then waits for the running steps to finish.
-pub async fn run(context: Context, shutdown: CancellationToken) {
+pub async fn run(context: ReconcileContext, shutdown: CancellationToken) {
     let slots = Arc::new(Semaphore::new(context.concurrent_steps));
-    let reserve = Arc::new(Semaphore::new(RESERVE));
-    let worker = Arc::new(Worker { context, busy: Mutex::default(), slots, reserve, freed: Notify::new() });
+    let reserve = Arc::new(Semaphore::new(RESERVED_SLOTS));
+    let worker = Arc::new(StepWorker {
+        context,
+        running_jobs: Mutex::default(),
+        slots,
+        reserved_slots: reserve,
+        slot_freed: Notify::new(),
+    });
     let mut changes = worker.context.consensus.watch();
     let steps = TaskTracker::new();
     loop {
@@ -67,8 +73,8 @@ pub async fn run(context: Context, shutdown: CancellationToken) {
         let max_wait = worker.run_once(&steps).await;
         let awake = tokio::select! {
             biased;
-            awake = worker.context.wake(&mut changes, max_wait, &shutdown) => awake,
-            () = worker.freed.notified() => !shutdown.is_cancelled(),
+            awake = worker.context.wait_for_change(&mut changes, max_wait, &shutdown) => awake,
+            () = worker.slot_freed.notified() => !shutdown.is_cancelled(),
         };
         if !awake {
             break;
@@ -78,27 +84,28 @@ pub async fn run(context: Context, shutdown: CancellationToken) {
     steps.wait().await;
 }
 
-impl Worker {
+impl StepWorker {
     /// Starts the pending steps, and returns how long to wait before checking again.
     async fn run_once(self: &Arc<Self>, steps: &TaskTracker) -> Duration {
-        let Context { node, consensus, executor, runtime, .. } = &self.context;
+        let ReconcileContext { node, consensus, executor, runtime, .. } = &self.context;
         let (state, now) = (consensus.local(), runtime.now());
-        if !self.orphans(&state).is_empty() {
-            self.give_up_orphans().await;
+        if !self.orphaned_attempts(&state).is_empty() {
+            self.abandon_orphans().await;
         }
         let mut steps_per_target: BTreeMap<TargetName, usize> = BTreeMap::new();
-        for target in self.busy().values().flatten() {
+        for target in self.lock_running_jobs().values().flatten() {
             *steps_per_target.entry(target.clone()).or_default() += 1;
         }
         // Finding a limit parses the target's parameters, and hundreds of steps may wait for one target.
         let mut limits = BTreeMap::new();
-        for work in state.owed(*node, now) {
-            if self.busy().contains_key(&work.job) || state.awaits_gate_calls(work.job, now) {
+        for work in state.ready_work(*node, now) {
+            if self.lock_running_jobs().contains_key(&work.job) || state.awaits_gate_calls(work.job, now) {
                 continue;
             }
             let target = state.target_of_job(work.job).filter(|_| work.step != Step::Prepare);
             if let Some(target) = target {
-                let limit = *limits.entry(&target.name).or_insert_with(|| executor.steps_at_once(target));
+                let limit =
+                    *limits.entry(&target.name).or_insert_with(|| executor.max_concurrent_steps(target));
                 let steps = steps_per_target.entry(target.name.clone()).or_default();
                 if *steps >= limit {
                     continue;
@@ -106,85 +113,100 @@ impl Worker {
                 *steps += 1;
             }
             let Ok(slot) = Arc::clone(&self.slots).try_acquire_owned() else { break };
-            self.start(steps, work, target.map(|target| target.name.clone()), slot);
+            self.start_step(steps, work, target.map(|target| target.name.clone()), slot);
         }
         // A revocation or the end of a grant must not wait for rotations, nor for measurements.
-        for work in state.pressing(*node, now) {
-            if self.busy().contains_key(&work.job) || state.lease_to_measure(work.job).is_some() {
+        for work in state.urgent_work(*node, now) {
+            if self.lock_running_jobs().contains_key(&work.job) || state.lease_to_measure(work.job).is_some()
+            {
                 continue;
             }
-            let Ok(slot) = Arc::clone(&self.reserve).try_acquire_owned() else { break };
-            self.start(steps, work, None, slot);
+            let Ok(slot) = Arc::clone(&self.reserved_slots).try_acquire_owned() else { break };
+            self.start_step(steps, work, None, slot);
         }
-        let max_wait = state.next_work(now).map_or(POLL_INTERVAL, |at| runtime.until(at).min(POLL_INTERVAL));
+        let max_wait =
+            state.next_work_at(now).map_or(POLL_INTERVAL, |at| runtime.time_until(at).min(POLL_INTERVAL));
         max_wait.max(Duration::from_millis(1))
     }
 
-    fn start(
+    fn start_step(
         self: &Arc<Self>,
         steps: &TaskTracker,
-        work: Work,
+        work: WorkItem,
         target: Option<TargetName>,
         slot: OwnedSemaphorePermit,
     ) {
-        self.busy().insert(work.job, target);
-        let guard = Place { worker: Arc::clone(self), job: work.job, slot: Some(slot) };
+        self.lock_running_jobs().insert(work.job, target);
+        let guard = StepGuard { worker: Arc::clone(self), job: work.job, slot: Some(slot) };
         self.context.runtime.spawn(Box::pin(steps.track_future(async move {
-            perform(&guard.worker.context, &work).await;
+            run_attempt(&guard.worker.context, &work).await;
         })));
     }
 
     /// Returns this node's attempts that this process is not running: they started before a restart, or the response to
     /// `Begin` was lost.
-    fn orphans(&self, state: &State) -> Vec<(Job, Attempt)> {
-        let busy = self.busy();
+    fn orphaned_attempts(&self, state: &State) -> Vec<(Job, Attempt)> {
+        let busy = self.lock_running_jobs();
         state.attempts_of(self.context.node).into_iter().filter(|(job, _)| !busy.contains_key(job)).collect()
     }
 
     /// Finishes orphaned attempts with an unknown outcome. Needs a linearizable read, because the local state may still
     /// hold an attempt that has just finished.
-    async fn give_up_orphans(&self) {
+    async fn abandon_orphans(&self) {
         let Ok(state) = self.context.consensus.read().await else { return };
-        for (job, attempt) in self.orphans(&state) {
+        for (job, attempt) in self.orphaned_attempts(&state) {
             let message = "nobody performs the attempt any more".to_owned();
-            finish(&self.context, job, attempt.fence, StepOutcome::Unknown { message }, attempt.deadline)
-                .await;
+            commit_outcome(
+                &self.context,
+                job,
+                attempt.fence,
+                StepOutcome::Unknown { message },
+                attempt.deadline,
+            )
+            .await;
         }
     }
 
-    fn busy(&self) -> MutexGuard<'_, BTreeMap<Job, Option<TargetName>>> {
-        self.busy.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock_running_jobs(&self) -> MutexGuard<'_, BTreeMap<Job, Option<TargetName>>> {
+        self.running_jobs.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 /// The timeout starts before `Begin` is proposed, so it expires before the model's timeout, which starts at the commit.
-async fn perform(context: &Context, work: &Work) {
-    let measured = measure(context, work).await;
-    let uptime_deadline = context.runtime.uptime() + runtime::duration(work.timeout);
+async fn run_attempt(context: &ReconcileContext, work: &WorkItem) {
+    let measured = measure_before_removal(context, work).await;
+    let uptime_deadline = context.runtime.uptime() + runtime::to_duration(work.timeout);
     if is_mutated(Mutation::EffectBeforeIntent) {
-        drop(act(context, work, 0, uptime_deadline).await);
+        drop(execute_step(context, work, 0, uptime_deadline).await);
     }
-    if let Some(fence) = begin(context, work, measured).await {
+    if let Some(fence) = commit_intent(context, work, measured).await {
         let deadline = context.runtime.now().plus(work.timeout).plus(caps::ATTEMPT_GRACE);
-        let outcome = act(context, work, fence, uptime_deadline).await;
-        finish(context, work.job, fence, outcome, deadline).await;
+        let outcome = execute_step(context, work, fence, uptime_deadline).await;
+        commit_outcome(context, work.job, fence, outcome, deadline).await;
     }
 }
 
 /// Measures the activity of a lease's login if `work` is its first removal. This is read-only, so it needs no intent.
-async fn measure(context: &Context, work: &Work) -> Option<Box<Measurement>> {
+async fn measure_before_removal(
+    context: &ReconcileContext,
+    work: &WorkItem,
+) -> Option<Box<UsageMeasurement>> {
     if work.step != Step::Remove {
         return None;
     }
     let state = context.consensus.local();
     let lease = state.lease_to_measure(work.job)?;
-    Some(Box::new(context.executor.measure(&state, lease).await))
+    Some(Box::new(context.executor.measure_lease(&state, lease).await))
 }
 
 /// Commits the intent and returns its fencing number. Returns `None` if another node has started the step, or it is no
 /// longer pending.
-async fn begin(context: &Context, work: &Work, measured: Option<Box<Measurement>>) -> Option<u64> {
-    let command = Begin { job: work.job, step: work.step, node: context.node, measured };
+async fn commit_intent(
+    context: &ReconcileContext,
+    work: &WorkItem,
+    measured: Option<Box<UsageMeasurement>>,
+) -> Option<u64> {
+    let command = BeginAttempt { job: work.job, step: work.step, node: context.node, measured };
     match context.consensus.propose(context.actor(), command.into()).await {
         Ok(Ok(CommandEffect::Begun { fence })) => Some(fence),
         Ok(Ok(_)) => None,
@@ -201,7 +223,7 @@ async fn begin(context: &Context, work: &Work, measured: Option<Box<Measurement>
 }
 
 /// Waits until the local state reflects why a proposal was refused, so that a lagging node does not keep repeating it.
-async fn catch_up(context: &Context) {
+async fn catch_up(context: &ReconcileContext) {
     if let Err(error) = context.consensus.read().await {
         tracing::debug!(%error, "this node is behind");
     }
@@ -209,24 +231,38 @@ async fn catch_up(context: &Context) {
 }
 
 /// Performs the step against the current state, which includes the intent.
-async fn act(context: &Context, work: &Work, fence: u64, uptime_deadline: Duration) -> StepOutcome {
+async fn execute_step(
+    context: &ReconcileContext,
+    work: &WorkItem,
+    fence: u64,
+    uptime_deadline: Duration,
+) -> StepOutcome {
     let state = match context.consensus.read().await {
         Ok(state) => state,
-        Err(error) => return failed(FailureClass::Retryable, error.to_string()),
+        Err(error) => return failed_outcome(FailureClass::Retryable, error.to_string()),
     };
     let remaining = uptime_deadline.saturating_sub(context.runtime.uptime());
     if remaining.is_zero() {
-        return failed(FailureClass::Retryable, "no time was left when the intent was committed".to_owned());
+        return failed_outcome(
+            FailureClass::Retryable,
+            "no time was left when the intent was committed".to_owned(),
+        );
     }
-    context.executor.perform(&state, work, fence, remaining).await.at(state.level())
+    context.executor.perform(&state, work, fence, remaining).await.downgrade_to(state.level())
 }
 
 /// Repeats the proposal until it is committed or refused. A second commit is refused as stale.
-async fn finish(context: &Context, job: Job, fence: u64, outcome: StepOutcome, deadline: Time) {
-    let command: Command = Finish { job, fence, outcome }.into();
+async fn commit_outcome(
+    context: &ReconcileContext,
+    job: Job,
+    fence: u64,
+    outcome: StepOutcome,
+    deadline: Time,
+) {
+    let command: Command = FinishAttempt { job, fence, outcome }.into();
     loop {
         match context.consensus.propose(context.actor(), command.clone()).await {
-            Ok(outcome) => return report(job, fence, &outcome),
+            Ok(outcome) => return log_outcome(job, fence, &outcome),
             Err(ConsensusError::Stopped) => return,
             Err(error) if context.runtime.now() > deadline => {
                 tracing::warn!(%job, fence, %error, "failed to commit the outcome in time; a probe will determine it");
@@ -238,7 +274,7 @@ async fn finish(context: &Context, job: Job, fence: u64, outcome: StepOutcome, d
     }
 }
 
-fn report(job: Job, fence: u64, outcome: &Outcome) {
+fn log_outcome(job: Job, fence: u64, outcome: &CommandOutcome) {
     match outcome {
         Ok(_) => tracing::debug!(%job, fence, "attempt finished"),
         Err(refusal) => {
@@ -247,15 +283,15 @@ fn report(job: Job, fence: u64, outcome: &Outcome) {
     }
 }
 
-fn failed(class: FailureClass, message: String) -> StepOutcome {
-    StepOutcome::Failed { failure: Failure { class, message }, retry_after: Span::seconds(1) }
+fn failed_outcome(class: FailureClass, message: String) -> StepOutcome {
+    StepOutcome::Failed { failure: StepFailure { class, message }, retry_after: Span::seconds(1) }
 }
 
 #[cfg(test)]
 mod tests {
     use std::sync::atomic::{AtomicU64, Ordering};
 
-    use cluster::Progress;
+    use cluster::RaftProgress;
     use futures::future::BoxFuture;
     use model::{
         command::{
@@ -266,7 +302,7 @@ mod tests {
         refusal::{Code, Refusal},
         resource::{
             credential::Strategy,
-            schedule::{Misfire, RotationPolicy},
+            schedule::{MisfirePolicy, RotationPolicy},
             target::SecretPolicy,
         },
         timing::Timing,
@@ -276,15 +312,15 @@ mod tests {
     use super::*;
     use crate::{
         consensus::{ClusterView, Consensus},
-        reconcile::{StepExecutor, runtime::Runtime},
+        reconcile::{StepExecutor, runtime::ReconcileRuntime},
         testing::FakeCluster,
     };
 
     /// A runtime whose clock advances only on `sleep`.
     #[derive(Clone, Default)]
-    struct Patient(Arc<AtomicU64>);
+    struct SleepClock(Arc<AtomicU64>);
 
-    impl Patient {
+    impl SleepClock {
         async fn wait(self, millis: u64) {
             self.0.fetch_add(millis, Ordering::SeqCst);
             tokio::task::yield_now().await;
@@ -295,7 +331,7 @@ mod tests {
         }
     }
 
-    impl Runtime for Patient {
+    impl ReconcileRuntime for SleepClock {
         fn now(&self) -> Time {
             FakeCluster::new().now().plus(Span::hours(1)).plus(Span(self.waited()))
         }
@@ -314,15 +350,15 @@ mod tests {
     }
 
     /// A node that sees old work because it is cut off from the others, but not from the leader.
-    struct Behind {
+    struct LaggingConsensus {
         state: Arc<State>,
-        progress: watch::Sender<Progress>,
+        progress: watch::Sender<RaftProgress>,
         proposals: AtomicU64,
-        clock: Patient,
+        clock: SleepClock,
     }
 
-    impl Consensus for Behind {
-        fn propose(&self, _: String, _: Command) -> BoxFuture<'_, Result<Outcome, ConsensusError>> {
+    impl Consensus for LaggingConsensus {
+        fn propose(&self, _: String, _: Command) -> BoxFuture<'_, Result<CommandOutcome, ConsensusError>> {
             self.proposals.fetch_add(1, Ordering::SeqCst);
             Box::pin(async { Ok(Err(Refusal::new(Code::WrongStep, "it was done"))) })
         }
@@ -338,7 +374,7 @@ mod tests {
             Arc::clone(&self.state)
         }
 
-        fn watch(&self) -> watch::Receiver<Progress> {
+        fn watch(&self) -> watch::Receiver<RaftProgress> {
             self.progress.subscribe()
         }
 
@@ -361,7 +397,7 @@ mod tests {
         fn perform<'a>(
             &'a self,
             _: &'a State,
-            _: &'a Work,
+            _: &'a WorkItem,
             _: u64,
             _: Duration,
         ) -> BoxFuture<'a, StepOutcome> {
@@ -370,7 +406,7 @@ mod tests {
     }
 
     /// Builds a state in which the first step of a rotation is pending on node 1.
-    fn owing() -> Arc<State> {
+    fn state_with_pending_step() -> Arc<State> {
         let cluster = FakeCluster::new();
         let user = "orders_user".to_owned();
         let commands: Vec<Command> = vec![
@@ -419,7 +455,7 @@ mod tests {
                 credential: "orders-db".parse().unwrap(),
                 timing: Timing::Every { period: Span::days(30), phase: Span(0) },
                 jitter: Span(0),
-                misfire: Misfire::RunOnce,
+                misfire: MisfirePolicy::RunOnce,
                 policy: RotationPolicy::default(),
                 settings: Default::default(),
                 job_wait: Span(0),
@@ -435,14 +471,14 @@ mod tests {
 
     #[tokio::test]
     async fn a_lagging_node_does_not_keep_repeating_a_refused_proposal() {
-        let clock = Patient::default();
-        let behind = Arc::new(Behind {
-            state: owing(),
+        let clock = SleepClock::default();
+        let behind = Arc::new(LaggingConsensus {
+            state: state_with_pending_step(),
             progress: watch::Sender::default(),
             proposals: AtomicU64::default(),
             clock: clock.clone(),
         });
-        let context = Context {
+        let context = ReconcileContext {
             node: NodeId(1),
             consensus: Arc::clone(&behind) as Arc<dyn Consensus>,
             executor: Arc::new(NoExecutor),

@@ -13,57 +13,62 @@ use model::{
 };
 use tonic::{Request, Response, Status};
 
-use super::{call::Call, context::ServiceContext, gate::own_gate};
+use super::{call::ApiCall, context::ServiceContext, gate::caller_gate};
 use crate::{auth::permission::Action, error::CallError};
 
 /// Enough attempts to lose an approval to another call, request a new one, and read that request back.
-const ROUNDS: usize = 4;
+const MAX_ATTEMPTS: usize = 4;
 
-pub struct Service {
+pub struct ApprovalHandler {
     context: Arc<ServiceContext>,
 }
 
-impl Service {
+impl ApprovalHandler {
     pub const fn new(context: Arc<ServiceContext>) -> Self {
         Self { context }
     }
 
-    pub fn mount(context: Arc<ServiceContext>) -> ApprovalServiceServer<Self> {
+    pub fn grpc_server(context: Arc<ServiceContext>) -> ApprovalServiceServer<Self> {
         ApprovalServiceServer::new(Self::new(context)).max_decoding_message_size(api::REQUEST_BYTES)
     }
 }
 
 #[tonic::async_trait]
-impl ApprovalService for Service {
+impl ApprovalService for ApprovalHandler {
     async fn ask(
         &self,
         request: Request<v1::AskApprovalRequest>,
     ) -> Result<Response<v1::AskApprovalResponse>, Status> {
         let call = self.context.authorize(&request, Action::RunGate).await?;
-        call.respond(ask(&call, request.into_inner()).await)
+        call.respond(request_approval(&call, request.into_inner()).await)
     }
 }
 
 /// Repeating a call that is waiting for approval commits nothing.
-async fn ask(call: &Call, request: v1::AskApprovalRequest) -> Result<v1::AskApprovalResponse, CallError> {
+async fn request_approval(
+    call: &ApiCall,
+    request: v1::AskApprovalRequest,
+) -> Result<v1::AskApprovalResponse, CallError> {
     let v1::AskApprovalRequest { identity, task, listener, target, what, call: text } = request;
     let identity = api::parse("identity", &identity)?;
     let gated = GatedCall { identity, task, listener, target, what, text };
-    call.note_object("identity", gated.identity.as_str());
-    for _ in 0..ROUNDS {
+    call.record_object("identity", gated.identity.as_str());
+    for _ in 0..MAX_ATTEMPTS {
         let state = call.current_state().await?;
-        let command = RequestApproval { gate: own_gate(call, &state)?, call: gated.clone() };
+        let command = RequestApproval { gate: caller_gate(call, &state)?, call: gated.clone() };
         let now = call.now().max(state.now());
         command.check(&state, now).map_err(CallError::Refused)?;
-        let Some(row) = state.approval_of(&gated, now) else {
+        let Some(row) = state.open_approval_for(&gated, now) else {
             call.propose(command).await?;
             continue;
         };
         match row.stage {
-            ApprovalStage::Waiting => return Ok(answer(row, ApprovalAnswer::Waiting)),
-            ApprovalStage::Denied | ApprovalStage::Closed => return Ok(answer(row, ApprovalAnswer::Denied)),
+            ApprovalStage::Waiting => return Ok(approval_response(row, ApprovalAnswer::Waiting)),
+            ApprovalStage::Denied | ApprovalStage::Closed => {
+                return Ok(approval_response(row, ApprovalAnswer::Denied));
+            }
             ApprovalStage::Approved => match call.propose(UseApproval { id: row.id }).await {
-                Ok(_) => return Ok(answer(row, ApprovalAnswer::Granted)),
+                Ok(_) => return Ok(approval_response(row, ApprovalAnswer::Granted)),
                 // Another call consumed the approval first, or it has just expired.
                 Err(CallError::RefusedByModel(_)) => {}
                 Err(error) => return Err(error),
@@ -73,7 +78,7 @@ async fn ask(call: &Call, request: v1::AskApprovalRequest) -> Result<v1::AskAppr
     Err(CallError::refused(Code::Conflict, "the approval of this call keeps changing"))
 }
 
-fn answer(row: &Approval, answer: ApprovalAnswer) -> v1::AskApprovalResponse {
+fn approval_response(row: &Approval, answer: ApprovalAnswer) -> v1::AskApprovalResponse {
     v1::AskApprovalResponse {
         id: row.id.to_string(),
         answer: answer.into(),

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use model::{
     State,
     access::token::Role,
-    command::{Command, IfGeneration, acting, once},
+    command::{Command, IfGeneration, actor_with_token, with_idempotency_key},
     level::Level,
     outcome::CommandEffect,
     refusal::Code,
@@ -20,17 +20,17 @@ use crate::{
         authenticator::{Caller, ClientAddress, ClientCertificate},
         permission::Action,
     },
-    consensus::shared_read::CompleteState,
+    consensus::shared_read::LinearizedState,
     error::CallError,
     trace,
 };
 
 const IDEMPOTENCY_KEY: &str = "idempotency-key";
-const KEY_BYTES: usize = 255;
+const MAX_IDEMPOTENCY_KEY_BYTES: usize = 255;
 /// How many times a command is evaluated at most if the policies keep changing.
-const JUDGED_AT_MOST: usize = 5;
+const MAX_POLICY_EVALUATIONS: usize = 5;
 
-pub struct Call {
+pub struct ApiCall {
     pub context: Arc<ServiceContext>,
     pub caller: Caller,
     /// The client certificate of the connection.
@@ -39,14 +39,14 @@ pub struct Call {
     pub address: String,
     request_id: String,
     /// The idempotency key; empty if there is none.
-    key: String,
+    idempotency_key: String,
     action: Action,
     /// The object of the call as `kind/name`; empty until the handler records it.
     object: Mutex<String>,
     _slot: Option<OwnedSemaphorePermit>,
 }
 
-impl Call {
+impl ApiCall {
     pub fn new(
         context: Arc<ServiceContext>,
         request_id: String,
@@ -64,7 +64,9 @@ impl Call {
             certificate: extensions.get().cloned(),
             address: address.map(|ClientAddress(address)| address.to_string()).unwrap_or_default(),
             request_id,
-            key: key.map(|key| String::from_utf8_lossy(key.as_bytes()).into_owned()).unwrap_or_default(),
+            idempotency_key: key
+                .map(|key| String::from_utf8_lossy(key.as_bytes()).into_owned())
+                .unwrap_or_default(),
             action,
             object: Mutex::default(),
             _slot: Some(slot),
@@ -72,14 +74,14 @@ impl Call {
     }
 
     /// Creates the call that a gate makes on behalf of `caller`, which connected to the gate from `address`.
-    pub(crate) fn in_place_of(&self, caller: Caller, address: String) -> Self {
+    pub(crate) fn for_gate_caller(&self, caller: Caller, address: String) -> Self {
         Self {
             context: Arc::clone(&self.context),
             caller,
             certificate: None,
             address,
             request_id: self.request_id.clone(),
-            key: String::new(),
+            idempotency_key: String::new(),
             action: self.action,
             object: Mutex::default(),
             _slot: None,
@@ -92,9 +94,9 @@ impl Call {
     }
 
     /// Records the object of the call in its span, and for the audit log in case the call is refused.
-    pub fn note_object(&self, kind: &'static str, name: &str) {
+    pub fn record_object(&self, kind: &'static str, name: &str) {
         let name = model::token_text::redact_token(name);
-        trace::note_object(kind, name);
+        trace::record_object(kind, name);
         *self.object.lock().unwrap_or_else(PoisonError::into_inner) = format!("{kind}/{name}");
     }
 
@@ -106,8 +108,8 @@ impl Call {
     /// Returns a state that includes everything committed before the call. Fails if the caller's token is expired or
     /// revoked in that state.
     pub async fn current_state(&self) -> Result<Arc<State>, CallError> {
-        let CompleteState { state, .. } = self.context.shared_read.read().await?;
-        self.caller.check_alive(&state, self.now())?;
+        let LinearizedState { state, .. } = self.context.shared_read.read().await?;
+        self.caller.check_token_valid(&state, self.now())?;
         Ok(state)
     }
 
@@ -118,7 +120,7 @@ impl Call {
 
     /// Commits a command in the caller's name.
     pub async fn propose(&self, command: impl Into<Command>) -> Result<CommandEffect, CallError> {
-        self.propose_as("", None, command.into()).await
+        self.propose_with_key("", None, command.into()).await
     }
 
     /// Commits a command. With a precondition, it applies only if that resource (`kind/name`) has that generation.
@@ -127,18 +129,18 @@ impl Call {
         precondition: Option<(String, u64)>,
         command: Command,
     ) -> Result<CommandEffect, CallError> {
-        self.propose_as("", precondition, command).await
+        self.propose_with_key("", precondition, command).await
     }
 
     /// Commits a command at most once per idempotency key.
     pub(crate) async fn propose_once(&self, command: impl Into<Command>) -> Result<CommandEffect, CallError> {
-        if !self.key.is_empty() {
-            self.check_key(&self.local_state())?;
+        if !self.idempotency_key.is_empty() {
+            self.check_idempotency_key(&self.local_state())?;
         }
-        self.propose_as(&self.key, None, command.into()).await
+        self.propose_with_key(&self.idempotency_key, None, command.into()).await
     }
 
-    async fn propose_as(
+    async fn propose_with_key(
         &self,
         key: &str,
         precondition: Option<(String, u64)>,
@@ -146,19 +148,19 @@ impl Call {
     ) -> Result<CommandEffect, CallError> {
         let mut state = self.local_state();
         self.check_token_scope(&state, &command)?;
-        for _ in 0..JUDGED_AT_MOST {
+        for _ in 0..MAX_POLICY_EVALUATIONS {
             if !state.policies().is_empty() {
                 state = self.current_state().await?;
             }
-            let mut actor = self.actor(&state);
-            let evaluator = &self.context.judge;
+            let mut actor = self.audit_actor(&state);
+            let evaluator = &self.context.policy_evaluator;
             if let Some(decision) =
-                evaluator.decide(&state, &self.caller, &self.address, &command, self.now())
+                evaluator.evaluate_command(&state, &self.caller, &self.address, &command, self.now())
             {
                 actor = decision.attach(&actor);
             }
             if !key.is_empty() {
-                actor = once(&actor, key);
+                actor = with_idempotency_key(&actor, key);
             }
             let proposal = match precondition.clone() {
                 Some((resource, generation)) => {
@@ -174,10 +176,14 @@ impl Call {
         Err(CallError::refused(Code::PoliciesChanged, "the policies kept changing during this request"))
     }
 
-    fn check_key(&self, state: &State) -> Result<(), CallError> {
-        let is_valid = |key: &str| key.len() <= KEY_BYTES && key.bytes().all(|byte| byte.is_ascii_graphic());
-        let problem = if !is_valid(&self.key) {
-            format!("`{IDEMPOTENCY_KEY}` must have at most {KEY_BYTES} printable characters and no spaces")
+    fn check_idempotency_key(&self, state: &State) -> Result<(), CallError> {
+        let is_valid = |key: &str| {
+            key.len() <= MAX_IDEMPOTENCY_KEY_BYTES && key.bytes().all(|byte| byte.is_ascii_graphic())
+        };
+        let problem = if !is_valid(&self.idempotency_key) {
+            format!(
+                "`{IDEMPOTENCY_KEY}` must have at most {MAX_IDEMPOTENCY_KEY_BYTES} printable characters and no spaces"
+            )
         } else if state.level() < Level::SECOND {
             format!("`{IDEMPOTENCY_KEY}` is not supported until all nodes run the new version")
         } else {
@@ -187,9 +193,9 @@ impl Call {
     }
 
     /// The caller's name in the audit log. It includes the token once all nodes support that format.
-    pub fn actor(&self, state: &State) -> String {
+    pub fn audit_actor(&self, state: &State) -> String {
         if state.level() >= Level::SECOND {
-            acting(&self.caller.principal, &self.caller.token)
+            actor_with_token(&self.caller.principal, &self.caller.token)
         } else {
             self.caller.principal.clone()
         }
@@ -199,14 +205,14 @@ impl Call {
         let state = self.context.consensus.local();
         let consumer = self.caller.consumer.as_ref().and_then(|name| state.consumers().get(name));
         let instances = consumer.map_or(0, |row| row.instances as usize);
-        self.context.streams.acquire(&self.caller.token, instances)
+        self.context.stream_limit.acquire(&self.caller.token, instances)
     }
 
     /// Refuses a command outside the environments or owners that the caller's token is limited to.
     pub(crate) fn check_token_scope(&self, state: &State, command: &Command) -> Result<(), CallError> {
         let token = state.tokens().get(&self.caller.token);
         let Some((token, out_of_scope)) =
-            token.and_then(|token| Some((token, state.beyond(token, command)?)))
+            token.and_then(|token| Some((token, state.scope_violation(token, command)?)))
         else {
             return Ok(());
         };
@@ -222,17 +228,13 @@ impl Call {
     }
 
     pub fn respond<T>(&self, result: Result<T, CallError>) -> Result<Response<T>, Status> {
-        result.map(Response::new).map_err(|error| self.refuse(&error))
+        result.map(Response::new).map_err(|error| self.error_status(&error))
     }
 
-    pub fn refuse(&self, error: &CallError) -> Status {
+    pub fn error_status(&self, error: &CallError) -> Status {
         let object = self.object.lock().unwrap_or_else(PoisonError::into_inner);
-        let actor = self.actor(&self.local_state());
-        let status = self.context.refuse(&self.request_id, &actor, self.action, &object, error);
-        if self.caller.role == Role::Workload {
-            error.to_status_of_workload(&self.request_id)
-        } else {
-            status
-        }
+        let actor = self.audit_actor(&self.local_state());
+        let status = self.context.error_status(&self.request_id, &actor, self.action, &object, error);
+        if self.caller.role == Role::Workload { error.to_workload_status(&self.request_id) } else { status }
     }
 }

@@ -4,32 +4,34 @@
 use std::{ops::Deref, sync::Arc};
 
 use cluster::Cluster;
-use model::{command::who, refusal::Code};
+use model::{command::split_actor, refusal::Code};
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Status};
-use workers::Tools;
+use workers::StepTools;
 
-use super::{
-    call::Call,
-    envelope_watch,
-    feed::{Checkpoints, webhooks},
-    feed_batches::FeedBatches,
-    lease_reevaluation,
-    limits::{ConcurrencyLimit, Limits, Load, StreamLimit},
-    policy_evaluator::PolicyEvaluator,
-    watch,
-};
+use super::call::ApiCall;
+use super::envelope_watch;
+use super::feed::CheckpointCache;
+use super::feed::webhooks;
+use super::feed_batches::FeedBatches;
+use super::lease_reevaluation;
+use super::limits::ConcurrencyLimit;
+use super::limits::ServiceLimits;
+use super::limits::ServiceLoad;
+use super::limits::StreamLimit;
+use super::policy_evaluator::PolicyEvaluator;
+use crate::service::target_survey;
 use crate::{
     auth::{
         authenticator::{AuthenticationError, Authenticator, Caller},
         permission::{Action, check_role},
-        refusals::Refusals,
+        refusals::RefusalBatcher,
     },
-    consensus::{Consensus, Operations, shared_read::SharedRead},
+    consensus::{ClusterOperations, Consensus, shared_read::SharedRead},
     error::CallError,
     keys::Keyring,
     pki::client_port::ClientPortTls,
-    service::exchange::{issuer::Issuers, key_reader::NodeFiles},
+    service::exchange::{issuer::IssuerRegistry, key_reader::KeyFetchFiles},
     trace,
 };
 
@@ -38,12 +40,12 @@ pub struct NodeInfo {
     pub cluster: Cluster,
     /// The configuration with secrets removed.
     pub settings: serde_json::Value,
-    pub files: NodeFiles,
+    pub files: KeyFetchFiles,
 }
 
 /// A request extension that counts the call against the read limit, although its action is allowed to write.
 #[derive(Clone, Copy)]
-pub(crate) struct OnlyReads;
+pub(crate) struct ReadOnlyRequest;
 
 /// The parts are behind a trait object to keep build times down. Otherwise the compiler proves again for every handler
 /// that each type inside them is `Send` and `Sync`.
@@ -59,34 +61,34 @@ impl Deref for ServiceContext {
 
 pub struct ServiceParts {
     pub consensus: Arc<dyn Consensus>,
-    pub operations: Arc<dyn Operations>,
+    pub operations: Arc<dyn ClusterOperations>,
     pub shared_read: Arc<SharedRead>,
     pub keys: Arc<Keyring>,
-    pub tools: Arc<dyn Tools>,
+    pub tools: Arc<dyn StepTools>,
     pub tls: ClientPortTls,
     pub authenticator: Authenticator,
-    pub refusals: Arc<Refusals>,
-    pub batches: FeedBatches,
-    pub(crate) issuers: Issuers,
-    pub judge: PolicyEvaluator,
-    pub(crate) checkpoints: Checkpoints,
-    pub limits: Limits,
-    pub streams: StreamLimit,
+    pub refusals: Arc<RefusalBatcher>,
+    pub feed_batches: FeedBatches,
+    pub(crate) issuers: IssuerRegistry,
+    pub policy_evaluator: PolicyEvaluator,
+    pub(crate) checkpoints: CheckpointCache,
+    pub limits: ServiceLimits,
+    pub stream_limit: StreamLimit,
     /// None in tests that run no node.
     pub node: Option<NodeInfo>,
     pub shutdown: CancellationToken,
-    reads: ConcurrencyLimit,
-    writes: ConcurrencyLimit,
+    read_limit: ConcurrencyLimit,
+    write_limit: ConcurrencyLimit,
 }
 
 impl ServiceContext {
-    /// The caller must run [`ServiceContext::run`] alongside the services.
-    pub fn new<C: Consensus + Operations>(
+    /// The caller must run [`ServiceContext::run_background_tasks`] alongside the services.
+    pub fn new<C: Consensus + ClusterOperations>(
         cluster: Arc<C>,
         keys: Arc<Keyring>,
-        tools: Arc<dyn Tools>,
+        tools: Arc<dyn StepTools>,
         tls: ClientPortTls,
-        limits: Limits,
+        limits: ServiceLimits,
         node: Option<NodeInfo>,
         shutdown: CancellationToken,
     ) -> Arc<Self> {
@@ -98,14 +100,14 @@ impl ServiceContext {
                 Arc::clone(&shared_read),
                 Arc::clone(&keys),
             ),
-            batches: FeedBatches::new(Arc::clone(&consensus), limits.feed_linger),
-            checkpoints: Checkpoints::default(),
-            issuers: Issuers::default(),
-            judge: PolicyEvaluator::default(),
+            feed_batches: FeedBatches::new(Arc::clone(&consensus), limits.feed_linger),
+            checkpoints: CheckpointCache::default(),
+            issuers: IssuerRegistry::default(),
+            policy_evaluator: PolicyEvaluator::default(),
             refusals: Arc::default(),
-            streams: StreamLimit::new(&limits),
-            reads: ConcurrencyLimit::new(&limits),
-            writes: ConcurrencyLimit::new(&limits),
+            stream_limit: StreamLimit::new(&limits),
+            read_limit: ConcurrencyLimit::new(&limits),
+            write_limit: ConcurrencyLimit::new(&limits),
             operations: cluster,
             consensus,
             shared_read,
@@ -121,15 +123,15 @@ impl ServiceContext {
 
     /// Runs the background tasks, such as batched commits and webhook delivery. Returns after `shutdown`, once all
     /// pending commits have been attempted.
-    pub async fn run(self: &Arc<Self>) {
+    pub async fn run_background_tasks(self: &Arc<Self>) {
         tokio::join!(
             self.refusals.run(Arc::clone(&self.consensus), self.shutdown.clone()),
-            self.batches.run(&self.shutdown),
+            self.feed_batches.run(&self.shutdown),
             webhooks::run(self),
             lease_reevaluation::run(self),
-            self.shutdown.run_until_cancelled(self.authenticator.renew_used()),
-            self.shutdown.run_until_cancelled(watch::run(self)),
-            self.shutdown.run_until_cancelled(super::standing_usage::run(self)),
+            self.shutdown.run_until_cancelled(self.authenticator.renew_used_tokens()),
+            self.shutdown.run_until_cancelled(target_survey::run(self)),
+            self.shutdown.run_until_cancelled(crate::service::credential_usage::run(self)),
             self.shutdown.run_until_cancelled(envelope_watch::run(self)),
         );
     }
@@ -139,7 +141,7 @@ impl ServiceContext {
         self: &Arc<Self>,
         request: &Request<M>,
         action: Action,
-    ) -> Result<Call, Status> {
+    ) -> Result<ApiCall, Status> {
         self.authorize_as(request, action, |_| action).await
     }
 
@@ -150,7 +152,7 @@ impl ServiceContext {
         request: &Request<M>,
         presumed: Action,
         action: impl FnOnce(&Caller) -> Action,
-    ) -> Result<Call, Status> {
+    ) -> Result<ApiCall, Status> {
         let request_id = trace::request_id(request.metadata());
         if self.shutdown.is_cancelled() {
             return Err(CallError::ShuttingDown.to_status(&request_id));
@@ -158,36 +160,36 @@ impl ServiceContext {
         let caller = match self.authenticator.authenticate(request.metadata()).await {
             Ok(caller) => caller,
             Err(AuthenticationError { actor, error }) => {
-                return Err(self.refuse(&request_id, &actor, presumed, "", &error));
+                return Err(self.error_status(&request_id, &actor, presumed, "", &error));
             }
         };
-        trace::note_actor(&caller.principal);
+        trace::record_actor(&caller.principal);
         let action = action(&caller);
-        let is_read = action == Action::Read || request.extensions().get::<OnlyReads>().is_some();
-        let limit = if is_read { &self.reads } else { &self.writes };
+        let is_read = action == Action::Read || request.extensions().get::<ReadOnlyRequest>().is_some();
+        let limit = if is_read { &self.read_limit } else { &self.write_limit };
         let slot = limit.acquire().await.map_err(|error| error.to_status(&request_id))?;
         let request_parts = (request.metadata(), request.extensions());
-        let call = Call::new(Arc::clone(self), request_id, request_parts, caller, action, slot);
+        let call = ApiCall::new(Arc::clone(self), request_id, request_parts, caller, action, slot);
         if let Some(scope) = call.caller.scope {
-            scope.check(action, request.extensions()).map_err(|error| call.refuse(&error))?;
+            scope.check_allows(action, request.extensions()).map_err(|error| call.error_status(&error))?;
         }
         match check_role(call.caller.role, action) {
             Ok(()) => Ok(call),
-            Err(error) => Err(call.refuse(&error)),
+            Err(error) => Err(call.error_status(&error)),
         }
     }
 
-    pub fn load(&self) -> Load {
-        Load {
-            reads: self.reads.running(),
-            writes: self.writes.running(),
-            waiting: self.reads.waiting() + self.writes.waiting(),
-            streams: self.streams.open(),
+    pub fn current_load(&self) -> ServiceLoad {
+        ServiceLoad {
+            reads: self.read_limit.running(),
+            writes: self.write_limit.running(),
+            waiting: self.read_limit.waiting() + self.write_limit.waiting(),
+            streams: self.stream_limit.open_count(),
         }
     }
 
     /// Converts an error to the caller's status, and audits or logs it unless another layer does.
-    pub fn refuse(
+    pub fn error_status(
         &self,
         request_id: &str,
         actor: &str,
@@ -200,14 +202,14 @@ impl ServiceContext {
                 let (action, code) = (action.as_str(), refusal.code.as_str());
                 // Only the first of many equal refusals is logged.
                 if self.refusals.record(actor, action, object, code) {
-                    let (actor, _) = who(actor);
+                    let (actor, _) = split_actor(actor);
                     // A pipeline's token is gone once its job ends, so this line is the only record of what was wrong.
                     let why = (refusal.code == Code::InvalidProof).then_some(refusal.message.as_str());
                     tracing::info!(request = request_id, actor, action, object, code, why, "refused");
                 }
             }
             CallError::Keys(_) | CallError::Internal(_) => {
-                let (actor, _) = who(actor);
+                let (actor, _) = split_actor(actor);
                 tracing::error!(
                     request = request_id,
                     actor,

@@ -6,7 +6,7 @@ use std::{collections::BTreeSet, convert::Infallible, sync::Arc, time::Duration}
 use futures::{StreamExt as _, stream};
 use model::{
     State,
-    command::{RecordExpiringKey, RecordOpening},
+    command::{RecordEnvelopeOpening, RecordExpiringKey},
     level::Level,
     name::GrantId,
     process::grant::Grant,
@@ -17,14 +17,14 @@ use provider_sdk::{Login, Material};
 use tokio::time::{Instant, sleep};
 use workers::{
     envelope::{expiring_keys, find_opening},
-    task::Trial,
+    task::LoginProbeRequest,
 };
 
 use super::context::ServiceContext;
 use crate::{error::CallError, reconcile::task};
 
 const TICK: Duration = Duration::from_millis(500);
-const AT_ONCE: usize = 8;
+const MAX_CONCURRENT_CHECKS: usize = 8;
 const TIMEOUT: Duration = Duration::from_secs(15);
 
 pub async fn run(context: &ServiceContext) -> Infallible {
@@ -35,24 +35,26 @@ pub async fn run(context: &ServiceContext) -> Infallible {
             due = Instant::now();
             continue;
         }
-        if Instant::now() < due || sealed(&context.consensus.local()).is_empty() {
+        if Instant::now() < due || sealed_envelope_ids(&context.consensus.local()).is_empty() {
             continue;
         }
         // A new leader may not have applied the last drill yet, and its report of an opening would then be refused.
-        let Ok(ids) = context.shared_read.read().await.map(|read| sealed(&read.state)) else { continue };
-        let checks = stream::iter(ids).for_each_concurrent(AT_ONCE, |id| async move {
-            if let Err(error) = look(context, &context.consensus.local(), id).await {
+        let Ok(ids) = context.shared_read.read().await.map(|read| sealed_envelope_ids(&read.state)) else {
+            continue;
+        };
+        let checks = stream::iter(ids).for_each_concurrent(MAX_CONCURRENT_CHECKS, |id| async move {
+            if let Err(error) = check_for_opening(context, &context.consensus.local(), id).await {
                 tracing::warn!(grant = %id, %error, "failed to check whether the envelope was opened");
             }
         });
         checks.await;
         inspect_new_keys(context, &mut inspected).await;
-        due = Instant::now() + context.limits.watch_every;
+        due = Instant::now() + context.limits.survey_interval;
     }
 }
 
 /// Returns no envelopes while a restore is unconfirmed.
-fn sealed(state: &State) -> Vec<GrantId> {
+fn sealed_envelope_ids(state: &State) -> Vec<GrantId> {
     let sealed = state.open_envelopes().filter(|(row, _)| row.is_sealed() && !state.is_observing());
     sealed.map(|(row, _)| row.id).collect()
 }
@@ -63,7 +65,7 @@ async fn inspect_new_keys(context: &ServiceContext, inspected: &mut BTreeSet<Gra
     if state.level() < Level::FOURTH {
         return;
     }
-    let ids = sealed(&state);
+    let ids = sealed_envelope_ids(&state);
     inspected.retain(|id| ids.contains(id));
     for id in ids {
         if inspected.contains(&id) {
@@ -90,25 +92,39 @@ async fn record_expiring_key(context: &ServiceContext, state: &State, id: GrantI
 }
 
 /// Checks at the target whether an envelope's login was used, and commits the opening if so.
-pub(super) async fn look(context: &ServiceContext, state: &State, id: GrantId) -> Result<(), CallError> {
+pub(super) async fn check_for_opening(
+    context: &ServiceContext,
+    state: &State,
+    id: GrantId,
+) -> Result<(), CallError> {
     let (grant, envelope) = state.sealed_envelope(id).map_err(CallError::Refused)?;
     let (tried, tools) = (envelope.tried, Arc::clone(&context.tools));
-    let found =
-        find_opening(trial(context, state, grant)?, tried, context.consensus.now(), tools, TIMEOUT).await;
+    let found = find_opening(
+        envelope_login_trial(context, state, grant)?,
+        tried,
+        context.consensus.now(),
+        tools,
+        TIMEOUT,
+    )
+    .await;
     let found = found.map_err(|fault| CallError::refused(Code::TargetUnready, fault.message))?;
     let Some(evidence) = found else { return Ok(()) };
-    let command = RecordOpening { id, tried, evidence };
+    let command = RecordEnvelopeOpening { id, tried, evidence };
     let outcome = context.consensus.propose("system".to_owned(), command.into()).await?;
     outcome.map(drop).map_err(CallError::RefusedByModel)
 }
 
 /// Returns an envelope's login together with its target and the admin access to that target.
-pub(super) fn trial(context: &ServiceContext, state: &State, grant: &Grant) -> Result<Trial, CallError> {
-    let check = task::check(state, &*context.keys, &grant.target, None);
+pub(super) fn envelope_login_trial(
+    context: &ServiceContext,
+    state: &State,
+    grant: &Grant,
+) -> Result<LoginProbeRequest, CallError> {
+    let check = task::build_check(state, &*context.keys, &grant.target, None);
     let check = check.map_err(|error| CallError::Keys(error.to_string()))?;
     let (Some(name), Some(sealed)) = (&grant.principal, &grant.sealed) else {
         return Err(CallError::Internal(format!("envelope `{}` has no login", grant.id)));
     };
     let material = Material::from_text(context.keys.open(state, sealed, &associated::grant(grant.id))?);
-    Ok(Trial { target: check.target, access: check.access, login: Login::new(name, material) })
+    Ok(LoginProbeRequest { target: check.target, access: check.access, login: Login::new(name, material) })
 }

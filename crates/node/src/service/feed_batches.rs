@@ -4,9 +4,9 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use model::{
     State,
-    command::{Acknowledge, Answer, Command, Deliver},
+    command::{AcknowledgeEvents, Command, ConsumerAck, RecordDelivery},
     name::ConsumerName,
-    outcome::{CommandEffect, Outcome},
+    outcome::{CommandEffect, CommandOutcome},
     refusal::Refusal,
 };
 use tokio::sync::{Mutex, Semaphore, mpsc, oneshot, watch};
@@ -20,29 +20,29 @@ use crate::{
 /// The maximum number of deliveries or acknowledgements in one log entry.
 const MAX_CONSUMERS: usize = 256;
 /// The maximum number of acknowledged ranges in one log entry.
-const MAX_RANGES: usize = 4 * model::caps::ACK_RANGES;
+const MAX_RANGES: usize = 4 * model::caps::MAX_ACK_RANGES;
 /// The maximum number of deliveries or acknowledgements that wait for the next entry.
-const QUEUE: usize = 1_024;
+const QUEUE_CAPACITY: usize = 1_024;
 /// The maximum number of streams that start sending at once, so that other calls can run in between.
-const TURNS: usize = 8;
+const MAX_CONCURRENT_SENDS: usize = 8;
 
 pub struct FeedBatches {
     consensus: Arc<dyn Consensus>,
     linger: Duration,
-    deliveries: Queue<PendingDelivery>,
-    answers: Queue<PendingAnswer>,
+    deliveries: BatchQueue<PendingDelivery>,
+    acknowledgements: BatchQueue<PendingAcknowledgement>,
     revisions: watch::Sender<u64>,
-    turns: Semaphore,
+    send_permits: Semaphore,
 }
 
-struct Queue<T> {
+struct BatchQueue<T> {
     sender: mpsc::Sender<T>,
     receiver: Mutex<mpsc::Receiver<T>>,
 }
 
-impl<T> Queue<T> {
+impl<T> BatchQueue<T> {
     fn new() -> Self {
-        let (sender, receiver) = mpsc::channel(QUEUE);
+        let (sender, receiver) = mpsc::channel(QUEUE_CAPACITY);
         Self { sender, receiver: Mutex::new(receiver) }
     }
 }
@@ -53,8 +53,8 @@ struct PendingDelivery {
     done: oneshot::Sender<Result<(), CallError>>,
 }
 
-struct PendingAnswer {
-    answer: Answer,
+struct PendingAcknowledgement {
+    acknowledgement: ConsumerAck,
     /// The consumer instance that acknowledges; empty if the request names none.
     instance: String,
     done: oneshot::Sender<Result<u64, CallError>>,
@@ -66,28 +66,28 @@ impl FeedBatches {
         Self {
             consensus,
             linger,
-            deliveries: Queue::new(),
-            answers: Queue::new(),
+            deliveries: BatchQueue::new(),
+            acknowledgements: BatchQueue::new(),
             revisions,
-            turns: Semaphore::new(TURNS),
+            send_permits: Semaphore::new(MAX_CONCURRENT_SENDS),
         }
     }
 
     /// Watches the feed revision, which changes only when a new event is committed.
-    pub fn revisions(&self) -> watch::Receiver<u64> {
+    pub fn watch_revisions(&self) -> watch::Receiver<u64> {
         self.revisions.subscribe()
     }
 
     /// Waits until this stream may send events. The permit is released before sending, so that a slow reader does not
     /// delay other streams.
-    pub(crate) async fn take_turn(&self) {
-        let _turn = self.turns.acquire().await;
+    pub(crate) async fn wait_for_send_permit(&self) {
+        let _turn = self.send_permits.acquire().await;
         // Lets other ready tasks run first.
         tokio::task::yield_now().await;
     }
 
     /// Commits that `consumer` is about to be sent everything up to `upto`.
-    pub async fn deliver(&self, consumer: &ConsumerName, upto: u64) -> Result<(), CallError> {
+    pub async fn record_delivery(&self, consumer: &ConsumerName, upto: u64) -> Result<(), CallError> {
         let delivered = self.consensus.local().consumers().get(consumer).map_or(0, |row| row.delivered);
         if upto <= delivered {
             return Ok(());
@@ -99,11 +99,11 @@ impl FeedBatches {
     }
 
     /// Commits an acknowledgement. Returns the revision up to which the consumer has enforced every event.
-    pub async fn answer(&self, answer: Answer, instance: String) -> Result<u64, CallError> {
+    pub async fn acknowledge(&self, answer: ConsumerAck, instance: String) -> Result<u64, CallError> {
         let (done, result) = oneshot::channel();
-        self.answers
+        self.acknowledgements
             .sender
-            .send(PendingAnswer { answer, instance, done })
+            .send(PendingAcknowledgement { acknowledgement: answer, instance, done })
             .await
             .map_err(|_| CallError::ShuttingDown)?;
         result.await.unwrap_or(Err(CallError::ShuttingDown))
@@ -113,32 +113,34 @@ impl FeedBatches {
     pub async fn run(&self, shutdown: &CancellationToken) {
         tokio::join!(
             self.commit_deliveries(shutdown),
-            self.commit_answers(shutdown),
+            self.commit_acknowledgements(shutdown),
             shutdown.run_until_cancelled(self.follow_revisions()),
         );
     }
 
     /// Does not wait after a batch of one, so that a few consumers get low latency and many get batching.
-    const fn linger(&self, last_batch_len: usize) -> Duration {
+    const fn linger_after(&self, last_batch_len: usize) -> Duration {
         if last_batch_len <= 1 { Duration::ZERO } else { self.linger }
     }
 
     async fn commit_deliveries(&self, shutdown: &CancellationToken) {
         let mut receiver = self.deliveries.receiver.lock().await;
         let mut last_batch_len = 0;
-        while let Some(batch) = gather(&mut receiver, self.linger(last_batch_len), shutdown).await {
+        while let Some(batch) =
+            collect_batch(&mut receiver, self.linger_after(last_batch_len), shutdown).await
+        {
             last_batch_len = batch.len();
             let mut upto = BTreeMap::new();
             for delivery in &batch {
                 let highest = upto.entry(delivery.consumer.clone()).or_insert(0);
                 *highest = delivery.upto.max(*highest);
             }
-            let result = self.deliver_all(&upto).await;
+            let result = self.propose_deliveries(&upto).await;
             for PendingDelivery { consumer, upto, done } in batch {
                 // One of the consumers may have been removed. Committing each separately lets the others succeed.
                 let result = match &result {
                     Err(CallError::RefusedByModel(_)) => {
-                        self.deliver_all(&BTreeMap::from([(consumer, upto)])).await
+                        self.propose_deliveries(&BTreeMap::from([(consumer, upto)])).await
                     }
                     other => other.clone(),
                 };
@@ -147,49 +149,52 @@ impl FeedBatches {
         }
     }
 
-    async fn deliver_all(&self, upto: &BTreeMap<ConsumerName, u64>) -> Result<(), CallError> {
-        let outcome = self.propose(Deliver { upto: upto.clone() }.into()).await?;
+    async fn propose_deliveries(&self, upto: &BTreeMap<ConsumerName, u64>) -> Result<(), CallError> {
+        let outcome = self.propose(RecordDelivery { upto: upto.clone() }.into()).await?;
         outcome.map(drop).map_err(CallError::RefusedByModel)
     }
 
-    async fn commit_answers(&self, shutdown: &CancellationToken) {
-        let mut receiver = self.answers.receiver.lock().await;
+    async fn commit_acknowledgements(&self, shutdown: &CancellationToken) {
+        let mut receiver = self.acknowledgements.receiver.lock().await;
         let mut last_batch_len = 0;
-        while let Some(batch) = gather(&mut receiver, self.linger(last_batch_len), shutdown).await {
+        while let Some(batch) =
+            collect_batch(&mut receiver, self.linger_after(last_batch_len), shutdown).await
+        {
             last_batch_len = batch.len();
             let mut rest = batch.into_iter().peekable();
             while rest.peek().is_some() {
                 let mut ranges = 0;
                 let chunk: Vec<_> = std::iter::from_fn(|| {
-                    let next =
-                        rest.next_if(|next| ranges == 0 || ranges + next.answer.ranges.len() <= MAX_RANGES)?;
-                    ranges += next.answer.ranges.len().max(1);
+                    let next = rest.next_if(|next| {
+                        ranges == 0 || ranges + next.acknowledgement.ranges.len() <= MAX_RANGES
+                    })?;
+                    ranges += next.acknowledgement.ranges.len().max(1);
                     Some(next)
                 })
                 .collect();
-                self.answer_all(chunk).await;
+                self.propose_acknowledgements(chunk).await;
             }
         }
     }
 
-    async fn answer_all(&self, batch: Vec<PendingAnswer>) {
-        let answers = batch.iter().map(|pending| pending.answer.clone()).collect();
+    async fn propose_acknowledgements(&self, batch: Vec<PendingAcknowledgement>) {
+        let answers = batch.iter().map(|pending| pending.acknowledgement.clone()).collect();
         let mut instances: Vec<String> = batch.iter().map(|pending| pending.instance.clone()).collect();
         if instances.iter().all(String::is_empty) {
             instances.clear();
         }
-        let command = Acknowledge { answers, instances }.into();
+        let command = AcknowledgeEvents { answers, instances }.into();
         let mut refused = match self.propose(command).await.map_err(CallError::Consensus) {
             Ok(Ok(CommandEffect::Answered { refused })) => {
                 refused.into_iter().collect::<BTreeMap<u32, Refusal>>()
             }
-            Ok(Ok(other)) => return fail_all(batch, &CallError::unexpected(&other)),
+            Ok(Ok(other)) => return fail_all(batch, &CallError::unexpected_effect(&other)),
             Ok(Err(refusal)) => return fail_all(batch, &CallError::RefusedByModel(refusal)),
             Err(error) => return fail_all(batch, &error),
         };
         // A proposal returns after this node has applied it, so the cursors include these acknowledgements.
         let state = self.consensus.local();
-        for (index, PendingAnswer { answer, done, .. }) in (0..).zip(batch) {
+        for (index, PendingAcknowledgement { acknowledgement: answer, done, .. }) in (0..).zip(batch) {
             let result = match refused.remove(&index) {
                 Some(refusal) => Err(CallError::RefusedByModel(refusal)),
                 None => Ok(enforced_up_to(&state, &answer.consumer)),
@@ -198,7 +203,7 @@ impl FeedBatches {
         }
     }
 
-    async fn propose(&self, command: Command) -> Result<Outcome, ConsensusError> {
+    async fn propose(&self, command: Command) -> Result<CommandOutcome, ConsensusError> {
         let actor = self.consensus.view().node.to_string();
         self.consensus.propose(actor, command).await
     }
@@ -218,7 +223,7 @@ impl FeedBatches {
 
 /// Waits for the first item and adds those that arrive within `linger`. Returns `None` after `shutdown`; the
 /// submitters of dropped items then learn that nothing was proposed.
-async fn gather<T>(
+async fn collect_batch<T>(
     receiver: &mut mpsc::Receiver<T>,
     linger: Duration,
     shutdown: &CancellationToken,
@@ -243,8 +248,8 @@ async fn gather<T>(
     None
 }
 
-fn fail_all(batch: Vec<PendingAnswer>, error: &CallError) {
-    for PendingAnswer { done, .. } in batch {
+fn fail_all(batch: Vec<PendingAcknowledgement>, error: &CallError) {
+    for PendingAcknowledgement { done, .. } in batch {
         let _ = done.send(Err(error.clone()));
     }
 }

@@ -27,9 +27,9 @@ use zeroize::Zeroizing;
 use super::context::ServiceContext;
 use crate::{
     auth::{authenticator::ANONYMOUS, permission::Action, principal::ROOT_KEY_ACTOR},
-    config::Admit,
+    config::AdmissionPolicy,
     error::CallError,
-    join::{JOIN_KEY_PURPOSE, NONCE_BYTES, Statement, is_address, token_actor},
+    join::{JOIN_KEY_PURPOSE, JoinStatement, NONCE_BYTES, is_address, token_actor},
     trace::request_id,
 };
 
@@ -37,30 +37,34 @@ const MAX_REQUEST_BYTES: usize = 4 * 1024;
 const MAX_ADDRESS_BYTES: usize = 256;
 /// The burst size and refill interval of the rate limit.
 const BURST: u32 = 20;
-const REFILL: Duration = Duration::from_millis(500);
+const REFILL_INTERVAL: Duration = Duration::from_millis(500);
 
-pub struct Service {
+pub struct JoinHandler {
     context: Arc<ServiceContext>,
-    admit: Admit,
-    rate: Mutex<RateLimit>,
+    admission_mode: AdmissionPolicy,
+    rate_limit: Mutex<JoinRateLimit>,
 }
 
-impl Service {
-    pub fn new(context: Arc<ServiceContext>, admit: Admit) -> Self {
-        Self { context, admit, rate: Mutex::new(RateLimit { left: BURST, since: Instant::now() }) }
+impl JoinHandler {
+    pub fn new(context: Arc<ServiceContext>, admit: AdmissionPolicy) -> Self {
+        Self {
+            context,
+            admission_mode: admit,
+            rate_limit: Mutex::new(JoinRateLimit { tokens: BURST, last_refill: Instant::now() }),
+        }
     }
 
-    pub fn mount(context: Arc<ServiceContext>, admit: Admit) -> JoinServiceServer<Self> {
+    pub fn grpc_server(context: Arc<ServiceContext>, admit: AdmissionPolicy) -> JoinServiceServer<Self> {
         JoinServiceServer::new(Self::new(context, admit)).max_decoding_message_size(MAX_REQUEST_BYTES)
     }
 
-    async fn admit(&self, request: &v1::JoinRequest) -> Result<v1::JoinResponse, CallError> {
-        let storage = check_shape(request)?;
-        let key = self.proven_key(request).ok_or_else(|| {
+    async fn admit_node(&self, request: &v1::JoinRequest) -> Result<v1::JoinResponse, CallError> {
+        let storage = validate_join_request(request)?;
+        let key = self.verified_join_key(request).ok_or_else(|| {
             let message = "the new node does not hold the root key of this cluster";
             CallError::refused(Code::RootKeyDiffers, message)
         })?;
-        let invitation = self.invitation(request).await?;
+        let invitation = self.verify_join_token(request).await?;
         let actor =
             invitation.as_ref().map_or_else(|| ROOT_KEY_ACTOR.to_owned(), |it| token_actor(&it.token));
         let command = AdmitNode {
@@ -72,16 +76,16 @@ impl Service {
         };
         let effect = self.context.consensus.propose(actor, command.into()).await?;
         let effect = effect.map_err(CallError::RefusedByModel)?;
-        let CommandEffect::Admitted(node) = effect else { return Err(CallError::unexpected(&effect)) };
+        let CommandEffect::Admitted(node) = effect else { return Err(CallError::unexpected_effect(&effect)) };
         tracing::info!(%node, address = request.peer_address, "admitted a new node");
-        Ok(self.response(request, node, &key))
+        Ok(self.signed_response(request, node, &key))
     }
 
     /// Accepts only the active root key, because a key that is being replaced may have leaked.
-    async fn issue_admin(&self, request: v1::RecoverRequest) -> Result<(), CallError> {
+    async fn issue_admin_token(&self, request: v1::RecoverRequest) -> Result<(), CallError> {
         let state = self.context.shared_read.read().await?.state;
         let key = self.context.keys.root_keys(&state).first().map(|root| root.derive(JOIN_KEY_PURPOSE));
-        if !key.is_some_and(|key| Statement::of_recovery(&request).is_proven(&key, &request.proof)) {
+        if !key.is_some_and(|key| JoinStatement::for_recovery(&request).verify_proof(&key, &request.proof)) {
             return Err(CallError::refused(
                 Code::RootKeyDiffers,
                 "this is not the active root key of the cluster",
@@ -103,19 +107,19 @@ impl Service {
     }
 
     /// Returns the join key that verifies the proof. Two keys are accepted while the root key is being replaced.
-    fn proven_key(&self, request: &v1::JoinRequest) -> Option<Zeroizing<[u8; 32]>> {
-        let statement = Statement::of_request(request);
+    fn verified_join_key(&self, request: &v1::JoinRequest) -> Option<Zeroizing<[u8; 32]>> {
+        let statement = JoinStatement::for_request(request);
         let roots = self.context.keys.root_keys(&self.context.consensus.local());
         let mut keys = roots.iter().map(|root| root.derive(JOIN_KEY_PURPOSE));
-        keys.find(|key| statement.is_proven(key, &request.proof))
+        keys.find(|key| statement.verify_proof(key, &request.proof))
     }
 
     /// Verifies the request's join token. Returns `None` if there is no token and the root key is sufficient.
-    async fn invitation(&self, request: &v1::JoinRequest) -> Result<Option<Invitation>, CallError> {
+    async fn verify_join_token(&self, request: &v1::JoinRequest) -> Result<Option<Invitation>, CallError> {
         if request.token.is_empty() {
-            return match self.admit {
-                Admit::RootKey => Ok(None),
-                Admit::Token => {
+            return match self.admission_mode {
+                AdmissionPolicy::RootKey => Ok(None),
+                AdmissionPolicy::Token => {
                     let message = "this cluster requires a join token to admit a node";
                     Err(CallError::refused(Code::JoinToken, message))
                 }
@@ -126,7 +130,7 @@ impl Service {
         let hash = state.join_tokens().get(&token).map(|row| row.hash);
         // Verify even if the token does not exist, so that both cases take the same time.
         let is_proven =
-            Statement::of_token(request).is_proven(&hash.unwrap_or_default(), &request.token_proof);
+            JoinStatement::for_token(request).verify_proof(&hash.unwrap_or_default(), &request.token_proof);
         match hash {
             Some(hash) if is_proven => Ok(Some(Invitation { token, hash })),
             Some(_) | None => {
@@ -135,7 +139,7 @@ impl Service {
         }
     }
 
-    fn response(&self, request: &v1::JoinRequest, node: NodeId, key: &[u8; 32]) -> v1::JoinResponse {
+    fn signed_response(&self, request: &v1::JoinRequest, node: NodeId, key: &[u8; 32]) -> v1::JoinResponse {
         let members = self.context.consensus.view().members;
         let peers = members.into_iter().filter(|member| member.id != node);
         let mut response = v1::JoinResponse {
@@ -143,7 +147,7 @@ impl Service {
             peers: peers.map(|member| (member.id.0, member.peer_address)).collect(),
             proof: Vec::new(),
         };
-        response.proof = Statement::of_response(request, &response).proof(key);
+        response.proof = JoinStatement::for_response(request, &response).compute_proof(key);
         response
     }
 
@@ -158,7 +162,7 @@ impl Service {
     }
 }
 
-fn check_shape(request: &v1::JoinRequest) -> Result<[u8; 16], FieldError> {
+fn validate_join_request(request: &v1::JoinRequest) -> Result<[u8; 16], FieldError> {
     if request.nonce.len() != NONCE_BYTES {
         return Err(FieldError::new("nonce", format!("must be {NONCE_BYTES} random bytes")));
     }
@@ -170,28 +174,30 @@ fn check_shape(request: &v1::JoinRequest) -> Result<[u8; 16], FieldError> {
 }
 
 #[tonic::async_trait]
-impl JoinService for Service {
+impl JoinService for JoinHandler {
     async fn recover(
         &self,
         request: Request<v1::RecoverRequest>,
     ) -> Result<Response<v1::RecoverResponse>, Status> {
         let request_id = request_id(request.metadata());
-        if !self.rate.lock().unwrap_or_else(PoisonError::into_inner).take(Instant::now()) {
+        if !self.rate_limit.lock().unwrap_or_else(PoisonError::into_inner).try_acquire(Instant::now()) {
             return Err(self.refuse_overload(&request_id));
         }
-        match self.issue_admin(request.into_inner()).await {
+        match self.issue_admin_token(request.into_inner()).await {
             Ok(()) => Ok(Response::new(v1::RecoverResponse {})),
-            Err(error) => Err(self.context.refuse(&request_id, ANONYMOUS, Action::RecoverAdmin, "", &error)),
+            Err(error) => {
+                Err(self.context.error_status(&request_id, ANONYMOUS, Action::RecoverAdmin, "", &error))
+            }
         }
     }
 
     async fn join(&self, request: Request<v1::JoinRequest>) -> Result<Response<v1::JoinResponse>, Status> {
         let request_id = request_id(request.metadata());
-        if !self.rate.lock().unwrap_or_else(PoisonError::into_inner).take(Instant::now()) {
+        if !self.rate_limit.lock().unwrap_or_else(PoisonError::into_inner).try_acquire(Instant::now()) {
             return Err(self.refuse_overload(&request_id));
         }
         let request = request.into_inner();
-        match self.admit(&request).await {
+        match self.admit_node(&request).await {
             Ok(response) => Ok(Response::new(response)),
             // The token name and the address are unverified.
             Err(error) => {
@@ -201,28 +207,29 @@ impl JoinService for Service {
                     format!("{ANONYMOUS} as {}", token_actor(&request.token))
                 };
                 let object = format!("peer/{}", request.peer_address);
-                Err(self.context.refuse(&request_id, &actor, Action::AdmitNode, &object, &error))
+                Err(self.context.error_status(&request_id, &actor, Action::AdmitNode, &object, &error))
             }
         }
     }
 }
 
 /// A token bucket.
-struct RateLimit {
-    left: u32,
-    since: Instant,
+struct JoinRateLimit {
+    tokens: u32,
+    last_refill: Instant,
 }
 
-impl RateLimit {
-    fn take(&mut self, now: Instant) -> bool {
-        let intervals = now.saturating_duration_since(self.since).as_millis() / REFILL.as_millis();
+impl JoinRateLimit {
+    fn try_acquire(&mut self, now: Instant) -> bool {
+        let intervals =
+            now.saturating_duration_since(self.last_refill).as_millis() / REFILL_INTERVAL.as_millis();
         let refill = u32::try_from(intervals).unwrap_or(u32::MAX);
         if refill > 0 {
-            self.left = self.left.saturating_add(refill).min(BURST);
-            self.since = now;
+            self.tokens = self.tokens.saturating_add(refill).min(BURST);
+            self.last_refill = now;
         }
-        let is_taken = self.left > 0;
-        self.left = self.left.saturating_sub(1);
+        let is_taken = self.tokens > 0;
+        self.tokens = self.tokens.saturating_sub(1);
         is_taken
     }
 }
@@ -238,11 +245,11 @@ mod tests {
     use super::*;
     use crate::{
         consensus::Consensus as _,
-        join::{JoinRequestError, JoinToken, RootKey, SignedRequest},
-        testing::Node,
+        join::{JoinRequestError, JoinToken, RootKey, SignedJoinRequest},
+        testing::TestNode,
     };
 
-    fn token(node: &Node, name: &str) -> JoinToken {
+    fn token(node: &TestNode, name: &str) -> JoinToken {
         let token = JoinToken::generate(name.parse().unwrap(), None);
         let (name, hash) = (token.name().clone(), token.hash());
         let create = CreateJoinToken { name, hash, ttl: Span::hours(1), reason: "a test".into() };
@@ -250,23 +257,23 @@ mod tests {
         token
     }
 
-    fn root_of(node: &Node) -> Arc<RootKey> {
+    fn root_of(node: &TestNode) -> Arc<RootKey> {
         node.context.keys.root_keys(&node.context.consensus.local()).remove(0)
     }
 
-    async fn refused(service: &Service, request: v1::JoinRequest) -> String {
+    async fn refused(service: &JoinHandler, request: v1::JoinRequest) -> String {
         let status = service.join(Request::new(request)).await.unwrap_err();
         status.get_details_error_info().unwrap().reason
     }
 
     #[tokio::test]
     async fn joining_requires_both_a_join_token_and_the_root_key() {
-        let (node, other) = (Node::start(), RootKey::generate());
+        let (node, other) = (TestNode::start(), RootKey::generate());
         let root = root_of(&node);
-        let service = Service::new(Arc::clone(&node.context), Admit::Token);
+        let service = JoinHandler::new(Arc::clone(&node.context), AdmissionPolicy::Token);
         let token = token(&node, "rack");
         let signed = |root: &RootKey, token, storage| {
-            SignedRequest::new(root, token, [storage; 16], "n:1", false).unwrap()
+            SignedJoinRequest::new(root, token, [storage; 16], "n:1", false).unwrap()
         };
 
         let wrong = signed(&other, Some(&token), 1).to_wire();
@@ -288,7 +295,7 @@ mod tests {
         assert_eq!(good.verify(&response).unwrap().node, NodeId(2));
         assert_eq!(
             signed(&root, Some(&token), 1).verify(&response),
-            Err(JoinRequestError::OtherCluster),
+            Err(JoinRequestError::WrongCluster),
             "the response belongs to another request"
         );
         assert_eq!(refused(&service, signed(&root, Some(&token), 2).to_wire()).await, "join_token");
@@ -299,17 +306,17 @@ mod tests {
         let (root, other) = (RootKey::generate(), RootKey::generate());
         let named = crate::pki::authority(&root).unwrap().fingerprint();
         let token = JoinToken::generate("rack".parse().unwrap(), Some(named));
-        assert!(SignedRequest::new(&root, Some(&token), [1; 16], "n:1", false).is_ok());
-        let refused = SignedRequest::new(&other, Some(&token), [1; 16], "n:1", false).err();
-        assert_eq!(refused, Some(JoinRequestError::OtherRootKey));
+        assert!(SignedJoinRequest::new(&root, Some(&token), [1; 16], "n:1", false).is_ok());
+        let refused = SignedJoinRequest::new(&other, Some(&token), [1; 16], "n:1", false).err();
+        assert_eq!(refused, Some(JoinRequestError::WrongRootKey));
     }
 
     #[tokio::test]
     async fn the_root_key_is_sufficient_if_configured() {
-        let node = Node::start();
+        let node = TestNode::start();
         let root = root_of(&node);
-        let service = Service::new(Arc::clone(&node.context), Admit::RootKey);
-        let signed = SignedRequest::new(&root, None, [1; 16], "n:1", false).unwrap();
+        let service = JoinHandler::new(Arc::clone(&node.context), AdmissionPolicy::RootKey);
+        let signed = SignedJoinRequest::new(&root, None, [1; 16], "n:1", false).unwrap();
         for _ in 0..2 {
             let response = service.join(Request::new(signed.to_wire())).await.unwrap().into_inner();
             assert_eq!(
@@ -318,15 +325,15 @@ mod tests {
                 "the same storage gets the same id"
             );
         }
-        let foreign = SignedRequest::new(&RootKey::generate(), None, [2; 16], "n:1", false).unwrap();
+        let foreign = SignedJoinRequest::new(&RootKey::generate(), None, [2; 16], "n:1", false).unwrap();
         assert_eq!(refused(&service, foreign.to_wire()).await, "root_key_differs");
     }
 
     #[tokio::test]
     async fn rate_limited_requests_share_one_audit_record() {
         const REQUESTS: u32 = 200;
-        let node = Node::start();
-        let service = Service::new(Arc::clone(&node.context), Admit::Token);
+        let node = TestNode::start();
+        let service = JoinHandler::new(Arc::clone(&node.context), AdmissionPolicy::Token);
         let mut rate_limited = 0;
         for number in 0..REQUESTS {
             let request = v1::JoinRequest {
@@ -341,7 +348,7 @@ mod tests {
         let mut records = Vec::new();
         while records.iter().map(|record: &EdgeRefusal| record.count).sum::<u32>() < rate_limited {
             changes.changed().await.unwrap();
-            let proposed = node.cluster.proposed().into_iter();
+            let proposed = node.cluster.proposed_commands().into_iter();
             let refusals = proposed.filter_map(|(_, command)| {
                 if let Command::RecordRefusals(body) = command { Some(body.refusals) } else { None }
             });
@@ -359,11 +366,15 @@ mod tests {
     #[tokio::test]
     async fn the_rate_limit_allows_a_burst_and_then_refills() {
         let start = Instant::now();
-        let mut rate = RateLimit { left: BURST, since: start };
-        assert_eq!((0..100).filter(|_| rate.take(start)).count(), 20);
-        assert!(rate.take(start + REFILL));
-        assert!(!rate.take(start + REFILL));
-        let later = start + REFILL * 1_000;
-        assert_eq!((0..100).filter(|_| rate.take(later)).count(), 20, "idle time does not raise the burst");
+        let mut rate = JoinRateLimit { tokens: BURST, last_refill: start };
+        assert_eq!((0..100).filter(|_| rate.try_acquire(start)).count(), 20);
+        assert!(rate.try_acquire(start + REFILL_INTERVAL));
+        assert!(!rate.try_acquire(start + REFILL_INTERVAL));
+        let later = start + REFILL_INTERVAL * 1_000;
+        assert_eq!(
+            (0..100).filter(|_| rate.try_acquire(later)).count(),
+            20,
+            "idle time does not raise the burst"
+        );
     }
 }

@@ -8,41 +8,42 @@ use model::{
     command::{EndLeases, RenewLease, StampedCommand},
     name::GrantId,
     refusal::{Code, Refusal},
-    table::Digest,
+    table::StateDigest,
     time::{Span, Time},
 };
 
 use super::context::ServiceContext;
-use crate::pace::Pace;
+use crate::cooperative::YieldTimer;
 
 /// How often leases are re-evaluated when nothing changes.
-const EVERY: Duration = Duration::from_secs(30);
+const REEVALUATION_INTERVAL: Duration = Duration::from_secs(30);
 /// The minimum time between two rounds.
-const PAUSE: Duration = Duration::from_millis(200);
+const MIN_ROUND_INTERVAL: Duration = Duration::from_millis(200);
 /// How often to check for undelivered leases when nothing changes.
-const LOOK: Duration = Duration::from_secs(5);
+const UNDELIVERED_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// Longer than the issuing call waits, so the caller has given up by then.
-const SHOWN_WITHIN: Span = Span::seconds(12);
+const DELIVERY_TIMEOUT: Span = Span::seconds(12);
 const SYSTEM_ACTOR: &str = "system";
 
 pub async fn run(context: &ServiceContext) {
     let mut changes = context.consensus.watch();
-    let mut last_run: Option<(Instant, [Digest; 4])> = None;
+    let mut last_run: Option<(Instant, [StateDigest; 4])> = None;
     loop {
         let is_leader = changes.borrow_and_update().is_leader;
         let state = context.consensus.local();
-        let is_fresh =
-            |(at, inputs): (Instant, [Digest; 4])| at.elapsed() < EVERY && inputs == grounds(&state);
+        let is_fresh = |(at, inputs): (Instant, [StateDigest; 4])| {
+            at.elapsed() < REEVALUATION_INTERVAL && inputs == decision_inputs(&state)
+        };
         if is_leader && !last_run.is_some_and(is_fresh) {
-            judge(context, &state).await;
-            last_run = Some((Instant::now(), grounds(&state)));
+            reevaluate_leases(context, &state).await;
+            last_run = Some((Instant::now(), decision_inputs(&state)));
         }
         if is_leader {
-            end_unshown(context, &state).await;
+            end_undelivered_leases(context, &state).await;
         }
         let changed = async {
-            tokio::time::sleep(PAUSE).await;
-            tokio::time::timeout(LOOK, changes.changed()).await
+            tokio::time::sleep(MIN_ROUND_INTERVAL).await;
+            tokio::time::timeout(UNDELIVERED_CHECK_INTERVAL, changes.changed()).await
         };
         // A timeout also starts a round.
         if !matches!(context.shutdown.run_until_cancelled(changed).await, Some(Ok(Ok(())) | Err(_))) {
@@ -52,7 +53,7 @@ pub async fn run(context: &ServiceContext) {
 }
 
 /// The inputs of a decision, apart from the time.
-fn grounds(state: &State) -> [Digest; 4] {
+fn decision_inputs(state: &State) -> [StateDigest; 4] {
     [
         state.policies().digest(),
         state.standings().digest(),
@@ -62,7 +63,7 @@ fn grounds(state: &State) -> [Digest; 4] {
 }
 
 /// Checks whether the lease's template would still allow it, by simulating a renewal.
-fn check_lent(state: &State, id: GrantId, now: Time) -> Result<(), Refusal> {
+fn check_template_allows(state: &State, id: GrantId, now: Time) -> Result<(), Refusal> {
     let renewal = RenewLease { id, ttl: Span(0), from: String::new() };
     let stamped = StampedCommand { at: now, actor: SYSTEM_ACTOR.to_owned(), command: renewal.into() };
     match state.clone().apply(&stamped) {
@@ -76,30 +77,30 @@ fn check_lent(state: &State, id: GrantId, now: Time) -> Result<(), Refusal> {
     }
 }
 
-async fn judge(context: &ServiceContext, state: &State) {
+async fn reevaluate_leases(context: &ServiceContext, state: &State) {
     let now = context.consensus.now();
     let open: Vec<GrantId> = state.open_leases().map(|(id, _)| id).collect();
-    let mut pace = Pace::new();
+    let mut pace = YieldTimer::new();
     for id in open {
-        pace.part_done().await;
+        pace.yield_if_due().await;
         let Some(lease) = state.grants().get(&id) else { continue };
-        if let Err(error) = context.judge.allows(state, lease, now) {
-            end(context, id, error.to_string()).await;
-        } else if let Err(refusal) = check_lent(state, id, now) {
-            end(context, id, refusal.message).await;
+        if let Err(error) = context.policy_evaluator.check_active_lease(state, lease, now) {
+            end_lease(context, id, error.to_string()).await;
+        } else if let Err(refusal) = check_template_allows(state, id, now) {
+            end_lease(context, id, refusal.message).await;
         }
     }
 }
 
 /// Ends logins that a node created but did not deliver before it died.
-async fn end_unshown(context: &ServiceContext, state: &State) {
-    let cutoff = Time(context.consensus.now().0.saturating_sub(SHOWN_WITHIN.0));
-    for id in state.unshown_leases(cutoff).collect::<Vec<_>>() {
-        end(context, id, "nobody was shown its login".to_owned()).await;
+async fn end_undelivered_leases(context: &ServiceContext, state: &State) {
+    let cutoff = Time(context.consensus.now().0.saturating_sub(DELIVERY_TIMEOUT.0));
+    for id in state.unrevealed_leases(cutoff).collect::<Vec<_>>() {
+        end_lease(context, id, "nobody was shown its login".to_owned()).await;
     }
 }
 
-async fn end(context: &ServiceContext, id: GrantId, reason: String) {
+async fn end_lease(context: &ServiceContext, id: GrantId, reason: String) {
     let (task, step) = (String::new(), String::new());
     let command = EndLeases { id: Some(id), task, step, identity: None, reason: reason.clone() };
     match context.consensus.propose(SYSTEM_ACTOR.to_owned(), command.into()).await {
@@ -117,12 +118,12 @@ mod tests {
     use model::command::{IssueLease, PutIdentity, PutLeaseTemplate};
 
     use super::*;
-    use crate::testing::{Node, declare};
+    use crate::testing::{TestNode, declare_credentials};
 
     #[tokio::test]
     async fn a_lease_of_an_undeclared_task_ends_once_tasks_must_be_declared() {
-        let node = Node::start_upgraded();
-        declare(&node.cluster, &node.context.keys, []);
+        let node = TestNode::start_upgraded();
+        declare_credentials(&node.cluster, &node.context.keys, []);
         let (target, role) = ("db".to_owned(), "readers".to_owned());
         let template = PutLeaseTemplate::try_from(v1::LeaseTemplate {
             name: "read".into(),
@@ -137,7 +138,7 @@ mod tests {
         let request = v1::IssueLeaseRequest { identity, target, role, task, ..Default::default() };
         node.cluster.apply("test", IssueLease::try_from(request).unwrap().into()).unwrap();
         let open = async || {
-            judge(&node.context, &node.context.consensus.local()).await;
+            reevaluate_leases(&node.context, &node.context.consensus.local()).await;
             node.context.consensus.local().open_leases().count()
         };
         assert_eq!(open().await, 1);

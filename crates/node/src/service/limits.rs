@@ -7,53 +7,53 @@ use std::{
 };
 
 use model::{name::TokenName, time::Span};
-use provider_sdk::http::guard::Reach;
+use provider_sdk::http::guard::AddressGuard;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::error::CallError;
 
 #[derive(Clone, Debug)]
-pub struct Limits {
+pub struct ServiceLimits {
     /// Shortest interval of a schedule.
     pub period_floor: Span,
     /// The maximum number of concurrent calls. Reads and writes each get this many slots, so that readers cannot starve
     /// writers. Streams are not counted.
-    pub calls: usize,
+    pub max_concurrent_calls: usize,
     /// The maximum number of reads, and of writes, that wait for a slot.
-    pub waiting: usize,
+    pub max_waiting_calls: usize,
     /// How long a call may wait for a slot.
-    pub wait: Duration,
-    pub streams: usize,
+    pub max_call_wait: Duration,
+    pub max_streams: usize,
     pub streams_per_token: usize,
     /// How long a reader may take to accept the next message before its stream is closed.
     pub send_timeout: Duration,
     /// How long deliveries and receipts are batched for one log entry.
     pub feed_linger: Duration,
     /// The addresses that webhooks may point to.
-    pub reach: Reach,
+    pub allowed_addresses: AddressGuard,
     /// How often each target's sessions and rights are sampled.
-    pub watch_every: Duration,
+    pub survey_interval: Duration,
 }
 
-impl Default for Limits {
+impl Default for ServiceLimits {
     fn default() -> Self {
         Self {
             period_floor: model::timing::PERIOD_FLOOR,
-            calls: 256,
-            waiting: 16_384,
-            wait: Duration::from_secs(5),
-            streams: 8_192,
+            max_concurrent_calls: 256,
+            max_waiting_calls: 16_384,
+            max_call_wait: Duration::from_secs(5),
+            max_streams: 8_192,
             streams_per_token: 64,
             send_timeout: Duration::from_secs(10),
             feed_linger: Duration::from_millis(2),
-            reach: Reach::default(),
-            watch_every: Duration::from_millis(crate::config::Limits::default().watch_every_ms),
+            allowed_addresses: AddressGuard::default(),
+            survey_interval: Duration::from_millis(crate::config::LimitsConfig::default().watch_every_ms),
         }
     }
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Load {
+pub struct ServiceLoad {
     pub(crate) reads: usize,
     pub(crate) writes: usize,
     pub(crate) waiting: usize,
@@ -70,13 +70,13 @@ pub(crate) struct ConcurrencyLimit {
 }
 
 impl ConcurrencyLimit {
-    pub(crate) fn new(limits: &Limits) -> Self {
+    pub(crate) fn new(limits: &ServiceLimits) -> Self {
         Self {
-            running: Arc::new(Semaphore::new(limits.calls)),
-            waiting: Semaphore::new(limits.waiting),
-            max_running: limits.calls,
-            max_waiting: limits.waiting,
-            max_wait: limits.wait,
+            running: Arc::new(Semaphore::new(limits.max_concurrent_calls)),
+            waiting: Semaphore::new(limits.max_waiting_calls),
+            max_running: limits.max_concurrent_calls,
+            max_waiting: limits.max_waiting_calls,
+            max_wait: limits.max_call_wait,
         }
     }
 
@@ -102,52 +102,56 @@ impl ConcurrencyLimit {
 
 /// Limits the number of open streams, in total and per token.
 pub struct StreamLimit {
-    all: Arc<Semaphore>,
+    total: Arc<Semaphore>,
     max: usize,
     max_per_token: usize,
-    by_token: ByToken,
+    by_token: StreamCountsByToken,
 }
 
-type ByToken = Arc<Mutex<BTreeMap<TokenName, usize>>>;
+type StreamCountsByToken = Arc<Mutex<BTreeMap<TokenName, usize>>>;
 
 impl StreamLimit {
-    pub fn new(limits: &Limits) -> Self {
+    pub fn new(limits: &ServiceLimits) -> Self {
         Self {
-            all: Arc::new(Semaphore::new(limits.streams)),
-            max: limits.streams,
+            total: Arc::new(Semaphore::new(limits.max_streams)),
+            max: limits.max_streams,
             max_per_token: limits.streams_per_token,
             by_token: Arc::default(),
         }
     }
 
-    pub fn open(&self) -> usize {
-        self.max.saturating_sub(self.all.available_permits())
+    pub fn open_count(&self) -> usize {
+        self.max.saturating_sub(self.total.available_permits())
     }
 
     /// The stream counts until the permit is dropped. `instances` is the number of consumer instances that share the
     /// token; each needs one stream, and a second one while it reconnects.
     pub fn acquire(&self, token: &TokenName, instances: usize) -> Result<StreamPermit, CallError> {
         let total_permit =
-            Arc::clone(&self.all).try_acquire_owned().map_err(|_| CallError::Overloaded("streams"))?;
-        let mut by_token = lock(&self.by_token);
+            Arc::clone(&self.total).try_acquire_owned().map_err(|_| CallError::Overloaded("streams"))?;
+        let mut by_token = lock_counts(&self.by_token);
         let open = by_token.entry(token.clone()).or_default();
         if *open >= self.max_per_token.max(2 * instances) {
             return Err(CallError::Overloaded("streams with this token"));
         }
         *open += 1;
-        Ok(StreamPermit { token: token.clone(), by_token: Arc::clone(&self.by_token), _of_all: total_permit })
+        Ok(StreamPermit {
+            token: token.clone(),
+            by_token: Arc::clone(&self.by_token),
+            _total_permit: total_permit,
+        })
     }
 }
 
 pub struct StreamPermit {
     token: TokenName,
-    by_token: ByToken,
-    _of_all: OwnedSemaphorePermit,
+    by_token: StreamCountsByToken,
+    _total_permit: OwnedSemaphorePermit,
 }
 
 impl Drop for StreamPermit {
     fn drop(&mut self) {
-        let mut by_token = lock(&self.by_token);
+        let mut by_token = lock_counts(&self.by_token);
         if let Some(open) = by_token.get_mut(&self.token) {
             *open -= 1;
             if *open == 0 {
@@ -157,7 +161,7 @@ impl Drop for StreamPermit {
     }
 }
 
-fn lock(by_token: &ByToken) -> MutexGuard<'_, BTreeMap<TokenName, usize>> {
+fn lock_counts(by_token: &StreamCountsByToken) -> MutexGuard<'_, BTreeMap<TokenName, usize>> {
     by_token.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
@@ -167,7 +171,11 @@ mod tests {
 
     #[test]
     fn each_instance_of_a_consumer_may_open_two_streams() {
-        let limit = StreamLimit::new(&Limits { streams: 100, streams_per_token: 2, ..Limits::default() });
+        let limit = StreamLimit::new(&ServiceLimits {
+            max_streams: 100,
+            streams_per_token: 2,
+            ..ServiceLimits::default()
+        });
         let token = "shop".parse().unwrap();
         let open = |instances, expected: usize| {
             let permits: Vec<_> = std::iter::from_fn(|| limit.acquire(&token, instances).ok()).collect();
@@ -175,6 +183,6 @@ mod tests {
         };
         open(0, 2);
         open(5, 10);
-        assert_eq!(limit.open(), 0, "dropped permits are released");
+        assert_eq!(limit.open_count(), 0, "dropped permits are released");
     }
 }

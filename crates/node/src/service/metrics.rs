@@ -2,11 +2,11 @@
 
 use std::{collections::BTreeSet, fs, sync::atomic::AtomicU64, time::Duration};
 
-use cluster::{Admission, Status};
+use cluster::{AdmissionStatus, ClusterNodeStatus};
 use model::{
     State,
     finding::Kind,
-    process::{attempt::Job, grant::GrantStage, rotation::Stage},
+    process::{attempt::Job, grant::GrantStage, rotation::RotationStage},
     time::{Span, Time},
 };
 use prometheus_client::{
@@ -15,84 +15,85 @@ use prometheus_client::{
     registry::Registry,
 };
 
-use crate::{
-    consensus::readiness,
-    pace::aside,
-    service::{
-        admin::{finding, status},
-        call::Call,
-        limits::Load,
-    },
-};
+use crate::consensus::readiness;
+use crate::cooperative::run_blocking;
+use crate::service::admin::finding;
+use crate::service::admin::status;
+use crate::service::call::ApiCall;
+use crate::service::limits::ServiceLoad;
 
-type Value = Gauge<f64, AtomicU64>;
+type FloatGauge = Gauge<f64, AtomicU64>;
 
-pub fn of_node(call: &Call, status: &Status) -> String {
+pub fn render_node_metrics(call: &ApiCall, status: &ClusterNodeStatus) -> String {
     let context = &call.context;
-    let (state, now, load) = (call.local_state(), call.now(), context.load());
-    let tls = (context.tls.expires(), context.tls.lifetime());
-    let found = finding::current(call, &state, Kind::ALL);
-    aside(|| render(status, context.shutdown.is_cancelled(), &state, now, &load, &found, tls))
+    let (state, now, load) = (call.local_state(), call.now(), context.current_load());
+    let tls = (context.tls.certificate_expiry(), context.tls.certificate_lifetime());
+    let found = finding::current_findings(call, &state, Kind::ALL);
+    run_blocking(|| render_metrics(status, context.shutdown.is_cancelled(), &state, now, &load, &found, tls))
 }
 
-fn render(
-    status: &Status,
+fn render_metrics(
+    status: &ClusterNodeStatus,
     is_stopping: bool,
     state: &State,
     now: Time,
-    load: &Load,
+    load: &ServiceLoad,
     found: &[api::v1::Finding],
     (client_certificate_expires, certificate_lifetime): (Option<Time>, Span),
 ) -> String {
     let mut registry = Registry::default();
     let resident = resident_bytes().unwrap_or_default();
     // Generic process dashboards expect this name without a prefix. It is exported with our prefix too.
-    Metrics(&mut registry).set("process_resident_memory_bytes", "Resident memory of this process", resident);
-    let mut metrics = Metrics(registry.sub_registry_with_prefix("revolve"));
+    GaugeRegistry(&mut registry).set(
+        "process_resident_memory_bytes",
+        "Resident memory of this process",
+        resident,
+    );
+    let mut metrics = GaugeRegistry(registry.sub_registry_with_prefix("revolve"));
     metrics.set("process_resident_memory_bytes", "Resident memory of this process", resident);
-    let version = [(crate::version::current().to_owned(), 1)];
-    metrics.set_each("build_info", "The version of this binary", "version", version);
-    let ready = readiness::unready(status, is_stopping).is_empty();
+    let version = [(crate::version::current_version().to_owned(), 1)];
+    metrics.set_labelled("build_info", "The version of this binary", "version", version);
+    let ready = readiness::unready_reasons(status, is_stopping).is_empty();
     metrics.set("ready", "Whether this node is ready, as reported by /readyz", ready.into());
-    raft(&mut metrics, status);
-    storage(&mut metrics, status);
-    service_load(&mut metrics, load);
-    certificates(&mut metrics, now, status.certificate_expires, client_certificate_expires);
+    register_raft(&mut metrics, status);
+    register_storage(&mut metrics, status);
+    register_service_load(&mut metrics, load);
+    register_certificates(&mut metrics, now, status.certificate_expires, client_certificate_expires);
     let help = "Lifetime of the certificates that this node issues to itself";
     metrics.set("certificate_lifetime_seconds", help, certificate_lifetime.0 / 1_000);
-    resources(&mut metrics, state, now);
-    jobs(&mut metrics, state, now);
-    consumers(&mut metrics, state, now);
-    findings(&mut metrics, found);
-    keys(&mut metrics, state);
+    register_resources(&mut metrics, state, now);
+    register_jobs(&mut metrics, state, now);
+    register_consumers(&mut metrics, state, now);
+    register_findings(&mut metrics, found);
+    register_keys(&mut metrics, state);
     let mut text = String::new();
     encode(&mut text, &registry).expect("writing to a string cannot fail");
     text
 }
 
-struct Metrics<'a>(&'a mut Registry);
+struct GaugeRegistry<'a>(&'a mut Registry);
 
-impl Metrics<'_> {
+impl GaugeRegistry<'_> {
     #[expect(clippy::cast_precision_loss, reason = "OpenMetrics counts in floating point")]
     fn set(&mut self, name: &str, help: &str, value: u64) {
         self.set_float(name, help, value as f64);
     }
 
     fn set_float(&mut self, name: &str, help: &str, value: f64) {
-        let gauge = Value::default();
+        let gauge = FloatGauge::default();
         gauge.set(value);
         self.0.register(name, help, gauge);
     }
 
     #[expect(clippy::cast_precision_loss, reason = "OpenMetrics counts in floating point")]
-    fn set_each(
+    fn set_labelled(
         &mut self,
         name: &str,
         help: &str,
         label: &str,
         values: impl IntoIterator<Item = (String, u64)>,
     ) {
-        self.set_floats(
+        self.set_labelled_floats(
             name,
             help,
             label,
@@ -100,14 +101,14 @@ impl Metrics<'_> {
         );
     }
 
-    fn set_floats(
+    fn set_labelled_floats(
         &mut self,
         name: &str,
         help: &str,
         label: &str,
         values: impl IntoIterator<Item = (String, f64)>,
     ) {
-        let family = Family::<Vec<(String, String)>, Value>::default();
+        let family = Family::<Vec<(String, String)>, FloatGauge>::default();
         for (label_value, value) in values {
             family.get_or_create(&vec![(label.to_owned(), label_value)]).set(value);
         }
@@ -115,14 +116,14 @@ impl Metrics<'_> {
     }
 }
 
-fn findings(metrics: &mut Metrics, found: &[api::v1::Finding]) {
+fn register_findings(metrics: &mut GaugeRegistry, found: &[api::v1::Finding]) {
     let count = |kind: Kind| found.iter().filter(|it| it.kind == kind.as_str()).count();
     let help = "Findings about machine identities and break-glass; at most 51 per kind";
-    metrics.set_each(
+    metrics.set_labelled(
         "findings",
         help,
         "kind",
-        Kind::OF_IDENTITIES.map(|kind| (kind.to_string(), to_u64(count(kind)))),
+        Kind::IDENTITY_KINDS.map(|kind| (kind.to_string(), to_u64(count(kind)))),
     );
     let family = Family::<[(&str, &str); 2], Gauge>::default();
     for kind in Kind::ALL {
@@ -133,12 +134,16 @@ fn findings(metrics: &mut Metrics, found: &[api::v1::Finding]) {
     metrics.0.register("findings_open", "All findings; at most 51 per kind", family);
 }
 
-fn raft(metrics: &mut Metrics, status: &Status) {
+fn register_raft(metrics: &mut GaugeRegistry, status: &ClusterNodeStatus) {
     metrics.set("raft_term", "The current Raft term", status.term);
     metrics.set("raft_is_leader", "Whether this node is the leader", status.is_leader.into());
     metrics.set("raft_has_leader", "Whether this node knows a leader", status.leader.is_some().into());
     metrics.set("raft_voters", "Number of voters", to_u64(status.voters.len()));
-    metrics.set("raft_voters_changing", "Whether a change of voters is in progress", status.changing.into());
+    metrics.set(
+        "raft_voters_changing",
+        "Whether a change of voters is in progress",
+        status.voters_changing.into(),
+    );
     metrics.set("raft_log_last_index", "The last entry in the log", status.last_log.unwrap_or_default());
     let committed = status.committed.unwrap_or_default();
     metrics.set("raft_log_committed_index", "The last entry known to be committed", committed);
@@ -156,26 +161,35 @@ fn raft(metrics: &mut Metrics, status: &Status) {
     );
     let peers = || status.peers.iter();
     let reachable = peers().map(|(node, peer)| (node.to_string(), peer.reachable.into()));
-    metrics.set_each("raft_peer_reachable", "Whether the leader can reach the node", "node", reachable);
+    metrics.set_labelled("raft_peer_reachable", "Whether the leader can reach the node", "node", reachable);
     let last = status.last_log.unwrap_or_default();
     let lag = peers().map(|(node, peer)| {
         (node.to_string(), peer.matched.map_or(last, |matched| last.saturating_sub(matched)))
     });
-    metrics.set_each("raft_peer_lag_entries", "Entries that the leader has and the node lacks", "node", lag);
+    metrics.set_labelled(
+        "raft_peer_lag_entries",
+        "Entries that the leader has and the node lacks",
+        "node",
+        lag,
+    );
 }
 
-fn storage(metrics: &mut Metrics, status: &Status) {
-    let admitted = status.admission == Admission::Admitted;
+fn register_storage(metrics: &mut GaugeRegistry, status: &ClusterNodeStatus) {
+    let admitted = status.admission == AdmissionStatus::Admitted;
     metrics.set(
         "storage_admitted",
         "Whether this node's storage is admitted to the cluster",
         admitted.into(),
     );
-    metrics.set("storage_full", "Whether the disk is full and new writes are refused", status.full.into());
-    metrics.set("storage_free_bytes", "Free space on this node's disk", status.room);
+    metrics.set(
+        "storage_full",
+        "Whether the disk is full and new writes are refused",
+        status.disk_full.into(),
+    );
+    metrics.set("storage_free_bytes", "Free space on this node's disk", status.free_bytes);
     let help = "Whether this node could find its cluster again if its disk were replaced";
-    metrics.set("members_kept", help, status.members_kept.into());
-    let off = Duration::from_millis(status.clock_off.unwrap_or_default().unsigned_abs()).as_secs_f64();
+    metrics.set("members_kept", help, status.members_file_writable.into());
+    let off = Duration::from_millis(status.clock_offset_ms.unwrap_or_default().unsigned_abs()).as_secs_f64();
     metrics.set_float(
         "clock_off_seconds",
         "Offset of the wall clock while this node does not follow it",
@@ -185,22 +199,22 @@ fn storage(metrics: &mut Metrics, status: &Status) {
     metrics.set("process_open_fds", "Open file descriptors of this process", to_u64(open));
 }
 
-fn service_load(metrics: &mut Metrics, load: &Load) {
+fn register_service_load(metrics: &mut GaugeRegistry, load: &ServiceLoad) {
     metrics.set("calls_looking", "Read-only calls in progress", to_u64(load.reads));
     metrics.set("calls_changing", "All other calls in progress", to_u64(load.writes));
     metrics.set("calls_waiting", "Calls waiting for a concurrency slot", to_u64(load.waiting));
     metrics.set("streams_open", "Open streams", to_u64(load.streams));
 }
 
-fn certificates(metrics: &mut Metrics, now: Time, peer: Time, client: Option<Time>) {
+fn register_certificates(metrics: &mut GaugeRegistry, now: Time, peer: Time, client: Option<Time>) {
     let expiries = [("peer", Some(peer)), ("client", client)];
     let left =
         expiries.into_iter().filter_map(|(kind, end)| Some((kind.to_owned(), end?.since(now).0 / 1_000)));
     let help = "Time until the certificate that this node presents expires";
-    metrics.set_each("certificate_expiry_seconds", help, "kind", left);
+    metrics.set_labelled("certificate_expiry_seconds", help, "kind", left);
 }
 
-fn resources(metrics: &mut Metrics, state: &State, now: Time) {
+fn register_resources(metrics: &mut GaugeRegistry, state: &State, now: Time) {
     metrics.set("identities", "Identities declared", to_u64(state.identities().len()));
     metrics.set("credentials", "Credentials declared", to_u64(state.credentials().len()));
     metrics.set("schedules", "Schedules declared", to_u64(state.schedules().len()));
@@ -223,13 +237,13 @@ fn resources(metrics: &mut Metrics, state: &State, now: Time) {
     let help = "Active versions whose last test login failed";
     metrics.set("logins_refused", help, to_u64(state.refused_logins().count()));
     let help = "Active versions that a store lacks or rejects";
-    metrics.set("stores_outdated", help, to_u64(state.wrong_stores().count()));
+    metrics.set("stores_outdated", help, to_u64(state.failed_store_checks().count()));
     let reviews = state.reviews_due(now).count();
     metrics.set("reviews_overdue", "Identities and exceptions that are overdue for review", to_u64(reviews));
 }
 
 /// Registers the metrics of rotations, grants and their steps.
-fn jobs(metrics: &mut Metrics, state: &State, now: Time) {
+fn register_jobs(metrics: &mut GaugeRegistry, state: &State, now: Time) {
     let mut rotations = Vec::new();
     let mut grants = Vec::new();
     for job in state.open_jobs() {
@@ -238,14 +252,14 @@ fn jobs(metrics: &mut Metrics, state: &State, now: Time) {
             Job::Grant(id) => grants.extend(state.grants().get(&id).filter(|row| !row.is_sealed())),
         }
     }
-    let quarantined = rotations.iter().filter(|stage| **stage == Stage::Quarantined).count();
+    let quarantined = rotations.iter().filter(|stage| **stage == RotationStage::Quarantined).count();
     metrics.set("rotations_open", "Rotations that have not ended", to_u64(rotations.len()));
     metrics.set("rotations_quarantined", "Rotations that wait for a person", to_u64(quarantined));
     let stages: BTreeSet<&str> = rotations.iter().map(|stage| stage.as_str()).collect();
     let by_stage = stages.into_iter().map(|name| {
         (name.to_owned(), to_u64(rotations.iter().filter(|stage| stage.as_str() == name).count()))
     });
-    metrics.set_each("rotations_in_stage", "Rotations that have not ended, by stage", "stage", by_stage);
+    metrics.set_labelled("rotations_in_stage", "Rotations that have not ended, by stage", "stage", by_stage);
     let at = |expected: GrantStage| to_u64(grants.iter().filter(|grant| grant.stage == expected).count());
     metrics.set("grants_active", "Active break-glass grants", at(GrantStage::Active));
     let past_end = grants
@@ -262,56 +276,61 @@ fn jobs(metrics: &mut Metrics, state: &State, now: Time) {
         at(GrantStage::AwaitingReview),
     );
     let nodes = || state.nodes().values().map(|node| node.id);
-    let waiting = nodes().map(|node| (node.to_string(), to_u64(state.work(node, now).len())));
-    metrics.set_each("steps_waiting", "Steps that the node's workers could begin now", "node", waiting);
+    let waiting = nodes().map(|node| (node.to_string(), to_u64(state.collect_ready_work(node, now).len())));
+    metrics.set_labelled("steps_waiting", "Steps that the node's workers could begin now", "node", waiting);
     let begun = nodes().map(|node| (node.to_string(), to_u64(state.attempts_of(node).len())));
-    metrics.set_each("steps_under_way", "Steps that the node's workers have begun", "node", begun);
+    metrics.set_labelled("steps_under_way", "Steps that the node's workers have begun", "node", begun);
 }
 
-fn keys(metrics: &mut Metrics, state: &State) {
+fn register_keys(metrics: &mut GaugeRegistry, state: &State) {
     let keys = state.data_keys().values();
-    let sealed = keys.map(|key| (key.id.to_string(), state.sealed_under(key.id)));
-    metrics.set_each("sealed_values", "Secrets sealed under the data key", "data_key", sealed);
+    let sealed = keys.map(|key| (key.id.to_string(), state.count_sealed_under(key.id)));
+    metrics.set_labelled("sealed_values", "Secrets sealed under the data key", "data_key", sealed);
 }
 
-fn consumers(metrics: &mut Metrics, state: &State, now: Time) {
+fn register_consumers(metrics: &mut GaugeRegistry, state: &State, now: Time) {
     let mut lag = Vec::new();
     let mut age = Vec::new();
     let mut late = Vec::new();
     for consumer in state.consumers().values() {
-        let mut outstanding = state.outstanding_of(consumer).peekable();
+        let mut outstanding = state.outstanding_events(consumer).peekable();
         let oldest = outstanding.peek().map_or(0, |event| now.since(event.at).0 / 1_000);
         age.push((consumer.name.to_string(), oldest));
-        let overdue = state.outstanding_of(consumer).filter(|event| consumer.deadline(event) < now);
+        let overdue = state.outstanding_events(consumer).filter(|event| consumer.deadline(event) < now);
         late.push((consumer.name.to_string(), to_u64(overdue.count())));
         lag.push((consumer.name.to_string(), to_u64(outstanding.count())));
     }
-    metrics.set_each("consumer_lag_events", "Events that the consumer has not acknowledged", "consumer", lag);
-    metrics.set_each(
+    metrics.set_labelled(
+        "consumer_lag_events",
+        "Events that the consumer has not acknowledged",
+        "consumer",
+        lag,
+    );
+    metrics.set_labelled(
         "consumer_oldest_unanswered_seconds",
         "Age of the oldest event that the consumer has not acknowledged",
         "consumer",
         age,
     );
     let help = "Events that the consumer has not acknowledged by their deadline";
-    metrics.set_each("consumer_overdue_events", help, "consumer", late);
+    metrics.set_labelled("consumer_overdue_events", help, "consumer", late);
     let rows = || state.consumers().values();
     let help = "Latency of the last event that the consumer received";
     let latencies =
         rows().map(|row| (row.name.to_string(), Duration::from_millis(row.received_after.0).as_secs_f64()));
-    metrics.set_floats("consumer_received_after_seconds", help, "consumer", latencies);
+    metrics.set_labelled_floats("consumer_received_after_seconds", help, "consumer", latencies);
     let help = "Latency of the last event that the consumer enforced";
     let latencies =
         rows().map(|row| (row.name.to_string(), Duration::from_millis(row.enforced_after.0).as_secs_f64()));
-    metrics.set_floats("consumer_enforced_after_seconds", help, "consumer", latencies);
+    metrics.set_labelled_floats("consumer_enforced_after_seconds", help, "consumer", latencies);
 }
 
 /// Reads `/proc/self/status`, which reports KiB. Other files report pages, whose size differs between hosts.
 fn resident_bytes() -> Option<u64> {
-    resident(&fs::read_to_string("/proc/self/status").ok()?)
+    parse_resident_bytes(&fs::read_to_string("/proc/self/status").ok()?)
 }
 
-fn resident(status: &str) -> Option<u64> {
+fn parse_resident_bytes(status: &str) -> Option<u64> {
     let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"))?;
     Some(line.trim().strip_suffix(" kB")?.parse::<u64>().ok()? * 1_024)
 }
@@ -326,9 +345,9 @@ mod tests {
 
     #[test]
     fn every_metric_has_a_help_text_and_a_value() {
-        let (state, load) = (State::default(), Load::default());
-        let text = render(
-            &Status::default(),
+        let (state, load) = (State::default(), ServiceLoad::default());
+        let text = render_metrics(
+            &ClusterNodeStatus::default(),
             false,
             &state,
             Time(0),
@@ -350,8 +369,8 @@ mod tests {
         assert!(text.contains("\nrevolve_certificate_expiry_seconds{kind=\"client\"} 7.0\n"), "{text}");
         assert!(text.contains("revolve_build_info{version="), "{text}");
         // `promtool check metrics` wants base units, and only types that Prometheus' own text format has.
-        let off = render(
-            &Status { clock_off: Some(-1_500), ..Status::default() },
+        let off = render_metrics(
+            &ClusterNodeStatus { clock_offset_ms: Some(-1_500), ..ClusterNodeStatus::default() },
             false,
             &state,
             Time(0),
@@ -369,9 +388,17 @@ mod tests {
     #[test]
     fn memory_is_reported_in_bytes_under_the_standard_name() {
         let status = "VmHWM:\t   99 kB\nVmRSS:\t   12 kB\nRssAnon:\t 7 kB\n";
-        assert_eq!(resident(status), Some(12 * 1_024));
-        let (state, load) = (State::default(), Load::default());
-        let text = render(&Status::default(), false, &state, Time(0), &load, &[], (None, Span::days(30)));
+        assert_eq!(parse_resident_bytes(status), Some(12 * 1_024));
+        let (state, load) = (State::default(), ServiceLoad::default());
+        let text = render_metrics(
+            &ClusterNodeStatus::default(),
+            false,
+            &state,
+            Time(0),
+            &load,
+            &[],
+            (None, Span::days(30)),
+        );
         let value_of = |name: &str| {
             let line = text.lines().find_map(|line| line.strip_prefix(name)).unwrap();
             line.trim().parse::<f64>().unwrap()

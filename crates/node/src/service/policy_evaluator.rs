@@ -9,11 +9,11 @@ use std::{
 use model::{
     State,
     access::{
-        decision::{Decision, Verdict},
-        token::{EXCHANGED, Token},
+        decision::{DecisionVerdict, PolicyDecision},
+        token::{EXCHANGED_TOKEN_PREFIX, Token},
     },
     command::{Command, IssueLease},
-    feed::event::Subject,
+    feed::event::RevocationSubject,
     level::Level,
     name::{CredentialName, GrantId, IdentityName, TargetName},
     process::{
@@ -23,12 +23,13 @@ use model::{
     resource::credential::Credential,
     time::{Span, Time},
 };
-use policy::{Action, Kind, Policies, PolicyContext, PolicyEntity, PolicyError, PolicyRequest};
+use policy::{Action, Kind, PolicyContext, PolicyEngine, PolicyEntity, PolicyError, PolicyRequest};
 
-use crate::{auth::authenticator::Caller, pace::aside};
+use crate::auth::authenticator::Caller;
+use crate::cooperative::run_blocking;
 
 /// Returns the value of `context.proof`, which tells policies how a workload authenticated.
-pub(crate) const fn proof_word(is_exchanged: bool) -> &'static str {
+pub(crate) const fn proof_kind(is_exchanged: bool) -> &'static str {
     if is_exchanged { "exchanged" } else { "token" }
 }
 
@@ -44,56 +45,62 @@ pub(crate) enum LeasePolicyError {
 /// Evaluates the policies of a state, and caches their parsed form.
 #[derive(Default)]
 pub struct PolicyEvaluator {
-    read: Mutex<Read>,
+    cache: Mutex<PolicyCache>,
 }
 
 /// The parsed policies and their version.
-type Read = Option<(u64, Arc<Policies>)>;
+type PolicyCache = Option<(u64, Arc<PolicyEngine>)>;
 
-fn known(cache: &Read, version: u64) -> Option<Arc<Policies>> {
+fn cached_policies(cache: &PolicyCache, version: u64) -> Option<Arc<PolicyEngine>> {
     cache.as_ref().filter(|(cached, _)| *cached == version).map(|(_, policies)| Arc::clone(policies))
 }
 
 impl PolicyEvaluator {
     /// Evaluates the policies for a command. Returns `None` if policies do not apply to it.
-    pub(crate) fn decide(
+    pub(crate) fn evaluate_command(
         &self,
         state: &State,
         caller: &Caller,
         client_address: &str,
         command: &Command,
         now: Time,
-    ) -> Option<Decision> {
+    ) -> Option<PolicyDecision> {
         if state.level() < Level::SECOND {
             return None;
         }
-        let mut requests = questions(state, caller, command, now);
+        let mut requests = policy_requests(state, caller, command, now);
         for request in &mut requests {
-            request.context.address = address(state, client_address);
+            request.context.address = policy_address(state, client_address);
         }
         let first = requests.first()?;
         let request = serde_json::to_string(first).unwrap_or_default();
-        let policies = self.policies_of(state);
-        let mut verdict = Verdict::Allowed { by: String::new() };
+        let policies = self.parsed_policies(state);
+        let mut verdict = DecisionVerdict::Allowed { by: String::new() };
         for request in &requests {
             verdict = match &policies {
-                Ok(policies) => policies.judge(request),
-                Err(error) => Verdict::Denied { why: error.to_string() },
+                Ok(policies) => policies.authorize(request),
+                Err(error) => DecisionVerdict::Denied { why: error.to_string() },
             };
-            if matches!(verdict, Verdict::Denied { .. }) {
+            if matches!(verdict, DecisionVerdict::Denied { .. }) {
                 break;
             }
         }
-        Some(Decision { policies: state.policy_version(), verdict, request })
+        Some(PolicyDecision { policy_version: state.policy_version(), verdict, request })
     }
 
     /// Checks whether an existing lease would be renewed now, for the time that it has left.
-    pub(crate) fn allows(&self, state: &State, lease: &Grant, now: Time) -> Result<(), LeasePolicyError> {
-        let policies = self.policies_of(state)?;
-        let check = |action, ttl| match of_lease(state, action, lease, ttl, now).map(|it| policies.judge(&it))
+    pub(crate) fn check_active_lease(
+        &self,
+        state: &State,
+        lease: &Grant,
+        now: Time,
+    ) -> Result<(), LeasePolicyError> {
+        let policies = self.parsed_policies(state)?;
+        let check = |action, ttl| match active_lease_request(state, action, lease, ttl, now)
+            .map(|it| policies.authorize(&it))
         {
-            Some(Verdict::Denied { why }) => Err(LeasePolicyError::Denied { reason: why }),
-            Some(Verdict::Allowed { .. }) | None => Ok(()),
+            Some(DecisionVerdict::Denied { why }) => Err(LeasePolicyError::Denied { reason: why }),
+            Some(DecisionVerdict::Allowed { .. }) | None => Ok(()),
         };
         let remaining = lease.expires.unwrap_or_default().since(now.max(state.now()));
         // A policy that limits only the length of renewals does not end a longer lease that may be issued.
@@ -104,19 +111,20 @@ impl PolicyEvaluator {
 
     /// Fails if a policy cannot be parsed. A newer version declared that policy, and this node cannot tell what it
     /// forbids.
-    fn policies_of(&self, state: &State) -> Result<Arc<Policies>, PolicyError> {
+    fn parsed_policies(&self, state: &State) -> Result<Arc<PolicyEngine>, PolicyError> {
         let version = state.policy_version();
         // The lock is held for long only while policies are parsed.
-        if let Some(policies) = self.read.try_lock().ok().and_then(|cache| known(&cache, version)) {
+        if let Some(policies) = self.cache.try_lock().ok().and_then(|cache| cached_policies(&cache, version))
+        {
             return Ok(policies);
         }
-        aside(|| {
-            let mut cache = self.read.lock().unwrap_or_else(PoisonError::into_inner);
-            if let Some(policies) = known(&cache, version) {
+        run_blocking(|| {
+            let mut cache = self.cache.lock().unwrap_or_else(PoisonError::into_inner);
+            if let Some(policies) = cached_policies(&cache, version) {
                 return Ok(policies);
             }
             let texts = state.policies().values().map(|row| (row.name.as_str(), row.text.as_str()));
-            let policies = Policies::read(texts).map(Arc::new)?;
+            let policies = PolicyEngine::parse(texts).map(Arc::new)?;
             *cache = Some((version, Arc::clone(&policies)));
             Ok(policies)
         })
@@ -124,11 +132,11 @@ impl PolicyEvaluator {
 }
 
 /// Builds the policy requests for a command. Most commands need none, and some need several.
-fn questions(state: &State, caller: &Caller, command: &Command, now: Time) -> Vec<PolicyRequest> {
-    if let Some(request) = for_lease(state, caller, command, now) {
+fn policy_requests(state: &State, caller: &Caller, command: &Command, now: Time) -> Vec<PolicyRequest> {
+    if let Some(request) = lease_command_request(state, caller, command, now) {
         return vec![request];
     }
-    let person = || person(state, caller);
+    let person = || person_entity(state, caller);
     let of_grant = |action, id: &GrantId| {
         let row = state.grants().get(id)?;
         let context = PolicyContext {
@@ -139,7 +147,7 @@ fn questions(state: &State, caller: &Caller, command: &Command, now: Time) -> Ve
         };
         Some(PolicyRequest {
             context,
-            ..PolicyRequest::new(action, person(), target(state, &row.target), now)
+            ..PolicyRequest::new(action, person(), target_entity(state, &row.target), now)
         })
     };
     if let Command::ApproveGrant(it) = command {
@@ -148,17 +156,17 @@ fn questions(state: &State, caller: &Caller, command: &Command, now: Time) -> Ve
     if let Command::RevealGrant(it) = command {
         return of_grant(Action::Reveal, &it.id).into_iter().collect();
     }
-    if let Command::RecordRead(it) = command {
+    if let Command::RecordSecretRead(it) = command {
         let found = state.credentials().get(&it.credential);
         return found
-            .map(|row| PolicyRequest::new(Action::Read, person(), credential(state, row), now))
+            .map(|row| PolicyRequest::new(Action::Read, person(), credential_entity(state, row), now))
             .into_iter()
             .collect();
     }
-    let (resources, reason_code) = if let Command::Revoke(it) = command {
-        (revoked(state, &it.subject), it.code.as_str())
+    let (resources, reason_code) = if let Command::CreateRevocation(it) = command {
+        (revoked_entities(state, &it.subject), it.code.as_str())
     } else if let Command::LockIdentity(it) = command {
-        (vec![identity(state, &it.name)], "hold")
+        (vec![identity_entity(state, &it.name)], "hold")
     } else {
         return Vec::new();
     };
@@ -170,33 +178,42 @@ fn questions(state: &State, caller: &Caller, command: &Command, now: Time) -> Ve
 }
 
 /// Builds the policy request for a command that issues or renews a lease.
-fn for_lease(state: &State, caller: &Caller, command: &Command, now: Time) -> Option<PolicyRequest> {
+fn lease_command_request(
+    state: &State,
+    caller: &Caller,
+    command: &Command,
+    now: Time,
+) -> Option<PolicyRequest> {
     let by = caller.principal.clone();
-    let proof = proof_word(caller.token.as_str().starts_with(EXCHANGED));
+    let proof = proof_kind(caller.token.as_str().starts_with(EXCHANGED_TOKEN_PREFIX));
     if let Command::IssueLease(it) = command {
         let login = TaskLogin { target: it.target.clone(), role: it.role.clone() };
         let lasts = state.effective_lease_ttl(&it.identity, &login, &it.task, it.ttl, now).0;
         let context = PolicyContext {
             role: it.role.clone(),
             task: it.task.clone(),
-            step: step_of(state, it),
-            on_behalf_of: done_for(state, &it.task),
+            step: effective_step(state, it),
+            on_behalf_of: task_on_behalf_of(state, &it.task),
             lasts,
             proof: proof.to_owned(),
             by,
             gate: it.gate.as_ref().map(ToString::to_string).unwrap_or_default(),
             ..PolicyContext::default()
         };
-        let request =
-            PolicyRequest::new(Action::Issue, identity(state, &it.identity), target(state, &it.target), now);
-        return Some(PolicyRequest { context: as_declared(state, &it.identity, context), ..request });
+        let request = PolicyRequest::new(
+            Action::Issue,
+            identity_entity(state, &it.identity),
+            target_entity(state, &it.target),
+            now,
+        );
+        return Some(PolicyRequest { context: with_declared_task(state, &it.identity, context), ..request });
     }
     let Command::RenewLease(it) = command else { return None };
     let row = state.grants().get(&it.id)?;
     let (lease, login) =
         (row.lease.as_ref()?, TaskLogin { target: row.target.clone(), role: row.role.clone() });
     let ttl = state.effective_lease_ttl(&lease.identity, &login, &lease.task, it.ttl, now);
-    let request = of_lease(state, Action::Renew, row, ttl, now)?;
+    let request = active_lease_request(state, Action::Renew, row, ttl, now)?;
     // A gate renews on behalf of the workload that it admitted.
     if state.gate_of(it.id).is_some() {
         return Some(request);
@@ -205,38 +222,48 @@ fn for_lease(state: &State, caller: &Caller, command: &Command, now: Time) -> Op
     Some(PolicyRequest { context, ..request })
 }
 
-fn of_lease(state: &State, action: Action, row: &Grant, ttl: Span, now: Time) -> Option<PolicyRequest> {
+fn active_lease_request(
+    state: &State,
+    action: Action,
+    row: &Grant,
+    ttl: Span,
+    now: Time,
+) -> Option<PolicyRequest> {
     let lease = row.lease.as_ref()?;
     let gated = state.origin_of(row.id).filter(|origin| origin.gate.is_some());
     let context = PolicyContext {
         gate: state.gate_of(row.id).map(ToString::to_string).unwrap_or_default(),
-        proof: gated.map(|origin| proof_word(origin.is_exchanged()).to_owned()).unwrap_or_default(),
+        proof: gated.map(|origin| proof_kind(origin.is_exchanged()).to_owned()).unwrap_or_default(),
         role: row.role.clone(),
         task: lease.task.clone(),
         step: lease.step.clone(),
-        on_behalf_of: done_for(state, &lease.task),
+        on_behalf_of: task_on_behalf_of(state, &lease.task),
         lasts: ttl.0,
         by: row.requester.clone(),
-        address: address(state, &lease.issued_to),
+        address: policy_address(state, &lease.issued_to),
         ..PolicyContext::default()
     };
-    let request =
-        PolicyRequest::new(action, identity(state, &lease.identity), target(state, &row.target), now);
-    Some(PolicyRequest { context: as_declared(state, &lease.identity, context), ..request })
+    let request = PolicyRequest::new(
+        action,
+        identity_entity(state, &lease.identity),
+        target_entity(state, &row.target),
+        now,
+    );
+    Some(PolicyRequest { context: with_declared_task(state, &lease.identity, context), ..request })
 }
 
 /// Replaces a subtask's name and step with those of its declared task, because the workload chooses the subtask's.
-fn as_declared(state: &State, identity: &IdentityName, context: PolicyContext) -> PolicyContext {
+fn with_declared_task(state: &State, identity: &IdentityName, context: PolicyContext) -> PolicyContext {
     let Some(root) = state.declared_root(identity, &context.task) else { return context };
     PolicyContext { task: root.name.to_string(), step: root.step_name().to_owned(), ..context }
 }
 
 /// Returns `None` below feature level 3, because older nodes cannot parse a recorded request with an address.
-fn address(state: &State, text: &str) -> Option<IpAddr> {
+fn policy_address(state: &State, text: &str) -> Option<IpAddr> {
     text.parse().ok().filter(|_| state.level() >= Level::THIRD)
 }
 
-fn person(state: &State, caller: &Caller) -> PolicyEntity {
+fn person_entity(state: &State, caller: &Caller) -> PolicyEntity {
     let person = PolicyEntity::new(Kind::Person, &caller.principal).with("role", caller.role.as_str());
     match state.tokens().get(&caller.token).map(Token::groups).unwrap_or_default() {
         [] => person,
@@ -245,31 +272,35 @@ fn person(state: &State, caller: &Caller) -> PolicyEntity {
 }
 
 /// For a task with steps, a lease belongs to the current step, whichever step the request names.
-fn step_of(state: &State, lease: &IssueLease) -> String {
-    let current = state.task_of(&lease.identity, &lease.task).and_then(Task::present);
+fn effective_step(state: &State, lease: &IssueLease) -> String {
+    let current = state.task_of(&lease.identity, &lease.task).and_then(Task::current_step);
     current.map_or(&lease.step, |step| &step.name).clone()
 }
 
 /// Returns the person on whose behalf a task with steps runs.
-fn done_for(state: &State, task: &str) -> String {
+fn task_on_behalf_of(state: &State, task: &str) -> String {
     let task = task.parse().ok().and_then(|name| state.tasks().get(&name));
     task.map(|task| task.on_behalf_of.clone()).unwrap_or_default()
 }
 
-fn revoked(state: &State, subject: &Subject) -> Vec<PolicyEntity> {
-    let by_name = |name: &CredentialName| state.credentials().get(name).map(|row| credential(state, row));
+fn revoked_entities(state: &State, subject: &RevocationSubject) -> Vec<PolicyEntity> {
+    let by_name =
+        |name: &CredentialName| state.credentials().get(name).map(|row| credential_entity(state, row));
     match subject {
-        Subject::Credential(name) | Subject::Version(name, _) => by_name(name).into_iter().collect(),
-        Subject::Credentials(names) => names.iter().filter_map(by_name).collect(),
-        Subject::Identity(name) => vec![identity(state, name)],
-        Subject::Grant(id) => {
-            state.grants().get(id).map(|row| target(state, &row.target)).into_iter().collect()
+        RevocationSubject::Credential(name) | RevocationSubject::Version(name, _) => {
+            by_name(name).into_iter().collect()
+        }
+        RevocationSubject::Credentials(names) => names.iter().filter_map(by_name).collect(),
+        RevocationSubject::Identity(name) => vec![identity_entity(state, name)],
+        RevocationSubject::Grant(id) => {
+            state.grants().get(id).map(|row| target_entity(state, &row.target)).into_iter().collect()
         }
     }
 }
 
-pub(crate) fn identity(state: &State, name: &IdentityName) -> PolicyEntity {
-    let entity = PolicyEntity::new(Kind::Identity, name).with("risk", state.standing_of(name).risk.as_str());
+pub(crate) fn identity_entity(state: &State, name: &IdentityName) -> PolicyEntity {
+    let entity =
+        PolicyEntity::new(Kind::Identity, name).with("risk", state.identity_activity(name).risk.as_str());
     let Some(row) = state.identities().get(name) else { return entity };
     entity
         .with("owner", &row.owner)
@@ -279,12 +310,12 @@ pub(crate) fn identity(state: &State, name: &IdentityName) -> PolicyEntity {
         .with("autonomy", row.autonomy.as_str())
 }
 
-fn target(state: &State, name: &TargetName) -> PolicyEntity {
+fn target_entity(state: &State, name: &TargetName) -> PolicyEntity {
     let provider = state.targets().get(name).map(|row| row.provider.as_str()).unwrap_or_default();
     PolicyEntity::new(Kind::Target, name).with("provider", provider)
 }
 
-fn credential(state: &State, row: &Credential) -> PolicyEntity {
+fn credential_entity(state: &State, row: &Credential) -> PolicyEntity {
     let entity = PolicyEntity::new(Kind::Credential, &row.name)
         .with("identity", row.identity.as_str())
         .with("target", row.target.as_str());
@@ -293,15 +324,15 @@ fn credential(state: &State, row: &Credential) -> PolicyEntity {
 }
 
 /// Rebuilds a recorded request with the current attributes of its entities.
-fn again(state: &State, recorded: &str, at: Time) -> Option<PolicyRequest> {
+fn rebuild_recorded_request(state: &State, recorded: &str, at: Time) -> Option<PolicyRequest> {
     let request: PolicyRequest = serde_json::from_str(recorded).ok()?;
     let refresh = |entity: PolicyEntity| {
         let current = match entity.kind {
-            Kind::Identity => entity.name.parse().ok().map(|name| identity(state, &name)),
-            Kind::Target => entity.name.parse().ok().map(|name| target(state, &name)),
+            Kind::Identity => entity.name.parse().ok().map(|name| identity_entity(state, &name)),
+            Kind::Target => entity.name.parse().ok().map(|name| target_entity(state, &name)),
             Kind::Credential => {
                 let row = entity.name.parse().ok().and_then(|name| state.credentials().get(&name));
-                row.map(|row| credential(state, row))
+                row.map(|row| credential_entity(state, row))
             }
             Kind::Person => None,
         };
@@ -313,25 +344,25 @@ fn again(state: &State, recorded: &str, at: Time) -> Option<PolicyRequest> {
 
 pub(crate) struct ChangedDecision {
     pub(crate) at: Time,
-    pub(crate) question: PolicyRequest,
-    pub(crate) verdict: Verdict,
+    pub(crate) request: PolicyRequest,
+    pub(crate) verdict: DecisionVerdict,
 }
 
 /// Re-evaluates the requests of the last `since`. Returns their count and the decisions that changed.
-pub(crate) fn simulate(
+pub(crate) fn replay_recorded_requests(
     state: &State,
-    policies: &Policies,
+    policies: &PolicyEngine,
     since: Span,
     now: Time,
 ) -> (u32, Vec<ChangedDecision>) {
     let cutoff = Time(now.0.saturating_sub(since.0));
     let (mut evaluated, mut changed) = (0, Vec::new());
     for row in state.asked().values().filter(|row| row.at >= cutoff) {
-        let Some(question) = again(state, &row.request, row.at) else { continue };
+        let Some(question) = rebuild_recorded_request(state, &row.request, row.at) else { continue };
         evaluated += 1;
-        let verdict = policies.judge(&question);
-        if matches!(verdict, Verdict::Denied { .. }) != row.denied {
-            changed.push(ChangedDecision { at: row.at, question, verdict });
+        let verdict = policies.authorize(&question);
+        if matches!(verdict, DecisionVerdict::Denied { .. }) != row.denied {
+            changed.push(ChangedDecision { at: row.at, request: question, verdict });
         }
     }
     (evaluated, changed)

@@ -19,31 +19,31 @@ use model::{
 };
 use tonic::{Request, Response, Status};
 
-use super::{call::Call, context::ServiceContext, gate::own_gate};
+use super::{call::ApiCall, context::ServiceContext, gate::caller_gate};
 use crate::{auth::permission::Action, error::CallError};
 
 /// Limits that keep the command within one log entry. Gates stay well below them.
-const COMMIT_BYTES: usize = 900 << 10;
-const SUMMARIES: usize = 2_048;
+const MAX_COMMIT_BYTES: usize = 900 << 10;
+const MAX_SUMMARIES: usize = 2_048;
 
-pub struct Service {
+pub struct RecordHandler {
     pub context: Arc<ServiceContext>,
 }
 
-impl Service {
-    pub fn mount(context: Arc<ServiceContext>) -> RecordServiceServer<Self> {
-        RecordServiceServer::new(Self { context }).max_decoding_message_size(COMMIT_BYTES)
+impl RecordHandler {
+    pub fn grpc_server(context: Arc<ServiceContext>) -> RecordServiceServer<Self> {
+        RecordServiceServer::new(Self { context }).max_decoding_message_size(MAX_COMMIT_BYTES)
     }
 }
 
 #[tonic::async_trait]
-impl RecordService for Service {
+impl RecordService for RecordHandler {
     async fn get_chain(
         &self,
         request: Request<v1::GetChainRequest>,
     ) -> Result<Response<v1::GetChainResponse>, Status> {
         let call = self.context.authorize(&request, Action::RunGate).await?;
-        call.respond(chain(&call, request.into_inner()).await)
+        call.respond(get_chain(&call, request.into_inner()).await)
     }
 
     async fn commit_segment(
@@ -51,48 +51,50 @@ impl RecordService for Service {
         request: Request<v1::CommitSegmentRequest>,
     ) -> Result<Response<v1::CommitSegmentResponse>, Status> {
         let call = self.context.authorize(&request, Action::RunGate).await?;
-        call.respond(commit(&call, request.into_inner()).await)
+        call.respond(commit_segment(&call, request.into_inner()).await)
     }
 }
 
-async fn chain(call: &Call, request: v1::GetChainRequest) -> Result<v1::GetChainResponse, CallError> {
+async fn get_chain(call: &ApiCall, request: v1::GetChainRequest) -> Result<v1::GetChainResponse, CallError> {
     let state = call.current_state().await?;
-    let row = state.chains().get(&(own_gate(call, &state)?, bytes("chain", &request.chain)?));
+    let row = state.chains().get(&(caller_gate(call, &state)?, parse_hex("chain", &request.chain)?));
     Ok(row
         .map(|row| v1::GetChainResponse { number: row.number, hash: hex::encode(row.hash) })
         .unwrap_or_default())
 }
 
-async fn commit(
-    call: &Call,
+async fn commit_segment(
+    call: &ApiCall,
     request: v1::CommitSegmentRequest,
 ) -> Result<v1::CommitSegmentResponse, CallError> {
     let state = call.current_state().await?;
-    let gate = own_gate(call, &state)?;
-    call.note_object("consumer", gate.as_str());
+    let gate = caller_gate(call, &state)?;
+    call.record_object("consumer", gate.as_str());
     let (chain, signature): ([u8; 32], [u8; 64]) =
-        (bytes("chain", &request.chain)?, bytes("signature", &request.signature)?);
+        (parse_hex("chain", &request.chain)?, parse_hex("signature", &request.signature)?);
     let signed = api::records::signed_text(&request.chain, request.number, &request.previous, &request.hash);
     if UnparsedPublicKey::new(&ED25519, chain).verify(signed.as_bytes(), &signature).is_err() {
         return Err(FieldError::new("signature", "was not made with the chain's key").into());
     }
-    if request.summaries.len() > SUMMARIES {
-        return Err(FieldError::new("summaries", format!("a segment may have at most {SUMMARIES}")).into());
+    if request.summaries.len() > MAX_SUMMARIES {
+        return Err(
+            FieldError::new("summaries", format!("a segment may have at most {MAX_SUMMARIES}")).into()
+        );
     }
     // Skip summaries with an invalid identity. Refusing the segment would block the chain permanently.
     let (valid, invalid): (Vec<_>, Vec<_>) =
         request.summaries.into_iter().partition(|it| it.identity.parse::<IdentityName>().is_ok());
-    let databases = if state.level() >= Level::FOURTH { databases(&valid) } else { Vec::new() };
+    let databases = if state.level() >= Level::FOURTH { databases_by_summary(&valid) } else { Vec::new() };
     let command = CommitSegment {
         gate,
         chain,
         number: request.number,
-        previous: bytes("previous", &request.previous)?,
-        hash: bytes("hash", &request.hash)?,
+        previous: parse_hex("previous", &request.previous)?,
+        hash: parse_hex("hash", &request.hash)?,
         after_loss: request.after_loss,
         sealed: Time(request.sealed_ms),
         sent: Time(request.sent_ms),
-        summaries: valid.into_iter().map(summary).collect::<Result<_, _>>()?,
+        summaries: valid.into_iter().map(parse_summary).collect::<Result<_, _>>()?,
         databases,
     };
     let mut foreign: Vec<String> = invalid.into_iter().map(|it| it.identity).collect();
@@ -102,7 +104,7 @@ async fn commit(
 }
 
 /// Trims trailing empty entries, because a stored command must not end with a long run of zero bytes.
-fn databases(summaries: &[v1::CallSummary]) -> Vec<Vec<String>> {
+fn databases_by_summary(summaries: &[v1::CallSummary]) -> Vec<Vec<String>> {
     fn trimmed<T: Default + PartialEq>(items: impl Iterator<Item = T>) -> Vec<T> {
         let mut items: Vec<T> = items.collect();
         items.truncate(items.iter().rposition(|it| *it != T::default()).map_or(0, |last| last + 1));
@@ -113,7 +115,7 @@ fn databases(summaries: &[v1::CallSummary]) -> Vec<Vec<String>> {
     trimmed(summaries.iter().map(of_summary))
 }
 
-fn summary(wire: v1::CallSummary) -> Result<CallSummary, FieldError> {
+fn parse_summary(wire: v1::CallSummary) -> Result<CallSummary, FieldError> {
     let v1::CallTotals { done, failed, refused, cut, passed, approved, rows, bytes } =
         wire.totals.unwrap_or_default();
     Ok(CallSummary {
@@ -124,13 +126,13 @@ fn summary(wire: v1::CallSummary) -> Result<CallSummary, FieldError> {
         first: Time(wire.first_ms),
         last: Time(wire.last_ms),
         totals: CallTotals { done, failed, refused, cut, passed, approved, rows, bytes },
-        requests: wire.requests.into_iter().map(group).collect::<Result<_, _>>()?,
+        requests: wire.requests.into_iter().map(parse_call_group).collect::<Result<_, _>>()?,
         has_ended: wire.ended,
         is_open: wire.open,
     })
 }
 
-fn group(wire: v1::CallGroup) -> Result<CallGroup, FieldError> {
+fn parse_call_group(wire: v1::CallGroup) -> Result<CallGroup, FieldError> {
     let v1::CallGroup {
         listener,
         protocol,
@@ -148,7 +150,7 @@ fn group(wire: v1::CallGroup) -> Result<CallGroup, FieldError> {
     Ok(CallGroup { listener, protocol, what, outcome, reason, approved_by, count, rows, bytes })
 }
 
-fn bytes<const N: usize>(field: &'static str, text: &str) -> Result<[u8; N], FieldError> {
+fn parse_hex<const N: usize>(field: &'static str, text: &str) -> Result<[u8; N], FieldError> {
     let mut bytes = [0; N];
     hex::decode_to_slice(text, &mut bytes)
         .map_err(|_| FieldError::new(field, format!("must be {N} bytes in hex")))?;

@@ -12,15 +12,15 @@ use tokio::sync::{mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Response, Status};
 
-use super::{call::Call, limits::StreamPermit};
+use super::{call::ApiCall, limits::StreamPermit};
 use crate::{error::CallError, reconcile::runtime};
 
 /// The number of messages buffered for the reader.
-const BUFFER: usize = 32;
+const BUFFER_SIZE: usize = 32;
 /// The minimum time between two checks of the caller's token.
-const TOKEN_CHECK_PAUSE: Duration = Duration::from_millis(200);
+const TOKEN_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
-pub type Messages<M> = Pin<Box<dyn Stream<Item = Result<M, Status>> + Send>>;
+pub type ResponseStream<M> = Pin<Box<dyn Stream<Item = Result<M, Status>> + Send>>;
 
 pub(crate) struct StreamSender<M> {
     messages: mpsc::Sender<M>,
@@ -30,7 +30,7 @@ pub(crate) struct StreamSender<M> {
 
 #[derive(Debug, PartialEq, Eq)]
 pub enum StreamEnd {
-    ReaderLeft,
+    ReaderDisconnected,
     /// All requested messages were sent.
     Done,
     /// The reader receives the error.
@@ -44,14 +44,14 @@ impl From<CallError> for StreamEnd {
 }
 
 /// Opens a stream and runs `fill` in a separate task. An error is delivered after the buffered messages.
-pub(crate) fn open<M, F, T>(call: Call, fill: F) -> Result<Response<Messages<M>>, Status>
+pub(crate) fn open_stream<M, F, T>(call: ApiCall, fill: F) -> Result<Response<ResponseStream<M>>, Status>
 where
     M: Send + 'static,
-    F: FnOnce(Arc<Call>, Arc<StreamSender<M>>) -> T,
+    F: FnOnce(Arc<ApiCall>, Arc<StreamSender<M>>) -> T,
     T: Future<Output = Result<(), StreamEnd>> + Send + 'static,
 {
-    let permit = call.stream_permit().map_err(|error| call.refuse(&error))?;
-    let (messages, receiver) = mpsc::channel(BUFFER);
+    let permit = call.stream_permit().map_err(|error| call.error_status(&error))?;
+    let (messages, receiver) = mpsc::channel(BUFFER_SIZE);
     let (ended, end) = oneshot::channel();
     let call = Arc::new(call.without_slot());
     let timeout = call.context.limits.send_timeout;
@@ -60,13 +60,13 @@ where
     tokio::spawn(async move {
         let end = tokio::select! {
             filled = filling => filled.err().unwrap_or(StreamEnd::Done),
-            () = sender.messages.closed() => StreamEnd::ReaderLeft,
+            () = sender.messages.closed() => StreamEnd::ReaderDisconnected,
             () = call.context.shutdown.cancelled() => StreamEnd::Failed(CallError::ShuttingDown),
-            error = token_death(&call) => StreamEnd::Failed(error),
+            error = wait_for_invalid_token(&call) => StreamEnd::Failed(error),
         };
         if let StreamEnd::Failed(error) = end {
             // The reader may have disconnected too.
-            let _ = ended.send(call.refuse(&error));
+            let _ = ended.send(call.error_status(&error));
         }
     });
     let error = stream::once(end).filter_map(|status| future::ready(status.ok().map(Err)));
@@ -75,8 +75,8 @@ where
 
 /// Sends the rows after `sent` in batches; with `follow`, keeps sending new rows. `rows_after` returns numbered
 /// messages, or an empty list at the end. Returns the last number sent.
-pub(crate) async fn send_from<M, T>(
-    call: &Call,
+pub(crate) async fn send_rows_after<M, T>(
+    call: &ApiCall,
     sender: &StreamSender<M>,
     mut sent: u64,
     follow: bool,
@@ -106,46 +106,46 @@ impl<M> StreamSender<M> {
     pub(crate) async fn send(&self, message: M) -> Result<(), StreamEnd> {
         match tokio::time::timeout(self.timeout, self.messages.send(message)).await {
             Ok(Ok(())) => Ok(()),
-            Ok(Err(_)) => Err(StreamEnd::ReaderLeft),
+            Ok(Err(_)) => Err(StreamEnd::ReaderDisconnected),
             Err(_) => Err(StreamEnd::Failed(CallError::ReaderTooSlow)),
         }
     }
 }
 
 /// Waits until the caller's token is no longer valid.
-async fn token_death(call: &Call) -> CallError {
+async fn wait_for_invalid_token(call: &ApiCall) -> CallError {
     let mut progress = call.context.consensus.watch();
     loop {
         progress.borrow_and_update();
         if let Err(error) = check_token(call, &call.local_state()) {
             return error;
         }
-        let expiry = tokio::time::sleep(runtime::duration(note_use(call)));
+        let expiry = tokio::time::sleep(runtime::to_duration(record_token_use(call)));
         tokio::select! {
             changed = progress.changed() => if changed.is_err() {
                 return CallError::ShuttingDown;
             },
             () = expiry => {}
         }
-        tokio::time::sleep(TOKEN_CHECK_PAUSE).await;
+        tokio::time::sleep(TOKEN_CHECK_INTERVAL).await;
     }
 }
 
 /// An open stream counts as a use of its token. Returns when to check again.
-fn note_use(call: &Call) -> Span {
+fn record_token_use(call: &ApiCall) -> Span {
     let state = call.local_state();
     let token = state.tokens().get(&call.caller.token);
     if let Some(token) = token {
-        call.context.authenticator.note_use(token);
+        call.context.authenticator.record_use(token);
     }
     let expiry = token.map_or(call.caller.expires, |token| token.expires).unwrap_or(Time::MAX);
-    expiry.since(call.now()).min(caps::TOKEN_USE_NOTED_EVERY)
+    expiry.since(call.now()).min(caps::TOKEN_USE_RECORD_INTERVAL)
 }
 
 /// A token that is missing from the local state was verified through the leader, so it is treated as valid.
-fn check_token(call: &Call, local: &State) -> Result<(), CallError> {
+fn check_token(call: &ApiCall, local: &State) -> Result<(), CallError> {
     if local.tokens().contains(&call.caller.token) {
-        call.caller.check_alive(local, call.now())
+        call.caller.check_token_valid(local, call.now())
     } else {
         Ok(())
     }

@@ -9,7 +9,7 @@ use api::v1::{
 use model::{
     State,
     access::{
-        token::{Role, Terms, Token},
+        token::{Role, Token, TokenTerms},
         worker::{INVITATION_TTL, REPLICA_SUFFIX_BYTES, REUSABLE_INVITATION_TTL},
     },
     command::{EnrollWorker, IssueToken},
@@ -22,13 +22,13 @@ use secrecy::ExposeSecret as _;
 use tokio::{sync::mpsc, time::interval};
 use tokio_stream::StreamExt as _;
 use tonic::{Request, Response, Status, Streaming};
-use workers::remote::{Networks, QUEUE, ToNode, ToWorker};
+use workers::remote::{QUEUE_CAPACITY, ToNode, ToWorker, WorkerRegistry};
 
 use super::{
     admin::certificate,
-    call::Call,
+    call::ApiCall,
     context::ServiceContext,
-    stream::{self, Messages, StreamEnd, StreamSender},
+    stream::{self, ResponseStream, StreamEnd, StreamSender},
 };
 use crate::{
     auth::{bearer_token::BearerToken, permission::Action, principal::check_principal},
@@ -39,29 +39,32 @@ use crate::{
 /// Short, so that certificates of deleted pods do not accumulate. A running worker renews its certificate.
 const REPLICA_CERTIFICATE_TTL: Span = Span::days(3);
 /// How often to check for new nodes to announce to a worker.
-const GREETING_CHECK: Duration = Duration::from_secs(1);
+const GREETING_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-pub struct Service {
+pub struct WorkerHandler {
     context: Arc<ServiceContext>,
-    networks: Arc<Networks>,
+    networks: Arc<WorkerRegistry>,
 }
 
-impl Service {
-    pub fn mount(context: Arc<ServiceContext>, networks: Arc<Networks>) -> WorkerServiceServer<Self> {
+impl WorkerHandler {
+    pub fn grpc_server(
+        context: Arc<ServiceContext>,
+        networks: Arc<WorkerRegistry>,
+    ) -> WorkerServiceServer<Self> {
         WorkerServiceServer::new(Self { context, networks }).max_decoding_message_size(api::REQUEST_BYTES)
     }
 }
 
 #[tonic::async_trait]
-impl WorkerService for Service {
-    type AttachStream = Messages<v1::NodeMessage>;
+impl WorkerService for WorkerHandler {
+    type AttachStream = ResponseStream<v1::NodeMessage>;
 
     async fn invite(
         &self,
         request: Request<v1::InviteWorkerRequest>,
     ) -> Result<Response<v1::InviteWorkerResponse>, Status> {
         let call = self.context.authorize(&request, Action::ManageTokens).await?;
-        call.respond(invite(&call, request.into_inner()).await)
+        call.respond(invite_worker(&call, request.into_inner()).await)
     }
 
     async fn enroll(
@@ -69,7 +72,7 @@ impl WorkerService for Service {
         request: Request<v1::EnrollWorkerRequest>,
     ) -> Result<Response<v1::EnrollWorkerResponse>, Status> {
         let call = self.context.authorize(&request, Action::ServeNetwork).await?;
-        call.respond(enroll(&call, request.into_inner()).await)
+        call.respond(enroll_worker(&call, request.into_inner()).await)
     }
 
     async fn list(
@@ -77,7 +80,7 @@ impl WorkerService for Service {
         request: Request<v1::ListWorkersRequest>,
     ) -> Result<Response<v1::ListWorkersResponse>, Status> {
         let call = self.context.authorize(&request, Action::Read).await?;
-        call.respond(list(&call).await)
+        call.respond(list_workers(&call).await)
     }
 
     async fn attach(
@@ -87,35 +90,35 @@ impl WorkerService for Service {
         let (metadata, extensions, incoming) = request.into_parts();
         let request = Request::from_parts(metadata, extensions, ());
         let call = self.context.authorize(&request, Action::ServeNetwork).await?;
-        let terms = own_token(&call).await.map_err(|error| call.refuse(&error))?.terms;
+        let terms = caller_token(&call).await.map_err(|error| call.error_status(&error))?.terms;
         let Some(network) = terms.network().filter(|_| terms.is_enrolled_worker()).cloned() else {
             let message = "an invitation can only enroll a worker: pass it to `revolve worker --invitation`";
-            return Err(call.refuse(&CallError::refused(Code::PermissionDenied, message)));
+            return Err(call.error_status(&CallError::refused(Code::PermissionDenied, message)));
         };
         let networks = Arc::clone(&self.networks);
-        stream::open(call, |call, sender| async move {
-            let (outgoing, waiting) = mpsc::channel(QUEUE);
-            let incoming = incoming.map_while(from_worker);
+        stream::open_stream(call, |call, sender| async move {
+            let (outgoing, waiting) = mpsc::channel(QUEUE_CAPACITY);
+            let incoming = incoming.map_while(parse_worker_message);
             tokio::select! {
                 () = networks.serve_worker(network, call.caller.token.clone(), incoming, outgoing) => Ok(()),
-                end = send(&call, waiting, &sender) => end,
+                end = forward_to_worker(&call, waiting, &sender) => end,
             }
         })
     }
 }
 
-async fn invite(
-    call: &Call,
+async fn invite_worker(
+    call: &ApiCall,
     request: v1::InviteWorkerRequest,
 ) -> Result<v1::InviteWorkerResponse, CallError> {
-    call.note_object("token", &request.name);
+    call.record_object("token", &request.name);
     let bearer = BearerToken::generate(api::parse("name", &request.name)?);
     check_principal(&request.name)?;
     check_replaceable(&*call.current_state().await?, bearer.name(), request.replace)?;
     let network = api::parse("network", &request.network)?;
     let (terms, default_ttl) = match request.max_workers {
-        0 => (Terms::Invitation { network }, INVITATION_TTL),
-        max_workers => (Terms::ReusableInvitation { network, max_workers }, REUSABLE_INVITATION_TTL),
+        0 => (TokenTerms::Invitation { network }, INVITATION_TTL),
+        max_workers => (TokenTerms::ReusableInvitation { network, max_workers }, REUSABLE_INVITATION_TTL),
     };
     let expires = call.now().plus(if request.ttl_ms == 0 { default_ttl } else { Span(request.ttl_ms) });
     call.propose(IssueToken {
@@ -152,11 +155,11 @@ fn check_replaceable(state: &State, name: &TokenName, replace: bool) -> Result<(
     }
 }
 
-async fn enroll(
-    call: &Call,
+async fn enroll_worker(
+    call: &ApiCall,
     request: v1::EnrollWorkerRequest,
 ) -> Result<v1::EnrollWorkerResponse, CallError> {
-    let invitation = own_token(call).await?;
+    let invitation = caller_token(call).await?;
     if invitation.terms.is_enrolled_worker() {
         let message = format!("worker `{}` has enrolled already", invitation.name);
         return Err(CallError::refused(Code::PermissionDenied, message));
@@ -178,7 +181,7 @@ async fn enroll(
     Ok(v1::EnrollWorkerResponse { token, certificate_pem, name })
 }
 
-async fn issue_token(call: &Call, invitation: &Token, name: TokenName) -> Result<BearerToken, CallError> {
+async fn issue_token(call: &ApiCall, invitation: &Token, name: TokenName) -> Result<BearerToken, CallError> {
     let bearer = BearerToken::generate(name.clone());
     call.propose(EnrollWorker { name, hash: bearer.hash() }).await?;
     // The command refers to the invitation by name, and a new invitation may have replaced it during this call.
@@ -193,7 +196,7 @@ async fn issue_token(call: &Call, invitation: &Token, name: TokenName) -> Result
 
 /// Returns an empty string if the worker needs no certificate. A `ttl` of zero means the default.
 async fn issue_certificate(
-    call: &Call,
+    call: &ApiCall,
     name: &TokenName,
     request_pem: String,
     ttl: Span,
@@ -205,7 +208,7 @@ async fn issue_certificate(
     Ok(certificate::issue_certificate(call, request).await?.certificate_pem)
 }
 
-async fn list(call: &Call) -> Result<v1::ListWorkersResponse, CallError> {
+async fn list_workers(call: &ApiCall) -> Result<v1::ListWorkersResponse, CallError> {
     let (state, now) = (call.current_state().await?, call.now());
     let worker = |token: &Token| {
         Some(v1::Worker {
@@ -223,30 +226,30 @@ async fn list(call: &Call) -> Result<v1::ListWorkersResponse, CallError> {
 }
 
 /// Returns the caller's token, which alone determines the network that a worker serves.
-async fn own_token(call: &Call) -> Result<Token, CallError> {
-    call.note_object("token", call.caller.token.as_str());
+async fn caller_token(call: &ApiCall) -> Result<Token, CallError> {
+    call.record_object("token", call.caller.token.as_str());
     let state = call.current_state().await?;
     Ok(state.tokens().get(&call.caller.token).expect("`current_state` has checked the token").clone())
 }
 
-async fn send(
-    call: &Call,
+async fn forward_to_worker(
+    call: &ApiCall,
     mut waiting: mpsc::Receiver<ToWorker>,
     sender: &StreamSender<v1::NodeMessage>,
 ) -> Result<(), StreamEnd> {
-    let (mut checks, mut last_greeting) = (interval(GREETING_CHECK), None);
+    let (mut checks, mut last_greeting) = (interval(GREETING_CHECK_INTERVAL), None);
     loop {
         let message = tokio::select! {
             biased;
             _ = checks.tick() => {
                 let state = call.local_state();
                 // Unlike other streams, this one must also end when the token's row has been removed.
-                call.caller.check_alive(&state, call.now())?;
+                call.caller.check_token_valid(&state, call.now())?;
                 // A replica's token may expire sooner than the stream would record its next use.
                 if let Some(token) = state.tokens().get(&call.caller.token) {
-                    call.context.authenticator.note_use(token);
+                    call.context.authenticator.record_use(token);
                 }
-                let greeting = greeting(call, &state);
+                let greeting = node_greeting(call, &state);
                 if last_greeting.replace(greeting.clone()).is_some_and(|last_greeting| last_greeting == greeting) {
                     continue;
                 }
@@ -254,7 +257,7 @@ async fn send(
             }
             message = waiting.recv() => match message {
                 None => return Ok(()),
-                Some(ToWorker::Heard { clock_ms }) => node_message::Message::HeardMs(clock_ms),
+                Some(ToWorker::HeartbeatAck { clock_ms }) => node_message::Message::HeardMs(clock_ms),
                 Some(ToWorker::Call { id, deadline_ms, payload }) => {
                     node_message::Message::Call(v1::WorkerCall { id, deadline_ms, payload: payload.into() })
                 }
@@ -264,17 +267,17 @@ async fn send(
     }
 }
 
-fn greeting(call: &Call, state: &State) -> v1::NodeGreeting {
+fn node_greeting(call: &ApiCall, state: &State) -> v1::NodeGreeting {
     let nodes = state.nodes().values().map(|node| (node.id.0, node.client_address.clone()));
     v1::NodeGreeting { node: call.context.consensus.view().node.0, nodes: nodes.collect() }
 }
 
-fn from_worker(message: Result<v1::WorkerMessage, Status>) -> Option<ToNode> {
+fn parse_worker_message(message: Result<v1::WorkerMessage, Status>) -> Option<ToNode> {
     let message = message.inspect_err(|status| tracing::info!(%status, "a worker's stream failed"));
     Some(match message.ok()?.message? {
         worker_message::Message::ClockMs(clock_ms) => ToNode::Heartbeat { clock_ms },
         worker_message::Message::Answer(v1::WorkerAnswer { id, payload }) => {
-            ToNode::Answer { id, payload: payload.into() }
+            ToNode::Response { id, payload: payload.into() }
         }
     })
 }
@@ -284,12 +287,12 @@ mod tests {
     use model::command::RaiseLevel;
 
     use super::*;
-    use crate::testing::Node;
+    use crate::testing::TestNode;
 
     #[tokio::test]
     async fn inviting_a_worker_again_names_the_level_that_it_needs() {
-        let node = Node::start();
-        let service = Service { context: Arc::clone(&node.context), networks: Arc::default() };
+        let node = TestNode::start();
+        let service = WorkerHandler { context: Arc::clone(&node.context), networks: Arc::default() };
         let request =
             v1::InviteWorkerRequest { name: "one".into(), network: "dmz".into(), ..Default::default() };
         node.cluster.apply("system", RaiseLevel { to: Level::THIRD }.into()).unwrap();

@@ -29,9 +29,9 @@ use crate::{
 };
 
 /// How long to wait for the body of a request.
-const BODY_WITHIN: Duration = Duration::from_secs(60);
+const BODY_TIMEOUT: Duration = Duration::from_secs(60);
 /// The only request whose body never ends. Heartbeats limit it instead of a timeout.
-const ATTACH_WORKER: &str = "/revolve.v1.WorkerService/Attach";
+const ATTACH_WORKER_PATH: &str = "/revolve.v1.WorkerService/Attach";
 /// An empty gRPC message: the compression flag and four length bytes, all zero.
 const EMPTY_MESSAGE: Bytes = Bytes::from_static(&[0; 5]);
 
@@ -44,7 +44,7 @@ pub async fn authenticate(
 ) -> Response {
     let connection = request.extensions().get::<ConnectionInfo>().cloned();
     if let Some(ConnectionInfo { state, certificate, address }) = &connection {
-        state.note_call();
+        state.mark_called();
         let certificate = certificate.clone().map(ClientCertificate);
         certificate.map(|certificate| request.extensions_mut().insert(certificate));
         address.map(|address| request.extensions_mut().insert(ClientAddress(address)));
@@ -58,9 +58,9 @@ pub async fn authenticate(
     let caller = context.authenticator.authenticate(&metadata).await;
     let request = if caller.is_ok() {
         if let Some(ConnectionInfo { state, .. }) = connection {
-            state.note_authenticated();
+            state.mark_authenticated();
         }
-        if request.uri().path() == ATTACH_WORKER { request } else { with_deadline(request) }
+        if request.uri().path() == ATTACH_WORKER_PATH { request } else { with_deadline(request) }
     } else {
         request.map(|_unread| Body::from(EMPTY_MESSAGE))
     };
@@ -68,7 +68,7 @@ pub async fn authenticate(
 }
 
 fn needs_token(path: &str) -> bool {
-    if path.starts_with(super::API) {
+    if path.starts_with(super::API_PREFIX) {
         return true;
     }
     let services = [
@@ -105,8 +105,8 @@ impl http_body::Body for BodyWithDeadline {
         if let Poll::Ready(frame) = Pin::new(&mut self.body).poll_frame(context) {
             return Poll::Ready(frame.map(|frame| frame.map_err(Into::into)));
         }
-        let deadline = self.deadline.get_or_insert_with(|| Box::pin(tokio::time::sleep(BODY_WITHIN)));
-        let timed_out = || format!("the request body did not arrive within {} s", BODY_WITHIN.as_secs());
+        let deadline = self.deadline.get_or_insert_with(|| Box::pin(tokio::time::sleep(BODY_TIMEOUT)));
+        let timed_out = || format!("the request body did not arrive within {} s", BODY_TIMEOUT.as_secs());
         deadline.as_mut().poll(context).map(|()| Some(Err(timed_out().into())))
     }
 
@@ -125,9 +125,12 @@ mod tests {
 
     #[test]
     fn api_calls_need_a_token_and_public_paths_do_not() {
-        for path in
-            ["/revolve.v1.AdminService/Apply", "/revolve.v1.FeedService/Watch", ATTACH_WORKER, "/v1/status"]
-        {
+        for path in [
+            "/revolve.v1.AdminService/Apply",
+            "/revolve.v1.FeedService/Watch",
+            ATTACH_WORKER_PATH,
+            "/v1/status",
+        ] {
             assert!(needs_token(path), "{path}");
         }
         for path in ["/revolve.v1.JoinService/Join", "/livez", "/openapi.json", ""] {

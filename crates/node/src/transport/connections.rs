@@ -15,7 +15,7 @@ use std::{
 };
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
-use tls::Chain;
+use tls::CertificateChain;
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
     time::Instant,
@@ -25,10 +25,10 @@ use tonic::transport::server::{Connected, TcpConnectInfo, TlsConnectInfo};
 
 const MAX_CONNECTIONS: u64 = 12_288;
 /// File descriptors reserved for the log, the state, peers and targets.
-const OTHER_FILES: u64 = 320;
-const FIRST_CALL_WITHIN: Duration = Duration::from_secs(10);
+const RESERVED_FILE_DESCRIPTORS: u64 = 320;
+const FIRST_CALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often to check for idle connections.
-const IDLE_CHECK: Duration = Duration::from_secs(1);
+const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Raises the open file limit to the hard limit, and returns how many connections that allows.
 pub fn max_connections() -> usize {
@@ -39,51 +39,52 @@ pub fn max_connections() -> usize {
         tracing::warn!(%error, "failed to raise the open file limit");
     }
     let files = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
-    usize::try_from(files.saturating_sub(OTHER_FILES).clamp(64, MAX_CONNECTIONS)).unwrap_or(usize::MAX)
+    usize::try_from(files.saturating_sub(RESERVED_FILE_DESCRIPTORS).clamp(64, MAX_CONNECTIONS))
+        .unwrap_or(usize::MAX)
 }
 
 /// The set of open connections. Clones share the same set.
 #[derive(Clone)]
-pub struct Connections {
+pub struct ConnectionTracker {
     max: usize,
-    open: Arc<Mutex<Open>>,
+    open: Arc<Mutex<OpenConnections>>,
 }
 
 /// The open connections by sequence number, oldest first.
 #[derive(Default)]
-struct Open {
-    last: u64,
+struct OpenConnections {
+    last_number: u64,
     states: BTreeMap<u64, Arc<ConnectionState>>,
 }
 
 pub(super) struct ConnectionState {
-    since: Instant,
+    opened_at: Instant,
     has_called: AtomicBool,
     is_authenticated: AtomicBool,
     close: CancellationToken,
 }
 
 impl ConnectionState {
-    pub(super) fn note_call(&self) {
+    pub(super) fn mark_called(&self) {
         self.has_called.store(true, Ordering::Relaxed);
     }
 
-    pub(super) fn note_authenticated(&self) {
+    pub(super) fn mark_authenticated(&self) {
         self.is_authenticated.store(true, Ordering::Relaxed);
     }
 }
 
-impl Connections {
+impl ConnectionTracker {
     pub fn new(max: usize) -> Self {
         Self { max, open: Arc::default() }
     }
 
     /// Registers a new connection. Returns `None` if the limit is reached and all connections are authenticated.
-    pub fn accept<S: Connected>(&self, stream: S) -> Option<Connection<S>>
+    pub fn accept<S: Connected>(&self, stream: S) -> Option<TrackedConnection<S>>
     where
-        S::ConnectInfo: PeerCertificate,
+        S::ConnectInfo: PeerDetails,
     {
-        let mut open = self.open();
+        let mut open = self.lock();
         if open.states.len() >= self.max {
             let is_anonymous =
                 |state: &&Arc<ConnectionState>| !state.is_authenticated.load(Ordering::Relaxed);
@@ -97,60 +98,60 @@ impl Connections {
             };
             oldest.close.cancel();
         }
-        open.last += 1;
-        let number = open.last;
+        open.last_number += 1;
+        let number = open.last_number;
         let state = Arc::new(ConnectionState {
-            since: Instant::now(),
+            opened_at: Instant::now(),
             has_called: AtomicBool::new(false),
             is_authenticated: AtomicBool::new(false),
             close: CancellationToken::new(),
         });
         open.states.insert(number, Arc::clone(&state));
         let closed = Box::pin(state.close.clone().cancelled_owned());
-        let registration = Registration { number, state, open: Arc::clone(&self.open) };
-        Some(Connection { stream, closed, registration })
+        let registration = ConnectionRegistration { number, state, open: Arc::clone(&self.open) };
+        Some(TrackedConnection { stream, closed, registration })
     }
 
     /// Periodically closes connections that have not made their first call in time, until `shutdown`.
     pub async fn close_idle_until(self, shutdown: CancellationToken) {
-        while shutdown.run_until_cancelled(tokio::time::sleep(IDLE_CHECK)).await.is_some() {
-            self.close_idle(FIRST_CALL_WITHIN);
+        while shutdown.run_until_cancelled(tokio::time::sleep(IDLE_CHECK_INTERVAL)).await.is_some() {
+            self.close_idle(FIRST_CALL_TIMEOUT);
         }
     }
 
     fn close_idle(&self, after: Duration) {
         let is_idle = |state: &&Arc<ConnectionState>| {
-            !state.has_called.load(Ordering::Relaxed) && state.since.elapsed() > after
+            !state.has_called.load(Ordering::Relaxed) && state.opened_at.elapsed() > after
         };
-        self.open().states.values().filter(is_idle).for_each(|state| state.close.cancel());
+        self.lock().states.values().filter(is_idle).for_each(|state| state.close.cancel());
     }
 
-    fn open(&self) -> MutexGuard<'_, Open> {
+    fn lock(&self) -> MutexGuard<'_, OpenConnections> {
         self.open.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 /// Unregisters the connection when it is dropped.
-struct Registration {
+struct ConnectionRegistration {
     number: u64,
     state: Arc<ConnectionState>,
-    open: Arc<Mutex<Open>>,
+    open: Arc<Mutex<OpenConnections>>,
 }
 
-impl Drop for Registration {
+impl Drop for ConnectionRegistration {
     fn drop(&mut self) {
         self.open.lock().unwrap_or_else(PoisonError::into_inner).states.remove(&self.number);
     }
 }
 
-/// A stream that [`Connections`] can close by making reads fail.
-pub struct Connection<S> {
+/// A stream that [`ConnectionTracker`] can close by making reads fail.
+pub struct TrackedConnection<S> {
     stream: S,
     closed: Pin<Box<WaitForCancellationFutureOwned>>,
-    registration: Registration,
+    registration: ConnectionRegistration,
 }
 
-impl<S: AsyncRead + Unpin> AsyncRead for Connection<S> {
+impl<S: AsyncRead + Unpin> AsyncRead for TrackedConnection<S> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -166,7 +167,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for Connection<S> {
     }
 }
 
-impl<S: AsyncWrite + Unpin> AsyncWrite for Connection<S> {
+impl<S: AsyncWrite + Unpin> AsyncWrite for TrackedConnection<S> {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -200,17 +201,17 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Connection<S> {
 #[derive(Clone)]
 pub struct ConnectionInfo {
     pub(super) state: Arc<ConnectionState>,
-    pub(super) certificate: Option<Chain>,
+    pub(super) certificate: Option<CertificateChain>,
     pub(super) address: Option<IpAddr>,
 }
 
-pub trait PeerCertificate {
-    fn peer_certificate(&self) -> Option<Chain>;
+pub trait PeerDetails {
+    fn peer_certificate(&self) -> Option<CertificateChain>;
     fn peer_address(&self) -> Option<IpAddr>;
 }
 
-impl PeerCertificate for TcpConnectInfo {
-    fn peer_certificate(&self) -> Option<Chain> {
+impl PeerDetails for TcpConnectInfo {
+    fn peer_certificate(&self) -> Option<CertificateChain> {
         None
     }
 
@@ -219,11 +220,11 @@ impl PeerCertificate for TcpConnectInfo {
     }
 }
 
-impl PeerCertificate for TlsConnectInfo<TcpConnectInfo> {
-    fn peer_certificate(&self) -> Option<Chain> {
+impl PeerDetails for TlsConnectInfo<TcpConnectInfo> {
+    fn peer_certificate(&self) -> Option<CertificateChain> {
         let certificates = self.peer_certs()?;
         let (leaf, intermediates) = certificates.split_first()?;
-        Some(Chain { leaf: leaf.clone(), intermediates: intermediates.to_vec() })
+        Some(CertificateChain { leaf: leaf.clone(), intermediates: intermediates.to_vec() })
     }
 
     fn peer_address(&self) -> Option<IpAddr> {
@@ -231,9 +232,9 @@ impl PeerCertificate for TlsConnectInfo<TcpConnectInfo> {
     }
 }
 
-impl<S: Connected> Connected for Connection<S>
+impl<S: Connected> Connected for TrackedConnection<S>
 where
-    S::ConnectInfo: PeerCertificate,
+    S::ConnectInfo: PeerDetails,
 {
     type ConnectInfo = ConnectionInfo;
 
@@ -264,7 +265,7 @@ mod tests {
 
     #[tokio::test]
     async fn at_the_limit_the_oldest_unauthenticated_connection_is_closed() {
-        let table = Connections::new(2);
+        let table = ConnectionTracker::new(2);
         let (mut connections, mut callers) = (Vec::new(), Vec::new());
         for _ in 0..2 {
             let (here, there) = pair().await;
@@ -287,7 +288,7 @@ mod tests {
     #[tokio::test]
     async fn a_connection_that_makes_no_call_is_closed() {
         let ((here, _there), (busy, _caller)) = (pair().await, pair().await);
-        let table = Connections::new(8);
+        let table = ConnectionTracker::new(8);
         let (mut silent, busy) = (table.accept(here).unwrap(), table.accept(busy).unwrap());
         busy.registration.state.has_called.store(true, Ordering::Relaxed);
         table.close_idle(Duration::ZERO);

@@ -4,4 +4,4 @@ pub mod authentication;
 pub mod connections;
 
 /// The prefix of all API paths, which require a token.
-pub const API: &str = "/v1/";
+pub const API_PREFIX: &str = "/v1/";

@@ -12,7 +12,7 @@ fn call(tool: &str, arguments: Value) -> PolicyRequest {
     at_gate(Action::Call, json!({ "listener": "shop", "tool": tool, "arguments": arguments }))
 }
 
-fn on_calls(statements: &[(&str, &str)]) -> Policies {
+fn on_calls(statements: &[(&str, &str)]) -> PolicyEngine {
     let text = |(effect, rest): &(&str, &str)| {
         format!("{effect} (principal, action == Action::\"call\", resource) {rest};")
     };
@@ -24,20 +24,20 @@ fn a_level_2_policy_that_is_invalid_at_gates_still_works_elsewhere_and_denies_at
     let text = r#"forbid (principal, action, resource)
         unless { action == Action::"issue" || action == Action::"renew" || principal.role == "admin" };"#;
     let policies = read(&[("old", text)]);
-    assert_eq!(policies.level(), Level::SECOND);
-    assert_eq!(policies.judge(&issue("production", "reader")), allowed(""));
-    assert_eq!(policies.judge(&approve()), denied("policy `old` forbids it"));
-    let verdict = policies.judge(&at_gate(Action::Query, json!({})));
-    assert!(matches!(&verdict, Verdict::Denied { why } if why.contains("old")), "{verdict:?}");
+    assert_eq!(policies.required_level(), Level::SECOND);
+    assert_eq!(policies.authorize(&issue("production", "reader")), allowed(""));
+    assert_eq!(policies.authorize(&approve()), denied("policy `old` forbids it"));
+    let verdict = policies.authorize(&at_gate(Action::Query, json!({})));
+    assert!(matches!(&verdict, DecisionVerdict::Denied { why } if why.contains("old")), "{verdict:?}");
 }
 
 #[test]
 fn a_policy_on_every_action_applies_at_gates_too() {
     let policies =
         read(&[("monday", r#"forbid (principal, action, resource) when { context.weekday == "mon" };"#)]);
-    assert_eq!((policies.level(), policies.depends_on_time()), (Level::SECOND, Ok(true)));
+    assert_eq!((policies.required_level(), policies.depends_on_time()), (Level::SECOND, Ok(true)));
     for action in [Action::Query, Action::Execute, Action::Request, Action::Call] {
-        assert_eq!(policies.judge(&at_gate(action, json!({}))), denied("policy `monday` forbids it"));
+        assert_eq!(policies.authorize(&at_gate(action, json!({}))), denied("policy `monday` forbids it"));
     }
 }
 
@@ -51,7 +51,7 @@ fn gate_actions_and_attributes_need_feature_level_3() {
         "forbid (principal, action, resource) when { context has listener };",
         "forbid (principal, action, resource) when { context has tables };",
     ] {
-        assert_eq!(read(&[("it", text)]).level(), Level::THIRD, "{text}");
+        assert_eq!(read(&[("it", text)]).required_level(), Level::THIRD, "{text}");
     }
 }
 
@@ -59,7 +59,7 @@ fn gate_actions_and_attributes_need_feature_level_3() {
 fn opaque_sql_needs_a_permit_of_its_own_once_a_policy_reads_sql() {
     let opaque = at_gate(Action::Execute, json!({ "proof": "password" }));
     let all = ("all", "permit (principal, action, resource);");
-    assert_eq!(read(&[all]).judge(&opaque), allowed("policy `all`"));
+    assert_eq!(read(&[all]).authorize(&opaque), allowed("policy `all`"));
     for text in [
         r#"forbid (principal, action == Action::"query", resource) when { context.tables.contains("a.b") };"#,
         r#"forbid (principal, action, resource) when { action == Action::"query" };"#,
@@ -67,10 +67,10 @@ fn opaque_sql_needs_a_permit_of_its_own_once_a_policy_reads_sql() {
     ] {
         for texts in [&[("sql", text)][..], &[("sql", text), all]] {
             assert!(read(texts).governs(Action::Execute));
-            assert_eq!(read(texts).judge(&opaque), denied("no policy permits to execute it"), "{text}");
+            assert_eq!(read(texts).authorize(&opaque), denied("no policy permits to execute it"), "{text}");
         }
         let own = ("own", r#"permit (principal, action == Action::"execute", resource);"#);
-        assert_eq!(read(&[("sql", text), own]).judge(&opaque), allowed("policy `own`"));
+        assert_eq!(read(&[("sql", text), own]).authorize(&opaque), allowed("policy `own`"));
     }
 }
 
@@ -80,28 +80,28 @@ fn omitting_an_argument_does_not_bypass_a_policy() {
     let without = call("search", json!({}));
 
     let forbid = on_calls(&[("forbid", r#"when { context.arguments.getTag("country") == "US" }"#)]);
-    assert_eq!(forbid.judge(&with("DE")), allowed(""));
-    assert_eq!(forbid.judge(&with("US")), denied("policy `it` forbids it"));
-    assert_eq!(forbid.judge(&without), denied("policy `it` forbids it without the argument `country`"));
+    assert_eq!(forbid.authorize(&with("DE")), allowed(""));
+    assert_eq!(forbid.authorize(&with("US")), denied("policy `it` forbids it"));
+    assert_eq!(forbid.authorize(&without), denied("policy `it` forbids it without the argument `country`"));
 
     let permits = on_calls(&[
         ("permit", r#"when { context.arguments.getTag("country") != "US" }"#),
         ("permit", r#"when { context.server == "shop" && context.tool == "help" }"#),
     ]);
-    assert_eq!(permits.judge(&with("DE")), allowed("policy `it#1`"));
+    assert_eq!(permits.authorize(&with("DE")), allowed("policy `it#1`"));
     assert_eq!(
-        permits.judge(&without),
+        permits.authorize(&without),
         denied("no policy permits to call it without the argument `country`")
     );
-    assert_eq!(permits.judge(&call("help", json!({}))), allowed("policy `it#2`"));
+    assert_eq!(permits.authorize(&call("help", json!({}))), allowed("policy `it#2`"));
 
     let both =
         on_calls(&[("permit", ""), ("forbid", r#"unless { context.arguments.getTag("country") == "DE" }"#)]);
-    assert_eq!(both.judge(&without), denied("policy `it#2` forbids it without the argument `country`"));
+    assert_eq!(both.authorize(&without), denied("policy `it#2` forbids it without the argument `country`"));
 
     let optional =
         r#"when { context.arguments.hasTag("country") && context.arguments.getTag("country") == "US" }"#;
-    assert_eq!(on_calls(&[("forbid", optional)]).judge(&without), allowed(""));
+    assert_eq!(on_calls(&[("forbid", optional)]).authorize(&without), allowed(""));
 }
 
 #[test]
@@ -114,7 +114,7 @@ fn policies_that_read_arguments_are_still_validated() {
     ] {
         let text =
             format!("forbid (principal, action == Action::\"call\", resource) when {{ {condition} }};");
-        assert!(Policies::read([("it", text.as_str())]).is_err(), "{condition}");
+        assert!(PolicyEngine::parse([("it", text.as_str())]).is_err(), "{condition}");
     }
 }
 
@@ -148,13 +148,13 @@ fn a_field_of_another_action_makes_the_request_invalid() {
         (Action::Query, json!({ "arguments": { "a": "b" } }), "arguments"),
         (Action::Issue, json!({ "approved": true }), "approved"),
     ] {
-        assert!(policies.ask(&at_gate(action, context)).unwrap_err().to_string().contains(field));
+        assert!(policies.try_authorize(&at_gate(action, context)).unwrap_err().to_string().contains(field));
     }
 }
 
 #[test]
 fn a_name_that_can_never_match_is_refused_in_new_policies_but_not_in_stored_ones() {
-    assert!(SCHEMA.contains(&format!("// {}\n", names::STATEMENTS)));
+    assert!(SCHEMA.contains(&format!("// {}\n", names::SQL_STATEMENT_KINDS)));
     for (action, condition, advice) in [
         ("query", r#"context.tables.contains("customers")"#, "\"customers\" never matches `context.tables`"),
         ("query", r#"!context.writes.containsAny(["a.b", "c."])"#, "write schema.table,"),
@@ -173,21 +173,25 @@ fn a_name_that_can_never_match_is_refused_in_new_policies_but_not_in_stored_ones
         let text =
             format!("forbid (principal, action == Action::{action:?}, resource) when {{ {condition} }};");
         read(&[("it", &text)]);
-        let message = Policies::read_declared([("it", text.as_str())]).err().map(|error| error.to_string());
+        let message =
+            PolicyEngine::parse_strict([("it", text.as_str())]).err().map(|error| error.to_string());
         assert_eq!(message.is_none(), advice.is_empty(), "{condition}: {message:?}");
         assert!(message.iter().all(|message| message.contains(advice)), "{condition}: {message:?}");
     }
 }
 
-fn on_queries(statements: &[(&str, &str)]) -> Policies {
+fn on_queries(statements: &[(&str, &str)]) -> PolicyEngine {
     let text = |(effect, rest): &(&str, &str)| {
         format!("{effect} (principal, action == Action::\"query\", resource) {rest};")
     };
     read(&[("it", &statements.iter().map(text).collect::<String>())])
 }
 
-fn allows(policies: &Policies, context: Value) -> bool {
-    matches!(policies.ask(&at_gate(Action::Query, context)).unwrap(), Verdict::Allowed { .. })
+fn allows(policies: &PolicyEngine, context: Value) -> bool {
+    matches!(
+        policies.try_authorize(&at_gate(Action::Query, context)).unwrap(),
+        DecisionVerdict::Allowed { .. }
+    )
 }
 
 #[test]
@@ -213,12 +217,12 @@ fn a_table_is_allowed_in_the_targets_database_and_forbidden_in_all() {
             let (other, tables) = (database != "shop", [format!("shop.{table}")]);
             allows(&policies, json!({ "database": database, "otherDatabase": other, "tables": tables }))
         });
-        assert_eq!((outcomes, policies.level()), (expected, Level::FOURTH), "{effect} {rest}");
+        assert_eq!((outcomes, policies.required_level()), (expected, Level::FOURTH), "{effect} {rest}");
     }
     let elsewhere = json!({ "database": "globex", "otherDatabase": true, "tables": ["shop.orders"] });
     let policies = on_queries(&[("forbid", &format!("unless {{ {listed} }}"))]);
     let why = format!("policy `it` forbids it: {OTHER_DATABASE_REMEDY}");
-    assert_eq!(policies.judge(&at_gate(Action::Query, elsewhere)), denied(&why));
+    assert_eq!(policies.authorize(&at_gate(Action::Query, elsewhere)), denied(&why));
 }
 
 #[test]
@@ -268,7 +272,8 @@ fn a_rule_for_other_callers_cannot_deny_the_sql_of_an_application() {
         for action in [Action::Query, Action::Execute] {
             assert_eq!(policies.may_deny_sql(&application(action)), Ok(expected), "{effect} {rest}");
         }
-        let is_denied = matches!(policies.judge(&application(Action::Execute)), Verdict::Denied { .. });
+        let is_denied =
+            matches!(policies.authorize(&application(Action::Execute)), DecisionVerdict::Denied { .. });
         assert_eq!(is_denied, expected, "{effect} {rest}");
     }
 }

@@ -7,8 +7,8 @@ use model::resource::target::Target;
 use secrecy::SecretString;
 use serde_json::{Map, Value};
 
-use super::{Bundle, fields};
-use crate::{Address, Fault};
+use super::{Bundle, parse_json_object};
+use crate::{Fault, TargetAddress};
 
 /// The key under which a secret lists its kept address keys, separated by commas. The list is stored in the secret so
 /// that it survives a restore, and still applies when another credential takes the secret over.
@@ -19,7 +19,7 @@ const CONSUMER_PARAMS: [(&str, &str); 3] =
     [("host", "consumer_host"), ("port", "consumer_port"), ("dbname", "consumer_database")];
 
 /// Longest value that a notice quotes.
-const QUOTED_BYTES: usize = 253;
+const MAX_QUOTED_BYTES: usize = 253;
 
 /// Where the value of an address key comes from.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -30,7 +30,7 @@ pub enum AddressSource {
     Kept(Option<Value>),
 }
 
-pub(super) fn declared_in(target: &Target) -> BTreeMap<&'static str, AddressSource> {
+pub(super) fn declared_sources(target: &Target) -> BTreeMap<&'static str, AddressSource> {
     let declared = CONSUMER_PARAMS.into_iter().filter(|(_, param)| target.params.contains_key(*param));
     declared.map(|(key, _)| (key, AddressSource::Declared)).collect()
 }
@@ -39,9 +39,9 @@ impl Bundle {
     /// Returns the bundle to write over the secret `stored`. It uses the address that the secret keeps, also in
     /// templates.
     pub fn keeping_address_of(&self, stored: Option<&SecretString>) -> Result<Self, Fault> {
-        let (stored, mut bundle) = (fields(stored), self.clone());
+        let (stored, mut bundle) = (parse_json_object(stored), self.clone());
         for (key, _) in self.target_address() {
-            if owns(&stored, key) && !self.is_declared(key) {
+            if secret_owns_key(&stored, key) && !self.is_declared(key) {
                 bundle.address_sources.insert(key, AddressSource::Kept(stored.get(key).cloned()));
             }
         }
@@ -61,16 +61,18 @@ impl Bundle {
     /// Describes where the secret's own address differs from the target's, and which of the two a rotation leaves
     /// there.
     pub fn address_notices(&self, stored: Option<&SecretString>) -> Vec<String> {
-        let stored = fields(stored);
+        let stored = parse_json_object(stored);
         let (mut kept, mut notices) = (Vec::new(), Vec::new());
         for (key, ours) in self.target_address() {
-            let (Some(theirs), Some(ours)) = (stored.get(key).map(text), ours.as_ref().map(text)) else {
+            let (Some(theirs), Some(ours)) =
+                (stored.get(key).map(value_to_text), ours.as_ref().map(value_to_text))
+            else {
                 continue;
             };
-            if !owns(&stored, key) || theirs == ours {
+            if !secret_owns_key(&stored, key) || theirs == ours {
                 continue;
             }
-            let theirs = quoted(&theirs);
+            let theirs = quote_if_plain(&theirs);
             if self.is_declared(key) {
                 notices.push(format!(
                     "the next rotation replaces `{key}` {theirs} with `{ours}`, which is declared for consumers"
@@ -86,7 +88,7 @@ impl Bundle {
     }
 
     pub(super) fn target_address(&self) -> [(&'static str, Option<Value>); 4] {
-        let Address { engine, host, port, database } = self.address.clone();
+        let TargetAddress { engine, host, port, database } = self.address.clone();
         [
             ("engine", Some(engine.into())),
             ("host", host.map(Value::from)),
@@ -112,7 +114,7 @@ impl Bundle {
 }
 
 /// Whether an address key belongs to the secret, not to Revolve.
-fn owns(stored: &Map<String, Value>, key: &str) -> bool {
+fn secret_owns_key(stored: &Map<String, Value>, key: &str) -> bool {
     if let Some(listed) = stored.get(KEPT_KEYS).and_then(Value::as_str) {
         return listed.split(',').any(|listed| listed.trim() == key);
     }
@@ -123,14 +125,14 @@ fn owns(stored: &Map<String, Value>, key: &str) -> bool {
     !is_written_by_revolve && (has(key) || has("host"))
 }
 
-fn text(value: &Value) -> String {
+fn value_to_text(value: &Value) -> String {
     value.as_str().map_or_else(|| value.to_string(), str::to_owned)
 }
 
 /// Quotes a value if it is a plain name. Anything else could be a URL that contains a password.
-fn quoted(value: &str) -> String {
+fn quote_if_plain(value: &str) -> String {
     let is_plain =
-        value.len() <= QUOTED_BYTES && value.chars().all(|c| c.is_alphanumeric() || "._-".contains(c));
+        value.len() <= MAX_QUOTED_BYTES && value.chars().all(|c| c.is_alphanumeric() || "._-".contains(c));
     if is_plain { format!("`{value}`") } else { "[not shown]".to_owned() }
 }
 
@@ -158,7 +160,7 @@ mod tests {
         let keys = [("URL".to_owned(), "{{host}}:{{port}}/{{dbname}}".to_owned())].into();
         let param =
             |name: &str, default: &str| target.params.get(name).map_or(default, String::as_str).to_owned();
-        let address = Address {
+        let address = TargetAddress {
             engine: "postgres".into(),
             host: Some(param("consumer_host", "db")),
             port: param("consumer_port", "5432").parse().ok(),
@@ -169,7 +171,8 @@ mod tests {
 
     fn written(bundle: &Bundle, held: &Value) -> Value {
         let held = SecretString::from(held.to_string());
-        fields(Some(&bundle.keeping_address_of(Some(&held)).unwrap().to_json_beside(Some(&held)))).into()
+        parse_json_object(Some(&bundle.keeping_address_of(Some(&held)).unwrap().to_json_merged(Some(&held))))
+            .into()
     }
 
     fn address(secret: &Value) -> Value {

@@ -16,17 +16,17 @@ use super::UrlError;
 /// A CIDR block such as `10.0.0.0/8`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(try_from = "String")]
-pub struct Network {
+pub struct IpNetwork {
     /// The network address as IPv6. An IPv4 address is stored in its IPv6-mapped form.
-    first: u128,
+    base: u128,
     /// Prefix length.
-    bits: u32,
+    prefix_len: u32,
 }
 
 /// The addresses that a guarded client may connect to: all public ones, plus the allowed networks.
 #[derive(Clone, Debug, Default)]
-pub struct Reach {
-    allowed: Vec<Network>,
+pub struct AddressGuard {
+    allowed: Vec<IpNetwork>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -71,16 +71,16 @@ const NOT_PUBLIC_V6: [(Ipv6Addr, u32); 4] = [
     (Ipv6Addr::new(0x3fff, 0, 0, 0, 0, 0, 0, 0), 20),
 ];
 
-impl Reach {
+impl AddressGuard {
     #[must_use]
-    pub const fn new(allowed: Vec<Network>) -> Self {
+    pub const fn new(allowed: Vec<IpNetwork>) -> Self {
         Self { allowed }
     }
 
     /// Allows every address, for requests that users send from their own machine.
     #[must_use]
-    pub fn everywhere() -> Self {
-        Self::new(vec![Network { first: 0, bits: 0 }])
+    pub fn allow_all() -> Self {
+        Self::new(vec![IpNetwork { base: 0, prefix_len: 0 }])
     }
 
     #[must_use]
@@ -97,7 +97,7 @@ impl Reach {
     }
 
     /// Keeps the allowed addresses of a resolved name. Fails if the name has only forbidden ones.
-    pub(super) fn within(&self, resolved: Vec<IpAddr>) -> Result<Vec<IpAddr>, NonPublicAddressError> {
+    pub(super) fn filter_allowed(&self, resolved: Vec<IpAddr>) -> Result<Vec<IpAddr>, NonPublicAddressError> {
         let (allowed, forbidden): (Vec<_>, Vec<_>) =
             resolved.into_iter().partition(|address| self.allows(*address));
         if allowed.is_empty() && !forbidden.is_empty() {
@@ -117,12 +117,12 @@ impl Reach {
     }
 }
 
-impl Resolve for Reach {
+impl Resolve for AddressGuard {
     fn resolve(&self, name: Name) -> Resolving {
         let reach = self.clone();
         Box::pin(async move {
             let found = tokio::net::lookup_host((name.as_str(), 0)).await?.map(|address| address.ip());
-            let allowed = reach.within(found.collect())?;
+            let allowed = reach.filter_allowed(found.collect())?;
             Ok(Box::new(allowed.into_iter().map(|address| SocketAddr::new(address, 0))) as Addrs)
         })
     }
@@ -135,28 +135,30 @@ fn join_addresses(addresses: &[IpAddr]) -> String {
 fn is_public(address: IpAddr) -> bool {
     match address.to_canonical() {
         IpAddr::V4(address) => {
-            let address = Network::mapped(address.into());
-            !NOT_PUBLIC_V4.iter().any(|(first, bits)| Network::new((*first).into(), *bits).holds(address))
+            let address = IpNetwork::to_mapped_bits(address.into());
+            !NOT_PUBLIC_V4
+                .iter()
+                .any(|(first, bits)| IpNetwork::new((*first).into(), *bits).contains_bits(address))
         }
         IpAddr::V6(address) => {
             let is_in = |(first, bits): &(Ipv6Addr, u32)| {
-                Network::new((*first).into(), *bits).holds(address.to_bits())
+                IpNetwork::new((*first).into(), *bits).contains_bits(address.to_bits())
             };
             is_in(&GLOBAL_V6) && !NOT_PUBLIC_V6.iter().any(is_in)
         }
     }
 }
 
-impl Network {
+impl IpNetwork {
     /// `bits` is the prefix length in the address's own family.
     const fn new(first: IpAddr, bits: u32) -> Self {
         match first {
-            IpAddr::V4(_) => Self { first: Self::mapped(first), bits: bits + 96 },
-            IpAddr::V6(_) => Self { first: Self::mapped(first), bits },
+            IpAddr::V4(_) => Self { base: Self::to_mapped_bits(first), prefix_len: bits + 96 },
+            IpAddr::V6(_) => Self { base: Self::to_mapped_bits(first), prefix_len: bits },
         }
     }
 
-    const fn mapped(address: IpAddr) -> u128 {
+    const fn to_mapped_bits(address: IpAddr) -> u128 {
         match address {
             IpAddr::V4(address) => address.to_ipv6_mapped().to_bits(),
             IpAddr::V6(address) => address.to_bits(),
@@ -165,16 +167,16 @@ impl Network {
 
     #[must_use]
     pub const fn contains(&self, address: IpAddr) -> bool {
-        self.holds(Self::mapped(address))
+        self.contains_bits(Self::to_mapped_bits(address))
     }
 
-    const fn holds(self, address: u128) -> bool {
+    const fn contains_bits(self, address: u128) -> bool {
         // An empty prefix matches every address.
-        self.bits == 0 || (self.first ^ address) >> (128 - self.bits) == 0
+        self.prefix_len == 0 || (self.base ^ address) >> (128 - self.prefix_len) == 0
     }
 }
 
-impl FromStr for Network {
+impl FromStr for IpNetwork {
     type Err = NetworkError;
 
     fn from_str(text: &str) -> Result<Self, NetworkError> {
@@ -187,7 +189,7 @@ impl FromStr for Network {
     }
 }
 
-impl TryFrom<String> for Network {
+impl TryFrom<String> for IpNetwork {
     type Error = NetworkError;
 
     fn try_from(text: String) -> Result<Self, NetworkError> {
@@ -195,11 +197,11 @@ impl TryFrom<String> for Network {
     }
 }
 
-impl fmt::Display for Network {
+impl fmt::Display for IpNetwork {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match IpAddr::V6(Ipv6Addr::from_bits(self.first)).to_canonical() {
-            IpAddr::V4(first) if self.bits >= 96 => write!(f, "{first}/{}", self.bits - 96),
-            first @ (IpAddr::V4(_) | IpAddr::V6(_)) => write!(f, "{first}/{}", self.bits),
+        match IpAddr::V6(Ipv6Addr::from_bits(self.base)).to_canonical() {
+            IpAddr::V4(first) if self.prefix_len >= 96 => write!(f, "{first}/{}", self.prefix_len - 96),
+            first @ (IpAddr::V4(_) | IpAddr::V6(_)) => write!(f, "{first}/{}", self.prefix_len),
         }
     }
 }
@@ -212,7 +214,7 @@ mod tests {
     use tokio::net::TcpListener;
 
     use super::*;
-    use crate::http::Http;
+    use crate::http::OutboundHttpClient;
 
     #[test]
     fn only_public_addresses_are_allowed_by_default() {
@@ -244,33 +246,35 @@ mod tests {
             "fec0::1",
             "ff02::1",
         ] {
-            assert!(!Reach::default().allows(inside.parse().unwrap()), "{inside}");
+            assert!(!AddressGuard::default().allows(inside.parse().unwrap()), "{inside}");
         }
         for public in ["1.1.1.1", "172.32.0.1", "100.128.0.1", "::ffff:8.8.8.8", "2606:4700::1", "2a00::1"] {
-            assert!(Reach::default().allows(public.parse().unwrap()), "{public}");
+            assert!(AddressGuard::default().allows(public.parse().unwrap()), "{public}");
         }
     }
 
     #[test]
     fn networks_are_allowed_in_cidr_notation() {
-        let reach = |text: &str| Reach::new(vec![text.parse().unwrap()]);
-        let allows = |reach: &Reach, address: &str| reach.allows(address.parse().unwrap());
+        let reach = |text: &str| AddressGuard::new(vec![text.parse().unwrap()]);
+        let allows = |reach: &AddressGuard, address: &str| reach.allows(address.parse().unwrap());
         let private = reach("10.0.0.0/8");
         assert!(allows(&private, "10.255.0.1") && allows(&private, "::ffff:10.0.0.1"));
         assert!(!allows(&private, "192.168.0.1") && !allows(&private, "::1"));
         assert!(allows(&reach("fd00::/8"), "fd12::1") && allows(&reach("::1"), "::1"));
-        assert!(allows(&Reach::everywhere(), "127.0.0.1") && allows(&Reach::everywhere(), "fe80::1"));
+        assert!(
+            allows(&AddressGuard::allow_all(), "127.0.0.1") && allows(&AddressGuard::allow_all(), "fe80::1")
+        );
         for wrong in ["", "10.0.0.0/33", "10.0.0/8", "::/129", "localhost", "10.0.0.0/-1"] {
-            assert!(wrong.parse::<Network>().is_err(), "{wrong}");
+            assert!(wrong.parse::<IpNetwork>().is_err(), "{wrong}");
         }
         for text in ["10.0.0.0/8", "::1/128", "fd00::/8"] {
-            assert_eq!(text.parse::<Network>().unwrap().to_string(), text);
+            assert_eq!(text.parse::<IpNetwork>().unwrap().to_string(), text);
         }
     }
 
     #[test]
     fn a_private_address_is_rejected_in_any_notation() {
-        let reach = Reach::default();
+        let reach = AddressGuard::default();
         for url in
             ["https://127.0.0.1/", "https://127.1/", "https://2130706433/x", "https://[::ffff:7f00:1]:8443"]
         {
@@ -285,13 +289,15 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
         let within = Duration::from_secs(10);
-        let http = Http::guarded(Reach::default(), within).unwrap();
+        let http = OutboundHttpClient::guarded(AddressGuard::default(), within).unwrap();
         for host in ["127.0.0.1", "localhost"] {
             let request = http.request(Method::GET, &format!("http://{host}:{port}/"));
             let fault = http.send(request).await.err().unwrap();
             assert!(fault.message.contains("is not a public address"), "{host}: {fault}");
         }
-        let allowed = Http::guarded(Reach::new(vec!["127.0.0.0/8".parse().unwrap()]), within).unwrap();
+        let allowed =
+            OutboundHttpClient::guarded(AddressGuard::new(vec!["127.0.0.0/8".parse().unwrap()]), within)
+                .unwrap();
         let request = allowed.request(Method::GET, &format!("http://localhost:{port}/"));
         tokio::select! {
             accepted = listener.accept() => drop(accepted.unwrap()),

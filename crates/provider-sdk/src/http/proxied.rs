@@ -20,71 +20,74 @@ use reqwest::{Body, Request, Response, Url};
 use rustls::ClientConfig;
 use tokio::{net::TcpStream, time::timeout};
 
-use super::{Answer, KEPT_FOR, USER_AGENT, chain, guard::Reach, proxy::Proxy, read, with_causes};
+use super::{
+    IDLE_TIMEOUT, RawResponse, USER_AGENT, describe_request_error, guard::AddressGuard, proxy::OutboundProxy,
+    read_response, with_causes,
+};
 use crate::Fault;
 
 #[derive(Clone)]
-pub(super) struct Proxied {
-    client: Client<HttpsConnector<Tunnels>, Body>,
-    proxy: Arc<Proxy>,
-    within: Duration,
+pub(super) struct ProxiedClient {
+    client: Client<HttpsConnector<TunnelConnector>, Body>,
+    proxy: Arc<OutboundProxy>,
+    timeout: Duration,
 }
 
 #[derive(Clone)]
-struct Tunnels {
-    proxy: Arc<Proxy>,
-    reach: Option<Arc<Reach>>,
-    within: Duration,
+struct TunnelConnector {
+    proxy: Arc<OutboundProxy>,
+    reach: Option<Arc<AddressGuard>>,
+    timeout: Duration,
 }
 
-impl Proxied {
+impl ProxiedClient {
     pub(super) fn new(
-        proxy: Arc<Proxy>,
+        proxy: Arc<OutboundProxy>,
         tls: Arc<ClientConfig>,
-        reach: Option<Arc<Reach>>,
+        reach: Option<Arc<AddressGuard>>,
         time_limit: Duration,
     ) -> Self {
         // Tunnels time out before the request does, so that the error names the proxy.
-        let tunnels = Tunnels { proxy: Arc::clone(&proxy), reach, within: time_limit * 3 / 4 };
+        let tunnels = TunnelConnector { proxy: Arc::clone(&proxy), reach, timeout: time_limit * 3 / 4 };
         let client = Client::builder(TokioExecutor::new())
             .pool_timer(TokioTimer::new())
-            .pool_idle_timeout(KEPT_FOR)
+            .pool_idle_timeout(IDLE_TIMEOUT)
             .pool_max_idle_per_host(1)
             .build(HttpsConnector::from((tunnels, tls)));
-        Self { client, proxy, within: time_limit }
+        Self { client, proxy, timeout: time_limit }
     }
 
-    pub(super) fn carries(&self, url: &Url) -> bool {
-        url.scheme() == "https" && url.host_str().is_some_and(|host| self.proxy.carries(host))
+    pub(super) fn handles(&self, url: &Url) -> bool {
+        url.scheme() == "https" && url.host_str().is_some_and(|host| self.proxy.handles(host))
     }
 
-    pub(super) async fn exchange(&self, request: Request, max_bytes: usize) -> Result<Answer, Fault> {
-        let time_limit = request.timeout().copied().unwrap_or(self.within);
-        let mut request =
-            http::Request::<Body>::try_from(request).map_err(|error| Fault::unreachable(chain(&error)))?;
+    pub(super) async fn send_raw(&self, request: Request, max_bytes: usize) -> Result<RawResponse, Fault> {
+        let time_limit = request.timeout().copied().unwrap_or(self.timeout);
+        let mut request = http::Request::<Body>::try_from(request)
+            .map_err(|error| Fault::unreachable(describe_request_error(&error)))?;
         for (name, value) in [(header::USER_AGENT, USER_AGENT), (header::ACCEPT, "*/*")] {
             request.headers_mut().entry(name).or_insert(HeaderValue::from_static(value));
         }
         let exchange = async {
-            let response = self.client.request(request).await.map_err(|error| fault(&error))?;
-            read(Response::from(response.map(Body::wrap)), max_bytes).await
+            let response = self.client.request(request).await.map_err(|error| classify_error(&error))?;
+            read_response(Response::from(response.map(Body::wrap)), max_bytes).await
         };
-        let timed_out = |_| Err(Fault::lost("the request through the proxy timed out"));
+        let timed_out = |_| Err(Fault::response_lost("the request through the proxy timed out"));
         timeout(time_limit, exchange).await.unwrap_or_else(timed_out)
     }
 }
 
-fn fault(error: &Error) -> Fault {
+fn classify_error(error: &Error) -> Fault {
     if let Some(fault) = error.source().and_then(|cause| cause.downcast_ref::<Fault>()) {
         return fault.clone();
     }
     if error.is_connect() {
         return Fault::unreachable(with_causes("failed to connect through the proxy", error));
     }
-    Fault::lost(with_causes("the connection through the proxy was lost before the response", error))
+    Fault::response_lost(with_causes("the connection through the proxy was lost before the response", error))
 }
 
-impl tower::Service<Uri> for Tunnels {
+impl tower::Service<Uri> for TunnelConnector {
     type Response = TokioIo<TcpStream>;
     type Error = Fault;
     type Future = BoxFuture<'static, Result<Self::Response, Fault>>;
@@ -94,15 +97,15 @@ impl tower::Service<Uri> for Tunnels {
     }
 
     fn call(&mut self, to: Uri) -> Self::Future {
-        let Self { proxy, reach, within } = self.clone();
+        let Self { proxy, reach, timeout: within } = self.clone();
         Box::pin(async move {
             let (host, port) = (to.host().unwrap_or_default(), to.port_u16().unwrap_or(443));
-            proxy.tunnel(host, port, reach.as_deref(), within).await.map(TokioIo::new)
+            proxy.open_tunnel(host, port, reach.as_deref(), within).await.map(TokioIo::new)
         })
     }
 }
 
-impl fmt::Debug for Proxied {
+impl fmt::Debug for ProxiedClient {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.proxy.fmt(f)
     }

@@ -19,26 +19,26 @@ use tokio::{
 };
 use zeroize::Zeroizing;
 
-use super::guard::Reach;
+use super::guard::AddressGuard;
 use crate::{Fault, network::is_loopback};
 
 /// Maximum size of the response to CONNECT, in bytes.
-const LONGEST_HEAD: usize = 16 << 10;
-const MOST_HEADERS: usize = 100;
+const MAX_HEAD_BYTES: usize = 16 << 10;
+const MAX_HEADERS: usize = 100;
 /// Maximum number of addresses that are tried for one name.
-const MOST_ADDRESSES: usize = 4;
+const MAX_ADDRESSES: usize = 4;
 /// DNS timeout for a name that the proxy resolves itself. The node may be unable to resolve the name at all.
-const LOOKED_UP_WITHIN: Duration = Duration::from_secs(2);
+const DNS_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Debug)]
-pub struct Proxy {
+pub struct OutboundProxy {
     matcher: Matcher,
     /// A user, and the file with its password. The file is read for each tunnel, so the password can be rotated.
     login: Option<(String, PathBuf)>,
     /// Whether the proxy receives untrusted host names instead of the addresses that were checked.
     resolves_names: bool,
     /// The name of the setting that lists the exceptions, for error messages.
-    exceptions: &'static str,
+    no_proxy_setting: &'static str,
 }
 
 /// Why a tunnel could not be opened. Each message completes a sentence that begins with "the proxy HOST:PORT".
@@ -64,7 +64,7 @@ enum TunnelError {
     Rejected { status: u16, destination: String, advice: &'static str, setting: &'static str },
 }
 
-impl Proxy {
+impl OutboundProxy {
     /// `exceptions` are domains with their subdomains, addresses and networks. Errors never quote `url`.
     pub fn new(url: &str, exceptions: &[String]) -> Result<Self, &'static str> {
         const FORM: &str = "write `http://HOST:PORT`";
@@ -78,13 +78,13 @@ impl Proxy {
         }
         let exceptions: Vec<&str> = exceptions.iter().map(|it| it.trim_start_matches('*')).collect();
         let matcher = Matcher::builder().https(url.to_string()).no(exceptions.join(",")).build();
-        Ok(Self { matcher, login: None, resolves_names: false, exceptions: "outbound.no_proxy" })
+        Ok(Self { matcher, login: None, resolves_names: false, no_proxy_setting: "outbound.no_proxy" })
     }
 
     /// Reads `HTTPS_PROXY`, `ALL_PROXY` and `NO_PROXY`, in upper or lower case.
     #[must_use]
     pub fn from_environment() -> Self {
-        Self::except_no_proxy(variable(&["HTTPS_PROXY", "https_proxy", "ALL_PROXY", "all_proxy"]))
+        Self::except_no_proxy(first_env_var(&["HTTPS_PROXY", "https_proxy", "ALL_PROXY", "all_proxy"]))
     }
 
     /// The proxy at `url`, with the exceptions in `NO_PROXY`. Errors never quote `url`.
@@ -93,13 +93,13 @@ impl Proxy {
     }
 
     fn except_no_proxy(url: String) -> Self {
-        let mut exceptions = variable(&["NO_PROXY", "no_proxy"]);
+        let mut exceptions = first_env_var(&["NO_PROXY", "no_proxy"]);
         // The matcher applies `*` to names only.
         if exceptions.trim() == "*" {
             exceptions.push_str(",0.0.0.0/0,::/0");
         }
         let matcher = Matcher::builder().https(url).no(exceptions).build();
-        Self { matcher, login: None, resolves_names: false, exceptions: "NO_PROXY" }
+        Self { matcher, login: None, resolves_names: false, no_proxy_setting: "NO_PROXY" }
     }
 
     #[must_use]
@@ -108,39 +108,39 @@ impl Proxy {
     }
 
     #[must_use]
-    pub fn resolving_names(self, resolves_names: bool) -> Self {
+    pub fn with_name_resolution(self, resolves_names: bool) -> Self {
         Self { resolves_names, ..self }
     }
 
     /// Checks that the password file can be read.
     pub fn check(&self) -> Result<(), Fault> {
-        self.login.as_ref().map_or(Ok(()), |(user, file)| basic(user, file).map(drop))
+        self.login.as_ref().map_or(Ok(()), |(user, file)| basic_auth_header(user, file).map(drop))
     }
 
     /// Whether TLS connections to `host` go through the proxy.
     #[must_use]
-    pub fn carries(&self, host: &str) -> bool {
+    pub fn handles(&self, host: &str) -> bool {
         self.route(host).is_some()
     }
 
     /// Opens a tunnel to a host that the proxy [handles](Self::carries). With `reach`, the destination is checked
     /// first.
-    pub async fn tunnel(
+    pub async fn open_tunnel(
         &self,
         host: &str,
         port: u16,
-        reach: Option<&Reach>,
+        reach: Option<&AddressGuard>,
         time_limit: Duration,
     ) -> Result<TcpStream, Fault> {
         let route =
             self.route(host).ok_or_else(|| Fault::permanent("no proxy is configured for this host"))?;
         let hosts = match reach {
-            Some(reach) => self.checked(unbracketed(host), reach, &route).await?,
+            Some(reach) => self.checked_destinations(unbracketed(host), reach, &route).await?,
             None => vec![bracketed(host)],
         };
         // Split the time, so that an unresponsive address leaves some for the others.
         let time_limit = time_limit / u32::try_from(hosts.len().max(1)).unwrap_or(1);
-        let mut last_error = TunnelError::Loopback { setting: self.exceptions };
+        let mut last_error = TunnelError::Loopback { setting: self.no_proxy_setting };
         for host in hosts {
             let destination = format!("{host}:{port}");
             let result = timeout(time_limit, self.connect(&route, &destination, reach.is_some())).await;
@@ -157,29 +157,38 @@ impl Proxy {
 
     fn route(&self, host: &str) -> Option<Intercept> {
         let route = self.matcher.intercept(&format!("https://{}/", bracketed(host)).parse().ok()?)?;
-        means_the_same(&route, host).then_some(route)
+        is_reachable_via_proxy(&route, host).then_some(route)
     }
 
     /// Checks an untrusted `host`, and returns the destinations that may be sent to the proxy for it.
-    async fn checked(&self, host: &str, reach: &Reach, route: &Intercept) -> Result<Vec<String>, Fault> {
+    async fn checked_destinations(
+        &self,
+        host: &str,
+        reach: &AddressGuard,
+        route: &Intercept,
+    ) -> Result<Vec<String>, Fault> {
         let refused = |error| Fault::unreachable(format!("failed to connect: {error}"));
         if self.resolves_names {
-            if let Ok(Ok(found)) = timeout(LOOKED_UP_WITHIN, look_up(host)).await {
+            if let Ok(Ok(found)) = timeout(DNS_TIMEOUT, resolve_host(host)).await {
                 // The proxy may choose any of them.
-                found.into_iter().try_for_each(|one| reach.within(vec![one]).map(drop)).map_err(refused)?;
+                found
+                    .into_iter()
+                    .try_for_each(|one| reach.filter_allowed(vec![one]).map(drop))
+                    .map_err(refused)?;
             }
             return Ok(vec![bracketed(host)]);
         }
-        let found = look_up(host).await.map_err(|error| {
+        let found = resolve_host(host).await.map_err(|error| {
             let advice = "if only the proxy can resolve such names, set `outbound.proxy_resolves_names`";
             Fault::unreachable(format!(
                 "failed to connect: this node cannot resolve `{host}` ({error}); {advice}"
             ))
         })?;
-        let mut found = reach.within(found).map_err(refused)?;
+        let mut found = reach.filter_allowed(found).map_err(refused)?;
         found.sort_by_key(IpAddr::is_ipv6);
-        let found = found.iter().map(ToString::to_string).filter(|address| means_the_same(route, address));
-        Ok(found.take(MOST_ADDRESSES).map(|address| bracketed(&address)).collect())
+        let found =
+            found.iter().map(ToString::to_string).filter(|address| is_reachable_via_proxy(route, address));
+        Ok(found.take(MAX_ADDRESSES).map(|address| bracketed(&address)).collect())
     }
 
     async fn connect(&self, route: &Intercept, to: &str, is_guarded: bool) -> Result<TcpStream, TunnelError> {
@@ -189,14 +198,15 @@ impl Proxy {
         }
         let mut request = Zeroizing::new(format!("CONNECT {to} HTTP/1.1\r\nHost: {to}\r\n"));
         let from_url = route.basic_auth().and_then(|it| it.to_str().ok()).map(|it| it.to_owned().into());
-        let from_file = self.login.as_ref().map(|(user, file)| basic(user, file)).transpose();
+        let from_file = self.login.as_ref().map(|(user, file)| basic_auth_header(user, file)).transpose();
         if let Some(login) = from_file.map_err(TunnelError::PasswordFile)?.or(from_url) {
             request.extend(["Proxy-Authorization: ", login.as_str(), "\r\n"]);
         }
         request.push_str("\r\n");
         let address = (unbracketed(uri.host().unwrap_or_default()), uri.port_u16().unwrap_or(80));
         let mut stream = TcpStream::connect(address).await.map_err(TunnelError::Connect)?;
-        let status = ask(&mut stream, request.as_bytes()).await.map_err(TunnelError::InvalidResponse)?;
+        let status =
+            send_connect(&mut stream, request.as_bytes()).await.map_err(TunnelError::InvalidResponse)?;
         match status {
             200..=299 => Ok(stream),
             401 | 407 => Err(TunnelError::Unauthorized { status }),
@@ -209,7 +219,7 @@ impl Proxy {
                     status,
                     destination: to.to_owned(),
                     advice,
-                    setting: self.exceptions,
+                    setting: self.no_proxy_setting,
                 })
             }
         }
@@ -217,15 +227,15 @@ impl Proxy {
 }
 
 /// Sends CONNECT and returns the status.
-async fn ask(stream: &mut TcpStream, request: &[u8]) -> io::Result<u16> {
+async fn send_connect(stream: &mut TcpStream, request: &[u8]) -> io::Result<u16> {
     stream.set_nodelay(true)?;
     stream.write_all(request).await?;
     // Read byte by byte, because data from the tunnel, such as a mail server's greeting, may follow immediately.
     let mut head = Vec::new();
-    while head.len() < LONGEST_HEAD {
+    while head.len() < MAX_HEAD_BYTES {
         head.push(stream.read_u8().await?);
         if head.ends_with(b"\n") {
-            let mut headers = [httparse::EMPTY_HEADER; MOST_HEADERS];
+            let mut headers = [httparse::EMPTY_HEADER; MAX_HEADERS];
             let mut response = httparse::Response::new(&mut headers);
             if response.parse(&head).map_err(io::Error::other)?.is_complete() {
                 return Ok(response.code.unwrap_or_default());
@@ -236,7 +246,7 @@ async fn ask(stream: &mut TcpStream, request: &[u8]) -> io::Result<u16> {
 }
 
 /// The value of `Proxy-Authorization` (RFC 7617).
-fn basic(user: &str, file: &Path) -> Result<Zeroizing<String>, Fault> {
+fn basic_auth_header(user: &str, file: &Path) -> Result<Zeroizing<String>, Fault> {
     let unusable =
         |reason| Fault::permanent(format!("cannot use `proxy_password_file` `{}`: {reason}", file.display()));
     let password = Zeroizing::new(fs::read_to_string(file).map_err(|error| unusable(error.to_string()))?);
@@ -250,17 +260,17 @@ fn basic(user: &str, file: &Path) -> Result<Zeroizing<String>, Fault> {
 }
 
 /// The first of these environment variables that is not empty.
-fn variable(names: &[&str]) -> String {
+fn first_env_var(names: &[&str]) -> String {
     names.iter().filter_map(|name| env::var(name).ok()).find(|value| !value.is_empty()).unwrap_or_default()
 }
 
 /// Whether `host` means the same to the proxy as to this node. A remote proxy would take a loopback address for its
 /// own.
-fn means_the_same(route: &Intercept, host: &str) -> bool {
+fn is_reachable_via_proxy(route: &Intercept, host: &str) -> bool {
     !is_loopback(unbracketed(host)) || is_loopback(unbracketed(route.uri().host().unwrap_or_default()))
 }
 
-async fn look_up(host: &str) -> io::Result<Vec<IpAddr>> {
+async fn resolve_host(host: &str) -> io::Result<Vec<IpAddr>> {
     Ok(tokio::net::lookup_host((host, 0)).await?.map(|address| address.ip().to_canonical()).collect())
 }
 
@@ -281,16 +291,16 @@ mod tests {
     #[test]
     fn exceptions_and_loopback_hosts_bypass_the_proxy() {
         let exceptions = ["corp.example", "*.svc", "10.0.0.0/8", "fd00::1"].map(String::from);
-        let proxy = Proxy::new("http://proxy.example:3128", &exceptions).unwrap();
+        let proxy = OutboundProxy::new("http://proxy.example:3128", &exceptions).unwrap();
         for host in
             ["corp.example", "Vault.corp.example", "db.svc", "10.1.2.3", "[fd00::1]", "localhost", "::1"]
         {
-            assert!(!proxy.carries(host), "{host}");
+            assert!(!proxy.handles(host), "{host}");
         }
         for host in ["notcorp.example", "corp.example.org", "192.0.2.1", "fd00::2"] {
-            assert!(proxy.carries(host), "{host}");
+            assert!(proxy.handles(host), "{host}");
         }
-        assert!(Proxy::new("http://127.0.0.1:3128", &[]).unwrap().carries("localhost"));
+        assert!(OutboundProxy::new("http://127.0.0.1:3128", &[]).unwrap().handles("localhost"));
     }
 
     #[test]
@@ -298,14 +308,14 @@ mod tests {
         for url in
             ["proxy:3128", "https://proxy", "socks5://proxy", "http://proxy/a.pac", "http://u:hunter2@p"]
         {
-            assert!(!Proxy::new(url, &[]).unwrap_err().contains("hunter2"), "{url}");
+            assert!(!OutboundProxy::new(url, &[]).unwrap_err().contains("hunter2"), "{url}");
         }
     }
 
     /// Opens a tunnel through a proxy that sends `response` and then stays silent.
     async fn tunnel(response: Vec<u8>) -> Result<TcpStream, Fault> {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let proxy = Proxy::new(&format!("http://{}", listener.local_addr().unwrap()), &[]).unwrap();
+        let proxy = OutboundProxy::new(&format!("http://{}", listener.local_addr().unwrap()), &[]).unwrap();
         let within = Duration::from_millis(if response.is_empty() { 50 } else { 60_000 });
         let serve = async {
             let (mut stream, _) = listener.accept().await.unwrap();
@@ -313,7 +323,7 @@ mod tests {
             std::future::pending().await
         };
         tokio::select! {
-            opened = proxy.tunnel("localhost", 25, None, within) => opened,
+            opened = proxy.open_tunnel("localhost", 25, None, within) => opened,
             never = serve => never,
         }
     }
@@ -330,7 +340,7 @@ mod tests {
             (b"HTTP/1.1 407 No\r\n\r\n".to_vec(), "check its user and password"),
             (b"HTTP/1.1 403 No\r\n\r\n".to_vec(), "HTTP 403 for localhost:25"),
             (b"SSH-2.0\r\n".to_vec(), "no valid response"),
-            (vec![b'H'; LONGEST_HEAD], "too long"),
+            (vec![b'H'; MAX_HEAD_BYTES], "too long"),
             (Vec::new(), "did not open a tunnel"),
         ] {
             let fault = tunnel(response).await.unwrap_err();

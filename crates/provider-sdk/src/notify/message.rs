@@ -8,28 +8,28 @@ use model::{
 };
 use sha2::{Digest as _, Sha256};
 
-use super::text::cut;
+use super::text::truncate_line;
 
 /// Maximum number of owners that are listed by name.
-const OWNERS: usize = 3;
+const MAX_LISTED_OWNERS: usize = 3;
 /// Maximum lengths of the subject, a note's text and a detail, in bytes. They let a single note fit every service.
-const SUBJECT: usize = 200;
-const TEXT: usize = 1_024;
-const FACT: usize = 800;
+const MAX_SUBJECT_BYTES: usize = 200;
+const MAX_TEXT_BYTES: usize = 1_024;
+const MAX_DETAIL_BYTES: usize = 800;
 
 /// The cluster that sends a message.
 #[derive(Clone, Debug, Default)]
-pub struct Sender {
-    /// See [`Message::cluster`].
+pub struct SenderInfo {
+    /// See [`NotificationMessage::cluster`].
     pub cluster: String,
     /// Bytes that no other cluster has, not even a restored copy. They go into the message id.
-    pub unique: Vec<u8>,
-    /// See [`Message::link`].
+    pub unique_id: Vec<u8>,
+    /// See [`NotificationMessage::link`].
     pub link: Option<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Message {
+pub struct NotificationMessage {
     /// Stays the same when the message is resent.
     pub id: String,
     pub name: NotificationName,
@@ -38,14 +38,14 @@ pub struct Message {
     /// The URL of the page that lists all findings.
     pub link: Option<String>,
     pub at: Time,
-    pub notes: Vec<Note>,
+    pub notes: Vec<FindingNote>,
     /// The keys of resolved findings.
-    pub over: Vec<String>,
+    pub resolved: Vec<String>,
 }
 
 /// A finding as it appears in a message. Every field is one line of plain text.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Note {
+pub struct FindingNote {
     /// Such as `grant-waiting`.
     pub event: &'static str,
     pub severity: &'static str,
@@ -59,10 +59,10 @@ pub struct Note {
     pub text: String,
     pub owners: Vec<String>,
     /// The suggested next command, or empty.
-    pub next: String,
+    pub next_command: String,
 }
 
-impl From<&Finding> for Note {
+impl From<&Finding> for FindingNote {
     fn from(finding: &Finding) -> Self {
         Self {
             event: finding.kind.as_str(),
@@ -73,24 +73,24 @@ impl From<&Finding> for Note {
             since: finding.since,
             text: finding.text.clone(),
             owners: finding.owners.clone(),
-            next: finding.next.clone(),
+            next_command: finding.next_step.clone(),
         }
     }
 }
 
-impl Message {
-    /// Lists the findings in the order of [`Message::sort`].
+impl NotificationMessage {
+    /// Lists the findings in the order of [`NotificationMessage::sort`].
     #[must_use]
     pub fn new(
         row: &Notification,
         active: &[Finding],
         resolved: &[String],
-        sender: &Sender,
+        sender: &SenderInfo,
         at: Time,
     ) -> Self {
         let mut findings = active.to_vec();
         Self::sort(&mut findings);
-        let mut hash = Sha256::new().chain_update(&sender.unique);
+        let mut hash = Sha256::new().chain_update(&sender.unique_id);
         hash.update(format!("\0{}\0{}\0{}\0", sender.cluster, row.name, row.since.0));
         for finding in &findings {
             let key = finding.key();
@@ -99,13 +99,13 @@ impl Message {
         }
         resolved.iter().for_each(|key| hash.update(format!("{key}\0over\0")));
         Self {
-            id: id(hash),
+            id: message_id(hash),
             name: row.name.clone(),
             cluster: sender.cluster.clone(),
             link: sender.link.clone(),
             at,
-            notes: findings.iter().map(Note::from).collect(),
-            over: resolved.to_vec(),
+            notes: findings.iter().map(FindingNote::from).collect(),
+            resolved: resolved.to_vec(),
         }
     }
 
@@ -116,10 +116,10 @@ impl Message {
 
     /// Removes all text that users or other systems wrote, for a service that has rejected the message.
     #[must_use]
-    pub fn bare(mut self) -> Self {
+    pub fn without_details(mut self) -> Self {
         for note in &mut self.notes {
             note.text = format!("{} of {}; the details were refused", note.event, note.object);
-            (note.cause, note.next) = (note.event.to_owned(), "revolve status".to_owned());
+            (note.cause, note.next_command) = (note.event.to_owned(), "revolve status".to_owned());
             note.owners.clear();
         }
         self
@@ -129,7 +129,7 @@ impl Message {
     #[must_use]
     pub fn test(name: &NotificationName, cluster: String, at: Time) -> Self {
         let object = format!("notification/{name}");
-        let note = Note {
+        let note = FindingNote {
             event: "test",
             severity: Severity::Notice.as_str(),
             cause: "test".to_owned(),
@@ -138,16 +138,16 @@ impl Message {
             since: at,
             text: format!("this is a test of the notification `{name}`: nothing needs to be done"),
             owners: Vec::new(),
-            next: String::new(),
+            next_command: String::new(),
         };
-        let id = id(Sha256::new().chain_update(&cluster).chain_update(&note.key));
+        let id = message_id(Sha256::new().chain_update(&cluster).chain_update(&note.key));
         Self {
             id,
             name: name.clone(),
             cluster,
             link: None,
             at,
-            over: vec![note.key.clone()],
+            resolved: vec![note.key.clone()],
             notes: vec![note],
         }
     }
@@ -156,49 +156,49 @@ impl Message {
     #[must_use]
     pub fn subject(&self) -> String {
         match &self.notes[..] {
-            [one] => cut(&one.text, SUBJECT),
+            [one] => truncate_line(&one.text, MAX_SUBJECT_BYTES),
             notes => format!("{} findings need attention", notes.len()),
         }
     }
 
     /// Returns a line that counts the notes after the first `shown`, if there are any.
     #[must_use]
-    pub fn rest(&self, shown: usize) -> Option<String> {
+    pub fn overflow_line(&self, shown: usize) -> Option<String> {
         let rest = self.notes.len().checked_sub(shown).filter(|rest| *rest > 0)?;
-        Some(format!("{}: revolve status", others(rest)))
+        Some(format!("{}: revolve status", and_others(rest)))
     }
 }
 
-impl Note {
+impl FindingNote {
     #[must_use]
-    pub fn line(&self) -> String {
-        cut(&self.text, TEXT)
+    pub fn summary_line(&self) -> String {
+        truncate_line(&self.text, MAX_TEXT_BYTES)
     }
 
     /// The labelled details shown below the text.
     #[must_use]
-    pub fn facts(&self) -> Vec<(&'static str, String)> {
+    pub fn details(&self) -> Vec<(&'static str, String)> {
         let since = Time(self.since.0 / 1_000 * 1_000).to_string().replace(".000Z", "Z");
-        let (first, rest) = self.owners.split_at(self.owners.len().min(OWNERS));
-        let mut owners = cut(&first.join(", "), FACT);
+        let (first, rest) = self.owners.split_at(self.owners.len().min(MAX_LISTED_OWNERS));
+        let mut owners = truncate_line(&first.join(", "), MAX_DETAIL_BYTES);
         if !rest.is_empty() {
-            owners = format!("{owners} {}", others(rest.len()));
+            owners = format!("{owners} {}", and_others(rest.len()));
         }
         let facts = [
             ("severity", self.severity.to_owned()),
             ("since", since),
             ("owner", owners),
-            ("next", cut(&self.next, FACT)),
+            ("next", truncate_line(&self.next_command, MAX_DETAIL_BYTES)),
         ];
         facts.into_iter().filter(|(_, value)| !value.is_empty()).collect()
     }
 }
 
-fn others(count: usize) -> String {
+fn and_others(count: usize) -> String {
     format!("and {count} other{}", if count == 1 { "" } else { "s" })
 }
 
-fn id(hash: Sha256) -> String {
+fn message_id(hash: Sha256) -> String {
     let digest = hash.finalize();
     let digits: String = hex::encode(&digest[..16]);
     format!("msg_{digits}")

@@ -13,7 +13,7 @@ fn notification() -> Notification {
         owner: "ann".into(),
         settings: NotificationSettings { events: [Event::GrantWaiting].into(), ..Default::default() },
         kind: "smtp".into(),
-        params: Params::new(),
+        params: NotifierParams::new(),
         access: None,
         repeat_every: None,
         since: Time(1),
@@ -31,7 +31,7 @@ fn finding(object: &str) -> Finding {
         since: Time(5),
         text: "somebody waits".into(),
         owners: Vec::new(),
-        next: "revolve status".into(),
+        next_step: "revolve status".into(),
         cause: "grants wait for approval".into(),
         is_about_revocation: false,
     }
@@ -46,7 +46,7 @@ fn a_message_lists_the_worst_first_and_groups_by_cause() {
         of("3", Event::RotationQuarantined, "c"),
         of("4", Event::RotationQuarantined, "b"),
     ];
-    let message = Message::new(&notification(), &findings, &[], &Sender::default(), Time(10));
+    let message = NotificationMessage::new(&notification(), &findings, &[], &SenderInfo::default(), Time(10));
     let listed: Vec<_> = message.notes.iter().map(|note| (note.object.as_str(), note.severity)).collect();
     assert_eq!(listed, [("2", "critical"), ("4", "critical"), ("3", "critical"), ("1", "warning")]);
 }
@@ -55,13 +55,13 @@ fn a_message_lists_the_worst_first_and_groups_by_cause() {
 fn only_a_resent_message_has_the_same_id() {
     let mut row = notification();
     let id = |row: &Notification, object: &str, at: u64| {
-        Message::new(row, &[finding(object)], &[], &Sender::default(), Time(at)).id
+        NotificationMessage::new(row, &[finding(object)], &[], &SenderInfo::default(), Time(at)).id
     };
     let first = id(&row, "grant/bg-1", 10);
     assert_eq!(first, id(&row, "grant/bg-1", 20));
     assert_ne!(first, id(&row, "grant/bg-2", 10));
-    let twin = Sender { unique: vec![1], ..Sender::default() };
-    assert_ne!(first, Message::new(&row, &[finding("grant/bg-1")], &[], &twin, Time(10)).id);
+    let twin = SenderInfo { unique_id: vec![1], ..SenderInfo::default() };
+    assert_ne!(first, NotificationMessage::new(&row, &[finding("grant/bg-1")], &[], &twin, Time(10)).id);
     assert_ne!(first, id(&Notification { since: Time(2), ..notification() }, "grant/bg-1", 10));
     row.told.insert(finding("grant/bg-1").key(), Time(30));
     assert_ne!(first, id(&row, "grant/bg-1", 40), "a reminder is a new message");

@@ -1,17 +1,17 @@
 //! Truncates text to the length that a service accepts.
 
-const MARK: char = '…';
+const ELLIPSIS: char = '…';
 
 /// Returns one line of at most `bytes` bytes, ending in `…` if it was truncated. The byte limit also bounds the number
 /// of characters, however a service counts them.
 #[must_use]
-pub fn cut(text: &str, bytes: usize) -> String {
-    cut_escaped(text, bytes, |_| None)
+pub fn truncate_line(text: &str, bytes: usize) -> String {
+    truncate_escaped(text, bytes, |_| None)
 }
 
-/// Like [`cut`], but `escape` replaces some characters. An escape sequence is never split.
+/// Like [`truncate_line`], but `escape` replaces some characters. An escape sequence is never split.
 #[must_use]
-pub fn cut_escaped(text: &str, bytes: usize, escape: fn(char) -> Option<&'static str>) -> String {
+pub fn truncate_escaped(text: &str, bytes: usize, escape: fn(char) -> Option<&'static str>) -> String {
     let (mut line, mut before_mark) = (String::new(), 0);
     for c in text.chars().map(|c| if c.is_control() { ' ' } else { c }) {
         match escape(c) {
@@ -20,10 +20,10 @@ pub fn cut_escaped(text: &str, bytes: usize, escape: fn(char) -> Option<&'static
         }
         if line.len() > bytes {
             line.truncate(before_mark);
-            line.push(MARK);
+            line.push(ELLIPSIS);
             break;
         }
-        if line.len() + MARK.len_utf8() <= bytes {
+        if line.len() + ELLIPSIS.len_utf8() <= bytes {
             before_mark = line.len();
         }
     }

@@ -5,15 +5,15 @@ use std::collections::BTreeSet;
 
 use async_trait::async_trait;
 use model::{
-    resource::permissions::Permissions,
+    resource::permissions::LeasePermissions,
     time::Time,
-    usage::{GateEvidence, Right, Usage},
-    watch::Session,
+    usage::{AccessRight, GateEvidence, ObservedUsage},
+    watch::TargetSession,
 };
 
 use super::{
-    ClosedSessions, LoginActivity, Place, Probe, Provider, RetireRequest, Rights, TemporaryUser,
-    unknown_password,
+    ClosedSessions, LoginActivity, Probe, Provider, RetireRequest, RightsByName, TargetPlace, TemporaryUser,
+    unknown_password_fault,
 };
 use crate::{Fault, Login, PreflightIssue};
 
@@ -42,7 +42,7 @@ pub trait TemporaryUsers: Send + Sync {
     async fn remove_user(&self, principal: &str, role: &str) -> Result<String, Fault>;
 
     /// Lists the reasons why a temporary user cannot be given exactly these permissions. Changes nothing.
-    async fn check_permissions(&self, _may: &Permissions) -> Result<Vec<PreflightIssue>, Fault> {
+    async fn check_permissions(&self, _may: &LeasePermissions) -> Result<Vec<PreflightIssue>, Fault> {
         Ok(vec![PreflightIssue::refused("this kind of target does not support `may`: set `role` instead")])
     }
 
@@ -63,7 +63,7 @@ pub trait Inspector: Send + Sync {
 
     /// Lists the open sessions at each server that responds. Fails if the target hides them from the administrative
     /// user.
-    async fn list_sessions(&self) -> Result<Option<Vec<Session>>, Fault> {
+    async fn list_sessions(&self) -> Result<Option<Vec<TargetSession>>, Fault> {
         Ok(None)
     }
 
@@ -73,23 +73,27 @@ pub trait Inspector: Send + Sync {
     }
 
     /// Returns the privileges of these users and roles. Names that do not exist are left out.
-    async fn list_rights(&self, _names: &BTreeSet<String>) -> Result<Rights, Fault> {
-        Ok(Rights::new())
+    async fn list_rights(&self, _names: &BTreeSet<String>) -> Result<RightsByName, Fault> {
+        Ok(RightsByName::new())
     }
 
     /// Returns the data that a user may read and write, including through its roles and default privileges.
-    async fn granted_rights(&self, _principal: &str) -> Result<BTreeSet<Right>, Fault> {
+    async fn granted_rights(&self, _principal: &str) -> Result<BTreeSet<AccessRight>, Fault> {
         Ok(BTreeSet::new())
     }
 
     /// Returns the data that a user has accessed, summed over all places. For a temporary user, this is called after
     /// its sessions were closed and before it is removed.
-    async fn access_stats(&self, _principal: &str) -> Result<Usage, Fault> {
-        Ok(Usage::unmeasured("this kind of target does not report what a login did"))
+    async fn access_stats(&self, _principal: &str) -> Result<ObservedUsage, Fault> {
+        Ok(ObservedUsage::unmeasured("this kind of target does not report what a login did"))
     }
 
     /// Like `access_stats`, for a temporary user whose password only a gate had. Adds what the gate has recorded.
-    async fn access_stats_with_gate(&self, principal: &str, _gate: &GateEvidence) -> Result<Usage, Fault> {
+    async fn access_stats_with_gate(
+        &self,
+        principal: &str,
+        _gate: &GateEvidence,
+    ) -> Result<ObservedUsage, Fault> {
         self.access_stats(principal).await
     }
 
@@ -114,7 +118,7 @@ pub trait AccountControl: Send + Sync {
 #[async_trait]
 pub trait Topology: Provider {
     /// Discovers the places by querying the target. Unreachable places are included.
-    async fn places(&self) -> Result<Vec<Place>, Fault>;
+    async fn places(&self) -> Result<Vec<TargetPlace>, Fault>;
 
     /// Attempts a login at each place, and returns the results by place. They may differ for a while after a change.
     async fn probe_everywhere(&self, login: &Login) -> Vec<(String, Probe)>;
@@ -166,6 +170,6 @@ impl TemporaryUsers for Unsupported {
 #[async_trait]
 impl AccountControl for Unsupported {
     async fn close_user(&self, _: &Login) -> Result<String, Fault> {
-        Err(unknown_password())
+        Err(unknown_password_fault())
     }
 }

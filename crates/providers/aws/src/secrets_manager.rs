@@ -12,18 +12,18 @@ use model::{resource::store::Store as Declared, time::Span};
 use provider_sdk::{
     Fault, NodeSettings,
     bundle::Bundle,
-    params::{AccessError, Description, ParamError, Params},
-    store::{SecretPathError, Store, StoreKind, StoredSecret, refused},
+    params::{AccessError, KindDescription, ParamError, Params},
+    store::{SecretPathError, Store, StoreKind, StoredSecret, invalid_store_fault},
 };
 use secrecy::{ExposeSecret, SecretString};
 use sha2::{Digest, Sha256};
 
 use crate::{
     client,
-    client::{Access, Settings},
+    client::{AwsCredentials, AwsSettings},
 };
 
-static DESCRIPTION: Description = Description {
+static DESCRIPTION: KindDescription = KindDescription {
     name: "aws-secrets-manager",
     about: "AWS Secrets Manager, by its staging labels",
     params: &[client::REGION, client::ENDPOINT_URL, client::CONNECT_TIMEOUT, client::OPERATION_TIMEOUT],
@@ -32,22 +32,22 @@ static DESCRIPTION: Description = Description {
 };
 
 /// The shortest rotation period that stays within AWS's quota. AWS keeps versions for a day, and allows about 100.
-const PERIOD_MIN: Span = Span::minutes(15);
+const MIN_ROTATION_PERIOD: Span = Span::minutes(15);
 
 pub struct AwsSecretsManager;
 
 #[async_trait]
 impl StoreKind for AwsSecretsManager {
-    fn description(&self) -> &'static Description {
+    fn description(&self) -> &'static KindDescription {
         &DESCRIPTION
     }
 
     fn check(&self, store: &Declared) -> Result<(), ParamError> {
-        settings(store).map(drop)
+        parse_settings(store).map(drop)
     }
 
-    fn is_borrowed(&self, _: &Declared, has_access: bool) -> bool {
-        DESCRIPTION.is_borrowed(has_access)
+    fn uses_ambient_credentials(&self, _: &Declared, has_access: bool) -> bool {
+        DESCRIPTION.uses_ambient_credentials(has_access)
     }
 
     fn check_path(&self, path: &str) -> Result<(), SecretPathError> {
@@ -70,7 +70,7 @@ impl StoreKind for AwsSecretsManager {
     }
 
     /// The account behind explicit credentials is unknown, but an ARN names it.
-    fn place(&self, store: &Declared, path: &str) -> Option<String> {
+    fn secret_location(&self, store: &Declared, path: &str) -> Option<String> {
         if is_arn(path) {
             return Some(path.to_owned());
         }
@@ -80,7 +80,7 @@ impl StoreKind for AwsSecretsManager {
     }
 
     /// An ARN ends with the name and six random characters.
-    fn may_be_same(&self, one: &str, other: &str) -> bool {
+    fn may_be_same_secret(&self, one: &str, other: &str) -> bool {
         let name = |path: &str| path.rsplit(':').next().unwrap_or_default().to_owned();
         let is_name_of = |name: &str, suffixed: &str| {
             suffixed.strip_prefix(name).is_some_and(|rest| rest.len() == 7 && rest.starts_with('-'))
@@ -90,13 +90,13 @@ impl StoreKind for AwsSecretsManager {
     }
 
     fn check_access(&self, access: &SecretString) -> Result<(), AccessError> {
-        Access::parse(access).map(drop)
+        AwsCredentials::parse(access).map(drop)
     }
 
-    fn too_often(&self, period: Span) -> Option<String> {
-        (period < PERIOD_MIN).then(|| {
+    fn frequency_warning(&self, period: Span) -> Option<String> {
+        (period < MIN_ROTATION_PERIOD).then(|| {
             format!(
-                "AWS keeps about 100 versions of a secret for a day: rotate every {PERIOD_MIN} or less often"
+                "AWS keeps about 100 versions of a secret for a day: rotate every {MIN_ROTATION_PERIOD} or less often"
             )
         })
     }
@@ -107,14 +107,14 @@ impl StoreKind for AwsSecretsManager {
         access: Option<&SecretString>,
         _: &NodeSettings,
     ) -> Result<Box<dyn Store>, Fault> {
-        let settings = settings(store).map_err(|error| refused(store, &error))?;
-        let access = access.map(Access::parse).transpose().map_err(Fault::permanent)?;
+        let settings = parse_settings(store).map_err(|error| invalid_store_fault(store, &error))?;
+        let access = access.map(AwsCredentials::parse).transpose().map_err(Fault::permanent)?;
         Ok(Box::new(SecretsManager::new(settings, access).await))
     }
 }
 
-fn settings(store: &Declared) -> Result<Settings, ParamError> {
-    Settings::read(Params::read(&store.params, &DESCRIPTION)?)
+fn parse_settings(store: &Declared) -> Result<AwsSettings, ParamError> {
+    AwsSettings::read(Params::read(&store.params, &DESCRIPTION)?)
 }
 
 fn is_arn(path: &str) -> bool {
@@ -126,8 +126,8 @@ const PENDING: &str = "AWSPENDING";
 const PREVIOUS: &str = "AWSPREVIOUS";
 
 /// Error codes that are expected outcomes rather than failures.
-const MISSING: &str = "ResourceNotFoundException";
-const EXISTS: &str = "ResourceExistsException";
+const NOT_FOUND: &str = "ResourceNotFoundException";
+const ALREADY_EXISTS: &str = "ResourceExistsException";
 
 #[derive(Clone, Debug)]
 struct SecretsManager {
@@ -137,7 +137,7 @@ struct SecretsManager {
 impl SecretsManager {
     /// Uses the given credentials, or else ambient ones: environment, profile, container or instance role. Calls AWS
     /// only to fetch a role's credentials.
-    async fn new(settings: Settings, access: Option<Access>) -> Self {
+    async fn new(settings: AwsSettings, access: Option<AwsCredentials>) -> Self {
         let mut builder = config::Builder::from(&settings.sdk_config(access).await);
         if let Some(url) = settings.endpoint_url() {
             builder.set_endpoint_url(Some(url.to_owned()));
@@ -146,15 +146,15 @@ impl SecretsManager {
     }
 
     /// Returns the versions and labels of a secret, or `None` if it does not exist.
-    async fn describe(&self, path: &str) -> Result<Option<Stages>, Fault> {
+    async fn describe(&self, path: &str) -> Result<Option<VersionLabels>, Fault> {
         match self.client.describe_secret().secret_id(path).send().await {
-            Ok(described) => Stages::read(described).map(Some),
-            Err(error) if client::is(&error, MISSING) => Ok(None),
-            Err(error) => Err(client::fault(&error)),
+            Ok(described) => VersionLabels::read(described).map(Some),
+            Err(error) if client::has_error_code(&error, NOT_FOUND) => Ok(None),
+            Err(error) => Err(client::classify_error(&error)),
         }
     }
 
-    async fn described(&self, path: &str) -> Result<Stages, Fault> {
+    async fn describe_existing(&self, path: &str) -> Result<VersionLabels, Fault> {
         self.describe(path)
             .await?
             .ok_or_else(|| Fault::retryable("the secret does not exist, or is not visible yet"))
@@ -170,31 +170,31 @@ impl SecretsManager {
         let created = self.client.create_secret().name(path).description("Rotated by Revolve").send().await;
         match created {
             Ok(_) => Ok(()),
-            Err(error) if client::is(&error, EXISTS) => Ok(()),
-            Err(error) => Err(client::fault(&error)),
+            Err(error) if client::has_error_code(&error, ALREADY_EXISTS) => Ok(()),
+            Err(error) => Err(client::classify_error(&error)),
         }
     }
 
-    async fn value(&self, path: &str, version: &str) -> Result<SecretString, Fault> {
+    async fn read_version(&self, path: &str, version: &str) -> Result<SecretString, Fault> {
         let read = self.client.get_secret_value().secret_id(path).version_id(version).send().await;
-        let value = read.map_err(|error| client::fault(&error))?.secret_string;
+        let value = read.map_err(|error| client::classify_error(&error))?.secret_string;
         value.map(SecretString::from).ok_or_else(|| Fault::rejected("a version of the secret is not text"))
     }
 
     /// Writes a version with the label `AWSPENDING`.
-    async fn put(&self, path: &str, token: &str, value: &SecretString) -> Result<(), Fault> {
+    async fn put_pending(&self, path: &str, token: &str, value: &SecretString) -> Result<(), Fault> {
         let put = self.client.put_secret_value().secret_id(path).client_request_token(token);
         match put.secret_string(value.expose_secret()).version_stages(PENDING).send().await {
             Ok(_) => Ok(()),
-            Err(error) if client::is(&error, EXISTS) => {
+            Err(error) if client::has_error_code(&error, ALREADY_EXISTS) => {
                 Err(Fault::permanent("this version was written before, with another value"))
             }
-            Err(error) => Err(client::fault(&error)),
+            Err(error) => Err(client::classify_error(&error)),
         }
     }
 
     /// Atomically removes a label from one version and attaches it to another. Either may be omitted.
-    async fn label(
+    async fn move_label(
         &self,
         path: &str,
         label: &str,
@@ -204,19 +204,19 @@ impl SecretsManager {
         let change = self.client.update_secret_version_stage().secret_id(path).version_stage(label);
         let change = change.set_remove_from_version_id(from.map(str::to_owned));
         let change = change.set_move_to_version_id(to.map(str::to_owned));
-        change.send().await.map(drop).map_err(|error| client::fault(&error))
+        change.send().await.map(drop).map_err(|error| client::classify_error(&error))
     }
 }
 
 #[async_trait]
 impl Store for SecretsManager {
     async fn stage(&self, path: &str, bundle: &Bundle) -> Result<(), Fault> {
-        let token = token(bundle);
+        let token = request_token(bundle);
         let stages = match self.describe(path).await? {
             Some(stages) => stages,
             None => {
                 self.create(path).await?;
-                self.described(path).await?
+                self.describe_existing(path).await?
             }
         };
         if stages.rotated_by_aws {
@@ -224,91 +224,94 @@ impl Store for SecretsManager {
                 "AWS rotates this secret itself: turn that off (CancelRotateSecret)",
             ));
         }
-        if stages.knows(&token) {
+        if stages.has_version(&token) {
             // An earlier attempt wrote this version. Another writer's value under our token must never be promoted.
-            return match bundle.same_login(&self.value(path, &token).await?) {
+            return match bundle.has_same_login(&self.read_version(path, &token).await?) {
                 true => Ok(()),
                 false => Err(Fault::permanent("this version was written before, with another value")),
             };
         }
         // Keep the secret's other keys.
-        let current = match stages.on(CURRENT)? {
-            Some(current) => Some(self.value(path, current).await?),
+        let current = match stages.version_with(CURRENT)? {
+            Some(current) => Some(self.read_version(path, current).await?),
             None => None,
         };
         let bundle = bundle.keeping_address_of(current.as_ref())?;
-        self.put(path, &token, &bundle.to_json_beside(current.as_ref())).await
+        self.put_pending(path, &token, &bundle.to_json_merged(current.as_ref())).await
     }
 
     async fn read(&self, path: &str) -> Result<Option<StoredSecret>, Fault> {
         let stages = self.describe(path).await?;
-        let current = stages.as_ref().map(|stages| stages.on(CURRENT)).transpose()?.flatten();
+        let current = stages.as_ref().map(|stages| stages.version_with(CURRENT)).transpose()?.flatten();
         let data = match current {
-            Some(version) => Some(self.value(path, version).await?),
+            Some(version) => Some(self.read_version(path, version).await?),
             None => None,
         };
-        Ok(Some(StoredSecret { data, mark: current.unwrap_or_default().to_owned() }))
+        Ok(Some(StoredSecret { data, revision: current.unwrap_or_default().to_owned() }))
     }
 
     async fn replace(&self, path: &str, stored: &StoredSecret, bundle: &Bundle) -> Result<(), Fault> {
-        if stored.mark.is_empty() {
+        if stored.revision.is_empty() {
             self.stage(path, bundle).await?;
             return self.promote(path, bundle).await;
         }
-        let (token, stages) = (token_after(bundle, &stored.mark), self.described(path).await?);
-        if stages.on(CURRENT)? != Some(stored.mark.as_str()) {
+        let (token, stages) =
+            (replacement_token(bundle, &stored.revision), self.describe_existing(path).await?);
+        if stages.version_with(CURRENT)? != Some(stored.revision.as_str()) {
             return Err(Fault::retryable(
                 "another writer has moved the label: the secret will be read again",
             ));
         }
-        if !stages.knows(&token) {
+        if !stages.has_version(&token) {
             let bundle = bundle.keeping_address_of(stored.data.as_ref())?;
-            self.put(path, &token, &bundle.to_json_beside(stored.data.as_ref())).await?;
+            self.put_pending(path, &token, &bundle.to_json_merged(stored.data.as_ref())).await?;
         }
-        self.label(path, CURRENT, Some(&stored.mark), Some(&token)).await?;
-        self.label(path, PENDING, Some(&token), None).await
+        self.move_label(path, CURRENT, Some(&stored.revision), Some(&token)).await?;
+        self.move_label(path, PENDING, Some(&token), None).await
     }
 
     async fn promote(&self, path: &str, bundle: &Bundle) -> Result<(), Fault> {
-        let token = token(bundle);
-        let stages = self.described(path).await?;
-        let current = stages.on(CURRENT)?;
+        let token = request_token(bundle);
+        let stages = self.describe_existing(path).await?;
+        let current = stages.version_with(CURRENT)?;
         if current != Some(token.as_str()) {
             // Name the version that loses the label, so that AWS rejects the call if another writer has moved it.
-            self.label(path, CURRENT, current, Some(&token)).await?;
+            self.move_label(path, CURRENT, current, Some(&token)).await?;
         }
-        if stages.on(PENDING)? == Some(token.as_str()) {
-            self.label(path, PENDING, Some(&token), None).await?;
+        if stages.version_with(PENDING)? == Some(token.as_str()) {
+            self.move_label(path, PENDING, Some(&token), None).await?;
         }
-        let stages = self.described(path).await?;
-        if stages.on(CURRENT)? != Some(token.as_str()) || stages.on(PENDING)? == Some(token.as_str()) {
+        let stages = self.describe_existing(path).await?;
+        if stages.version_with(CURRENT)? != Some(token.as_str())
+            || stages.version_with(PENDING)? == Some(token.as_str())
+        {
             return Err(Fault::retryable("the labels were moved, but the change is not visible yet"));
         }
         Ok(())
     }
 
     async fn restore(&self, path: &str, candidate: &Bundle, current: Option<&Bundle>) -> Result<(), Fault> {
-        let candidate = token(candidate);
+        let candidate = request_token(candidate);
         let Some(stages) = self.describe(path).await? else { return Ok(()) };
-        if stages.on(CURRENT)? == Some(candidate.as_str()) {
-            let mut recorded = current.map(token).filter(|token| stages.knows(token));
+        if stages.version_with(CURRENT)? == Some(candidate.as_str()) {
+            let mut recorded = current.map(request_token).filter(|token| stages.has_version(token));
             // The previous version may come from another writer, for example with the same login and a new host.
-            let previous = stages.on(PREVIOUS)?;
+            let previous = stages.version_with(PREVIOUS)?;
             if let (Some(current), Some(previous)) = (current, previous)
-                && current.same_login(&self.value(path, previous).await?)
+                && current.has_same_login(&self.read_version(path, previous).await?)
             {
                 recorded = None;
             }
             let rollback_to = recorded.as_deref().or(previous);
             if let Some(rollback_to) = rollback_to.filter(|rollback_to| *rollback_to != candidate) {
-                self.label(path, CURRENT, Some(&candidate), Some(rollback_to)).await?;
+                self.move_label(path, CURRENT, Some(&candidate), Some(rollback_to)).await?;
             }
         }
         // Read again: moving one label moves another.
-        let stages = self.described(path).await?;
+        let stages = self.describe_existing(path).await?;
         for label in [PENDING, PREVIOUS] {
-            if stages.on(label)? == Some(candidate.as_str()) {
-                self.label(path, label, Some(&candidate), None).await?;
+            if stages.version_with(label)? == Some(candidate.as_str()) {
+                self.move_label(path, label, Some(&candidate), None).await?;
             }
         }
         Ok(())
@@ -316,31 +319,34 @@ impl Store for SecretsManager {
 }
 
 /// The staging labels of each version of a secret.
-struct Stages {
-    of: HashMap<String, Vec<String>>,
+struct VersionLabels {
+    by_version: HashMap<String, Vec<String>>,
     rotated_by_aws: bool,
 }
 
-impl Stages {
+impl VersionLabels {
     fn read(described: DescribeSecretOutput) -> Result<Self, Fault> {
         if described.deleted_date.is_some() {
             return Err(Fault::rejected("the secret is scheduled for deletion: restore it (RestoreSecret)"));
         }
         Ok(Self {
             rotated_by_aws: described.rotation_enabled.unwrap_or_default(),
-            of: described.version_ids_to_stages.unwrap_or_default(),
+            by_version: described.version_ids_to_stages.unwrap_or_default(),
         })
     }
 
-    fn knows(&self, version: &str) -> bool {
-        self.of.contains_key(version)
+    fn has_version(&self, version: &str) -> bool {
+        self.by_version.contains_key(version)
     }
 
     /// Returns the version that has `label`. Fails if several have it.
-    fn on(&self, label: &str) -> Result<Option<&str>, Fault> {
+    fn version_with(&self, label: &str) -> Result<Option<&str>, Fault> {
         let has_label = |labels: &Vec<String>| labels.iter().any(|one| one == label);
-        let mut versions =
-            self.of.iter().filter(|(_, labels)| has_label(labels)).map(|(version, _)| version.as_str());
+        let mut versions = self
+            .by_version
+            .iter()
+            .filter(|(_, labels)| has_label(labels))
+            .map(|(version, _)| version.as_str());
         match (versions.next(), versions.next()) {
             (version, None) => Ok(version),
             (_, Some(_)) => Err(Fault::rejected(format!("two versions have the label {label}"))),
@@ -350,9 +356,9 @@ impl Stages {
 
 /// Derives the client request token of a version, formatted as a UUID. It is the same for every attempt. It covers the
 /// whole bundle except the password, so a target that has moved gets a new version.
-fn token(bundle: &Bundle) -> String {
+fn request_token(bundle: &Bundle) -> String {
     let address = &bundle.address;
-    as_uuid(&[
+    hash_to_uuid(&[
         "revolve-client-request-token",
         bundle.credential.as_str(),
         &bundle.version.to_string(),
@@ -365,11 +371,11 @@ fn token(bundle: &Bundle) -> String {
 }
 
 /// Derives the token for a version that is written again, over the version `replaced` from another writer.
-fn token_after(bundle: &Bundle, replaced: &str) -> String {
-    as_uuid(&["revolve-client-request-token-again", &token(bundle), replaced])
+fn replacement_token(bundle: &Bundle, replaced: &str) -> String {
+    hash_to_uuid(&["revolve-client-request-token-again", &request_token(bundle), replaced])
 }
 
-fn as_uuid(parts: &[&str]) -> String {
+fn hash_to_uuid(parts: &[&str]) -> String {
     let mut hash = Sha256::new();
     for part in parts {
         // Prefix each part with its length, so that different sequences of parts hash differently.
@@ -388,7 +394,7 @@ fn as_uuid(parts: &[&str]) -> String {
 
 #[cfg(test)]
 mod tests {
-    use provider_sdk::{Address, Login, Material};
+    use provider_sdk::{Login, Material, TargetAddress};
 
     use super::*;
 
@@ -396,14 +402,14 @@ mod tests {
         Bundle {
             credential: "orders-db".parse().unwrap(),
             version,
-            address: Address {
+            address: TargetAddress {
                 engine: "postgres".into(),
                 host: Some(host.into()),
                 port: Some(5432),
                 database: Some("orders".into()),
             },
             login: Login::new("app", SecretString::from(password)),
-            named: Material::default(),
+            extra_keys: Material::default(),
             templates: [].into(),
             address_sources: [].into(),
         }
@@ -411,12 +417,12 @@ mod tests {
 
     #[test]
     fn a_version_keeps_its_token_and_no_two_versions_share_one() {
-        let one = token(&bundle(1, "db", "p"));
-        assert_eq!(one, token(&bundle(1, "db", "q")), "the password does not show in the token");
+        let one = request_token(&bundle(1, "db", "p"));
+        assert_eq!(one, request_token(&bundle(1, "db", "q")), "the password does not show in the token");
         assert_eq!(one.len(), 36);
         assert!(one.bytes().all(|byte| byte == b'-' || byte.is_ascii_hexdigit()), "{one}");
-        assert_ne!(one, token(&bundle(2, "db", "p")));
-        assert_ne!(one, token(&bundle(1, "db2", "p")));
+        assert_ne!(one, request_token(&bundle(2, "db", "p")));
+        assert_ne!(one, request_token(&bundle(1, "db2", "p")));
     }
 
     #[test]
@@ -431,18 +437,18 @@ mod tests {
                 "username": "app", "password": "p\"q", "credential": "orders-db", "version": 3,
             })
         );
-        assert!(bundle.same_login(&json));
+        assert!(bundle.has_same_login(&json));
 
         let kept =
             SecretString::from(r#"{"password": "old", "sslmode": "verify-full", "port": 1, "ro": ["a"]}"#);
-        let beside = bundle.to_json_beside(Some(&kept));
+        let beside = bundle.to_json_merged(Some(&kept));
         let beside: serde_json::Value = serde_json::from_str(beside.expose_secret()).unwrap();
         let mut expected = read.clone();
         expected["sslmode"] = "verify-full".into();
         expected["ro"] = serde_json::json!(["a"]);
         assert_eq!(beside, expected);
         let text = SecretString::from("not JSON");
-        assert_eq!(bundle.to_json_beside(Some(&text)).expose_secret(), json.expose_secret());
+        assert_eq!(bundle.to_json_merged(Some(&text)).expose_secret(), json.expose_secret());
         assert!(!format!("{bundle:?}").contains("p\\\"q"));
     }
 }

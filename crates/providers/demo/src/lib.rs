@@ -7,11 +7,11 @@ use std::{collections::BTreeMap, time::Duration};
 use async_trait::async_trait;
 use model::resource::{credential::Strategy, target::Target};
 use provider_sdk::{
-    Address, Capabilities, ClosedSessions, Fault, InstallRequest, Login, Material, NodeSettings, Origin,
-    PreflightIssue, Probe, Provider, Requirements, RetireRequest, TEMPORARY_PREFIX, TemporaryUser,
-    TemporaryUsers,
-    params::{Description, Form, Param, ParamError, Params},
-    target::{AccountNameError, StrategyError, TargetKind, refused},
+    Capabilities, ClosedSessions, Fault, InstallRequest, Login, Material, NodeSettings, PreflightIssue,
+    Probe, Provider, Requirements, RetireRequest, TEMPORARY_PREFIX, TargetAddress, TemporaryUser,
+    TemporaryUsers, ValueOrigin,
+    params::{KindDescription, Param, ParamError, ParamType, Params},
+    target::{AccountNameError, StrategyError, TargetKind, invalid_target_fault},
 };
 use tokio::{
     io::{AsyncWriteExt, BufReader},
@@ -20,44 +20,45 @@ use tokio::{
 };
 use zeroize::Zeroizing;
 
-pub use self::service::Service;
-use crate::service::{digest, line};
+pub use self::service::DemoService;
+use crate::service::{digest, read_line};
 
-static DESCRIPTION: Description = Description {
+static DESCRIPTION: KindDescription = KindDescription {
     name: "demo",
     about: "the service of `revolve dev`, which takes any number of passwords for a user",
     params: &[
-        Param::required("host", Form::Text, "host name or address"),
-        Param::required("port", Form::Port, "TCP port"),
-        Param::default("admin_user", Form::Text, "admin", "the user that changes other users").harmless(),
+        Param::required("host", ParamType::Text, "host name or address"),
+        Param::required("port", ParamType::Port, "TCP port"),
+        Param::default("admin_user", ParamType::Text, "admin", "the user that changes other users")
+            .harmless(),
     ],
-    access: &[Param::required("password", Form::Text, "password of the administrative user")],
+    access: &[Param::required("password", ParamType::Text, "password of the administrative user")],
     is_open: false,
 };
-const ANSWER_WITHIN: Duration = Duration::from_secs(5);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub struct Demo;
 
 impl TargetKind for Demo {
-    fn description(&self) -> &'static Description {
+    fn description(&self) -> &'static KindDescription {
         &DESCRIPTION
     }
 
     fn check(&self, target: &Target) -> Result<(), ParamError> {
-        Settings::parse(&target.params).map(drop)
+        DemoSettings::parse(&target.params).map(drop)
     }
 
-    fn supports(&self, _: &Target, strategy: &Strategy) -> Result<(), StrategyError> {
-        supports(strategy)
+    fn check_strategy(&self, _: &Target, strategy: &Strategy) -> Result<(), StrategyError> {
+        check_strategy(strategy)
     }
 
     fn capabilities(&self, _: &Target) -> Capabilities {
-        Capabilities { origin: Origin::Generated, tells_sessions_apart: true, ends_by_itself: false }
+        Capabilities { origin: ValueOrigin::Generated, distinguishes_sessions: true, expires_users: false }
     }
 
-    fn address(&self, target: &Target) -> Result<Address, ParamError> {
-        let Settings { host, port, .. } = Settings::parse(&target.params)?;
-        Ok(Address {
+    fn address(&self, target: &Target) -> Result<TargetAddress, ParamError> {
+        let DemoSettings { host, port, .. } = DemoSettings::parse(&target.params)?;
+        Ok(TargetAddress {
             engine: DESCRIPTION.name.to_owned(),
             host: Some(host),
             port: Some(port),
@@ -71,20 +72,21 @@ impl TargetKind for Demo {
         access: Material,
         _: &NodeSettings,
     ) -> Result<Box<dyn Provider>, Fault> {
-        let settings = Settings::parse(&target.params).map_err(|error| refused(target, &error))?;
+        let settings =
+            DemoSettings::parse(&target.params).map_err(|error| invalid_target_fault(target, &error))?;
         let admin = Login::new(settings.admin_user.clone(), access);
         Ok(Box::new(DemoProvider { settings, admin }))
     }
 }
 
 #[derive(Clone, Debug)]
-struct Settings {
+struct DemoSettings {
     host: String,
     port: u16,
     admin_user: String,
 }
 
-impl Settings {
+impl DemoSettings {
     fn parse(given: &BTreeMap<String, String>) -> Result<Self, ParamError> {
         let params = Params::read(given, &DESCRIPTION)?;
         let (host, port) = (params.required("host")?, params.port("port")?);
@@ -95,7 +97,7 @@ impl Settings {
     }
 }
 
-fn supports(strategy: &Strategy) -> Result<(), StrategyError> {
+fn check_strategy(strategy: &Strategy) -> Result<(), StrategyError> {
     match strategy {
         Strategy::Overlapping { username } => Ok(check_user(username)?),
         Strategy::SingleUser { .. } | Strategy::AlternatingUsers { .. } => {
@@ -115,14 +117,14 @@ fn check_user(name: &str) -> Result<(), AccountNameError> {
 
 #[derive(Debug)]
 struct DemoProvider {
-    settings: Settings,
+    settings: DemoSettings,
     admin: Login,
 }
 
 impl DemoProvider {
     /// Logs the administrator in and sends one command. Until it is sent, nothing can have taken effect.
-    async fn command(&self, command: String) -> Result<String, Fault> {
-        let mut session = Session::open(&self.settings).await?;
+    async fn admin_command(&self, command: String) -> Result<String, Fault> {
+        let mut session = DemoConnection::open(&self.settings).await?;
         match session.login(&self.admin).await?.as_str() {
             "OK" => {}
             _ => {
@@ -130,8 +132,10 @@ impl DemoProvider {
                 return Err(Fault::wrong_credential(format!("the administrative user `{name}` is refused")));
             }
         }
-        let response =
-            session.ask(Zeroizing::new(command)).await.map_err(|fault| Fault::lost(fault.message))?;
+        let response = session
+            .request(Zeroizing::new(command))
+            .await
+            .map_err(|fault| Fault::response_lost(fault.message))?;
         match response.strip_prefix("ERROR ") {
             Some(reason) => Err(Fault::rejected(format!("the demo service responded: {reason}"))),
             None => Ok(response),
@@ -142,17 +146,17 @@ impl DemoProvider {
 #[async_trait]
 impl Provider for DemoProvider {
     async fn check(&self, requirements: Requirements<'_>) -> Result<Vec<PreflightIssue>, Fault> {
-        let refused = requirements.strategy.map(supports).and_then(Result::err);
+        let refused = requirements.strategy.map(check_strategy).and_then(Result::err);
         Ok(refused.map(PreflightIssue::refused).into_iter().collect())
     }
 
     async fn preflight(&self, requirements: Requirements<'_>) -> Result<(), Fault> {
-        requirements.strategy.map_or(Ok(()), supports).map_err(Fault::permanent)
+        requirements.strategy.map_or(Ok(()), check_strategy).map_err(Fault::permanent)
     }
 
     async fn probe(&self, login: &Login) -> Probe {
         let attempt = async {
-            let mut session = Session::open(&self.settings).await?;
+            let mut session = DemoConnection::open(&self.settings).await?;
             session.login(login).await
         };
         match attempt.await {
@@ -166,21 +170,21 @@ impl Provider for DemoProvider {
     async fn install(&self, request: &InstallRequest<'_>) -> Result<String, Fault> {
         let login = request.login;
         check_user(&login.principal).map_err(Fault::permanent)?;
-        self.command(format!("ADD {} {}", login.principal, hex(login))).await?;
+        self.admin_command(format!("ADD {} {}", login.principal, hex(login))).await?;
         Ok(format!("`{}` has one more password", login.principal))
     }
 
     async fn retire(&self, request: &RetireRequest<'_>) -> Result<String, Fault> {
         let login = request.login;
         check_user(&login.principal).map_err(Fault::permanent)?;
-        self.command(format!("DROP {} {}", login.principal, hex(login))).await?;
+        self.admin_command(format!("DROP {} {}", login.principal, hex(login))).await?;
         Ok(format!("`{}` has one password less", login.principal))
     }
 
     async fn sever(&self, request: &RetireRequest<'_>) -> Result<ClosedSessions, Fault> {
         let login = request.login;
         check_user(&login.principal).map_err(Fault::permanent)?;
-        let response = self.command(format!("CUT {} {}", login.principal, hex(login))).await?;
+        let response = self.admin_command(format!("CUT {} {}", login.principal, hex(login))).await?;
         let count = response.strip_prefix("CUT ").and_then(|count| count.parse::<u64>().ok());
         count
             .map(ClosedSessions::from)
@@ -197,7 +201,8 @@ impl TemporaryUsers for DemoProvider {
     async fn install_user(&self, temporary: &TemporaryUser) -> Result<String, Fault> {
         let login = &temporary.login;
         check_user(&login.principal).map_err(Fault::permanent)?;
-        self.command(format!("ADD {} {} {}", login.principal, hex(login), temporary.valid_until.0)).await?;
+        self.admin_command(format!("ADD {} {} {}", login.principal, hex(login), temporary.valid_until.0))
+            .await?;
         Ok(format!("`{}` is honoured until {}", login.principal, temporary.valid_until))
     }
 
@@ -205,7 +210,7 @@ impl TemporaryUsers for DemoProvider {
         if !principal.starts_with(TEMPORARY_PREFIX) {
             return Err(Fault::permanent(format!("`{principal}` is not a temporary user")));
         }
-        self.command(format!("FORGET {principal}")).await?;
+        self.admin_command(format!("FORGET {principal}")).await?;
         Ok(format!("`{principal}` is removed"))
     }
 }
@@ -215,12 +220,12 @@ fn hex(login: &Login) -> String {
     hex::encode(digest(login.password()))
 }
 
-struct Session(BufReader<TcpStream>);
+struct DemoConnection(BufReader<TcpStream>);
 
-impl Session {
-    async fn open(settings: &Settings) -> Result<Self, Fault> {
+impl DemoConnection {
+    async fn open(settings: &DemoSettings) -> Result<Self, Fault> {
         let address = (settings.host.as_str(), settings.port);
-        match timeout(ANSWER_WITHIN, TcpStream::connect(address)).await {
+        match timeout(RESPONSE_TIMEOUT, TcpStream::connect(address)).await {
             Ok(Ok(stream)) => Ok(Self(BufReader::new(stream))),
             Ok(Err(error)) => {
                 Err(Fault::unreachable(format!("{}:{}: {error}", settings.host, settings.port)))
@@ -234,17 +239,17 @@ impl Session {
 
     async fn login(&mut self, login: &Login) -> Result<String, Fault> {
         let text = format!("LOGIN {} {}", login.principal, login.password());
-        self.ask(Zeroizing::new(text)).await
+        self.request(Zeroizing::new(text)).await
     }
 
-    async fn ask(&mut self, text: impl Into<Zeroizing<String>>) -> Result<String, Fault> {
+    async fn request(&mut self, text: impl Into<Zeroizing<String>>) -> Result<String, Fault> {
         let mut text = text.into();
         text.push('\n');
         let exchange = async {
             self.0.get_mut().write_all(text.as_bytes()).await?;
-            line(&mut self.0).await
+            read_line(&mut self.0).await
         };
-        match timeout(ANSWER_WITHIN, exchange).await {
+        match timeout(RESPONSE_TIMEOUT, exchange).await {
             Ok(Ok(Some(response))) => Ok(response.to_string()),
             Ok(Ok(None)) => Err(Fault::unreachable("the demo service closed the connection")),
             Ok(Err(error)) => Err(Fault::unreachable(format!("the demo service: {error}"))),

@@ -35,11 +35,11 @@ use tokio::{
 use zeroize::Zeroizing;
 
 /// Maximum line length, in bytes.
-const LINE_BYTES: u64 = 1_024;
+const MAX_LINE_BYTES: u64 = 1_024;
 /// Maximum number of concurrent connections. Further ones wait to be accepted.
-const CONNECTIONS: usize = 256;
+const MAX_CONNECTIONS: usize = 256;
 /// How long a client may take to log in after connecting.
-const LOGIN_WITHIN: Duration = Duration::from_secs(10);
+const LOGIN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The SHA-256 digest of a password.
 pub(crate) type Digest = [u8; 32];
@@ -50,13 +50,13 @@ pub(crate) fn digest(password: &str) -> Digest {
 
 /// A running demo service. Dropping it stops the service and closes all its sessions.
 #[derive(Debug)]
-pub struct Service {
+pub struct DemoService {
     address: SocketAddr,
     shared: Arc<ServiceState>,
-    accepting: AbortHandle,
+    accept_task: AbortHandle,
 }
 
-impl Service {
+impl DemoService {
     /// Starts to serve on `listener`. `admin` is the one user that may change others.
     pub fn start(listener: TcpListener, admin: &Login) -> io::Result<Self> {
         let address = listener.local_addr()?;
@@ -64,8 +64,8 @@ impl Service {
             admin: (admin.principal.clone(), digest(admin.password())),
             state: Mutex::default(),
         });
-        let accepting = tokio::spawn(accept(listener, Arc::clone(&shared))).abort_handle();
-        Ok(Self { address, shared, accepting })
+        let accepting = tokio::spawn(accept_loop(listener, Arc::clone(&shared))).abort_handle();
+        Ok(Self { address, shared, accept_task: accepting })
     }
 
     #[must_use]
@@ -74,34 +74,34 @@ impl Service {
     }
 
     /// Adds `login` as the `ADD` command would, to restore the state of a service that has lost it.
-    pub fn honour(&self, login: &Login) {
+    pub fn add_password(&self, login: &Login) {
         let password = ValidPassword { digest: digest(login.password()), until: None };
         self.shared.state().users.entry(login.principal.clone()).or_default().push(password);
     }
 
     #[must_use]
-    pub fn sessions(&self, user: &str) -> usize {
+    pub fn session_count(&self, user: &str) -> usize {
         self.shared.state().sessions.values().filter(|session| session.user == user).count()
     }
 }
 
-impl Drop for Service {
+impl Drop for DemoService {
     fn drop(&mut self) {
         // The sessions are owned by the accepting task and end with it.
-        self.accepting.abort();
+        self.accept_task.abort();
     }
 }
 
 #[derive(Debug)]
 struct ServiceState {
     admin: (String, Digest),
-    state: Mutex<State>,
+    state: Mutex<UsersAndSessions>,
 }
 
 #[derive(Debug, Default)]
-struct State {
+struct UsersAndSessions {
     users: BTreeMap<String, Vec<ValidPassword>>,
-    sessions: BTreeMap<u64, Session>,
+    sessions: BTreeMap<u64, SessionEntry>,
     next_session: u64,
 }
 
@@ -112,72 +112,74 @@ struct ValidPassword {
 }
 
 #[derive(Debug)]
-struct Session {
+struct SessionEntry {
     user: String,
     digest: Digest,
     task: Option<AbortHandle>,
 }
 
 /// A session's entry in the table, removed however the connection ends.
-struct Seat {
+struct SessionGuard {
     shared: Arc<ServiceState>,
     id: u64,
 }
 
-impl Drop for Seat {
+impl Drop for SessionGuard {
     fn drop(&mut self) {
         self.shared.state().sessions.remove(&self.id);
     }
 }
 
 impl ServiceState {
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, UsersAndSessions> {
         // Every change is a single call on a map, so a panic cannot leave the state inconsistent.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn is_admin(&self, user: &str, given: &Digest) -> bool {
-        user == self.admin.0 && equal(&self.admin.1, given)
+        user == self.admin.0 && constant_time_eq(&self.admin.1, given)
     }
 
-    fn honours(&self, user: &str, digest: &Digest) -> bool {
+    fn accepts(&self, user: &str, digest: &Digest) -> bool {
         let now = now();
         let state = self.state();
         let passwords = state.users.get(user).map(Vec::as_slice).unwrap_or_default();
-        passwords.iter().any(|one| equal(&one.digest, digest) && one.until.is_none_or(|until| now < until))
+        passwords
+            .iter()
+            .any(|one| constant_time_eq(&one.digest, digest) && one.until.is_none_or(|until| now < until))
     }
 
     /// Adds a session to the table.
-    fn seat(self: &Arc<Self>, user: &str, digest: Digest) -> Seat {
+    fn register_session(self: &Arc<Self>, user: &str, digest: Digest) -> SessionGuard {
         let mut state = self.state();
         let id = state.next_session;
         state.next_session += 1;
-        state.sessions.insert(id, Session { user: user.to_owned(), digest, task: None });
-        Seat { shared: Arc::clone(self), id }
+        state.sessions.insert(id, SessionEntry { user: user.to_owned(), digest, task: None });
+        SessionGuard { shared: Arc::clone(self), id }
     }
 
-    fn add(&self, user: &str, digest: Digest, until: Option<Time>) {
+    fn add_password(&self, user: &str, digest: Digest, until: Option<Time>) {
         let mut state = self.state();
         let passwords = state.users.entry(user.to_owned()).or_default();
         passwords.retain(|one| one.digest != digest);
         passwords.push(ValidPassword { digest, until });
     }
 
-    fn drop_digest(&self, user: &str, digest: &Digest) {
+    fn remove_password(&self, user: &str, digest: &Digest) {
         if let Some(passwords) = self.state().users.get_mut(user) {
             passwords.retain(|one| one.digest != *digest);
         }
     }
 
-    fn cut(&self, user: &str, digest: &Digest) -> usize {
+    fn close_sessions(&self, user: &str, digest: &Digest) -> usize {
         let mut state = self.state();
         let cut = state.sessions.extract_if(.., |_, one| one.user == user && one.digest == *digest);
         cut.filter_map(|(_, session)| session.task).map(|task| task.abort()).count()
     }
 }
 
-async fn accept(listener: TcpListener, shared: Arc<ServiceState>) {
-    let permits = Arc::new(Semaphore::new(CONNECTIONS));
+async fn accept_loop(listener: TcpListener, shared: Arc<ServiceState>) {
+    let permits = Arc::new(Semaphore::new(MAX_CONNECTIONS));
     let mut connections = JoinSet::new();
     loop {
         let permit = Arc::clone(&permits).acquire_owned().await.expect("the semaphore is never closed");
@@ -186,50 +188,50 @@ async fn accept(listener: TcpListener, shared: Arc<ServiceState>) {
         let shared = Arc::clone(&shared);
         connections.spawn(async move {
             // A broken connection is treated like a closed one.
-            drop(serve(stream, shared).await);
+            drop(serve_connection(stream, shared).await);
             drop(permit);
         });
     }
 }
 
-async fn serve(stream: TcpStream, shared: Arc<ServiceState>) -> io::Result<()> {
+async fn serve_connection(stream: TcpStream, shared: Arc<ServiceState>) -> io::Result<()> {
     let (read, mut write) = stream.into_split();
     let mut read = BufReader::new(read);
-    let Ok(first) = tokio::time::timeout(LOGIN_WITHIN, line(&mut read)).await else { return Ok(()) };
+    let Ok(first) = tokio::time::timeout(LOGIN_TIMEOUT, read_line(&mut read)).await else { return Ok(()) };
     let Some(first) = first? else { return Ok(()) };
     let mut words = first.splitn(3, ' ');
     let (Some("LOGIN"), Some(user), Some(password)) = (words.next(), words.next(), words.next()) else {
-        return say(&mut write, "ERROR log in first").await;
+        return write_line(&mut write, "ERROR log in first").await;
     };
     let given = digest(password);
     if shared.is_admin(user, &given) {
-        say(&mut write, "OK").await?;
-        return administer(&mut read, &mut write, &shared).await;
+        write_line(&mut write, "OK").await?;
+        return run_admin_session(&mut read, &mut write, &shared).await;
     }
     // Register before checking, so that a password revoked in between is either refused or disconnected.
-    let guard = shared.seat(user, given);
-    if !shared.honours(user, &given) {
-        return say(&mut write, "REFUSED").await;
+    let guard = shared.register_session(user, given);
+    if !shared.accepts(user, &given) {
+        return write_line(&mut write, "REFUSED").await;
     }
-    converse(read, write, guard).await
+    run_session(read, write, guard).await
 }
 
 /// Runs a session in its own task, so that `CUT` can abort it.
-async fn converse(
+async fn run_session(
     mut read: BufReader<tokio::net::tcp::OwnedReadHalf>,
     mut write: OwnedWriteHalf,
-    guard: Seat,
+    guard: SessionGuard,
 ) -> io::Result<()> {
     let (shared, id) = (Arc::clone(&guard.shared), guard.id);
     let mut task = JoinSet::new();
     let handle = task.spawn(async move {
         let _guard = guard;
-        say(&mut write, "OK").await?;
-        while let Some(line) = line(&mut read).await? {
+        write_line(&mut write, "OK").await?;
+        while let Some(line) = read_line(&mut read).await? {
             match line.as_str() {
-                "PING" => say(&mut write, "PONG").await?,
-                "QUIT" => return say(&mut write, "BYE").await,
-                _ => say(&mut write, "ERROR unknown command").await?,
+                "PING" => write_line(&mut write, "PONG").await?,
+                "QUIT" => return write_line(&mut write, "BYE").await,
+                _ => write_line(&mut write, "ERROR unknown command").await?,
             }
         }
         Ok(())
@@ -245,42 +247,46 @@ async fn converse(
     }
 }
 
-async fn administer(
+async fn run_admin_session(
     read: &mut (impl AsyncBufRead + Unpin),
     write: &mut OwnedWriteHalf,
     shared: &ServiceState,
 ) -> io::Result<()> {
-    while let Some(line) = line(read).await? {
+    while let Some(line) = read_line(read).await? {
         let words: Vec<&str> = line.split(' ').collect();
         let response = match words[..] {
             ["ADD", user, hex] => {
-                parse(hex).map(|digest| shared.add(user, digest, None)).map(|()| "OK".into())
+                parse_digest(hex).map(|digest| shared.add_password(user, digest, None)).map(|()| "OK".into())
             }
-            ["ADD", user, hex, until] => parse(hex)
+            ["ADD", user, hex, until] => parse_digest(hex)
                 .zip(until.parse().ok())
-                .map(|(digest, until)| shared.add(user, digest, Some(Time(until))))
+                .map(|(digest, until)| shared.add_password(user, digest, Some(Time(until))))
                 .map(|()| "OK".into()),
             ["DROP", user, hex] => {
-                parse(hex).map(|digest| shared.drop_digest(user, &digest)).map(|()| "OK".into())
+                parse_digest(hex).map(|digest| shared.remove_password(user, &digest)).map(|()| "OK".into())
             }
-            ["CUT", user, hex] => parse(hex).map(|digest| format!("CUT {}", shared.cut(user, &digest))),
+            ["CUT", user, hex] => {
+                parse_digest(hex).map(|digest| format!("CUT {}", shared.close_sessions(user, &digest)))
+            }
             ["FORGET", user] => {
                 shared.state().users.remove(user);
                 Some("OK".into())
             }
-            ["QUIT"] => return say(write, "BYE").await,
+            ["QUIT"] => return write_line(write, "BYE").await,
             _ => None,
         };
-        say(write, &response.unwrap_or_else(|| "ERROR unknown command".to_owned())).await?;
+        write_line(write, &response.unwrap_or_else(|| "ERROR unknown command".to_owned())).await?;
     }
     Ok(())
 }
 
 /// Reads the next line without its newline, or `None` at the end of the stream. An overlong line is an error.
-pub(crate) async fn line(read: &mut (impl AsyncBufRead + Unpin)) -> io::Result<Option<Zeroizing<String>>> {
-    let capacity = usize::try_from(LINE_BYTES).expect("a small number");
+pub(crate) async fn read_line(
+    read: &mut (impl AsyncBufRead + Unpin),
+) -> io::Result<Option<Zeroizing<String>>> {
+    let capacity = usize::try_from(MAX_LINE_BYTES).expect("a small number");
     let mut text = Zeroizing::new(String::with_capacity(capacity));
-    read.take(LINE_BYTES).read_line(&mut text).await?;
+    read.take(MAX_LINE_BYTES).read_line(&mut text).await?;
     if text.is_empty() {
         return Ok(None);
     }
@@ -290,11 +296,11 @@ pub(crate) async fn line(read: &mut (impl AsyncBufRead + Unpin)) -> io::Result<O
     Ok(Some(text))
 }
 
-async fn say(write: &mut OwnedWriteHalf, text: &str) -> io::Result<()> {
+async fn write_line(write: &mut OwnedWriteHalf, text: &str) -> io::Result<()> {
     write.write_all(format!("{text}\n").as_bytes()).await
 }
 
-fn parse(hex: &str) -> Option<Digest> {
+fn parse_digest(hex: &str) -> Option<Digest> {
     let (pairs, rest) = hex.as_bytes().as_chunks::<2>();
     let mut digest = Digest::default();
     if !rest.is_empty() || pairs.len() != digest.len() {
@@ -306,7 +312,7 @@ fn parse(hex: &str) -> Option<Digest> {
     Some(digest)
 }
 
-fn equal(one: &Digest, other: &Digest) -> bool {
+fn constant_time_eq(one: &Digest, other: &Digest) -> bool {
     verify_slices_are_equal(one, other).is_ok()
 }
 

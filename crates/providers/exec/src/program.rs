@@ -20,8 +20,8 @@ use nix::{
 use provider_sdk::{
     Effect, Fault, Login, Material, NodeSettings,
     bundle::Bundle,
-    params::{Form, Param, ParamError, Params},
-    secret::hide,
+    params::{Param, ParamError, ParamType, Params},
+    secret::redact_secrets,
 };
 use secrecy::ExposeSecret as _;
 use serde::{Deserialize, de::DeserializeOwned};
@@ -33,34 +33,37 @@ use tokio::{
 use zeroize::Zeroizing;
 
 /// More output than this fails the call.
-const STDOUT_BYTES: u64 = 64 << 10;
+const MAX_STDOUT_BYTES: u64 = 64 << 10;
 /// Error output beyond this is discarded.
-const STDERR_BYTES: u64 = 8 << 10;
+const MAX_STDERR_BYTES: u64 = 8 << 10;
 const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
-pub const FOLDER: Param = Param::required(
+pub const PROGRAMS_PARAM: Param = Param::required(
     "programs",
-    Form::Text,
+    ParamType::Text,
     "directory that holds the programs, under each node's `exec_folder`",
 );
 
-/// Reads [`FOLDER`] and rejects a value that escapes the node's `exec_folder`.
-pub fn folder(params: Params<'_>) -> Result<&str, ParamError> {
-    let folder = params.required(FOLDER.name)?;
+/// Reads [`PROGRAMS_PARAM`] and rejects a value that escapes the node's `exec_folder`.
+pub fn read_programs_param(params: Params<'_>) -> Result<&str, ParamError> {
+    let folder = params.required(PROGRAMS_PARAM.name)?;
     if folder.starts_with('.') || folder.contains(['/', '\\']) {
-        return Err(ParamError::invalid(FOLDER.name, "it must be the name of one directory, not a path"));
+        return Err(ParamError::invalid(
+            PROGRAMS_PARAM.name,
+            "it must be the name of one directory, not a path",
+        ));
     }
     Ok(folder)
 }
 
-pub struct Programs {
-    folder: PathBuf,
+pub struct ProgramDirectory {
+    path: PathBuf,
     /// Input that every program receives.
-    common: Map<String, Value>,
+    common_input: Map<String, Value>,
     access: Material,
 }
 
-impl Programs {
+impl ProgramDirectory {
     /// Resolves `folder` under the node's `exec_folder`. Fails if that is not configured.
     pub fn new(
         node: &NodeSettings,
@@ -76,19 +79,19 @@ impl Programs {
         // Programs run with this as their working directory, which would break a relative path.
         let folder = absolute(allowed.join(folder))
             .map_err(|error| Fault::unreachable(format!("`exec_folder`: {error}")))?;
-        Ok(Self { folder, common, access })
+        Ok(Self { path: folder, common_input: common, access })
     }
 
-    pub fn required(&self, verb: &'static str) -> Result<Program<'_>, Fault> {
-        self.optional(verb)?.ok_or_else(|| {
-            let folder = self.folder.display();
+    pub fn require(&self, verb: &'static str) -> Result<VerbProgram<'_>, Fault> {
+        self.find(verb)?.ok_or_else(|| {
+            let folder = self.path.display();
             Fault::unreachable(format!("there is no program `{verb}` in `{folder}` on this node"))
         })
     }
 
     /// Finds the verb's program, if any. Rejects one that other users could modify.
-    pub fn optional(&self, verb: &'static str) -> Result<Option<Program<'_>>, Fault> {
-        let path = self.folder.join(verb);
+    pub fn find(&self, verb: &'static str) -> Result<Option<VerbProgram<'_>>, Fault> {
+        let path = self.path.join(verb);
         let unreadable = |error: io::Error| Fault::unreachable(format!("`{}`: {error}", path.display()));
         let metadata = match path.metadata() {
             Ok(metadata) => metadata,
@@ -102,8 +105,8 @@ impl Programs {
             )));
         }
         check_owner(&path, &metadata)?;
-        check_owner(&self.folder, &self.folder.metadata().map_err(unreadable)?)?;
-        Ok(Some(Program { of: self, verb, path }))
+        check_owner(&self.path, &self.path.metadata().map_err(unreadable)?)?;
+        Ok(Some(VerbProgram { directory: self, verb, path }))
     }
 }
 
@@ -119,8 +122,8 @@ fn check_owner(path: &Path, metadata: &Metadata) -> Result<(), Fault> {
     Err(Fault::unreachable(message))
 }
 
-pub struct Program<'a> {
-    of: &'a Programs,
+pub struct VerbProgram<'a> {
+    directory: &'a ProgramDirectory,
     verb: &'static str,
     path: PathBuf,
 }
@@ -128,14 +131,14 @@ pub struct Program<'a> {
 #[derive(Deserialize)]
 struct FailureReport {
     failed: String,
-    class: Option<Class>,
+    class: Option<ReportedClass>,
     #[serde(default)]
     effect: ReportedEffect,
 }
 
 #[derive(Clone, Copy, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-enum Class {
+enum ReportedClass {
     Retryable,
     RejectedByTarget,
     WrongCredential,
@@ -151,9 +154,9 @@ enum ReportedEffect {
     Unknown,
 }
 
-pub trait Reply: DeserializeOwned {
+pub trait ProgramOutput: DeserializeOwned {
     /// An example, shown when a program's output does not parse.
-    const FORM: &'static str;
+    const EXAMPLE: &'static str;
     /// Whether the output contains a new secret, which cannot be redacted because it is not known yet.
     const IS_SECRET: bool = false;
 }
@@ -166,7 +169,7 @@ pub trait SecretInput: Sync {
 
 impl SecretInput for Login {
     fn to_value(&self) -> Value {
-        json!({ "principal": self.principal, "secrets": secrets(&self.material) })
+        json!({ "principal": self.principal, "secrets": secrets_to_json(&self.material) })
     }
 
     fn materials(&self) -> Vec<&Material> {
@@ -180,21 +183,21 @@ impl SecretInput for Bundle {
     }
 
     fn materials(&self) -> Vec<&Material> {
-        vec![&self.login.material, &self.named]
+        vec![&self.login.material, &self.extra_keys]
     }
 }
 
-impl Program<'_> {
+impl VerbProgram<'_> {
     /// Runs the program with the shared and the given input. Redacts known secrets in its output.
-    pub async fn ask<T: Reply>(
+    pub async fn call<T: ProgramOutput>(
         &self,
         fields: Value,
         sensitive: &[(&str, &dyn SecretInput)],
     ) -> Result<T, Fault> {
-        let input = self.input(fields, sensitive);
+        let input = self.build_input(fields, sensitive);
         let (status, output, errors) = self.run(&input).await?;
         if let Ok(failed) = serde_json::from_slice::<FailureReport>(&output) {
-            return Err(self.refused(&failed, sensitive));
+            return Err(self.reported_fault(&failed, sensitive));
         }
         let unknown_effect = |message| Err(Fault { effect: Effect::Unknown, ..Fault::retryable(message) });
         if !status.success() {
@@ -216,7 +219,7 @@ impl Program<'_> {
                 .and_then(|output| serde_json::from_value(self.redact_json(output, sensitive)))
         };
         // The parser's error could quote a secret from the output.
-        parsed.or_else(|_| unknown_effect(format!("`{}` must print JSON such as {}", self.verb, T::FORM)))
+        parsed.or_else(|_| unknown_effect(format!("`{}` must print JSON such as {}", self.verb, T::EXAMPLE)))
     }
 
     fn redact_json(&self, output: Value, sensitive: &[(&str, &dyn SecretInput)]) -> Value {
@@ -230,10 +233,10 @@ impl Program<'_> {
         }
     }
 
-    fn input(&self, fields: Value, sensitive: &[(&str, &dyn SecretInput)]) -> Zeroizing<Vec<u8>> {
-        let mut input = self.of.common.clone();
+    fn build_input(&self, fields: Value, sensitive: &[(&str, &dyn SecretInput)]) -> Zeroizing<Vec<u8>> {
+        let mut input = self.directory.common_input.clone();
         input.insert("verb".to_owned(), self.verb.into());
-        input.insert("access".to_owned(), secrets(&self.of.access));
+        input.insert("access".to_owned(), secrets_to_json(&self.directory.access));
         if let Value::Object(fields) = fields {
             input.extend(fields);
         }
@@ -246,7 +249,7 @@ impl Program<'_> {
 
     async fn run(&self, input: &[u8]) -> Result<(ExitStatus, Zeroizing<Vec<u8>>, Vec<u8>), Fault> {
         let mut command = Command::new(&self.path);
-        command.env_clear().env("PATH", PATH).env("LANG", "C.UTF-8").current_dir(&self.of.folder);
+        command.env_clear().env("PATH", PATH).env("LANG", "C.UTF-8").current_dir(&self.directory.path);
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).process_group(0);
         let child = command.spawn();
         let child = child.map_err(|error| {
@@ -254,7 +257,7 @@ impl Program<'_> {
             Fault::unreachable(format!("failed to start `{path}`, check its `#!` line: {error}"))
         })?;
         let mut running = ProcessGuard(child);
-        let lost = |error: io::Error| Fault::lost(format!("`{}`: {error}", self.verb));
+        let lost = |error: io::Error| Fault::response_lost(format!("`{}`: {error}", self.verb));
         let (mut stdin, stdout, stderr) = running.pipes();
         let write = async {
             // A program may close stdin early.
@@ -264,24 +267,28 @@ impl Program<'_> {
         let (mut output, mut errors) = (Zeroizing::new(Vec::new()), Vec::new());
         let ((), output_read, errors_read) = tokio::join!(
             write,
-            read(stdout, STDOUT_BYTES, &mut output),
-            read(stderr, STDERR_BYTES, &mut errors)
+            read_limited(stdout, MAX_STDOUT_BYTES, &mut output),
+            read_limited(stderr, MAX_STDERR_BYTES, &mut errors)
         );
         errors_read.map_err(lost)?;
         if !output_read.map_err(lost)? {
-            return Err(Fault::lost(format!("`{}` printed more than {} KiB", self.verb, STDOUT_BYTES >> 10)));
+            return Err(Fault::response_lost(format!(
+                "`{}` printed more than {} KiB",
+                self.verb,
+                MAX_STDOUT_BYTES >> 10
+            )));
         }
         let status = running.0.wait().await.map_err(lost)?;
         Ok((status, output, errors))
     }
 
-    fn refused(&self, failed: &FailureReport, sensitive: &[(&str, &dyn SecretInput)]) -> Fault {
+    fn reported_fault(&self, failed: &FailureReport, sensitive: &[(&str, &dyn SecretInput)]) -> Fault {
         let class = match failed.class {
-            Some(Class::Retryable) | None => FailureClass::Retryable,
-            Some(Class::RejectedByTarget) => FailureClass::RejectedByTarget,
-            Some(Class::WrongCredential) => FailureClass::WrongCredential,
-            Some(Class::Unreachable) => FailureClass::Unreachable,
-            Some(Class::Permanent) => FailureClass::Permanent,
+            Some(ReportedClass::Retryable) | None => FailureClass::Retryable,
+            Some(ReportedClass::RejectedByTarget) => FailureClass::RejectedByTarget,
+            Some(ReportedClass::WrongCredential) => FailureClass::WrongCredential,
+            Some(ReportedClass::Unreachable) => FailureClass::Unreachable,
+            Some(ReportedClass::Permanent) => FailureClass::Permanent,
         };
         let effect = match failed.effect {
             ReportedEffect::None => Effect::None,
@@ -291,16 +298,23 @@ impl Program<'_> {
     }
 
     fn redact(&self, text: &str, sensitive: &[(&str, &dyn SecretInput)]) -> String {
-        hide(text, sensitive.iter().flat_map(|(_, it)| it.materials()).chain([&self.of.access]))
+        redact_secrets(
+            text,
+            sensitive.iter().flat_map(|(_, it)| it.materials()).chain([&self.directory.access]),
+        )
     }
 }
 
-fn secrets(material: &Material) -> Value {
+fn secrets_to_json(material: &Material) -> Value {
     material.iter().map(|(name, secret)| (name.to_owned(), Value::from(secret.expose_secret()))).collect()
 }
 
 /// Drains the stream and keeps the first `max_bytes`. Returns whether everything fitted.
-async fn read(stream: impl AsyncRead + Unpin, max_bytes: u64, into: &mut Vec<u8>) -> io::Result<bool> {
+async fn read_limited(
+    stream: impl AsyncRead + Unpin,
+    max_bytes: u64,
+    into: &mut Vec<u8>,
+) -> io::Result<bool> {
     let mut stream = stream.take(max_bytes);
     stream.read_to_end(into).await?;
     let mut rest = stream.into_inner();

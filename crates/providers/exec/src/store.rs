@@ -6,8 +6,8 @@ use model::resource::store::Store as Declared;
 use provider_sdk::{
     Fault, NodeSettings,
     bundle::Bundle,
-    params::{AccessError, Description, ParamError, Params},
-    store::{SecretPathError, Store, StoreKind, StoredSecret, refused, secrets},
+    params::{AccessError, KindDescription, ParamError, Params},
+    store::{SecretPathError, Store, StoreKind, StoredSecret, invalid_store_fault, parse_access},
 };
 use secrecy::SecretString;
 use serde::Deserialize;
@@ -15,50 +15,50 @@ use serde_json::{Map, Value, json};
 
 use crate::{
     program,
-    program::{Programs, Reply, SecretInput},
+    program::{ProgramDirectory, ProgramOutput, SecretInput},
 };
 
-static DESCRIPTION: Description = Description {
+static DESCRIPTION: KindDescription = KindDescription {
     name: "exec",
     about: "any store, through your own programs: one for each verb",
-    params: &[program::FOLDER],
+    params: &[program::PROGRAMS_PARAM],
     access: &[],
     is_open: true,
 };
 
 /// Longest name of a secret, in bytes.
-const PATH_BYTES: usize = 1_024;
+const MAX_PATH_BYTES: usize = 1_024;
 
 pub struct Exec;
 
 #[async_trait]
 impl StoreKind for Exec {
-    fn description(&self) -> &'static Description {
+    fn description(&self) -> &'static KindDescription {
         &DESCRIPTION
     }
 
     fn check(&self, store: &Declared) -> Result<(), ParamError> {
-        program::folder(Params::read(&store.params, &DESCRIPTION)?).map(drop)
+        program::read_programs_param(Params::read(&store.params, &DESCRIPTION)?).map(drop)
     }
 
     /// Programs get no ambient credentials.
-    fn is_borrowed(&self, _: &Declared, _: bool) -> bool {
+    fn uses_ambient_credentials(&self, _: &Declared, _: bool) -> bool {
         false
     }
 
     fn check_path(&self, path: &str) -> Result<(), SecretPathError> {
-        if path.len() <= PATH_BYTES && !path.contains(char::is_control) {
+        if path.len() <= MAX_PATH_BYTES && !path.contains(char::is_control) {
             return Ok(());
         }
-        Err(SecretPathError::TooLongOrUnprintable { max_bytes: PATH_BYTES })
+        Err(SecretPathError::TooLongOrUnprintable { max_bytes: MAX_PATH_BYTES })
     }
 
-    fn place(&self, store: &Declared, path: &str) -> Option<String> {
+    fn secret_location(&self, store: &Declared, path: &str) -> Option<String> {
         Some(format!("{:?} {path}", store.params))
     }
 
     fn check_access(&self, access: &SecretString) -> Result<(), AccessError> {
-        secrets(access).map(drop)
+        parse_access(access).map(drop)
     }
 
     async fn connect(
@@ -67,70 +67,79 @@ impl StoreKind for Exec {
         access: Option<&SecretString>,
         node: &NodeSettings,
     ) -> Result<Box<dyn Store>, Fault> {
-        let params = Params::read(&store.params, &DESCRIPTION).map_err(|error| refused(store, &error))?;
-        let folder = program::folder(params).map_err(|error| refused(store, &error))?;
-        let access = access.map(secrets).transpose().map_err(Fault::permanent)?.unwrap_or_default();
+        let params =
+            Params::read(&store.params, &DESCRIPTION).map_err(|error| invalid_store_fault(store, &error))?;
+        let folder =
+            program::read_programs_param(params).map_err(|error| invalid_store_fault(store, &error))?;
+        let access = access.map(parse_access).transpose().map_err(Fault::permanent)?.unwrap_or_default();
         let common =
             [("store".to_owned(), json!(store.name.as_str())), ("params".to_owned(), json!(store.params))];
-        Ok(Box::new(Place(Programs::new(node, folder, common.into_iter().collect(), access)?)))
+        Ok(Box::new(ExecStoreClient(ProgramDirectory::new(
+            node,
+            folder,
+            common.into_iter().collect(),
+            access,
+        )?)))
     }
 }
 
-struct Place(Programs);
+struct ExecStoreClient(ProgramDirectory);
 
-impl Place {
+impl ExecStoreClient {
     /// Returns the secret's content if there is a `read` program. Without one, the secret cannot keep its own address.
-    async fn held(&self, path: &str) -> Result<Option<SecretString>, Fault> {
+    async fn read_data(&self, path: &str) -> Result<Option<SecretString>, Fault> {
         Ok(self.read(path).await?.and_then(|stored| stored.data))
     }
 }
 
 /// The output of a program that only reports success or failure.
 #[derive(Deserialize)]
-struct Done {}
+struct EmptyOutput {}
 
-impl Reply for Done {
-    const FORM: &'static str = "{}";
+impl ProgramOutput for EmptyOutput {
+    const EXAMPLE: &'static str = "{}";
 }
 
 /// The output of the `read` program.
 #[derive(Deserialize)]
-struct Current {
+struct ReadOutput {
     secret: Option<Map<String, Value>>,
 }
 
-impl Reply for Current {
-    const FORM: &'static str = r#"{"secret": {"username": "…", "password": "…"}}"#;
+impl ProgramOutput for ReadOutput {
+    const EXAMPLE: &'static str = r#"{"secret": {"username": "…", "password": "…"}}"#;
     const IS_SECRET: bool = true;
 }
 
 #[async_trait]
-impl Store for Place {
+impl Store for ExecStoreClient {
     async fn stage(&self, path: &str, bundle: &Bundle) -> Result<(), Fault> {
         // Detect a missing program before the target changes.
         for verb in ["promote", "restore"] {
-            self.0.required(verb)?;
+            self.0.require(verb)?;
         }
-        let bundle = &bundle.keeping_address_of(self.held(path).await?.as_ref())?;
-        let Done {} = self.0.required("stage")?.ask(json!({ "path": path }), &[("bundle", bundle)]).await?;
+        let bundle = &bundle.keeping_address_of(self.read_data(path).await?.as_ref())?;
+        let EmptyOutput {} =
+            self.0.require("stage")?.call(json!({ "path": path }), &[("bundle", bundle)]).await?;
         Ok(())
     }
 
     async fn read(&self, path: &str) -> Result<Option<StoredSecret>, Fault> {
-        let Some(program) = self.0.optional("read")? else { return Ok(None) };
-        let Current { secret } = program.ask(json!({ "path": path }), &[]).await?;
+        let Some(program) = self.0.find("read")? else { return Ok(None) };
+        let ReadOutput { secret } = program.call(json!({ "path": path }), &[]).await?;
         let data = secret.map(|secret| Value::from(secret).to_string().into());
-        Ok(Some(StoredSecret { data, mark: String::new() }))
+        Ok(Some(StoredSecret { data, revision: String::new() }))
     }
 
     async fn promote(&self, path: &str, bundle: &Bundle) -> Result<(), Fault> {
-        let bundle = &bundle.keeping_address_of(self.held(path).await?.as_ref())?;
-        let Done {} = self.0.required("promote")?.ask(json!({ "path": path }), &[("bundle", bundle)]).await?;
+        let bundle = &bundle.keeping_address_of(self.read_data(path).await?.as_ref())?;
+        let EmptyOutput {} =
+            self.0.require("promote")?.call(json!({ "path": path }), &[("bundle", bundle)]).await?;
         Ok(())
     }
 
     async fn restore(&self, path: &str, candidate: &Bundle, current: Option<&Bundle>) -> Result<(), Fault> {
-        let stored = self.held(path).await?;
+        let stored = self.read_data(path).await?;
         let current = current.map(|current| current.keeping_address_of(stored.as_ref())).transpose()?;
         let candidate = &match (candidate.keeping_address_of(stored.as_ref())?, &current) {
             (candidate, Some(_)) => candidate,
@@ -139,7 +148,7 @@ impl Store for Place {
         let current = current.as_ref().map(|current| ("current", current as &dyn SecretInput));
         let secrets: Vec<_> =
             [("candidate", candidate as &dyn SecretInput)].into_iter().chain(current).collect();
-        let Done {} = self.0.required("restore")?.ask(json!({ "path": path }), &secrets).await?;
+        let EmptyOutput {} = self.0.require("restore")?.call(json!({ "path": path }), &secrets).await?;
         Ok(())
     }
 }

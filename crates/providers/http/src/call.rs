@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, time::Duration};
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use provider_sdk::{
     Effect, Fault, Material,
-    http::{Http, Reply},
+    http::{OutboundHttpClient, ParsedResponse},
 };
 use reqwest::{
     RequestBuilder, StatusCode,
@@ -17,43 +17,55 @@ use tokio::time::sleep;
 use zeroize::Zeroizing;
 
 use crate::{
-    requests::{Body, Request, Verb},
-    template::{Bindings, Template, percent_encoded},
+    requests::{BodyTemplate, RequestSpec, RequestVerb},
+    template::{Bindings, TextTemplate, percent_encode},
 };
 
 /// The longest `Retry-After`, in seconds, that is honoured within one attempt. A longer one fails the attempt, which is
 /// retried later.
-const PATIENCE_S: u64 = 5;
+const MAX_RETRY_AFTER_S: u64 = 5;
 /// Maximum number of such waits within one attempt.
-const WAITS: u32 = 2;
+const MAX_RETRY_WAITS: u32 = 2;
 
-pub struct Caller {
-    pub http: Http,
+pub struct TargetApiClient {
+    pub http: OutboundHttpClient,
     /// The base URL, without a trailing slash.
     pub url: String,
     pub params: BTreeMap<String, String>,
     pub access: Material,
 }
 
-impl Caller {
+impl TargetApiClient {
     /// Sends a request, and fails unless the response has a success status.
-    pub async fn ask(&self, request: &Request, variables: &[(&'static str, &str)]) -> Result<Reply, Fault> {
+    pub async fn send_checked(
+        &self,
+        request: &RequestSpec,
+        variables: &[(&'static str, &str)],
+    ) -> Result<ParsedResponse, Fault> {
         let reply = self.send(request, variables).await?;
-        if request.succeeds(reply.status) { Ok(reply) } else { Err(self.refusal(request, variables, &reply)) }
+        if request.is_success(reply.status) {
+            Ok(reply)
+        } else {
+            Err(self.error_fault(request, variables, &reply))
+        }
     }
 
     /// Sends a request and returns the response, whatever its status. Retries after a short `Retry-After`.
-    pub async fn send(&self, request: &Request, variables: &[(&'static str, &str)]) -> Result<Reply, Fault> {
-        let with_verb = |fault: Fault| fault.within(&format!("`{}`", request.verb.as_str()));
-        let bindings = self.given(variables);
+    pub async fn send(
+        &self,
+        request: &RequestSpec,
+        variables: &[(&'static str, &str)],
+    ) -> Result<ParsedResponse, Fault> {
+        let with_verb = |fault: Fault| fault.with_context(&format!("`{}`", request.verb.as_str()));
+        let bindings = self.bindings(variables);
         let mut waits = 0;
         loop {
             let reply = self
                 .http
-                .send(self.built(request, &bindings).map_err(with_verb)?)
+                .send(self.build_request(request, &bindings).map_err(with_verb)?)
                 .await
                 .map_err(with_verb)?;
-            let wait = reply.retry_after.filter(|wait| *wait <= PATIENCE_S && waits < WAITS);
+            let wait = reply.retry_after.filter(|wait| *wait <= MAX_RETRY_AFTER_S && waits < MAX_RETRY_WAITS);
             let Some(wait) = wait.filter(|_| reply.status == StatusCode::TOO_MANY_REQUESTS) else {
                 return Ok(reply);
             };
@@ -63,41 +75,46 @@ impl Caller {
     }
 
     /// Converts an error response into a fault.
-    pub fn refusal(&self, request: &Request, variables: &[(&'static str, &str)], reply: &Reply) -> Fault {
+    pub fn error_fault(
+        &self,
+        request: &RequestSpec,
+        variables: &[(&'static str, &str)],
+        reply: &ParsedResponse,
+    ) -> Fault {
         // An error response may contain a secret that the service has just created.
-        let may_hold_new = request.verb == Verb::Issue && !reply.status.is_client_error();
+        let may_hold_new = request.verb == RequestVerb::Issue && !reply.status.is_client_error();
         let detail = if may_hold_new {
             "the response may contain the new value and is not shown".to_owned()
         } else {
-            let detail = self.hidden(request, variables, &words(&reply.body));
+            let detail = self.redact(request, variables, &readable_text(&reply.body));
             if detail.is_empty() {
                 reply.status.canonical_reason().unwrap_or_default().to_owned()
             } else {
                 detail
             }
         };
-        let mut fault = reply.fault(&detail);
+        let mut fault = reply.to_fault(&detail);
         if may_hold_new {
             fault.effect = Effect::Unknown;
         }
-        fault.within(&format!("`{}`", request.verb.as_str()))
+        fault.with_context(&format!("`{}`", request.verb.as_str()))
     }
 
     /// Fills a template with the verb's inputs.
-    pub fn filled(
+    pub fn fill_template(
         &self,
-        text: &Template,
+        text: &TextTemplate,
         variables: &[(&'static str, &str)],
     ) -> Result<Zeroizing<String>, Fault> {
-        text.fill(&self.given(variables), str::to_owned)
+        text.fill(&self.bindings(variables), str::to_owned)
     }
 
-    fn given<'a>(&'a self, variables: &'a [(&'static str, &'a str)]) -> Bindings<'a> {
+    fn bindings<'a>(&'a self, variables: &'a [(&'static str, &'a str)]) -> Bindings<'a> {
         Bindings { variables, params: &self.params, access: &self.access }
     }
 
-    fn built(&self, request: &Request, bindings: &Bindings<'_>) -> Result<RequestBuilder, Fault> {
-        let path = request.path.fill(bindings, percent_encoded)?;
+    fn build_request(&self, request: &RequestSpec, bindings: &Bindings<'_>) -> Result<RequestBuilder, Fault> {
+        let path = request.path.fill(bindings, percent_encode)?;
         let mut parts = path.split('?').next().unwrap_or_default().split('/');
         if parts.any(|part| part == "." || part == "..") {
             return Err(Fault::permanent("the path must not contain `.` or `..` segments"));
@@ -135,16 +152,17 @@ impl Caller {
     }
 
     /// Redacts every secret sent to the service, in any encoding.
-    pub fn hidden(&self, request: &Request, variables: &[(&'static str, &str)], text: &str) -> String {
+    pub fn redact(&self, request: &RequestSpec, variables: &[(&'static str, &str)], text: &str) -> String {
         let passwords = variables.iter().filter(|(name, _)| ["password", "random"].contains(name));
         let access = self.access.iter().map(|(_, secret)| secret.expose_secret());
         let secrets = passwords.map(|(_, secret)| *secret).chain(access).filter(|secret| !secret.is_empty());
         let mut encodings: Vec<_> = secrets
-            .flat_map(|secret| [secret.to_owned(), percent_encoded(secret)])
+            .flat_map(|secret| [secret.to_owned(), percent_encode(secret)])
             .map(Zeroizing::new)
             .collect();
         if let Some((user, password)) = &request.basic
-            && let (Ok(user), Ok(password)) = (self.filled(user, variables), self.filled(password, variables))
+            && let (Ok(user), Ok(password)) =
+                (self.fill_template(user, variables), self.fill_template(password, variables))
         {
             encodings.push(Zeroizing::new(BASE64_STANDARD.encode(format!("{}:{}", *user, *password))));
         }
@@ -152,7 +170,7 @@ impl Caller {
     }
 }
 
-impl Body {
+impl BodyTemplate {
     fn fill(&self, bindings: &Bindings<'_>) -> Result<Value, Fault> {
         Ok(match self {
             Self::Text(template) => template.fill(bindings, str::to_owned)?.as_str().into(),
@@ -171,11 +189,11 @@ impl Body {
 }
 
 /// Extracts readable text from a response: the strings of JSON, nothing of HTML.
-fn words(body: &[u8]) -> String {
+fn readable_text(body: &[u8]) -> String {
     match serde_json::from_slice(body) {
         Ok(value) => {
             let mut texts = Vec::new();
-            collect(&value, &mut texts);
+            collect_strings(&value, &mut texts);
             texts.join("; ")
         }
         Err(_) => {
@@ -185,11 +203,11 @@ fn words(body: &[u8]) -> String {
     }
 }
 
-fn collect<'a>(value: &'a Value, texts: &mut Vec<&'a str>) {
+fn collect_strings<'a>(value: &'a Value, texts: &mut Vec<&'a str>) {
     match value {
         Value::String(text) => texts.push(text),
-        Value::Array(items) => items.iter().for_each(|item| collect(item, texts)),
-        Value::Object(fields) => fields.values().for_each(|field| collect(field, texts)),
+        Value::Array(items) => items.iter().for_each(|item| collect_strings(item, texts)),
+        Value::Object(fields) => fields.values().for_each(|field| collect_strings(field, texts)),
         Value::Null | Value::Bool(_) | Value::Number(_) => {}
     }
 }

@@ -1,6 +1,6 @@
 //! Errors in the `requests` parameter of an `http` target.
 
-use crate::{requests::Verb, template::TemplateError};
+use crate::{requests::RequestVerb, template::TemplateError};
 
 /// The `requests` parameter is invalid. `field` is a dotted path such as `issue.body`. The messages never quote a value
 /// that could be a secret.
@@ -11,9 +11,9 @@ pub enum RequestSpecError {
     #[error("line {line}, column {column}: {error}")]
     YamlAt { line: u64, column: u64, error: YamlError },
     #[error("there is no request `{}`", .0.as_str())]
-    MissingRequest(Verb),
+    MissingRequest(RequestVerb),
     #[error("`{}` is never sent: check the parameter `value`", .0.as_str())]
-    UnusedRequest(Verb),
+    UnusedRequest(RequestVerb),
     #[error("no request uses the parameter `{name}`")]
     UnusedParameter { name: String },
     #[error("`{field}` is missing")]

@@ -3,8 +3,8 @@
 
 mod call;
 mod error;
-mod form;
 mod requests;
+mod schema;
 mod template;
 
 use std::{
@@ -13,7 +13,7 @@ use std::{
 };
 
 use async_trait::async_trait;
-use call::Caller;
+use call::TargetApiClient;
 use model::{
     process::attempt::FailureClass,
     resource::{
@@ -22,72 +22,72 @@ use model::{
     },
 };
 use provider_sdk::{
-    AccountControl, Address, Capabilities, ClosedSessions, Fault, Inspector, InstallRequest, KeyIssuer,
-    Login, Material, NodeSettings, Origin, Password, PreflightIssue, Probe, Provider, Requirements,
-    RetireRequest, TEMPORARY_PREFIX, TemporaryUser, TemporaryUsers,
-    http::{Http as Client, Reply, check_url, shortened},
-    params::{Description, Form, Param, ParamError, Params},
+    AccountControl, Capabilities, ClosedSessions, Fault, Inspector, InstallRequest, KeyIssuer, Login,
+    Material, NodeSettings, Password, PreflightIssue, Probe, Provider, Requirements, RetireRequest,
+    TEMPORARY_PREFIX, TargetAddress, TemporaryUser, TemporaryUsers, ValueOrigin,
+    http::{OutboundHttpClient as Client, ParsedResponse, check_url, one_line_excerpt},
+    params::{KindDescription, Param, ParamError, ParamType, Params},
     secret::PASSWORD,
-    target::{StrategyError, TargetKind, refused},
-    tls::{CA_CERT, CA_FILE, TrustedCa, client_config_as},
-    values::{DATABASE, OVERLAP, PORT, VALUE, Values},
+    target::{StrategyError, TargetKind, invalid_target_fault},
+    tls::{CA_CERT, CA_FILE, TrustedCa, client_config_with},
+    values::{DATABASE, OVERLAP, PORT, VALUE, ValueSettings},
 };
-use requests::{Request, Requests, Verb};
+use requests::{RequestSpec, RequestSpecs, RequestVerb};
 use reqwest::{StatusCode, Url};
 use secrecy::ExposeSecret as _;
 use serde_json::Value;
 
-static DESCRIPTION: Description = Description {
+static DESCRIPTION: KindDescription = KindDescription {
     name: "http",
     about: "any web API, by requests that you describe",
     params: &[
-        Param::required("url", Form::Text, "base URL of all requests; `http` only for a loopback host"),
-        Param::required("requests", Form::Text, "the request of each verb, in YAML"),
+        Param::required("url", ParamType::Text, "base URL of all requests; `http` only for a loopback host"),
+        Param::required("requests", ParamType::Text, "the request of each verb, in YAML"),
         VALUE,
         OVERLAP,
         CA_FILE,
         CA_CERT,
-        Param::default("request_timeout", Form::Duration, "15s", "timeout for one request"),
-        Param::optional("host", Form::Text, "host for consumers; defaults to that of `url`"),
+        Param::default("request_timeout", ParamType::Duration, "15s", "timeout for one request"),
+        Param::optional("host", ParamType::Text, "host for consumers; defaults to that of `url`"),
         PORT,
         DATABASE,
-        Param::optional("engine", Form::Text, "engine name that consumers see; defaults to `http`"),
+        Param::optional("engine", ParamType::Text, "engine name that consumers see; defaults to `http`"),
     ],
     access: &[],
     is_open: true,
 };
 
 /// Maximum number of pages that `list` reads.
-const PAGES: u32 = 100;
+const MAX_PAGES: u32 = 100;
 const NOT_FOUND_CAUSES: &str =
     "the target's `access` has lost the right to see it, or the request has the wrong path or id";
 
-pub struct Http;
+pub struct HttpTarget;
 
-impl TargetKind for Http {
-    fn description(&self) -> &'static Description {
+impl TargetKind for HttpTarget {
+    fn description(&self) -> &'static KindDescription {
         &DESCRIPTION
     }
 
     fn check(&self, target: &Target) -> Result<(), ParamError> {
-        Settings::parse(target)?.values.check_roles(target)
+        HttpTargetSettings::parse(target)?.values.check_roles(target)
     }
 
-    fn supports(&self, target: &Target, strategy: &Strategy) -> Result<(), StrategyError> {
-        values(target).supports(strategy)
+    fn check_strategy(&self, target: &Target, strategy: &Strategy) -> Result<(), StrategyError> {
+        value_settings(target).check_strategy(strategy)
     }
 
     fn capabilities(&self, target: &Target) -> Capabilities {
-        values(target).capabilities()
+        value_settings(target).capabilities()
     }
 
-    fn address(&self, target: &Target) -> Result<Address, ParamError> {
-        Settings::parse(target).map(|settings| settings.address)
+    fn address(&self, target: &Target) -> Result<TargetAddress, ParamError> {
+        HttpTargetSettings::parse(target).map(|settings| settings.address)
     }
 
-    fn server(&self, target: &Target) -> Result<Address, ParamError> {
-        let url = Settings::parse(target)?.url;
-        Ok(Address {
+    fn server_address(&self, target: &Target) -> Result<TargetAddress, ParamError> {
+        let url = HttpTargetSettings::parse(target)?.url;
+        Ok(TargetAddress {
             engine: url.scheme().to_owned(),
             host: url.host_str().map(str::to_owned),
             port: url.port_or_known_default(),
@@ -101,38 +101,41 @@ impl TargetKind for Http {
         access: Material,
         _: &NodeSettings,
     ) -> Result<Box<dyn Provider>, Fault> {
-        let settings = Settings::parse(target).map_err(|error| refused(target, &error))?;
+        let settings =
+            HttpTargetSettings::parse(target).map_err(|error| invalid_target_fault(target, &error))?;
         if let Some(missing) = settings.requests.secrets.iter().find(|name| access.get(name).is_empty()) {
             return Err(Fault::wrong_credential(format!("the access lacks `{missing}`, which requests use")));
         }
-        let http =
-            Client::over(client_config_as(settings.ca.certificates()?, None)?, settings.request_timeout)?;
+        let http = Client::with_tls(
+            client_config_with(settings.ca.certificates()?, None)?,
+            settings.request_timeout,
+        )?;
         let url = settings.url.as_str().trim_end_matches('/').to_owned();
-        Ok(Box::new(Service {
-            caller: Caller { http, url, params: settings.others, access },
+        Ok(Box::new(HttpProvider {
+            caller: TargetApiClient { http, url, params: settings.custom_params, access },
             requests: settings.requests,
             values: settings.values,
-            secrets: target.secrets.clone(),
+            secret_policy: target.secrets.clone(),
         }))
     }
 }
 
-fn values(target: &Target) -> Values {
-    Params::read(&target.params, &DESCRIPTION).and_then(Values::read).unwrap_or_default()
+fn value_settings(target: &Target) -> ValueSettings {
+    Params::read(&target.params, &DESCRIPTION).and_then(ValueSettings::read).unwrap_or_default()
 }
 
-struct Settings {
+struct HttpTargetSettings {
     url: Url,
-    requests: Requests,
-    values: Values,
+    requests: RequestSpecs,
+    values: ValueSettings,
     ca: TrustedCa,
     request_timeout: Duration,
-    address: Address,
+    address: TargetAddress,
     /// The user-defined parameters, which requests use as placeholders.
-    others: BTreeMap<String, String>,
+    custom_params: BTreeMap<String, String>,
 }
 
-impl Settings {
+impl HttpTargetSettings {
     fn parse(target: &Target) -> Result<Self, ParamError> {
         let params = Params::read(&target.params, &DESCRIPTION)?;
         let text = |name| params.text(name).map(|text| text.map(str::to_owned));
@@ -146,66 +149,67 @@ impl Settings {
         let is_builtin = |name: &str| DESCRIPTION.params.iter().any(|param| param.name == name);
         let mut others = target.params.clone();
         others.retain(|name, _| !is_builtin(name));
-        let values = Values::read(params)?;
+        let values = ValueSettings::read(params)?;
         let names: BTreeSet<&str> = others.keys().map(String::as_str).collect();
-        let has_temporary_users = !target.break_glass_roles.is_empty() && values.origin == Origin::Generated;
+        let has_temporary_users =
+            !target.break_glass_roles.is_empty() && values.origin == ValueOrigin::Generated;
         let requests =
-            Requests::read(params.required("requests")?, &names, values.origin, has_temporary_users);
+            RequestSpecs::read(params.required("requests")?, &names, values.origin, has_temporary_users);
         Ok(Self {
             requests: requests.map_err(|reason| ParamError::invalid("requests", reason))?,
             values,
             ca: TrustedCa::read(params)?,
             request_timeout: params.duration("request_timeout")?,
-            address: Address {
+            address: TargetAddress {
                 engine: text("engine")?.unwrap_or_else(|| DESCRIPTION.name.to_owned()),
                 host: text("host")?.or_else(|| url.host_str().map(str::to_owned)),
                 port: params.port("port")?.or(url.port()),
                 database: text("database")?,
             },
             url,
-            others,
+            custom_params: others,
         })
     }
 }
 
-struct Service {
-    caller: Caller,
-    requests: Requests,
-    values: Values,
-    secrets: SecretPolicy,
+struct HttpProvider {
+    caller: TargetApiClient,
+    requests: RequestSpecs,
+    values: ValueSettings,
+    secret_policy: SecretPolicy,
 }
 
-impl Service {
-    fn request(&self, verb: Verb) -> Result<&Request, Fault> {
+impl HttpProvider {
+    fn request(&self, verb: RequestVerb) -> Result<&RequestSpec, Fault> {
         let missing = || Fault::permanent(format!("there is no request `{}`", verb.as_str()));
         self.requests.get(verb).ok_or_else(missing)
     }
 
     /// Returns the principal of an issued value: its id, prefixed with the account if the requests need that.
-    fn name(&self, account: &str, id: &str) -> Result<String, Fault> {
-        match self.requests.reach_values_by_account() {
-            true if id.contains('/') => Err(Fault::lost("the id must not contain `/`")),
+    fn join_principal(&self, account: &str, id: &str) -> Result<String, Fault> {
+        match self.requests.needs_account() {
+            true if id.contains('/') => Err(Fault::response_lost("the id must not contain `/`")),
             true => Ok(format!("{account}/{id}")),
             false => Ok(id.to_owned()),
         }
     }
 
     /// Splits a principal into its account and id.
-    fn parts<'a>(&self, principal: &'a str) -> (&'a str, &'a str) {
-        let is_joined = self.values.origin == Origin::Issued && self.requests.reach_values_by_account();
+    fn split_principal<'a>(&self, principal: &'a str) -> (&'a str, &'a str) {
+        let is_joined = self.values.origin == ValueOrigin::Issued && self.requests.needs_account();
         principal.rsplit_once('/').filter(|_| is_joined).unwrap_or((principal, principal))
     }
 
-    async fn end(&self, verb: Verb, login: &Login) -> Result<StatusCode, Fault> {
-        let (account, id) = self.parts(&login.principal);
-        let random = Password::generate(&self.secrets);
+    async fn send_for_login(&self, verb: RequestVerb, login: &Login) -> Result<StatusCode, Fault> {
+        let (account, id) = self.split_principal(&login.principal);
+        let random = Password::generate(&self.secret_policy);
         let variables = [
             ("account", account),
             ("principal", id),
             (PASSWORD, login.password()),
             ("random", random.expose()),
         ];
-        self.caller.ask(self.request(verb)?, &variables).await.map(|reply| reply.status)
+        self.caller.send_checked(self.request(verb)?, &variables).await.map(|reply| reply.status)
     }
 
     /// Refuses to retire a secret with which the requests themselves authenticate, unless the same account keeps
@@ -246,12 +250,12 @@ impl Service {
     }
 
     /// Runs `check`, or else `list`, for each account of the strategy, and reports the accounts that are rejected.
-    async fn find(&self, requirements: Requirements<'_>) -> Result<Vec<PreflightIssue>, Fault> {
+    async fn find_issues(&self, requirements: Requirements<'_>) -> Result<Vec<PreflightIssue>, Fault> {
         let mut issues = Vec::new();
-        let request = self.requests.get(Verb::Check).or_else(|| self.requests.get(Verb::List));
+        let request = self.requests.get(RequestVerb::Check).or_else(|| self.requests.get(RequestVerb::List));
         let Some(request) = request else { return Ok(issues) };
         for account in requirements.strategy.map(Strategy::usernames).unwrap_or_default() {
-            match self.caller.ask(request, &[("account", account), ("page", "1")]).await {
+            match self.caller.send_checked(request, &[("account", account), ("page", "1")]).await {
                 Ok(_) => {}
                 Err(fault) if fault.class == FailureClass::RejectedByTarget => {
                     issues.push(PreflightIssue::blocking(format!("`{account}`: {fault}")));
@@ -266,21 +270,21 @@ impl Service {
     /// nothing.
     fn check_probe_body(
         &self,
-        request: &Request,
+        request: &RequestSpec,
         variables: &[(&'static str, &str)],
-        reply: &Reply,
+        reply: &ParsedResponse,
     ) -> Result<Probe, Fault> {
-        if request.answer.only.is_empty() {
+        if request.response.conditions.is_empty() {
             return Ok(Probe::Live);
         }
         let body: Value = reply.json()?;
-        for (pointer, template) in &request.answer.only {
-            let found = body.pointer(pointer).and_then(text);
+        for (pointer, template) in &request.response.conditions {
+            let found = body.pointer(pointer).and_then(scalar_to_string);
             let found = found.ok_or_else(|| {
                 Fault::rejected(format!("`probe`: the response has no value at `{pointer}`"))
             })?;
-            if found != *self.caller.filled(template, variables)? {
-                let found = shortened(&self.caller.hidden(request, variables, &found));
+            if found != *self.caller.fill_template(template, variables)? {
+                let found = one_line_excerpt(&self.caller.redact(request, variables, &found));
                 return Ok(Probe::Refused(format!("`probe`: the response has `{found}` at `{pointer}`")));
             }
         }
@@ -288,29 +292,35 @@ impl Service {
     }
 
     /// Returns the number of items on a page, and the principals of the items that match `where`.
-    fn listed(&self, request: &Request, account: &str, body: &Value) -> Result<(usize, Vec<String>), Fault> {
+    fn parse_list_page(
+        &self,
+        request: &RequestSpec,
+        account: &str,
+        body: &Value,
+    ) -> Result<(usize, Vec<String>), Fault> {
         let missing = |what: &str| Fault::rejected(format!("`list`: the response has no {what}"));
-        let pointers = &request.answer;
+        let pointers = &request.response;
         let items = body.pointer(&pointers.items).and_then(Value::as_array);
         let items = items.ok_or_else(|| missing(&format!("list at `{}`", pointers.items)))?;
         let mut ids = Vec::new();
         for item in items {
             let mut is_match = true;
-            for (pointer, template) in &pointers.only {
-                let expected = self.caller.filled(template, &[("account", account)])?;
-                is_match &= item.pointer(pointer).and_then(text).is_some_and(|text| text == *expected);
+            for (pointer, template) in &pointers.conditions {
+                let expected = self.caller.fill_template(template, &[("account", account)])?;
+                is_match &=
+                    item.pointer(pointer).and_then(scalar_to_string).is_some_and(|text| text == *expected);
             }
             if is_match {
-                let id = item.pointer(&pointers.id).and_then(text);
+                let id = item.pointer(&pointers.id).and_then(scalar_to_string);
                 let id = id.ok_or_else(|| missing(&format!("id at `{}`", pointers.id)))?;
-                ids.push(self.name(account, &id)?);
+                ids.push(self.join_principal(account, &id)?);
             }
         }
         Ok((items.len(), ids))
     }
 }
 
-fn text(value: &Value) -> Option<String> {
+fn scalar_to_string(value: &Value) -> Option<String> {
     match value {
         Value::String(text) => Some(text.clone()),
         Value::Number(_) | Value::Bool(_) => Some(value.to_string()),
@@ -319,24 +329,24 @@ fn text(value: &Value) -> Option<String> {
 }
 
 #[async_trait]
-impl Provider for Service {
+impl Provider for HttpProvider {
     async fn check(&self, requirements: Requirements<'_>) -> Result<Vec<PreflightIssue>, Fault> {
-        self.find(requirements).await
+        self.find_issues(requirements).await
     }
 
     async fn probe(&self, login: &Login) -> Probe {
-        let (account, id) = self.parts(&login.principal);
+        let (account, id) = self.split_principal(&login.principal);
         let variables = [("account", account), ("principal", id), (PASSWORD, login.password())];
         let send = async {
-            let request = self.request(Verb::Probe)?;
+            let request = self.request(RequestVerb::Probe)?;
             Ok((request, self.caller.send(request, &variables).await?))
         };
         match send.await {
-            Ok((request, reply)) if request.succeeds(reply.status) => {
+            Ok((request, reply)) if request.is_success(reply.status) => {
                 self.check_probe_body(request, &variables, &reply).unwrap_or_else(Probe::Unknown)
             }
             Ok((request, reply)) => {
-                let fault = self.caller.refusal(request, &variables, &reply);
+                let fault = self.caller.error_fault(request, &variables, &reply);
                 if request.is_refused(reply.status) {
                     Probe::Refused(fault.message)
                 } else {
@@ -352,24 +362,24 @@ impl Provider for Service {
         let (account, until) = (&login.principal, needed_until.to_string());
         let variables =
             [("account", account.as_str()), (PASSWORD, login.password()), ("needed_until", &until)];
-        self.caller.ask(self.request(Verb::Install)?, &variables).await?;
+        self.caller.send_checked(self.request(RequestVerb::Install)?, &variables).await?;
         Ok(format!("`{account}` has its new value"))
     }
 
     async fn retire(&self, request: &RetireRequest<'_>) -> Result<String, Fault> {
-        if let Some(note) = self.values.replaced(request) {
+        if let Some(note) = self.values.already_replaced_note(request) {
             return Ok(note);
         }
         self.protect_access(request)?;
-        if self.end(Verb::Retire, request.login).await? == StatusCode::NOT_FOUND {
+        if self.send_for_login(RequestVerb::Retire, request.login).await? == StatusCode::NOT_FOUND {
             return Ok(self.explain_not_found(request.login).await);
         }
         Ok(format!("`{}` is ended", request.login.principal))
     }
 
     async fn sever(&self, request: &RetireRequest<'_>) -> Result<ClosedSessions, Fault> {
-        if self.requests.get(Verb::Sever).is_some() {
-            self.end(Verb::Sever, request.login).await?;
+        if self.requests.get(RequestVerb::Sever).is_some() {
+            self.send_for_login(RequestVerb::Sever, request.login).await?;
         }
         Ok(ClosedSessions::default())
     }
@@ -392,30 +402,34 @@ impl Provider for Service {
 }
 
 #[async_trait]
-impl KeyIssuer for Service {
+impl KeyIssuer for HttpProvider {
     async fn issue_key(&self, account: &str, key: &str) -> Result<Login, Fault> {
-        let request = self.request(Verb::Issue)?;
-        let reply = self.caller.ask(request, &[("account", account), ("key", key)]).await?;
-        let body: Value = reply.json().map_err(|fault| Fault::lost(fault.message))?;
+        let request = self.request(RequestVerb::Issue)?;
+        let reply = self.caller.send_checked(request, &[("account", account), ("key", key)]).await?;
+        let body: Value = reply.json().map_err(|fault| Fault::response_lost(fault.message))?;
         let extract = |pointer: &str| {
-            let found = body.pointer(pointer).and_then(text).filter(|text| !text.is_empty());
-            found.ok_or_else(|| Fault::lost(format!("`issue`: the response has nothing at `{pointer}`")))
+            let found = body.pointer(pointer).and_then(scalar_to_string).filter(|text| !text.is_empty());
+            found.ok_or_else(|| {
+                Fault::response_lost(format!("`issue`: the response has nothing at `{pointer}`"))
+            })
         };
-        let id = extract(&request.answer.principal)?;
-        let secret = Password::from(secrecy::SecretString::from(extract(&request.answer.secret)?));
-        Ok(Login::new(self.name(account, &id)?, secret))
+        let id = extract(&request.response.principal)?;
+        let secret = Password::from(secrecy::SecretString::from(extract(&request.response.secret)?));
+        Ok(Login::new(self.join_principal(account, &id)?, secret))
     }
 
     async fn list_keys(&self, account: &str) -> Result<Vec<String>, Fault> {
-        let request = self.request(Verb::List)?;
+        let request = self.request(RequestVerb::List)?;
         let (mut found, mut last) = (Vec::new(), None);
-        for page in 1..=PAGES {
-            let reply =
-                self.caller.ask(request, &[("account", account), ("page", &page.to_string())]).await?;
+        for page in 1..=MAX_PAGES {
+            let reply = self
+                .caller
+                .send_checked(request, &[("account", account), ("page", &page.to_string())])
+                .await?;
             let body: Value = reply.json()?;
-            let (items, ids) = self.listed(request, account, &body)?;
+            let (items, ids) = self.parse_list_page(request, account, &body)?;
             found.extend(ids);
-            if items == 0 || !request.uses("page") {
+            if items == 0 || !request.uses_placeholder("page") {
                 return Ok(found);
             }
             if last.as_ref() == Some(&body) {
@@ -425,12 +439,12 @@ impl KeyIssuer for Service {
             }
             last = Some(body);
         }
-        Err(Fault::rejected(format!("`list`: there are more than {PAGES} pages")))
+        Err(Fault::rejected(format!("`list`: there are more than {MAX_PAGES} pages")))
     }
 }
 
 #[async_trait]
-impl TemporaryUsers for Service {
+impl TemporaryUsers for HttpProvider {
     async fn install_user(&self, temporary: &TemporaryUser) -> Result<String, Fault> {
         let (login, until) = (&temporary.login, temporary.valid_until.to_string());
         let variables = [
@@ -439,7 +453,7 @@ impl TemporaryUsers for Service {
             ("role", &temporary.role),
             ("valid_until", &until),
         ];
-        self.caller.ask(self.request(Verb::Lend)?, &variables).await?;
+        self.caller.send_checked(self.request(RequestVerb::Lend)?, &variables).await?;
         Ok(format!("`{}` has `{}` until {until}", login.principal, temporary.role))
     }
 
@@ -447,8 +461,10 @@ impl TemporaryUsers for Service {
         if !principal.starts_with(TEMPORARY_PREFIX) {
             return Err(Fault::permanent(format!("`{principal}` is not a temporary user")));
         }
-        let reply =
-            self.caller.ask(self.request(Verb::Remove)?, &[("account", principal), ("role", role)]).await?;
+        let reply = self
+            .caller
+            .send_checked(self.request(RequestVerb::Remove)?, &[("account", principal), ("role", role)])
+            .await?;
         if reply.status == StatusCode::NOT_FOUND {
             return Ok(format!(
                 "`remove` got HTTP 404 for `{principal}`: either it was already gone, or {NOT_FOUND_CAUSES}"
@@ -459,16 +475,16 @@ impl TemporaryUsers for Service {
 }
 
 #[async_trait]
-impl AccountControl for Service {
+impl AccountControl for HttpProvider {
     async fn close_user(&self, stand_in: &Login) -> Result<String, Fault> {
         self.values.close_user(self, stand_in).await
     }
 }
 
 #[async_trait]
-impl Inspector for Service {
+impl Inspector for HttpProvider {
     async fn hidden_sessions(&self) -> Result<Option<String>, Fault> {
-        Ok(Some(match self.requests.get(Verb::Sever) {
+        Ok(Some(match self.requests.get(RequestVerb::Sever) {
             Some(_) => "`sever` does not tell how many there were".to_owned(),
             None => "there is no request `sever`: sessions, where there are any, go on".to_owned(),
         }))

@@ -3,22 +3,22 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use provider_sdk::{Origin, params::is_secretive};
+use provider_sdk::{ValueOrigin, params::looks_like_secret_name};
 use reqwest::{
     Method, StatusCode,
     header::{AUTHORIZATION, HeaderName},
 };
 use serde_json::Value;
 
-use crate::{
-    error::RequestSpecError,
-    form,
-    form::{Form, RequestForm},
-    template::{ACCESS, Template},
-};
+use crate::error::RequestSpecError;
+use crate::schema;
+use crate::schema::RawRequestSpec;
+use crate::schema::RawRequestSpecs;
+use crate::template::ACCESS_PREFIX;
+use crate::template::TextTemplate;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Verb {
+pub enum RequestVerb {
     Install,
     Issue,
     List,
@@ -30,7 +30,7 @@ pub enum Verb {
     Remove,
 }
 
-impl Verb {
+impl RequestVerb {
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Install => "install",
@@ -46,15 +46,15 @@ impl Verb {
     }
 
     /// The verb's own placeholders. Parameters and the secrets under `access` are available to every verb.
-    pub const fn variables(self, origin: Origin) -> &'static [&'static str] {
+    pub const fn variables(self, origin: ValueOrigin) -> &'static [&'static str] {
         match (self, origin) {
             (Self::Install, _) => &["account", "password", "needed_until"],
             (Self::Issue, _) => &["account", "key"],
             (Self::List, _) => &["account", "page"],
             (Self::Probe, _) => &["account", "principal", "password"],
             // The secret of an unrecorded value is unknown, so `password` is not available.
-            (Self::Retire | Self::Sever, Origin::Issued) => &["account", "principal"],
-            (Self::Retire | Self::Sever, Origin::Generated) => {
+            (Self::Retire | Self::Sever, ValueOrigin::Issued) => &["account", "principal"],
+            (Self::Retire | Self::Sever, ValueOrigin::Generated) => {
                 &["account", "principal", "password", "random"]
             }
             (Self::Check, _) => &["account"],
@@ -64,90 +64,91 @@ impl Verb {
     }
 
     /// The placeholder that the request needs in order to address the right object.
-    const fn needs(self, origin: Origin) -> Option<&'static str> {
+    const fn required_placeholder(self, origin: ValueOrigin) -> Option<&'static str> {
         match (self, origin) {
             (Self::Install | Self::Probe | Self::Lend, _) => Some("password"),
-            (Self::Retire | Self::Sever, Origin::Issued) => Some("principal"),
-            (Self::Retire | Self::Sever, Origin::Generated) | (Self::Remove, _) => Some("account"),
+            (Self::Retire | Self::Sever, ValueOrigin::Issued) => Some("principal"),
+            (Self::Retire | Self::Sever, ValueOrigin::Generated) | (Self::Remove, _) => Some("account"),
             (Self::Issue | Self::List | Self::Check, _) => None,
         }
     }
 
-    const fn is_reading(self) -> bool {
+    const fn is_read_only(self) -> bool {
         matches!(self, Self::List | Self::Probe | Self::Check)
     }
 
     /// Whether the verb removes something, so that 404 and 410 also count as success.
-    const fn is_ending(self) -> bool {
+    const fn is_removal(self) -> bool {
         matches!(self, Self::Retire | Self::Sever | Self::Remove)
     }
 }
 
-pub struct Requests {
-    of: BTreeMap<Verb, Request>,
+pub struct RequestSpecs {
+    specs: BTreeMap<RequestVerb, RequestSpec>,
     /// The names of the secrets under `access` that the requests use.
     pub secrets: BTreeSet<String>,
 }
 
-pub struct Request {
-    pub verb: Verb,
+pub struct RequestSpec {
+    pub verb: RequestVerb,
     pub method: Method,
-    pub path: Template,
-    pub headers: Vec<(HeaderName, Template)>,
-    pub basic: Option<(Template, Template)>,
-    pub body: Option<Body>,
+    pub path: TextTemplate,
+    pub headers: Vec<(HeaderName, TextTemplate)>,
+    pub basic: Option<(TextTemplate, TextTemplate)>,
+    pub body: Option<BodyTemplate>,
     success: Option<Vec<u16>>,
     refused: Vec<u16>,
-    pub answer: Answer,
+    pub response: ResponsePointers,
     placeholders: BTreeSet<String>,
 }
 
 /// JSON pointers to the values that are read from a response.
 #[derive(Default)]
-pub struct Answer {
+pub struct ResponsePointers {
     pub principal: String,
     pub secret: String,
     pub items: String,
     pub id: String,
     /// The values that a list item must have to be included, or that a probe's response must have if the login works.
-    pub only: Vec<(String, Template)>,
+    pub conditions: Vec<(String, TextTemplate)>,
 }
 
 /// A JSON body whose strings may contain placeholders.
-pub enum Body {
-    Text(Template),
+pub enum BodyTemplate {
+    Text(TextTemplate),
     Plain(Value),
-    List(Vec<Body>),
-    Map(Vec<(Template, Body)>),
+    List(Vec<BodyTemplate>),
+    Map(Vec<(TextTemplate, BodyTemplate)>),
 }
 
-impl Requests {
+impl RequestSpecs {
     /// Parses and validates the `requests` parameter. `custom_params` are the target's user-defined parameters.
     pub fn read(
         text: &str,
         custom_params: &BTreeSet<&str>,
-        origin: Origin,
+        origin: ValueOrigin,
         has_temporary_users: bool,
     ) -> Result<Self, RequestSpecError> {
-        let mut form = form::read(text)?;
-        let common = Common::read(&mut form, custom_params)?;
-        let Form { install, issue, list, retire, probe, sever, check, lend, remove, .. } = form;
+        let mut form = schema::parse_yaml(text)?;
+        let common = RequestDefaults::read(&mut form, custom_params)?;
+        let RawRequestSpecs { install, issue, list, retire, probe, sever, check, lend, remove, .. } = form;
         let given = [
-            (Verb::Install, install),
-            (Verb::Issue, issue),
-            (Verb::List, list),
-            (Verb::Retire, retire),
-            (Verb::Probe, probe),
-            (Verb::Sever, sever),
-            (Verb::Check, check),
-            (Verb::Lend, lend),
-            (Verb::Remove, remove),
+            (RequestVerb::Install, install),
+            (RequestVerb::Issue, issue),
+            (RequestVerb::List, list),
+            (RequestVerb::Retire, retire),
+            (RequestVerb::Probe, probe),
+            (RequestVerb::Sever, sever),
+            (RequestVerb::Check, check),
+            (RequestVerb::Lend, lend),
+            (RequestVerb::Remove, remove),
         ];
         let mut by_verb = BTreeMap::new();
         for (verb, form) in given.into_iter().filter_map(|(verb, form)| Some((verb, form?))) {
             by_verb.insert(
                 verb,
-                Reader::new(verb.variables(origin), custom_params).request(verb, origin, form, &common)?,
+                RequestParser::new(verb.variables(origin), custom_params)
+                    .parse_request(verb, origin, form, &common)?,
             );
         }
         check_verbs(&by_verb, origin, has_temporary_users)?;
@@ -156,33 +157,41 @@ impl Requests {
             return Err(RequestSpecError::UnusedParameter { name: (*unused).to_owned() });
         }
         let secrets =
-            used.into_iter().filter_map(|name| name.strip_prefix(ACCESS)).map(str::to_owned).collect();
-        Ok(Self { of: by_verb, secrets })
+            used.into_iter().filter_map(|name| name.strip_prefix(ACCESS_PREFIX)).map(str::to_owned).collect();
+        Ok(Self { specs: by_verb, secrets })
     }
 
-    pub fn get(&self, verb: Verb) -> Option<&Request> {
-        self.of.get(&verb)
+    pub fn get(&self, verb: RequestVerb) -> Option<&RequestSpec> {
+        self.specs.get(&verb)
     }
 
     /// Whether the requests need the account to address a value. The value's principal must then include the account.
-    pub fn reach_values_by_account(&self) -> bool {
-        let with_login = [Verb::Retire, Verb::Probe, Verb::Sever];
-        with_login.iter().filter_map(|verb| self.get(*verb)).any(|request| request.uses("account"))
+    pub fn needs_account(&self) -> bool {
+        let with_login = [RequestVerb::Retire, RequestVerb::Probe, RequestVerb::Sever];
+        with_login
+            .iter()
+            .filter_map(|verb| self.get(*verb))
+            .any(|request| request.uses_placeholder("account"))
     }
 }
 
 /// Rejects a missing request, or one that would never be sent.
 fn check_verbs(
-    by_verb: &BTreeMap<Verb, Request>,
-    origin: Origin,
+    by_verb: &BTreeMap<RequestVerb, RequestSpec>,
+    origin: ValueOrigin,
     has_temporary_users: bool,
 ) -> Result<(), RequestSpecError> {
     let (needed, unused): (&[_], &[_]) = match origin {
-        Origin::Generated => (&[Verb::Install], &[Verb::Issue, Verb::List]),
-        Origin::Issued => (&[Verb::Issue, Verb::List], &[Verb::Install, Verb::Lend, Verb::Remove]),
+        ValueOrigin::Generated => (&[RequestVerb::Install], &[RequestVerb::Issue, RequestVerb::List]),
+        ValueOrigin::Issued => (
+            &[RequestVerb::Issue, RequestVerb::List],
+            &[RequestVerb::Install, RequestVerb::Lend, RequestVerb::Remove],
+        ),
     };
-    let for_temporary_users: &[_] = if has_temporary_users { &[Verb::Lend, Verb::Remove] } else { &[] };
-    let mut needed = needed.iter().chain(&[Verb::Probe, Verb::Retire]).chain(for_temporary_users);
+    let for_temporary_users: &[_] =
+        if has_temporary_users { &[RequestVerb::Lend, RequestVerb::Remove] } else { &[] };
+    let mut needed =
+        needed.iter().chain(&[RequestVerb::Probe, RequestVerb::Retire]).chain(for_temporary_users);
     if let Some(missing) = needed.find(|verb| !by_verb.contains_key(verb)) {
         return Err(RequestSpecError::MissingRequest(*missing));
     }
@@ -192,11 +201,11 @@ fn check_verbs(
     }
 }
 
-impl Request {
-    pub fn succeeds(&self, status: StatusCode) -> bool {
+impl RequestSpec {
+    pub fn is_success(&self, status: StatusCode) -> bool {
         match &self.success {
             Some(codes) => codes.contains(&status.as_u16()),
-            None => status.is_success() || (self.verb.is_ending() && matches!(status.as_u16(), 404 | 410)),
+            None => status.is_success() || (self.verb.is_removal() && matches!(status.as_u16(), 404 | 410)),
         }
     }
 
@@ -205,45 +214,45 @@ impl Request {
         self.refused.contains(&status.as_u16())
     }
 
-    pub fn uses(&self, placeholder: &str) -> bool {
+    pub fn uses_placeholder(&self, placeholder: &str) -> bool {
         self.placeholders.contains(placeholder)
     }
 }
 
 /// Defaults that apply to every request unless it overrides them.
-struct Common {
-    headers: Vec<(HeaderName, Template)>,
-    basic: Option<(Template, Template)>,
+struct RequestDefaults {
+    headers: Vec<(HeaderName, TextTemplate)>,
+    basic: Option<(TextTemplate, TextTemplate)>,
 }
 
-impl Common {
-    fn read(form: &mut Form, custom_params: &BTreeSet<&str>) -> Result<Self, RequestSpecError> {
-        let mut reader = Reader::new(&["account"], custom_params);
-        let headers = reader.headers("headers", std::mem::take(&mut form.headers))?;
-        let basic = form.basic.take().map(|text| reader.basic("basic", &text)).transpose()?;
+impl RequestDefaults {
+    fn read(form: &mut RawRequestSpecs, custom_params: &BTreeSet<&str>) -> Result<Self, RequestSpecError> {
+        let mut reader = RequestParser::new(&["account"], custom_params);
+        let headers = reader.parse_headers("headers", std::mem::take(&mut form.headers))?;
+        let basic = form.basic.take().map(|text| reader.parse_basic_auth("basic", &text)).transpose()?;
         Ok(Self { headers, basic })
     }
 }
 
 /// Reads the parts of one request, and collects the placeholders in them.
-struct Reader<'a> {
+struct RequestParser<'a> {
     variables: &'static [&'static str],
-    others: &'a BTreeSet<&'a str>,
+    custom_params: &'a BTreeSet<&'a str>,
     placeholders: BTreeSet<String>,
 }
 
-impl<'a> Reader<'a> {
+impl<'a> RequestParser<'a> {
     fn new(variables: &'static [&'static str], others: &'a BTreeSet<&'a str>) -> Self {
-        Self { variables, others, placeholders: BTreeSet::new() }
+        Self { variables, custom_params: others, placeholders: BTreeSet::new() }
     }
 
-    fn request(
+    fn parse_request(
         mut self,
-        verb: Verb,
-        origin: Origin,
-        form: RequestForm,
-        common: &Common,
-    ) -> Result<Request, RequestSpecError> {
+        verb: RequestVerb,
+        origin: ValueOrigin,
+        form: RawRequestSpec,
+        common: &RequestDefaults,
+    ) -> Result<RequestSpec, RequestSpecError> {
         let name = verb.as_str();
         let at = |field: &str| format!("{name}.{field}");
         check_fields(verb, &form)?;
@@ -251,16 +260,17 @@ impl<'a> Reader<'a> {
             Some(method) => {
                 method.parse().map_err(|_| RequestSpecError::InvalidMethod { field: at("method") })?
             }
-            None if verb.is_reading() => Method::GET,
+            None if verb.is_read_only() => Method::GET,
             None => return Err(RequestSpecError::MissingField { field: at("method") }),
         };
-        let path = self.path(&at("path"), &form.path)?;
-        let mut headers = self.headers(&at("headers"), form.headers)?;
-        let mut basic = form.basic.map(|text| self.basic(&at("basic"), &text)).transpose()?;
+        let path = self.parse_path(&at("path"), &form.path)?;
+        let mut headers = self.parse_headers(&at("headers"), form.headers)?;
+        let mut basic = form.basic.map(|text| self.parse_basic_auth(&at("basic"), &text)).transpose()?;
         let has_authorization = headers.iter().any(|(name, _)| *name == AUTHORIZATION) || basic.is_some();
         // The admin credentials must not make a probe succeed.
-        let is_inherited =
-            |template: &Template| verb != Verb::Probe || !template.placeholders().any(is_access);
+        let is_inherited = |template: &TextTemplate| {
+            verb != RequestVerb::Probe || !template.placeholders().any(is_access_placeholder)
+        };
         for (name, template) in common.headers.iter().filter(|(_, template)| is_inherited(template)) {
             let is_overridden =
                 headers.iter().any(|(own, _)| own == name) || (has_authorization && *name == AUTHORIZATION);
@@ -274,24 +284,26 @@ impl<'a> Reader<'a> {
         }
         let inherited =
             headers.iter().map(|(_, template)| template).chain(basic.iter().flat_map(|(a, b)| [a, b]));
-        self.placeholders.extend(inherited.flat_map(Template::placeholders).map(str::to_owned));
-        let body = form.body.map(|body| self.body(&at("body"), "", body)).transpose()?;
+        self.placeholders.extend(inherited.flat_map(TextTemplate::placeholders).map(str::to_owned));
+        let body = form.body.map(|body| self.parse_body(&at("body"), "", body)).transpose()?;
         let only = form.only.unwrap_or_default().into_iter();
         let only = only.map(|(pointer, text)| match pointer.starts_with('/') {
-            true => Ok((pointer, self.template(&at("where"), &text)?)),
+            true => Ok((pointer, self.parse_template(&at("where"), &text)?)),
             false => Err(RequestSpecError::InvalidPointerKey { field: at("where"), key: pointer }),
         });
-        let answer = Answer {
-            only: only.collect::<Result<_, RequestSpecError>>()?,
+        let answer = ResponsePointers {
+            conditions: only.collect::<Result<_, RequestSpecError>>()?,
             principal: form.principal.unwrap_or_default(),
             secret: form.secret.unwrap_or_default(),
             items: form.items.unwrap_or_default(),
             id: form.id.unwrap_or_default(),
         };
-        if let Some(needed) = verb.needs(origin).filter(|needed| !self.reaches(needed, origin)) {
+        if let Some(needed) =
+            verb.required_placeholder(origin).filter(|needed| !self.uses_placeholder(needed, origin))
+        {
             return Err(RequestSpecError::MissingPlaceholder { request: name, name: needed });
         }
-        Ok(Request {
+        Ok(RequestSpec {
             verb,
             method,
             path,
@@ -300,22 +312,25 @@ impl<'a> Reader<'a> {
             body,
             success: form.success,
             refused: form.refused.unwrap_or_else(|| vec![StatusCode::UNAUTHORIZED.as_u16()]),
-            answer,
+            response: answer,
             placeholders: self.placeholders,
         })
     }
 
     /// Whether the request uses the placeholder `needed`. For generated values, `principal` is an alias of `account`.
-    fn reaches(&self, needed: &str, origin: Origin) -> bool {
-        let has_alias = origin == Origin::Generated && needed == "account";
+    fn uses_placeholder(&self, needed: &str, origin: ValueOrigin) -> bool {
+        let has_alias = origin == ValueOrigin::Generated && needed == "account";
         self.placeholders.contains(needed) || (has_alias && self.placeholders.contains("principal"))
     }
 
-    fn template(&mut self, field: &str, text: &str) -> Result<Template, RequestSpecError> {
-        let template: Template =
+    fn parse_template(&mut self, field: &str, text: &str) -> Result<TextTemplate, RequestSpecError> {
+        let template: TextTemplate =
             text.parse().map_err(|error| RequestSpecError::Template { field: field.to_owned(), error })?;
         for name in template.placeholders() {
-            if !self.variables.contains(&name) && !self.others.contains(name) && !is_access(name) {
+            if !self.variables.contains(&name)
+                && !self.custom_params.contains(name)
+                && !is_access_placeholder(name)
+            {
                 return Err(RequestSpecError::UnknownPlaceholder {
                     field: field.to_owned(),
                     name: name.to_owned(),
@@ -328,76 +343,90 @@ impl<'a> Reader<'a> {
     }
 
     /// Like `template`, but rejects a literal value if `name` suggests a secret.
-    fn named(&mut self, field: &str, name: &str, text: &str) -> Result<Template, RequestSpecError> {
-        let template = self.template(field, text)?;
+    fn parse_named_value(
+        &mut self,
+        field: &str,
+        name: &str,
+        text: &str,
+    ) -> Result<TextTemplate, RequestSpecError> {
+        let template = self.parse_template(field, text)?;
         let is_auth_header = ["authorization", "cookie"].contains(&name.to_ascii_lowercase().as_str());
-        let is_plaintext = template.is_literal() && !template.placeholders().any(is_secret);
-        if is_plaintext && (is_auth_header || is_secretive(name)) {
+        let is_plaintext = template.has_literal_text() && !template.placeholders().any(is_secret_placeholder);
+        if is_plaintext && (is_auth_header || looks_like_secret_name(name)) {
             return Err(RequestSpecError::LiteralSecret { field: field.to_owned(), name: name.to_owned() });
         }
         Ok(template)
     }
 
-    fn path(&mut self, field: &str, text: &str) -> Result<Template, RequestSpecError> {
+    fn parse_path(&mut self, field: &str, text: &str) -> Result<TextTemplate, RequestSpecError> {
         if !text.starts_with('/') || text.contains(['#', '\\']) || text.contains(char::is_whitespace) {
             return Err(RequestSpecError::InvalidPath { field: field.to_owned() });
         }
         let queries = text.split_once('?').map_or("", |(_, queries)| queries).split('&');
         for (name, value) in queries.filter_map(|query| query.split_once('=')) {
-            self.named(field, name, value)?;
+            self.parse_named_value(field, name, value)?;
         }
-        self.template(field, text)
+        self.parse_template(field, text)
     }
 
-    fn headers(
+    fn parse_headers(
         &mut self,
         field: &str,
         given: BTreeMap<String, String>,
-    ) -> Result<Vec<(HeaderName, Template)>, RequestSpecError> {
+    ) -> Result<Vec<(HeaderName, TextTemplate)>, RequestSpecError> {
         let read = |(name, text): (String, String)| {
             let invalid = |_| RequestSpecError::InvalidHeader { field: field.to_owned(), name: name.clone() };
             let header = name.parse::<HeaderName>().map_err(invalid)?;
-            Ok((header, self.named(field, &name, &text)?))
+            Ok((header, self.parse_named_value(field, &name, &text)?))
         };
         given.into_iter().map(read).collect()
     }
 
-    fn basic(&mut self, field: &str, text: &str) -> Result<(Template, Template), RequestSpecError> {
+    fn parse_basic_auth(
+        &mut self,
+        field: &str,
+        text: &str,
+    ) -> Result<(TextTemplate, TextTemplate), RequestSpecError> {
         let (user, password) = text
             .split_once(':')
             .ok_or_else(|| RequestSpecError::InvalidBasicAuth { field: field.to_owned() })?;
-        Ok((self.template(field, user)?, self.named(field, "password", password)?))
+        Ok((self.parse_template(field, user)?, self.parse_named_value(field, "password", password)?))
     }
 
-    fn body(&mut self, field: &str, name: &str, value: Value) -> Result<Body, RequestSpecError> {
+    fn parse_body(
+        &mut self,
+        field: &str,
+        name: &str,
+        value: Value,
+    ) -> Result<BodyTemplate, RequestSpecError> {
         Ok(match value {
-            Value::String(text) => Body::Text(self.named(field, name, &text)?),
+            Value::String(text) => BodyTemplate::Text(self.parse_named_value(field, name, &text)?),
             Value::Array(items) => {
-                let items = items.into_iter().map(|item| self.body(field, name, item));
-                Body::List(items.collect::<Result<_, _>>()?)
+                let items = items.into_iter().map(|item| self.parse_body(field, name, item));
+                BodyTemplate::List(items.collect::<Result<_, _>>()?)
             }
             Value::Object(fields) => {
                 let fields = fields.into_iter().map(|(name, value)| {
-                    let body = self.body(field, &name, value)?;
-                    Ok((self.template(field, &name)?, body))
+                    let body = self.parse_body(field, &name, value)?;
+                    Ok((self.parse_template(field, &name)?, body))
                 });
-                Body::Map(fields.collect::<Result<_, RequestSpecError>>()?)
+                BodyTemplate::Map(fields.collect::<Result<_, RequestSpecError>>()?)
             }
-            plain @ (Value::Null | Value::Bool(_) | Value::Number(_)) => Body::Plain(plain),
+            plain @ (Value::Null | Value::Bool(_) | Value::Number(_)) => BodyTemplate::Plain(plain),
         })
     }
 }
 
-fn is_access(name: &str) -> bool {
-    name.strip_prefix(ACCESS).is_some_and(|name| !name.is_empty())
+fn is_access_placeholder(name: &str) -> bool {
+    name.strip_prefix(ACCESS_PREFIX).is_some_and(|name| !name.is_empty())
 }
 
-fn is_secret(name: &str) -> bool {
-    is_access(name) || ["password", "random"].contains(&name)
+fn is_secret_placeholder(name: &str) -> bool {
+    is_access_placeholder(name) || ["password", "random"].contains(&name)
 }
 
 /// Rejects fields that do not apply to the verb, and invalid status codes and JSON pointers.
-fn check_fields(verb: Verb, form: &RequestForm) -> Result<(), RequestSpecError> {
+fn check_fields(verb: RequestVerb, form: &RawRequestSpec) -> Result<(), RequestSpecError> {
     let name = verb.as_str();
     let at = |field: &str| format!("{name}.{field}");
     let misplaced = |field: &str, belongs_to: &str| RequestSpecError::MisplacedField {
@@ -405,10 +434,10 @@ fn check_fields(verb: Verb, form: &RequestForm) -> Result<(), RequestSpecError> 
         belongs_to: belongs_to.to_owned(),
     };
     let pointers = [
-        ("principal", &form.principal, Verb::Issue, true),
-        ("secret", &form.secret, Verb::Issue, true),
-        ("items", &form.items, Verb::List, false),
-        ("id", &form.id, Verb::List, true),
+        ("principal", &form.principal, RequestVerb::Issue, true),
+        ("secret", &form.secret, RequestVerb::Issue, true),
+        ("items", &form.items, RequestVerb::List, false),
+        ("id", &form.id, RequestVerb::List, true),
     ];
     for (field, given, owner, is_required) in pointers {
         match given {
@@ -422,10 +451,10 @@ fn check_fields(verb: Verb, form: &RequestForm) -> Result<(), RequestSpecError> 
             Some(_) | None => {}
         }
     }
-    if form.only.is_some() && !matches!(verb, Verb::List | Verb::Probe) {
+    if form.only.is_some() && !matches!(verb, RequestVerb::List | RequestVerb::Probe) {
         return Err(misplaced("where", "`list` or `probe`"));
     }
-    if form.refused.is_some() && verb != Verb::Probe {
+    if form.refused.is_some() && verb != RequestVerb::Probe {
         return Err(misplaced("refused", "`probe`"));
     }
     let codes = form.success.iter().chain(&form.refused).flatten();

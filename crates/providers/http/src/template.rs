@@ -6,13 +6,13 @@ use provider_sdk::{Fault, Material};
 use zeroize::Zeroizing;
 
 /// The prefix of placeholders that refer to a secret under `access`.
-pub const ACCESS: &str = "access.";
+pub const ACCESS_PREFIX: &str = "access.";
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Template(Vec<Part>);
+pub struct TextTemplate(Vec<TemplatePart>);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Part {
+enum TemplatePart {
     Text(String),
     Placeholder(String),
 }
@@ -27,7 +27,7 @@ pub enum TemplateError {
     DollarPrefix { name: String },
 }
 
-impl FromStr for Template {
+impl FromStr for TextTemplate {
     type Err = TemplateError;
 
     fn from_str(text: &str) -> Result<Self, TemplateError> {
@@ -48,14 +48,14 @@ impl FromStr for Template {
                 return Err(TemplateError::DollarPrefix { name: name.to_owned() });
             }
             if !plain.is_empty() {
-                parts.push(Part::Text(std::mem::take(&mut plain)));
+                parts.push(TemplatePart::Text(std::mem::take(&mut plain)));
             }
-            parts.push(Part::Placeholder(name.to_owned()));
+            parts.push(TemplatePart::Placeholder(name.to_owned()));
             rest = after;
         }
         plain.push_str(rest);
         if !plain.is_empty() {
-            parts.push(Part::Text(plain));
+            parts.push(TemplatePart::Text(plain));
         }
         Ok(Self(parts))
     }
@@ -68,17 +68,17 @@ fn next_brace(text: &str) -> Option<(&str, char, &str)> {
     Some((&text[..at], brace, &text[at + 1..]))
 }
 
-impl Template {
+impl TextTemplate {
     pub fn placeholders(&self) -> impl Iterator<Item = &str> {
         self.0.iter().filter_map(|part| match part {
-            Part::Placeholder(name) => Some(name.as_str()),
-            Part::Text(_) => None,
+            TemplatePart::Placeholder(name) => Some(name.as_str()),
+            TemplatePart::Text(_) => None,
         })
     }
 
     /// Whether the template has literal text other than whitespace.
-    pub fn is_literal(&self) -> bool {
-        self.0.iter().any(|part| matches!(part, Part::Text(text) if !text.trim().is_empty()))
+    pub fn has_literal_text(&self) -> bool {
+        self.0.iter().any(|part| matches!(part, TemplatePart::Text(text) if !text.trim().is_empty()))
     }
 
     /// Replaces each placeholder with its value, encoded by `encode`.
@@ -90,8 +90,8 @@ impl Template {
         let mut text = Zeroizing::new(String::new());
         for part in &self.0 {
             match part {
-                Part::Text(plain) => text.push_str(plain),
-                Part::Placeholder(name) => {
+                TemplatePart::Text(plain) => text.push_str(plain),
+                TemplatePart::Placeholder(name) => {
                     let value = bindings.get(name).filter(|value| !value.is_empty());
                     let value =
                         value.ok_or_else(|| Fault::permanent(format!("there is no value for `{name}`")))?;
@@ -113,7 +113,7 @@ pub struct Bindings<'a> {
 
 impl<'a> Bindings<'a> {
     fn get(&self, name: &str) -> Option<&'a str> {
-        if let Some(secret) = name.strip_prefix(ACCESS) {
+        if let Some(secret) = name.strip_prefix(ACCESS_PREFIX) {
             return Some(self.access.get(secret));
         }
         let variables = self.variables.iter().find(|(known, _)| *known == name).map(|(_, value)| *value);
@@ -122,7 +122,7 @@ impl<'a> Bindings<'a> {
 }
 
 /// Escapes a value for a path segment or query.
-pub fn percent_encoded(value: &str) -> String {
+pub fn percent_encode(value: &str) -> String {
     value.bytes().fold(String::new(), |mut text, byte| {
         if byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) {
             text.push(char::from(byte));
@@ -144,13 +144,13 @@ mod tests {
             Bindings {
                 variables: &[("account", "x?y#z é"), ("none", "")], params: &params, access: &access
             };
-        text.parse::<Template>().unwrap().fill(&given, encode).map(|text| text.to_string())
+        text.parse::<TextTemplate>().unwrap().fill(&given, encode).map(|text| text.to_string())
     }
 
     #[test]
     fn inserted_values_are_encoded() {
         assert_eq!(
-            filled("/{org}/{account}?t={access.t}", percent_encoded).unwrap(),
+            filled("/{org}/{account}?t={access.t}", percent_encode).unwrap(),
             "/a%2Fb/x%3Fy%23z%20%C3%A9?t=s"
         );
         assert_eq!(filled("{{{org}}}", str::to_owned).unwrap(), "{a/b}");
@@ -160,10 +160,10 @@ mod tests {
     #[test]
     fn an_unmatched_brace_is_rejected() {
         for bad in ["{", "}", "{}", "{a b}", "{a{b}}", "a}b", "{{}", "{a", "${a}"] {
-            assert!(bad.parse::<Template>().is_err(), "{bad}");
+            assert!(bad.parse::<TextTemplate>().is_err(), "{bad}");
         }
         for good in ["", "a", "{{", "}}", "{a}{b}", "{{a}}"] {
-            assert!(good.parse::<Template>().is_ok(), "{good}");
+            assert!(good.parse::<TextTemplate>().is_ok(), "{good}");
         }
     }
 }

@@ -38,7 +38,7 @@ fn refusal(from: &str, to: &str) -> String {
     assert!(ISSUED.contains(from), "{from}");
     let target =
         target("https://a.example", &ISSUED.replace(from, to), &[("value", "issued"), ("plan", "x")]);
-    Http.check(&target).map_or_else(|error| error.to_string(), |()| "accepted".to_owned())
+    HttpTarget.check(&target).map_or_else(|error| error.to_string(), |()| "accepted".to_owned())
 }
 
 #[test]
@@ -66,9 +66,12 @@ fn invalid_declarations_are_rejected_with_the_field_name() {
         assert!(refusal.contains(expected), "{to}: {refusal}");
     }
     let generated = target("https://a.example", ISSUED, &[("plan", "x")]);
-    assert!(Http.check(&generated).unwrap_err().to_string().contains("there is no request `install`"));
+    assert!(HttpTarget.check(&generated).unwrap_err().to_string().contains("there is no request `install`"));
     for url in ["http://a.example", "https://u:p@a.example", "https://a.example/?a=b", "a.example"] {
-        assert!(Http.check(&target(url, ISSUED, &[("value", "issued"), ("plan", "x")])).is_err(), "{url}");
+        assert!(
+            HttpTarget.check(&target(url, ISSUED, &[("value", "issued"), ("plan", "x")])).is_err(),
+            "{url}"
+        );
     }
 }
 
@@ -107,7 +110,7 @@ async fn values_are_escaped_in_requests_and_redacted_in_messages() {
     let target = target(&url, ISSUED, &[("value", "issued"), ("plan", "x")]);
     let connect = |token: &str| {
         let access = Material::new([("token".to_owned(), token.to_owned().into())]);
-        Http.connect(&target, access, &NodeSettings::default())
+        HttpTarget.connect(&target, access, &NodeSettings::default())
     };
     let service = connect("to\"ken&").unwrap();
     let created = "201 X\r\nConnection: close\r\n\r\n{\"id\": 7, \"secret\": \"s3cr\"}";
@@ -149,7 +152,7 @@ async fn a_404_is_not_reported_as_ended_and_the_targets_own_token_is_never_retir
     let url = format!("http://{}", listener.local_addr().unwrap());
     let target = target(&url, ISSUED, &[("value", "issued"), ("plan", "x")]);
     let access = Material::new([("token".to_owned(), "own".into())]);
-    let service = Http.connect(&target, access, &NodeSettings::default()).unwrap();
+    let service = HttpTarget.connect(&target, access, &NodeSettings::default()).unwrap();
     let [leaked, own] = ["leaked", "own"].map(|token| Login::new("7", secrecy::SecretString::from(token)));
 
     for (probe_status, expected) in [(200, "still logs in; most likely"), (401, "was already gone:")] {
@@ -172,7 +175,7 @@ async fn a_probe_with_where_does_not_accept_a_disabled_token() {
     let requests = ISSUED.replace("path: /me", "path: /me, where: {/result/status: active}");
     let target = target(&url, &requests, &[("value", "issued"), ("plan", "x")]);
     let access = Material::new([("token".to_owned(), "own".into())]);
-    let service = Http.connect(&target, access, &NodeSettings::default()).unwrap();
+    let service = HttpTarget.connect(&target, access, &NodeSettings::default()).unwrap();
     let login = Login::new("7", secrecy::SecretString::from("s3cr"));
     let probe = async |body: &str| {
         let response = format!("200 X\r\nConnection: close\r\n\r\n{body}");

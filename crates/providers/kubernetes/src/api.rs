@@ -6,8 +6,8 @@ use base64::{Engine as _, prelude::BASE64_STANDARD};
 use provider_sdk::{
     Fault, Material,
     bundle::Bundle,
-    http::{Http, Reply},
-    secret::hide,
+    http::{OutboundHttpClient, ParsedResponse},
+    secret::redact_secrets,
 };
 use reqwest::{Method, StatusCode};
 use secrecy::{ExposeSecret as _, SecretString};
@@ -15,28 +15,28 @@ use serde::Deserialize;
 use serde_json::{Map, Value, json};
 use zeroize::Zeroizing;
 
-use crate::{Place, connection::Connection, settings::Settings};
+use crate::{NamespacedName, connection::ClusterConnection, settings::Settings};
 
 /// Our field manager name. Kubernetes records one for each key.
-const MANAGER: &str = "revolve";
+const FIELD_MANAGER: &str = "revolve";
 
-pub struct Api {
-    http: Http,
-    connection: Connection,
+pub struct SecretsClient {
+    http: OutboundHttpClient,
+    connection: ClusterConnection,
     force_conflicts: bool,
 }
 
-pub struct Present {
+pub struct ExistingSecret {
     /// The `resourceVersion`, which changes with every write by any client.
-    pub version: String,
+    pub resource_version: String,
     /// The keys with UTF-8 values, as a JSON object.
     pub data: SecretString,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Mode {
-    Try,
-    Make,
+pub enum ApplyMode {
+    DryRun,
+    Commit,
 }
 
 #[derive(Deserialize)]
@@ -55,7 +55,7 @@ struct Metadata {
 /// The body of a Kubernetes error response.
 #[derive(Default, Deserialize)]
 #[serde(default)]
-struct Status {
+struct ErrorStatus {
     message: String,
     details: Option<Details>,
 }
@@ -74,14 +74,15 @@ struct Cause {
     field: String,
 }
 
-impl Api {
+impl SecretsClient {
     pub fn new(settings: &Settings) -> Result<Self, Fault> {
-        let connection = Connection::find(settings.kubeconfig.as_deref(), settings.context.as_deref())?;
-        let http = Http::over(connection.client_config()?, settings.timeout)?;
+        let connection =
+            ClusterConnection::find(settings.kubeconfig.as_deref(), settings.context.as_deref())?;
+        let http = OutboundHttpClient::with_tls(connection.client_config()?, settings.timeout)?;
         Ok(Self { http, connection, force_conflicts: settings.force_conflicts })
     }
 
-    pub async fn read(&self, place: &Place<'_>) -> Result<Option<Present>, Fault> {
+    pub async fn read(&self, place: &NamespacedName<'_>) -> Result<Option<ExistingSecret>, Fault> {
         let reply = self.call(Method::GET, &place.url(), None).await?;
         match reply.status {
             StatusCode::OK => {
@@ -92,13 +93,13 @@ impl Api {
                 };
                 let data: Map<_, _> =
                     data.iter().filter_map(|(name, encoded)| Some((name.clone(), text(encoded)?))).collect();
-                Ok(Some(Present {
-                    version: metadata.resource_version,
+                Ok(Some(ExistingSecret {
+                    resource_version: metadata.resource_version,
                     data: Value::from(data).to_string().into(),
                 }))
             }
             StatusCode::NOT_FOUND => Ok(None),
-            _ => Err(refused(&reply, None)),
+            _ => Err(fault_from_reply(&reply, None)),
         }
     }
 
@@ -106,10 +107,10 @@ impl Api {
     /// Secret has changed since that version.
     pub async fn apply(
         &self,
-        place: &Place<'_>,
+        place: &NamespacedName<'_>,
         bundle: Option<&Bundle>,
         version: Option<&str>,
-        mode: Mode,
+        mode: ApplyMode,
     ) -> Result<(), Fault> {
         let mut metadata = json!({ "name": place.name, "namespace": place.namespace });
         if let Some(version) = version {
@@ -121,17 +122,17 @@ impl Api {
                 "revolve/credential": bundle.credential,
                 "revolve/version": bundle.version.to_string(),
             });
-            secret["data"] = data(bundle);
+            secret["data"] = encode_data(bundle);
         }
         secret["metadata"] = metadata;
-        let dry_run = if mode == Mode::Try { "&dryRun=All" } else { "" };
+        let dry_run = if mode == ApplyMode::DryRun { "&dryRun=All" } else { "" };
         let force = self.force_conflicts;
-        let url = format!("{}?fieldManager={MANAGER}&force={force}{dry_run}", place.url());
+        let url = format!("{}?fieldManager={FIELD_MANAGER}&force={force}{dry_run}", place.url());
         let reply = self.call(Method::PATCH, &url, Some(&Zeroizing::new(secret.to_string()))).await?;
-        if reply.status.is_success() { Ok(()) } else { Err(refused(&reply, bundle)) }
+        if reply.status.is_success() { Ok(()) } else { Err(fault_from_reply(&reply, bundle)) }
     }
 
-    async fn call(&self, method: Method, url: &str, applied: Option<&str>) -> Result<Reply, Fault> {
+    async fn call(&self, method: Method, url: &str, applied: Option<&str>) -> Result<ParsedResponse, Fault> {
         let mut request = self.http.request(method, &format!("{}{url}", self.connection.server));
         if let Some(token) = self.connection.token()? {
             request = request.bearer_auth(token.expose_secret());
@@ -145,7 +146,7 @@ impl Api {
 }
 
 /// Encodes the bundle as the `data` of a Secret, with one key per field.
-fn data(bundle: &Bundle) -> Value {
+fn encode_data(bundle: &Bundle) -> Value {
     let Value::Object(fields) = json!(bundle) else { return Value::Null };
     let coded = |value: Value| match value.as_str() {
         Some(text) => BASE64_STANDARD.encode(text),
@@ -155,8 +156,8 @@ fn data(bundle: &Bundle) -> Value {
 }
 
 /// Converts an error response to a fault. Secrets are redacted, because admission webhooks may echo the request.
-fn refused(reply: &Reply, bundle: Option<&Bundle>) -> Fault {
-    let Status { message, details } = reply.json().unwrap_or_default();
+fn fault_from_reply(reply: &ParsedResponse, bundle: Option<&Bundle>) -> Fault {
+    let ErrorStatus { message, details } = reply.json().unwrap_or_default();
     let conflicts: Vec<_> = details
         .iter()
         .flat_map(|details| &details.causes)
@@ -169,16 +170,17 @@ fn refused(reply: &Reply, bundle: Option<&Bundle>) -> Fault {
             conflicts.join(", ")
         ));
     }
-    let secrets: Vec<_> = bundle.iter().flat_map(|bundle| [&bundle.login.material, &bundle.named]).collect();
+    let secrets: Vec<_> =
+        bundle.iter().flat_map(|bundle| [&bundle.login.material, &bundle.extra_keys]).collect();
     let coded = |(name, secret): (&str, &SecretString)| {
         (name.to_owned(), BASE64_STANDARD.encode(secret.expose_secret()).into())
     };
     let coded: Vec<_> = secrets.iter().map(|secrets| Material::new(secrets.iter().map(coded))).collect();
     let message = if message.is_empty() { "no reason is given" } else { &message };
-    let fault = reply.fault(&hide(message, secrets.into_iter().chain(&coded)));
+    let fault = reply.to_fault(&redact_secrets(message, secrets.into_iter().chain(&coded)));
     match reply.status {
         StatusCode::FORBIDDEN => {
-            fault.advised("a Role has to allow `get`, `create` and `patch` for `secrets` there")
+            fault.with_advice("a Role has to allow `get`, `create` and `patch` for `secrets` there")
         }
         _ => fault,
     }

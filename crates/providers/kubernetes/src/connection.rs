@@ -7,7 +7,7 @@ use std::{
 
 use provider_sdk::{
     Fault,
-    tls::{client_config_as, trusted},
+    tls::{client_config_with, load_trusted_cas},
 };
 use rustls::ClientConfig;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject as _};
@@ -20,16 +20,16 @@ use crate::kubeconfig;
 const SERVICE_ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 
 #[derive(Debug)]
-pub struct Connection {
+pub struct ClusterConnection {
     /// The URL, without a trailing slash.
     pub server: String,
     /// CA certificates in PEM. `None` uses the system's trust store.
     pub authorities: Option<Vec<u8>>,
-    pub identity: Identity,
+    pub identity: ClusterCredentials,
 }
 
 #[derive(Debug)]
-pub enum Identity {
+pub enum ClusterCredentials {
     Token(SecretString),
     TokenFile(PathBuf),
     /// In PEM.
@@ -39,17 +39,20 @@ pub enum Identity {
     },
 }
 
-impl Connection {
+impl ClusterConnection {
     /// Uses the kubeconfig, or else the pod's service account. An error is specific to this node.
     pub fn find(kubeconfig: Option<&Path>, context: Option<&str>) -> Result<Self, Fault> {
         match kubeconfig {
             Some(file) => kubeconfig::read(file, context)
                 .map_err(|error| Fault::unreachable(format!("`kubeconfig` `{}`: {error}", file.display()))),
-            None => Self::of_pod(Path::new(SERVICE_ACCOUNT), |name| env::var(name).ok()),
+            None => Self::from_service_account(Path::new(SERVICE_ACCOUNT), |name| env::var(name).ok()),
         }
     }
 
-    fn of_pod(directory: &Path, variable: impl Fn(&str) -> Option<String>) -> Result<Self, Fault> {
+    fn from_service_account(
+        directory: &Path,
+        variable: impl Fn(&str) -> Option<String>,
+    ) -> Result<Self, Fault> {
         let (Some(host), Some(port)) =
             (variable("KUBERNETES_SERVICE_HOST"), variable("KUBERNETES_SERVICE_PORT"))
         else {
@@ -63,7 +66,7 @@ impl Connection {
         Ok(Self {
             server: format!("https://{host}:{port}"),
             authorities: Some(authorities),
-            identity: Identity::TokenFile(directory.join("token")),
+            identity: ClusterCredentials::TokenFile(directory.join("token")),
         })
     }
 
@@ -72,30 +75,30 @@ impl Connection {
         let certificates = |pem: &[u8]| CertificateDer::pem_slice_iter(pem).collect::<Result<Vec<_>, _>>();
         let authorities = match &self.authorities {
             Some(pem) => certificates(pem).map_err(|_| unusable("the cluster's authority"))?,
-            None => trusted(None)?,
+            None => load_trusted_cas(None)?,
         };
         let own = match &self.identity {
-            Identity::Certificate { chain, key } => {
+            ClusterCredentials::Certificate { chain, key } => {
                 let chain = certificates(chain).map_err(|_| unusable("the client certificate"))?;
                 Some((chain, PrivateKeyDer::from_pem_slice(key).map_err(|_| unusable("the client key"))?))
             }
-            Identity::Token(_) | Identity::TokenFile(_) => None,
+            ClusterCredentials::Token(_) | ClusterCredentials::TokenFile(_) => None,
         };
-        client_config_as(authorities, own)
+        client_config_with(authorities, own)
     }
 
     /// The bearer token, if any. Rereads a token file each time, because the token rotates before it expires.
     pub fn token(&self) -> Result<Option<SecretString>, Fault> {
         match &self.identity {
-            Identity::Token(token) => Ok(Some(token.clone())),
-            Identity::TokenFile(file) => {
+            ClusterCredentials::Token(token) => Ok(Some(token.clone())),
+            ClusterCredentials::TokenFile(file) => {
                 let text = fs::read_to_string(file).map(Zeroizing::new);
                 let text = text.map_err(|error| {
                     Fault::unreachable(format!("failed to read the token `{}`: {error}", file.display()))
                 })?;
                 Ok(Some(text.trim().into()))
             }
-            Identity::Certificate { .. } => Ok(None),
+            ClusterCredentials::Certificate { .. } => Ok(None),
         }
     }
 }
@@ -117,11 +120,19 @@ mod tests {
             }
         };
         assert!(
-            Connection::of_pod(folder.path(), |_| None).unwrap_err().message.contains("set `kubeconfig`")
+            ClusterConnection::from_service_account(folder.path(), |_| None)
+                .unwrap_err()
+                .message
+                .contains("set `kubeconfig`")
         );
-        assert!(Connection::of_pod(folder.path(), at("::1")).unwrap_err().message.contains("ca.crt"));
+        assert!(
+            ClusterConnection::from_service_account(folder.path(), at("::1"))
+                .unwrap_err()
+                .message
+                .contains("ca.crt")
+        );
         fs::write(folder.path().join("ca.crt"), "").unwrap();
-        let pod = Connection::of_pod(folder.path(), at("fd00::1")).unwrap();
+        let pod = ClusterConnection::from_service_account(folder.path(), at("fd00::1")).unwrap();
         assert_eq!(pod.server, "https://[fd00::1]:443");
         for token in ["first", "second"] {
             fs::write(folder.path().join("token"), format!("{token}\n")).unwrap();

@@ -11,7 +11,7 @@ use secrecy::{ExposeSecret as _, SecretString};
 use serde::{Deserialize, de::IgnoredAny};
 use zeroize::Zeroizing;
 
-use crate::connection::{Connection, Identity};
+use crate::connection::{ClusterConnection, ClusterCredentials};
 
 #[derive(Deserialize)]
 #[serde(rename_all = "kebab-case")]
@@ -113,7 +113,7 @@ pub enum KubeconfigEntryError {
 }
 
 /// Reads the named context, or else the current one.
-pub fn read(file: &Path, context: Option<&str>) -> Result<Connection, KubeconfigError> {
+pub fn read(file: &Path, context: Option<&str>) -> Result<ClusterConnection, KubeconfigError> {
     let text = fs::read_to_string(file).map(Zeroizing::new)?;
     let Kubeconfig { current_context, contexts, clusters, users } = parse(&text)?;
     let context = context.or(current_context.as_deref()).filter(|name| !name.is_empty());
@@ -131,7 +131,7 @@ pub fn read(file: &Path, context: Option<&str>) -> Result<Connection, Kubeconfig
     // Paths are relative to the file.
     let directory = file.parent().unwrap_or(Path::new(""));
     let in_entry = |name: &str, error| KubeconfigError::Entry { name: name.to_owned(), error };
-    Ok(Connection {
+    Ok(ClusterConnection {
         authorities: cluster.authorities(directory).map_err(|error| in_entry(cluster_name, error))?,
         server: cluster.server.trim_end_matches('/').to_owned(),
         identity: user.identity(directory).map_err(|error| in_entry(user_name, error))?,
@@ -163,13 +163,13 @@ impl Cluster {
             return Err(KubeconfigEntryError::Unsupported { field, advice });
         }
         let data = self.certificate_authority_data.as_deref();
-        content("certificate-authority", data, self.certificate_authority.as_deref(), directory)
+        read_inline_or_file("certificate-authority", data, self.certificate_authority.as_deref(), directory)
             .map(|found| found.map(|found| found.to_vec()))
     }
 }
 
 impl User {
-    fn identity(self, directory: &Path) -> Result<Identity, KubeconfigEntryError> {
+    fn identity(self, directory: &Path) -> Result<ClusterCredentials, KubeconfigEntryError> {
         let unsupported = [
             (self.exec.is_some(), "exec"),
             (self.auth_provider.is_some(), "auth-provider"),
@@ -182,17 +182,18 @@ impl User {
         }
         // As in kubectl, `tokenFile` takes precedence over `token`.
         if let Some(file) = self.token_file {
-            return Ok(Identity::TokenFile(directory.join(file)));
+            return Ok(ClusterCredentials::TokenFile(directory.join(file)));
         }
         if let Some(token) = self.token {
-            return Ok(Identity::Token(token));
+            return Ok(ClusterCredentials::Token(token));
         }
         let chain = self.client_certificate_data.as_deref();
-        let chain = content("client-certificate", chain, self.client_certificate.as_deref(), directory)?;
+        let chain =
+            read_inline_or_file("client-certificate", chain, self.client_certificate.as_deref(), directory)?;
         let key = self.client_key_data.as_ref().map(|key| key.expose_secret());
-        let key = content("client-key", key, self.client_key.as_deref(), directory)?;
+        let key = read_inline_or_file("client-key", key, self.client_key.as_deref(), directory)?;
         match (chain, key) {
-            (Some(chain), Some(key)) => Ok(Identity::Certificate { chain: chain.to_vec(), key }),
+            (Some(chain), Some(key)) => Ok(ClusterCredentials::Certificate { chain: chain.to_vec(), key }),
             (Some(_), None) => Err(KubeconfigEntryError::NoClientKey),
             (None, _) => Err(KubeconfigEntryError::NoCredentials),
         }
@@ -200,7 +201,7 @@ impl User {
 }
 
 /// Returns inline data, or the content of the referenced file.
-fn content(
+fn read_inline_or_file(
     field: &'static str,
     data: Option<&str>,
     file: Option<&Path>,
@@ -252,7 +253,7 @@ users:
     token: hunter2
 "#;
 
-    fn read_text(text: &str, context: Option<&str>) -> Result<Connection, String> {
+    fn read_text(text: &str, context: Option<&str>) -> Result<ClusterConnection, String> {
         let folder = tempfile::tempdir().unwrap();
         fs::create_dir(folder.path().join("pki")).unwrap();
         fs::write(folder.path().join("pki/ca.crt"), "authority").unwrap();
@@ -268,11 +269,13 @@ users:
                 (dev.server.as_str(), dev.authorities.as_deref()),
                 ("https://10.0.0.1:6443", Some(&b"hello"[..]))
             );
-            let Identity::Certificate { chain, key } = dev.identity else { panic!("another identity") };
+            let ClusterCredentials::Certificate { chain, key } = dev.identity else {
+                panic!("another identity")
+            };
             assert_eq!((chain.as_slice(), key.as_slice()), (&b"cert"[..], &b"key"[..]));
             let prod = read_text(&text, Some("prod")).unwrap();
             assert_eq!(prod.authorities.as_deref(), Some(&b"authority"[..]), "from beside the file");
-            let Identity::TokenFile(file) = prod.identity else { panic!("another identity") };
+            let ClusterCredentials::TokenFile(file) = prod.identity else { panic!("another identity") };
             assert!(file.ends_with("../robot.token") && file.is_absolute(), "{}", file.display());
         }
         let unknown = read_text(TWO, Some("test")).unwrap_err();
@@ -285,7 +288,7 @@ users:
             "clusters": [{"name": "c", "cluster": {"server": "https://c"}}],
             "users": [{"name": "u", "user": {"token": "t"}}]}"#;
         let read = read_text(text, None).unwrap();
-        assert!(matches!(read.identity, Identity::Token(token) if token.expose_secret() == "t"));
+        assert!(matches!(read.identity, ClusterCredentials::Token(token) if token.expose_secret() == "t"));
     }
 
     #[test]

@@ -9,14 +9,14 @@ mod connection;
 mod kubeconfig;
 mod settings;
 
-use api::{Api, Mode};
+use api::{ApplyMode, SecretsClient};
 use async_trait::async_trait;
 use model::resource::store::Store as Declared;
 use provider_sdk::{
     Fault, NodeSettings,
     bundle::Bundle,
-    params::{AccessError, Description, ParamError},
-    store::{SecretPathError, Store, StoreKind, StoredSecret, refused},
+    params::{AccessError, KindDescription, ParamError},
+    store::{SecretPathError, Store, StoreKind, StoredSecret, invalid_store_fault},
 };
 use secrecy::SecretString;
 use settings::{DESCRIPTION, Settings};
@@ -25,7 +25,7 @@ pub struct KubernetesSecret;
 
 #[async_trait]
 impl StoreKind for KubernetesSecret {
-    fn description(&self) -> &'static Description {
+    fn description(&self) -> &'static KindDescription {
         &DESCRIPTION
     }
 
@@ -33,16 +33,16 @@ impl StoreKind for KubernetesSecret {
         Settings::parse(&store.params).map(drop)
     }
 
-    fn is_borrowed(&self, _: &Declared, _: bool) -> bool {
+    fn uses_ambient_credentials(&self, _: &Declared, _: bool) -> bool {
         true
     }
 
     fn check_path(&self, path: &str) -> Result<(), SecretPathError> {
-        Place::parse(path).map(drop)
+        NamespacedName::parse(path).map(drop)
     }
 
     /// Without a kubeconfig, the Secret is in the Kubernetes cluster that the nodes run in.
-    fn place(&self, store: &Declared, path: &str) -> Option<String> {
+    fn secret_location(&self, store: &Declared, path: &str) -> Option<String> {
         let Settings { kubeconfig, context, .. } = Settings::parse(&store.params).ok()?;
         let kubeconfig = kubeconfig.unwrap_or_default();
         Some(format!("{} {} {path}", kubeconfig.display(), context.unwrap_or_default()))
@@ -58,19 +58,19 @@ impl StoreKind for KubernetesSecret {
         _: Option<&SecretString>,
         node: &NodeSettings,
     ) -> Result<Box<dyn Store>, Fault> {
-        let settings = Settings::parse(&store.params).map_err(|error| refused(store, &error))?;
+        let settings = Settings::parse(&store.params).map_err(|error| invalid_store_fault(store, &error))?;
         settings.kubeconfig.as_deref().map_or(Ok(()), |file| node.check_store_file(file))?;
-        Ok(Box::new(Cluster(Api::new(&settings)?)))
+        Ok(Box::new(SecretStore(SecretsClient::new(&settings)?)))
     }
 }
 
 #[derive(Debug, PartialEq, Eq)]
-struct Place<'a> {
+struct NamespacedName<'a> {
     namespace: &'a str,
     name: &'a str,
 }
 
-impl<'a> Place<'a> {
+impl<'a> NamespacedName<'a> {
     fn parse(path: &'a str) -> Result<Self, SecretPathError> {
         let is_plain = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit();
         let is_label = |text: &str| {
@@ -99,23 +99,28 @@ impl<'a> Place<'a> {
     }
 }
 
-struct Cluster(Api);
+struct SecretStore(SecretsClient);
 
-impl Cluster {
-    async fn put(&self, path: &str, bundle: &Bundle, mode: Mode) -> Result<(), Fault> {
-        let secret = Place::parse(path).map_err(Fault::permanent)?;
+impl SecretStore {
+    async fn put(&self, path: &str, bundle: &Bundle, mode: ApplyMode) -> Result<(), Fault> {
+        let secret = NamespacedName::parse(path).map_err(Fault::permanent)?;
         let existing = self.0.read(&secret).await?;
         let bundle = bundle.keeping_address_of(existing.as_ref().map(|existing| &existing.data))?;
         self.0
-            .apply(&secret, Some(&bundle), existing.as_ref().map(|existing| existing.version.as_str()), mode)
+            .apply(
+                &secret,
+                Some(&bundle),
+                existing.as_ref().map(|existing| existing.resource_version.as_str()),
+                mode,
+            )
             .await
     }
 }
 
 #[async_trait]
-impl Store for Cluster {
+impl Store for SecretStore {
     async fn stage(&self, path: &str, bundle: &Bundle) -> Result<(), Fault> {
-        self.put(path, bundle, Mode::Try).await
+        self.put(path, bundle, ApplyMode::DryRun).await
     }
 
     async fn check(&self, path: &str, like: &Bundle) -> Result<(), Fault> {
@@ -123,34 +128,34 @@ impl Store for Cluster {
     }
 
     async fn read(&self, path: &str) -> Result<Option<StoredSecret>, Fault> {
-        let secret = Place::parse(path).map_err(Fault::permanent)?;
+        let secret = NamespacedName::parse(path).map_err(Fault::permanent)?;
         let existing = self.0.read(&secret).await?;
         Ok(Some(existing.map_or_else(
-            || StoredSecret { data: None, mark: String::new() },
-            |existing| StoredSecret { data: Some(existing.data), mark: existing.version },
+            || StoredSecret { data: None, revision: String::new() },
+            |existing| StoredSecret { data: Some(existing.data), revision: existing.resource_version },
         )))
     }
 
     async fn replace(&self, path: &str, stored: &StoredSecret, bundle: &Bundle) -> Result<(), Fault> {
-        let secret = Place::parse(path).map_err(Fault::permanent)?;
-        let version = stored.data.as_ref().map(|_| stored.mark.as_str());
+        let secret = NamespacedName::parse(path).map_err(Fault::permanent)?;
+        let version = stored.data.as_ref().map(|_| stored.revision.as_str());
         let bundle = bundle.keeping_address_of(stored.data.as_ref())?;
-        self.0.apply(&secret, Some(&bundle), version, Mode::Make).await
+        self.0.apply(&secret, Some(&bundle), version, ApplyMode::Commit).await
     }
 
     async fn promote(&self, path: &str, bundle: &Bundle) -> Result<(), Fault> {
-        self.put(path, bundle, Mode::Make).await
+        self.put(path, bundle, ApplyMode::Commit).await
     }
 
     async fn restore(&self, path: &str, candidate: &Bundle, current: Option<&Bundle>) -> Result<(), Fault> {
-        let secret = Place::parse(path).map_err(Fault::permanent)?;
+        let secret = NamespacedName::parse(path).map_err(Fault::permanent)?;
         let existing = self.0.read(&secret).await?;
         // Any other value was either never replaced by the candidate, or was written after it.
-        let Some(existing) = existing.filter(|existing| candidate.same_login(&existing.data)) else {
+        let Some(existing) = existing.filter(|existing| candidate.has_same_login(&existing.data)) else {
             return Ok(());
         };
         let current = current.map(|current| current.keeping_address_of(Some(&existing.data))).transpose()?;
-        self.0.apply(&secret, current.as_ref(), Some(&existing.version), Mode::Make).await
+        self.0.apply(&secret, current.as_ref(), Some(&existing.resource_version), ApplyMode::Commit).await
     }
 }
 
@@ -160,7 +165,10 @@ mod tests {
 
     #[test]
     fn a_path_is_a_namespace_and_a_name() {
-        assert_eq!(Place::parse("shop/orders.db-1"), Ok(Place { namespace: "shop", name: "orders.db-1" }));
+        assert_eq!(
+            NamespacedName::parse("shop/orders.db-1"),
+            Ok(NamespacedName { namespace: "shop", name: "orders.db-1" })
+        );
         for bad in [
             "orders",
             "shop/",
@@ -172,7 +180,7 @@ mod tests {
             "a.b/c",
             "shop/-a",
         ] {
-            assert!(Place::parse(bad).is_err(), "{bad}");
+            assert!(NamespacedName::parse(bad).is_err(), "{bad}");
         }
     }
 }

@@ -2,25 +2,25 @@
 
 use std::{collections::BTreeMap, path::PathBuf, time::Duration};
 
-use provider_sdk::params::{Description, Form, Param, ParamError, Params};
+use provider_sdk::params::{KindDescription, Param, ParamError, ParamType, Params};
 
-pub(super) static DESCRIPTION: Description = Description {
+pub(super) static DESCRIPTION: KindDescription = KindDescription {
     name: "kubernetes-secret",
     about: "Kubernetes Secrets, with one key for each field of the bundle",
     params: &[
         Param::optional(
             "kubeconfig",
-            Form::File,
+            ParamType::File,
             "path of a kubeconfig on every node; defaults to the service account of the node's pod",
         ),
-        Param::optional("context", Form::Text, "kubeconfig context; defaults to the current one"),
+        Param::optional("context", ParamType::Text, "kubeconfig context; defaults to the current one"),
         Param::default(
             "force_conflicts",
-            Form::OneOf(&["false", "true"]),
+            ParamType::OneOf(&["false", "true"]),
             "false",
             "whether to take over keys that another field manager owns",
         ),
-        Param::default("timeout", Form::Duration, "15s", "timeout for one request"),
+        Param::default("timeout", ParamType::Duration, "15s", "timeout for one request"),
     ],
     access: &[],
     is_open: false,
@@ -44,7 +44,7 @@ impl Settings {
         Ok(Self {
             kubeconfig: kubeconfig.map(PathBuf::from),
             context: context.map(str::to_owned),
-            force_conflicts: params.word("force_conflicts")? == Some("true"),
+            force_conflicts: params.choice("force_conflicts")? == Some("true"),
             timeout: params.duration("timeout")?,
         })
     }

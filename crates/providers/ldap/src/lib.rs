@@ -4,8 +4,8 @@
 //!
 //! docs/guides/ldap.md lists the rights that the admin entry needs; [`Provider::preflight`] reports missing ones.
 
-mod answer;
 mod entries;
+mod errors;
 mod groups;
 mod must_change;
 mod names;
@@ -19,44 +19,48 @@ mod settings;
 
 use model::resource::{credential::Strategy, target::Target};
 use provider_sdk::{
-    Address, Capabilities, Fault, Login, Material, NodeSettings, Origin, Provider,
-    params::{Description, ParamError},
-    target::{AccountNameError, StrategyError, TargetKind, refused},
+    Capabilities, Fault, Login, Material, NodeSettings, Provider, TargetAddress, ValueOrigin,
+    params::{KindDescription, ParamError},
+    target::{AccountNameError, StrategyError, TargetKind, invalid_target_fault},
 };
-use server::Server;
-use session::Connector;
-use settings::{DESCRIPTION, Directory, Settings};
+use server::LdapProvider;
+use session::LdapConnector;
+use settings::{DESCRIPTION, DirectoryKind, LdapSettings};
 
 pub struct Ldap;
 
 impl TargetKind for Ldap {
-    fn description(&self) -> &'static Description {
+    fn description(&self) -> &'static KindDescription {
         &DESCRIPTION
     }
 
     fn check(&self, target: &Target) -> Result<(), ParamError> {
-        Settings::parse(target).map(drop)
+        LdapSettings::parse(target).map(drop)
     }
 
-    fn supports(&self, target: &Target, strategy: &Strategy) -> Result<(), StrategyError> {
-        let settings = Settings::parse(target).map_err(|error| {
-            AccountNameError::invalid(strategy.successor_of(None), "an account of this target", error)
+    fn check_strategy(&self, target: &Target, strategy: &Strategy) -> Result<(), StrategyError> {
+        let settings = LdapSettings::parse(target).map_err(|error| {
+            AccountNameError::invalid(strategy.next_username(None), "an account of this target", error)
         })?;
-        supports(&settings, strategy)
+        check_strategy(&settings, strategy)
     }
 
     fn capabilities(&self, target: &Target) -> Capabilities {
-        let ends_by_itself =
-            Settings::parse(target).is_ok_and(|settings| settings.directory == Directory::ActiveDirectory);
-        Capabilities { origin: Origin::Generated, tells_sessions_apart: false, ends_by_itself }
+        let ends_by_itself = LdapSettings::parse(target)
+            .is_ok_and(|settings| settings.directory == DirectoryKind::ActiveDirectory);
+        Capabilities {
+            origin: ValueOrigin::Generated,
+            distinguishes_sessions: false,
+            expires_users: ends_by_itself,
+        }
     }
 
-    fn address(&self, target: &Target) -> Result<Address, ParamError> {
-        Settings::parse(target).map(|settings| settings.network.address(DESCRIPTION.name, None))
+    fn address(&self, target: &Target) -> Result<TargetAddress, ParamError> {
+        LdapSettings::parse(target).map(|settings| settings.network.consumer_address(DESCRIPTION.name, None))
     }
 
-    fn server(&self, target: &Target) -> Result<Address, ParamError> {
-        Settings::parse(target).map(|settings| settings.network.server(DESCRIPTION.name, None))
+    fn server_address(&self, target: &Target) -> Result<TargetAddress, ParamError> {
+        LdapSettings::parse(target).map(|settings| settings.network.server_address(DESCRIPTION.name, None))
     }
 
     fn connect(
@@ -65,22 +69,22 @@ impl TargetKind for Ldap {
         access: Material,
         _: &NodeSettings,
     ) -> Result<Box<dyn Provider>, Fault> {
-        let settings = Settings::parse(target).map_err(|error| refused(target, &error))?;
-        let connector = Connector::new(settings, &access)?;
+        let settings = LdapSettings::parse(target).map_err(|error| invalid_target_fault(target, &error))?;
+        let connector = LdapConnector::new(settings, &access)?;
         let admin = Login::new(connector.settings().admin_user.clone(), access);
-        Ok(Box::new(Server::new(connector, admin)))
+        Ok(Box::new(LdapProvider::new(connector, admin)))
     }
 }
 
-fn supports(settings: &Settings, strategy: &Strategy) -> Result<(), StrategyError> {
+fn check_strategy(settings: &LdapSettings, strategy: &Strategy) -> Result<(), StrategyError> {
     if let Strategy::Overlapping { .. } = strategy
-        && settings.directory == Directory::ActiveDirectory
+        && settings.directory == DirectoryKind::ActiveDirectory
     {
         return Err(StrategyError::OnePassword { account: "an account of Active Directory" });
     }
-    let entries = strategy.usernames().into_iter().map(|name| settings.entry(name));
+    let entries = strategy.usernames().into_iter().map(|name| settings.account_dn(name));
     match &entries.collect::<Result<Vec<_>, _>>()?[..] {
-        [first, second] if names::is_same(first, second) => {
+        [first, second] if names::is_same_dn(first, second) => {
             Err(StrategyError::SameUserTwice { noun: "entries", name: first.clone() })
         }
         _ => Ok(()),

@@ -6,30 +6,31 @@ use std::collections::HashSet;
 use ldap3::{LdapResult, Mod};
 use provider_sdk::Fault;
 
-use crate::{
-    answer::{INSUFFICIENT_ACCESS, SUCCESS},
-    session::Session,
-    settings::Directory,
-};
+use crate::errors::INSUFFICIENT_ACCESS;
+use crate::errors::SUCCESS;
+use crate::session::LdapSession;
+use crate::settings::DirectoryKind;
 
 const PWD_RESET: &[u8] = b"pwdReset";
 
 /// How one kind of directory marks an entry.
-struct Mark {
+struct MustChangeMark {
     attribute: &'static str,
     value: &'static str,
     /// The value that clears it. Without one, the attribute is removed.
     cleared: Option<&'static str>,
 }
 
-const OPENLDAP: Mark = Mark { attribute: "pwdReset", value: "TRUE", cleared: None };
-const DS_389: Mark = Mark { attribute: "passwordExpirationTime", value: "19700101000000Z", cleared: None };
-const ACTIVE_DIRECTORY: Mark = Mark { attribute: "pwdLastSet", value: "0", cleared: Some("-1") };
+const OPENLDAP: MustChangeMark = MustChangeMark { attribute: "pwdReset", value: "TRUE", cleared: None };
+const DS_389: MustChangeMark =
+    MustChangeMark { attribute: "passwordExpirationTime", value: "19700101000000Z", cleared: None };
+const ACTIVE_DIRECTORY: MustChangeMark =
+    MustChangeMark { attribute: "pwdLastSet", value: "0", cleared: Some("-1") };
 
 /// Changes `userPassword`. Where possible, the same request keeps OpenLDAP from marking the entry: the mark would also
 /// restrict the password that is still in use.
 pub async fn modify_password(
-    session: &mut Session,
+    session: &mut LdapSession,
     dn: &str,
     changes: &[Mod<Vec<u8>>],
 ) -> Result<LdapResult, Fault> {
@@ -44,17 +45,19 @@ pub async fn modify_password(
 }
 
 /// The attribute that marks the entry, if it is marked.
-pub async fn marked_by(
-    session: &mut Session,
-    directory: Directory,
+pub async fn marking_attribute(
+    session: &mut LdapSession,
+    directory: DirectoryKind,
     dn: &str,
 ) -> Result<Option<&'static str>, Fault> {
-    Ok(find(session, directory, dn).await?.map(|mark| mark.attribute))
+    Ok(find_mark(session, directory, dn).await?.map(|mark| mark.attribute))
 }
 
 /// Clears the mark if the entry has it.
-pub async fn clear(session: &mut Session, directory: Directory, dn: &str) -> Result<(), Fault> {
-    let Some(Mark { attribute, cleared, .. }) = find(session, directory, dn).await? else { return Ok(()) };
+pub async fn clear_mark(session: &mut LdapSession, directory: DirectoryKind, dn: &str) -> Result<(), Fault> {
+    let Some(MustChangeMark { attribute, cleared, .. }) = find_mark(session, directory, dn).await? else {
+        return Ok(());
+    };
     let values = cleared.iter().map(|value| value.as_bytes().to_vec()).collect();
     let result = session.modify(dn, vec![Mod::Replace(attribute.as_bytes().to_vec(), values)]).await?;
     if result.rc == SUCCESS {
@@ -62,22 +65,26 @@ pub async fn clear(session: &mut Session, directory: Directory, dn: &str) -> Res
     }
     let advice =
         format!("`{dn}` must change its password before it can work: let Revolve write `{attribute}`");
-    Err(session.refused(&result).advised(&advice))
+    Err(session.result_fault(&result).with_advice(&advice))
 }
 
 /// Whether the administrative entry may write OpenLDAP's mark. The server checks the right before it looks for the
 /// value, and `FALSE` means the same as no value.
-pub async fn may_clear_pwd_reset(session: &mut Session, dn: &str) -> Result<bool, Fault> {
+pub async fn may_clear_pwd_reset(session: &mut LdapSession, dn: &str) -> Result<bool, Fault> {
     let change = Mod::Delete(PWD_RESET.to_vec(), HashSet::from([b"FALSE".to_vec()]));
     Ok(session.modify(dn, vec![change]).await?.rc != INSUFFICIENT_ACCESS)
 }
 
-async fn find(session: &mut Session, directory: Directory, dn: &str) -> Result<Option<Mark>, Fault> {
+async fn find_mark(
+    session: &mut LdapSession,
+    directory: DirectoryKind,
+    dn: &str,
+) -> Result<Option<MustChangeMark>, Fault> {
     let mark = match directory {
-        Directory::ActiveDirectory => ACTIVE_DIRECTORY,
-        Directory::OpenLdap if session.is_389().await? => DS_389,
-        Directory::OpenLdap => OPENLDAP,
+        DirectoryKind::ActiveDirectory => ACTIVE_DIRECTORY,
+        DirectoryKind::OpenLdap if session.is_389().await? => DS_389,
+        DirectoryKind::OpenLdap => OPENLDAP,
     };
     let filter = format!("({}={})", mark.attribute, mark.value);
-    Ok(session.entry(dn, &filter, &[mark.attribute]).await?.map(|_| mark))
+    Ok(session.read_entry(dn, &filter, &[mark.attribute]).await?.map(|_| mark))
 }

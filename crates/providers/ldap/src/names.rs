@@ -8,7 +8,7 @@ pub struct InvalidDnError {
     text: String,
 }
 
-pub fn check(text: &str) -> Result<(), InvalidDnError> {
+pub fn validate_dn(text: &str) -> Result<(), InvalidDnError> {
     let is_attribute = |c: char| c.is_ascii_alphanumeric() || "-.".contains(c);
     let is_named = |part: &str| {
         part.split_once('=').is_some_and(|(attribute, value)| {
@@ -18,33 +18,33 @@ pub fn check(text: &str) -> Result<(), InvalidDnError> {
     };
     let mut rest = Some(text);
     while let Some(dn) = rest {
-        let end = comma(dn).unwrap_or(dn.len());
+        let end = find_separator(dn).unwrap_or(dn.len());
         if !is_named(&dn[..end]) || dn[..end].contains(['"', '\0']) {
             return Err(InvalidDnError { text: text.to_owned() });
         }
-        rest = parent(dn);
+        rest = parent_dn(dn);
     }
     Ok(())
 }
 
-pub fn parent(dn: &str) -> Option<&str> {
-    comma(dn).map(|at| dn[at + 1..].trim_start())
+pub fn parent_dn(dn: &str) -> Option<&str> {
+    find_separator(dn).map(|at| dn[at + 1..].trim_start())
 }
 
-pub fn below(attribute: &str, name: &str, parent: &str) -> String {
+pub fn child_dn(attribute: &str, name: &str, parent: &str) -> String {
     format!("{attribute}={},{parent}", dn_escape(name))
 }
 
 /// Whether two DNs name the same entry, ignoring case and spaces.
-pub fn is_same(one: &str, other: &str) -> bool {
+pub fn is_same_dn(one: &str, other: &str) -> bool {
     let parts = |dn: &str| {
         let mut parts = Vec::new();
         let mut rest = Some(dn);
         while let Some(dn) = rest {
-            let part = &dn[..comma(dn).unwrap_or(dn.len())];
+            let part = &dn[..find_separator(dn).unwrap_or(dn.len())];
             let (attribute, value) = part.split_once('=').unwrap_or((part, ""));
             parts.push((attribute.trim().to_lowercase(), value.trim().to_lowercase()));
-            rest = parent(dn);
+            rest = parent_dn(dn);
         }
         parts
     };
@@ -52,19 +52,19 @@ pub fn is_same(one: &str, other: &str) -> bool {
 }
 
 /// The DNS name of the domain that an entry is in: `example.com` for `…,dc=example,dc=com`.
-pub fn domain(dn: &str) -> String {
+pub fn dns_domain(dn: &str) -> String {
     let mut labels = Vec::new();
     let mut rest = Some(dn);
     while let Some(dn) = rest {
-        let part = &dn[..comma(dn).unwrap_or(dn.len())];
+        let part = &dn[..find_separator(dn).unwrap_or(dn.len())];
         labels.extend(part.split_once('=').filter(|(name, _)| name.trim().eq_ignore_ascii_case("dc")));
-        rest = parent(dn);
+        rest = parent_dn(dn);
     }
     labels.into_iter().map(|(_, label)| label.trim()).collect::<Vec<_>>().join(".")
 }
 
 /// Returns the position of the first unescaped comma.
-fn comma(dn: &str) -> Option<usize> {
+fn find_separator(dn: &str) -> Option<usize> {
     let mut is_escaped = false;
     dn.char_indices().find_map(|(at, c)| {
         let ends = c == ',' && !is_escaped;
@@ -80,23 +80,23 @@ mod tests {
     #[test]
     fn a_dn_is_split_at_unescaped_commas() {
         let dn = r"cn=Doe\, Jane, ou=people,dc=example";
-        assert_eq!((check(dn), parent(dn)), (Ok(()), Some("ou=people,dc=example")));
-        assert_eq!(parent("dc=example"), None);
-        assert_eq!(domain(r"cn=a\,dc=b,CN=Users, DC=example,DC=com"), "example.com");
+        assert_eq!((validate_dn(dn), parent_dn(dn)), (Ok(()), Some("ou=people,dc=example")));
+        assert_eq!(parent_dn("dc=example"), None);
+        assert_eq!(dns_domain(r"cn=a\,dc=b,CN=Users, DC=example,DC=com"), "example.com");
         for bad in ["", "app", "uid=", "uid=a,", "uid=a,,dc=b", "=a", "u d=a", "uid=\"a,b\""] {
-            assert!(check(bad).is_err(), "{bad}");
+            assert!(validate_dn(bad).is_err(), "{bad}");
         }
     }
 
     #[test]
     fn dns_are_compared_ignoring_case_and_spaces() {
-        assert!(is_same("uid=app,ou=people,dc=example", "UID=App, OU=People , dc = example"));
-        assert!(!is_same("uid=app,ou=people,dc=example", "uid=app,dc=example"));
+        assert!(is_same_dn("uid=app,ou=people,dc=example", "UID=App, OU=People , dc = example"));
+        assert!(!is_same_dn("uid=app,ou=people,dc=example", "uid=app,dc=example"));
     }
 
     #[test]
     fn a_name_cannot_escape_its_parent() {
-        let dn = below("uid", "a,ou=admins", "ou=people,dc=example");
-        assert_eq!((check(&dn), parent(&dn)), (Ok(()), Some("ou=people,dc=example")));
+        let dn = child_dn("uid", "a,ou=admins", "ou=people,dc=example");
+        assert_eq!((validate_dn(&dn), parent_dn(&dn)), (Ok(()), Some("ou=people,dc=example")));
     }
 }

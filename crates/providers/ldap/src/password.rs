@@ -19,24 +19,24 @@ pub const WINDOWS_TICKS_PER_MS: u64 = 10_000;
 /// Returns a `userPassword` value that every OpenLDAP understands. Passwords are long and random, so the speed of the
 /// hash makes no difference to guessing. The salt is derived from the password, so the same password is never added
 /// twice, and can be removed without reading the other values.
-pub fn hashed(password: &str) -> Vec<u8> {
+pub fn ssha_hash(password: &str) -> Vec<u8> {
     let salt = Sha256::new().chain_update("salt of ").chain_update(password).finalize();
     let salt = &salt[..SALT_BYTES];
     let salted = Zeroizing::new([password.as_bytes(), salt].concat());
-    stored(digest(&SHA1_FOR_LEGACY_USE_ONLY, &salted).as_ref(), salt)
+    format_ssha(digest(&SHA1_FOR_LEGACY_USE_ONLY, &salted).as_ref(), salt)
 }
 
 /// Returns a value that matches no password. Some object classes require a value.
-pub fn unusable() -> Vec<u8> {
-    stored(&[0; SHA1_BYTES], &[0; SALT_BYTES])
+pub fn unusable_hash() -> Vec<u8> {
+    format_ssha(&[0; SHA1_BYTES], &[0; SALT_BYTES])
 }
 
-fn stored(digest: &[u8], salt: &[u8]) -> Vec<u8> {
+fn format_ssha(digest: &[u8], salt: &[u8]) -> Vec<u8> {
     format!("{{SSHA}}{}", BASE64_STANDARD.encode([digest, salt].concat())).into_bytes()
 }
 
 /// Whether a `userPassword` value matches a password, whoever stored it. `None` if its scheme is not supported here.
-pub fn is_value_of(stored: &str, password: &str) -> Option<bool> {
+pub fn matches_stored_value(stored: &str, password: &str) -> Option<bool> {
     let Some((scheme, value)) = stored.strip_prefix('{').and_then(|rest| rest.split_once('}')) else {
         return Some(stored == password);
     };
@@ -55,13 +55,13 @@ pub fn is_value_of(stored: &str, password: &str) -> Option<bool> {
 }
 
 /// A value of `unicodePwd`: in quotes and UTF-16 (MS-ADTS 3.1.1.3.1.5).
-pub fn quoted(password: &str) -> Vec<u8> {
+pub fn encode_unicode_pwd(password: &str) -> Vec<u8> {
     let text = Zeroizing::new(format!("\"{password}\""));
     text.encode_utf16().flat_map(u16::to_le_bytes).collect()
 }
 
 /// Formats a time for Active Directory: ticks of 100 ns since 1601.
-pub fn windows_time(time: Time) -> String {
+pub fn to_windows_time(time: Time) -> String {
     time.0.saturating_add(WINDOWS_EPOCH_MS).saturating_mul(WINDOWS_TICKS_PER_MS).to_string()
 }
 
@@ -70,7 +70,7 @@ pub const fn from_windows_time(ticks: u64) -> Time {
 }
 
 /// Parses an LDAP time (RFC 4517, section 3.3.13) in UTC, such as `20261221165545Z` or `20261221165545.783371Z`.
-pub fn read_time(text: &str) -> Option<Time> {
+pub fn parse_ldap_time(text: &str) -> Option<Time> {
     let (whole, rest) = text.split_at_checked(14)?;
     let part = |from: usize, to: usize| whole.get(from..to);
     let (date, time) =
@@ -86,15 +86,15 @@ mod tests {
 
     #[test]
     fn passwords_are_written_as_each_directory_reads_them() {
-        assert_eq!(quoted("aé"), [34, 0, 97, 0, 233, 0, 34, 0]);
-        assert_eq!(windows_time(Time(0)), "116444736000000000");
-        assert_eq!(hashed("one"), hashed("one"));
-        assert_ne!(hashed("one"), hashed("two"));
+        assert_eq!(encode_unicode_pwd("aé"), [34, 0, 97, 0, 233, 0, 34, 0]);
+        assert_eq!(to_windows_time(Time(0)), "116444736000000000");
+        assert_eq!(ssha_hash("one"), ssha_hash("one"));
+        assert_ne!(ssha_hash("one"), ssha_hash("two"));
     }
 
     #[test]
     fn a_stored_value_is_recognized_whoever_stored_it() {
-        let own = String::from_utf8(hashed("one")).unwrap();
+        let own = String::from_utf8(ssha_hash("one")).unwrap();
         // As `slappasswd -s one` wrote it, with each of its schemes.
         for stored in [
             own.as_str(),
@@ -102,18 +102,18 @@ mod tests {
             "{SSHA}BAe1GWfhoJ1MGqXmdLszzySMvA3KHjmu",
             "{SHA}/gW83NxJKAEngaXxoqd8u1OY4QY=",
         ] {
-            assert_eq!(is_value_of(stored, "one"), Some(true), "{stored}");
-            assert_eq!(is_value_of(stored, "two"), Some(false), "{stored}");
+            assert_eq!(matches_stored_value(stored, "one"), Some(true), "{stored}");
+            assert_eq!(matches_stored_value(stored, "two"), Some(false), "{stored}");
         }
-        assert_eq!(is_value_of("{CRYPT}$6$x$y", "one"), None);
-        assert_eq!(is_value_of("{SSHA}AAAA", "one"), None);
+        assert_eq!(matches_stored_value("{CRYPT}$6$x$y", "one"), None);
+        assert_eq!(matches_stored_value("{SSHA}AAAA", "one"), None);
     }
 
     #[test]
     fn times_of_both_directories_are_read() {
-        assert_eq!(read_time("19700101000001Z"), Some(Time(1_000)));
-        assert_eq!(read_time("19700101000001.5Z"), Some(Time(1_500)));
-        assert_eq!(read_time("000001010000Z"), None);
+        assert_eq!(parse_ldap_time("19700101000001Z"), Some(Time(1_000)));
+        assert_eq!(parse_ldap_time("19700101000001.5Z"), Some(Time(1_500)));
+        assert_eq!(parse_ldap_time("000001010000Z"), None);
         assert_eq!(from_windows_time(116_444_736_010_000_000), Time(1_000));
     }
 }

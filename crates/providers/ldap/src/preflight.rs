@@ -3,33 +3,34 @@
 use std::collections::HashSet;
 
 use ldap3::Mod;
-use provider_sdk::{Fault, Password, PreflightIssue, shell::quoted};
+use provider_sdk::{Fault, Password, PreflightIssue, shell::shell_quote};
 
-use crate::{
-    answer::{INSUFFICIENT_ACCESS, NO_SUCH_ATTRIBUTE, NO_SUCH_OBJECT},
-    groups,
-    groups::Group,
-    password,
-    session::Session,
-    settings::{Directory, Settings},
-};
+use crate::errors::INSUFFICIENT_ACCESS;
+use crate::errors::NO_SUCH_ATTRIBUTE;
+use crate::errors::NO_SUCH_OBJECT;
+use crate::groups;
+use crate::groups::LdapGroup;
+use crate::password;
+use crate::session::LdapSession;
+use crate::settings::DirectoryKind;
+use crate::settings::LdapSettings;
 
 /// Checks that an entry exists and that the admin may change its password.
-pub async fn of_entry(
-    session: &mut Session,
-    settings: &Settings,
+pub async fn check_entry(
+    session: &mut LdapSession,
+    settings: &LdapSettings,
     dn: &str,
 ) -> Result<Option<PreflightIssue>, Fault> {
     let missing =
         || PreflightIssue { fix: None, ..PreflightIssue::missing(format!("there is no entry `{dn}`"), "") };
-    if settings.directory == Directory::ActiveDirectory {
+    if settings.directory == DirectoryKind::ActiveDirectory {
         // Active Directory counts removing a nonexistent password as a wrong password, so the permission is not tested.
-        let entry = session.entry(dn, "(objectClass=*)", &["objectClass"]).await?;
+        let entry = session.read_entry(dn, "(objectClass=*)", &["objectClass"]).await?;
         return Ok(entry.is_none().then(missing));
     }
     // Removing a value that does not exist changes nothing, but the server checks the permission first.
     let random_hash =
-        password::hashed(Password::generate(&model::resource::target::SecretPolicy::default()).expose());
+        password::ssha_hash(Password::generate(&model::resource::target::SecretPolicy::default()).expose());
     let change = Mod::Delete(b"userPassword".to_vec(), HashSet::from([random_hash]));
     let result = session.modify(dn, vec![change]).await?;
     match result.rc {
@@ -43,24 +44,24 @@ pub async fn of_entry(
                 format!("`{admin}` may not change the password of `{dn}`; it needs a rule such as `{rule}`");
             Ok(Some(PreflightIssue { fix: None, ..PreflightIssue::missing(message, "") }))
         }
-        _ => Err(session.refused(&result)),
+        _ => Err(session.result_fault(&result)),
     }
 }
 
 /// Checks that two alternating entries are in the same groups.
-pub async fn alike(
-    session: &mut Session,
-    settings: &Settings,
+pub async fn compare_groups(
+    session: &mut LdapSession,
+    settings: &LdapSettings,
     [first, second]: [&str; 2],
 ) -> Result<Vec<PreflightIssue>, Fault> {
-    let one = groups::of(session, settings.directory, first).await?;
-    let other = groups::of(session, settings.directory, second).await?;
-    let lacking = |has: &str, lacks: &str, group: &Group| {
+    let one = groups::groups_of(session, settings.directory, first).await?;
+    let other = groups::groups_of(session, settings.directory, second).await?;
+    let lacking = |has: &str, lacks: &str, group: &LdapGroup| {
         let message = format!(
             "alternating entries must be in the same groups: `{has}` is in `{}`, `{lacks}` is not",
             group.dn
         );
-        PreflightIssue::refused(message).with_fix(joining(settings, group, lacks))
+        PreflightIssue::refused(message).with_fix(join_group_command(settings, group, lacks))
     };
     let second_lacks = one.difference(&other).map(|group| lacking(first, second, group));
     let first_lacks = other.difference(&one).map(|group| lacking(second, first, group));
@@ -68,26 +69,26 @@ pub async fn alike(
 }
 
 /// Returns the shell command that adds an entry to a group.
-fn joining(settings: &Settings, group: &Group, dn: &str) -> String {
-    let attribute = group.attribute;
-    let scheme = if settings.begins_with_tls() { "ldaps" } else { "ldap" };
+fn join_group_command(settings: &LdapSettings, group: &LdapGroup, dn: &str) -> String {
+    let attribute = group.member_attribute;
+    let scheme = if settings.uses_implicit_tls() { "ldaps" } else { "ldap" };
     let starttls = if settings.start_tls { " -ZZ" } else { "" };
     format!(
         r"printf 'dn: %s\nchangetype: modify\nadd: {attribute}\n{attribute}: %s\n' {} {} | ldapmodify -x{starttls} -W -H {scheme}://{} -D {}",
-        quoted(&group.dn),
-        quoted(dn),
+        shell_quote(&group.dn),
+        shell_quote(dn),
         settings.network.servers[0],
-        quoted(&settings.admin_user),
+        shell_quote(&settings.admin_user),
     )
 }
 
 /// Checks that a break-glass group exists and is not too privileged.
-pub async fn of_lent(
-    session: &mut Session,
-    settings: &Settings,
+pub async fn check_break_glass_group(
+    session: &mut LdapSession,
+    settings: &LdapSettings,
     dn: &str,
-) -> Result<Result<Group, PreflightIssue>, Fault> {
-    let Some(group) = groups::group(session, settings.directory, dn).await? else {
+) -> Result<Result<LdapGroup, PreflightIssue>, Fault> {
+    let Some(group) = groups::read_group(session, settings.directory, dn).await? else {
         return Ok(Err(PreflightIssue {
             fix: None,
             ..PreflightIssue::missing(format!("there is no group `{dn}`"), "")

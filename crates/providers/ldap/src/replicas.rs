@@ -7,13 +7,14 @@ use provider_sdk::{
 };
 
 use crate::{
-    session::{Session, first, values},
-    settings::{Directory, Settings},
+    session::{LdapSession, attribute_values, first_value},
+    settings::{DirectoryKind, LdapSettings},
 };
 
 /// In `userAccountControl`, writable domain controllers have the flag 0x2000. Read-only ones, which cache passwords,
 /// have 0x4000000 (MS-ADTS 6.1.1.3). The rule matches either bit (MS-ADTS 3.1.1.3.4.4.2).
-const CONTROLLERS: &str = "(&(objectCategory=computer)(userAccountControl:1.2.840.113556.1.4.804:=67117056))";
+const DOMAIN_CONTROLLER_FILTER: &str =
+    "(&(objectCategory=computer)(userAccountControl:1.2.840.113556.1.4.804:=67117056))";
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct ReplicaAddress {
@@ -23,12 +24,12 @@ struct ReplicaAddress {
 }
 
 /// Returns the undeclared servers, as far as the admin may read the configuration that lists them.
-pub async fn found(session: &mut Session, settings: &Settings) -> Vec<Endpoint> {
+pub async fn discover(session: &mut LdapSession, settings: &LdapSettings) -> Vec<Endpoint> {
     let reported = match settings.directory {
-        Directory::ActiveDirectory => controllers(session).await,
-        Directory::OpenLdap => match session.is_389().await {
-            Ok(true) => agreements(session).await,
-            Ok(false) => openldap(session).await,
+        DirectoryKind::ActiveDirectory => domain_controllers(session).await,
+        DirectoryKind::OpenLdap => match session.is_389().await {
+            Ok(true) => replication_agreements(session).await,
+            Ok(false) => openldap_replicas(session).await,
             Err(fault) => Err(fault),
         },
     };
@@ -36,16 +37,16 @@ pub async fn found(session: &mut Session, settings: &Settings) -> Vec<Endpoint> 
         tracing::debug!(%fault, "failed to discover the directory's other servers");
         Vec::new()
     });
-    beside(settings, reported)
+    keep_undeclared(settings, reported)
 }
 
 /// Keeps the undeclared servers. Without TLS only loopback ones are kept, so that no password is sent unencrypted to an
 /// undeclared host.
-fn beside(settings: &Settings, reported: Vec<ReplicaAddress>) -> Vec<Endpoint> {
+fn keep_undeclared(settings: &LdapSettings, reported: Vec<ReplicaAddress>) -> Vec<Endpoint> {
     let declared = &settings.network.servers;
     let mut found: Vec<Endpoint> = Vec::new();
     for ReplicaAddress { host, port } in reported {
-        let port = port.filter(|(_, is_tls)| *is_tls == settings.begins_with_tls()).map(|(port, _)| port);
+        let port = port.filter(|(_, is_tls)| *is_tls == settings.uses_implicit_tls()).map(|(port, _)| port);
         let server = Endpoint { host: host.to_lowercase(), port: port.unwrap_or(declared[0].port) };
         let is_known =
             |known: &Endpoint| known.port == server.port && known.host.eq_ignore_ascii_case(&server.host);
@@ -58,12 +59,13 @@ fn beside(settings: &Settings, reported: Vec<ReplicaAddress>) -> Vec<Endpoint> {
     found
 }
 
-async fn controllers(session: &mut Session) -> Result<Vec<ReplicaAddress>, Fault> {
-    let own = session.root("dnsHostName").await?;
+async fn domain_controllers(session: &mut LdapSession) -> Result<Vec<ReplicaAddress>, Fault> {
+    let own = session.root_dse_values("dnsHostName").await?;
     let mut reported = Vec::new();
-    for domain in session.root("defaultNamingContext").await? {
-        let found = session.search(&domain, Scope::Subtree, CONTROLLERS, &["dNSHostName"]).await?;
-        let hosts = found.iter().filter_map(|computer| first(computer, "dNSHostName"));
+    for domain in session.root_dse_values("defaultNamingContext").await? {
+        let found =
+            session.search(&domain, Scope::Subtree, DOMAIN_CONTROLLER_FILTER, &["dNSHostName"]).await?;
+        let hosts = found.iter().filter_map(|computer| first_value(computer, "dNSHostName"));
         let others = hosts.filter(|host| !own.iter().any(|own| own.eq_ignore_ascii_case(host)));
         reported.extend(others.map(|host| ReplicaAddress { host: host.to_owned(), port: None }));
     }
@@ -71,39 +73,43 @@ async fn controllers(session: &mut Session) -> Result<Vec<ReplicaAddress>, Fault
 }
 
 /// Returns the servers to which a 389 Directory Server replicates.
-async fn agreements(session: &mut Session) -> Result<Vec<ReplicaAddress>, Fault> {
+async fn replication_agreements(session: &mut LdapSession) -> Result<Vec<ReplicaAddress>, Fault> {
     const ATTRIBUTES: [&str; 3] = ["nsDS5ReplicaHost", "nsDS5ReplicaPort", "nsDS5ReplicaTransportInfo"];
     let filter = "(objectClass=nsds5replicationagreement)";
     let found = session.search("cn=mapping tree,cn=config", Scope::Subtree, filter, &ATTRIBUTES).await?;
     let read = |agreement: &SearchEntry| {
-        let is_tls = first(agreement, ATTRIBUTES[2]).is_some_and(|by| ["SSL", "LDAPS"].contains(&by));
-        let port = first(agreement, ATTRIBUTES[1]).and_then(|port| port.parse().ok());
-        let host = first(agreement, ATTRIBUTES[0])?.to_owned();
+        let is_tls = first_value(agreement, ATTRIBUTES[2]).is_some_and(|by| ["SSL", "LDAPS"].contains(&by));
+        let port = first_value(agreement, ATTRIBUTES[1]).and_then(|port| port.parse().ok());
+        let host = first_value(agreement, ATTRIBUTES[0])?.to_owned();
         Some(ReplicaAddress { host, port: port.map(|port| (port, is_tls)) })
     };
     Ok(found.iter().filter_map(read).collect())
 }
 
 /// Returns the servers that OpenLDAP's configuration lists as members of the directory or as replication sources.
-async fn openldap(session: &mut Session) -> Result<Vec<ReplicaAddress>, Fault> {
+async fn openldap_replicas(session: &mut LdapSession) -> Result<Vec<ReplicaAddress>, Fault> {
     let filter = "(|(olcServerID=*)(olcSyncrepl=*))";
     let found = session.search("cn=config", Scope::Subtree, filter, &["olcServerID", "olcSyncrepl"]).await?;
-    let members =
-        found.iter().flat_map(|entry| values(entry, "olcServerID")).filter_map(|text| text.split(' ').nth(1));
-    let sources =
-        found.iter().flat_map(|entry| values(entry, "olcSyncrepl")).filter_map(|text| provider(text));
-    Ok(members.chain(sources).filter_map(address).collect())
+    let members = found
+        .iter()
+        .flat_map(|entry| attribute_values(entry, "olcServerID"))
+        .filter_map(|text| text.split(' ').nth(1));
+    let sources = found
+        .iter()
+        .flat_map(|entry| attribute_values(entry, "olcSyncrepl"))
+        .filter_map(|text| syncrepl_provider(text));
+    Ok(members.chain(sources).filter_map(parse_ldap_url).collect())
 }
 
 /// Extracts the source URL from an `olcSyncrepl` value. The rest of the value may contain secrets.
-fn provider(text: &str) -> Option<&str> {
+fn syncrepl_provider(text: &str) -> Option<&str> {
     text.split_whitespace()
         .find_map(|word| word.strip_prefix("provider="))
         .map(|address| address.trim_matches('"'))
 }
 
 /// `ldap://host:port`
-fn address(url: &str) -> Option<ReplicaAddress> {
+fn parse_ldap_url(url: &str) -> Option<ReplicaAddress> {
     let (scheme, rest) = url.split_once("://")?;
     let is_tls = match scheme.to_ascii_lowercase().as_str() {
         "ldap" => false,
@@ -130,8 +136,8 @@ mod tests {
     #[test]
     fn addresses_are_read_out_of_a_configuration_and_nothing_else() {
         let text = "rid=001 provider=ldap://a.example:3890 bindmethod=simple credentials=ldap://y searchbase=\"dc=a\"";
-        assert_eq!(provider(text).and_then(address), Some(named("a.example", 3890, false)));
-        assert_eq!(address("ldaps://[::1]/"), Some(named("::1", 636, true)));
-        assert_eq!(address("ldapi:///"), None);
+        assert_eq!(syncrepl_provider(text).and_then(parse_ldap_url), Some(named("a.example", 3890, false)));
+        assert_eq!(parse_ldap_url("ldaps://[::1]/"), Some(named("::1", 636, true)));
+        assert_eq!(parse_ldap_url("ldapi:///"), None);
     }
 }

@@ -8,58 +8,68 @@ use model::{
 };
 use provider_sdk::{
     AccountControl, ClosedSessions, Effect, Fault, Inspector, InstallRequest, IssueSeverity, Login,
-    LoginActivity, Place, PlaceKind, PreflightIssue, Probe, Provider, Requirements, RetireRequest,
-    TEMPORARY_PREFIX, TemporaryUser, TemporaryUsers, Topology, Verification, network::Endpoint,
-    preflight::pass, provider::verify, target::protect_admin,
+    LoginActivity, PlaceKind, PreflightIssue, Probe, Provider, Requirements, RetireRequest, TEMPORARY_PREFIX,
+    TargetPlace, TemporaryUser, TemporaryUsers, Topology, Verification, network::Endpoint,
+    preflight::fail_if_blocking, provider::verify, target::protect_admin,
 };
 use tokio::sync::OnceCell;
 
-use crate::{
-    answer, entries, groups, must_change, names, password, policy, preflight, replicas,
-    session::{Connector, Session, first},
-    settings::{DESCRIPTION, Directory, Settings},
-    supports,
-};
+use crate::check_strategy;
+use crate::entries;
+use crate::errors;
+use crate::groups;
+use crate::must_change;
+use crate::names;
+use crate::password;
+use crate::policy;
+use crate::preflight;
+use crate::replicas;
+use crate::session::LdapConnector;
+use crate::session::LdapSession;
+use crate::session::first_value;
+use crate::settings::DESCRIPTION;
+use crate::settings::DirectoryKind;
+use crate::settings::LdapSettings;
 
 /// Attributes in which OpenLDAP records the last login: with `lastbind on` since version 2.5, with a module before.
-const LAST_LOGIN: [&str; 2] = ["pwdLastSuccess", "authTimestamp"];
+const LAST_LOGIN_ATTRIBUTES: [&str; 2] = ["pwdLastSuccess", "authTimestamp"];
 
-pub struct Server {
-    connector: Connector,
+pub struct LdapProvider {
+    connector: LdapConnector,
     admin: Login,
     /// The declared and discovered servers, starting with one that responded.
     servers: OnceCell<Vec<Endpoint>>,
 }
 
 /// Tries the servers of a directory in order, until one accepts a change.
-struct Tries<'a> {
-    directory: &'a Server,
-    left: std::slice::Iter<'a, Endpoint>,
+struct ServerFailover<'a> {
+    provider: &'a LdapProvider,
+    remaining: std::slice::Iter<'a, Endpoint>,
     /// The most relevant failure so far.
     fault: Option<Fault>,
 }
 
-impl Server {
-    pub fn new(connector: Connector, admin: Login) -> Self {
+impl LdapProvider {
+    pub fn new(connector: LdapConnector, admin: Login) -> Self {
         Self { connector, admin, servers: OnceCell::new() }
     }
 
-    fn settings(&self) -> &Settings {
+    fn settings(&self) -> &LdapSettings {
         self.connector.settings()
     }
 
-    fn entry(&self, account: &str) -> Result<String, Fault> {
-        self.settings().entry(account).map_err(Fault::permanent)
+    fn account_dn(&self, account: &str) -> Result<String, Fault> {
+        self.settings().account_dn(account).map_err(Fault::permanent)
     }
 
     fn is_admin(&self, account: &str) -> bool {
-        self.entry(account).is_ok_and(|dn| names::is_same(&dn, &self.settings().admin_user))
+        self.account_dn(account).is_ok_and(|dn| names::is_same_dn(&dn, &self.settings().admin_user))
     }
 
     /// The entry of a temporary user. Rejects any other name.
-    fn temporary(&self, name: &str) -> Result<String, Fault> {
+    fn temporary_dn(&self, name: &str) -> Result<String, Fault> {
         match name.starts_with(TEMPORARY_PREFIX) {
-            true => self.entry(name),
+            true => self.account_dn(name),
             false => Err(Fault::permanent(format!("`{name}` is not a temporary user"))),
         }
     }
@@ -68,8 +78,8 @@ impl Server {
         let declared = &self.settings().network.servers;
         let find = || async {
             for (at, server) in declared.iter().enumerate() {
-                let discovered = match self.connector.administer(server, &self.admin).await {
-                    Ok(mut session) => replicas::found(&mut session, self.settings()).await,
+                let discovered = match self.connector.open_admin_session(server, &self.admin).await {
+                    Ok(mut session) => replicas::discover(&mut session, self.settings()).await,
                     Err(fault) if fault.class == FailureClass::Unreachable => continue,
                     Err(_) => Vec::new(),
                 };
@@ -82,33 +92,33 @@ impl Server {
         self.servers.get_or_init(find).await
     }
 
-    async fn tries(&self) -> Tries<'_> {
-        Tries { directory: self, left: self.servers().await.iter(), fault: None }
+    async fn failover(&self) -> ServerFailover<'_> {
+        ServerFailover { provider: self, remaining: self.servers().await.iter(), fault: None }
     }
 
     /// Returns the issues that affect the requested strategy.
-    async fn survey(
+    async fn run_checks(
         &self,
-        session: &mut Session,
+        session: &mut LdapSession,
         requirements: Requirements<'_>,
     ) -> Result<Vec<PreflightIssue>, Fault> {
         let Some(strategy) = requirements.strategy else { return Ok(Vec::new()) };
         let settings = self.settings();
-        supports(settings, strategy).map_err(Fault::permanent)?;
+        check_strategy(settings, strategy).map_err(Fault::permanent)?;
         let (mut issues, mut policy_issues) = (Vec::new(), Vec::new());
         let mut entries = Vec::new();
         for name in strategy.usernames() {
-            let dn = self.entry(name)?;
-            if !requirements.is_own_login && names::is_same(&dn, &settings.admin_user) {
+            let dn = self.account_dn(name)?;
+            if !requirements.is_own_login && names::is_same_dn(&dn, &settings.admin_user) {
                 let message = format!("`{dn}` is the administrative user and cannot revoke its own login");
                 return Err(Fault::permanent(message));
             }
-            issues.extend(preflight::of_entry(session, settings, &dn).await?);
-            policy_issues.extend(policy::of_entry(session, settings, &dn, requirements).await?);
+            issues.extend(preflight::check_entry(session, settings, &dn).await?);
+            policy_issues.extend(policy::check_entry(session, settings, &dn, requirements).await?);
             entries.push(dn);
         }
         if let ([], [first, second]) = (&issues[..], &entries[..]) {
-            issues = preflight::alike(session, settings, [first, second]).await?;
+            issues = preflight::compare_groups(session, settings, [first, second]).await?;
         }
         issues.append(&mut policy_issues);
         Ok(issues)
@@ -118,16 +128,20 @@ impl Server {
     /// compared with the entry's stored values.
     async fn probe_at(&self, server: &Endpoint, dn: &str, secret: &str) -> Probe {
         let probe = self.connector.probe(server, dn, secret).await;
-        if !matches!(probe, Probe::Refused(_)) || self.settings().directory == Directory::ActiveDirectory {
+        if !matches!(probe, Probe::Refused(_)) || self.settings().directory == DirectoryKind::ActiveDirectory
+        {
             return probe;
         }
-        let Ok(mut session) = self.connector.administer(server, &self.admin).await else { return probe };
-        match session.entry(dn, "(pwdAccountLockedTime=*)", &["pwdAccountLockedTime"]).await {
+        let Ok(mut session) = self.connector.open_admin_session(server, &self.admin).await else {
+            return probe;
+        };
+        match session.read_entry(dn, "(pwdAccountLockedTime=*)", &["pwdAccountLockedTime"]).await {
             Ok(Some(_)) => {}
             Ok(None) | Err(_) => return probe,
         }
-        let stored = entries::stored(&mut session, dn).await.unwrap_or_default();
-        let matched: Vec<_> = stored.iter().map(|value| password::is_value_of(value, secret)).collect();
+        let stored = entries::read_password_values(&mut session, dn).await.unwrap_or_default();
+        let matched: Vec<_> =
+            stored.iter().map(|value| password::matches_stored_value(value, secret)).collect();
         match &matched[..] {
             matched if matched.contains(&Some(true)) => {
                 Probe::Admitted("the password is correct, but the account is locked".into())
@@ -140,9 +154,9 @@ impl Server {
         }
     }
 
-    async fn set(
+    async fn set_password(
         &self,
-        session: &mut Session,
+        session: &mut LdapSession,
         dn: &str,
         login: &Login,
         is_added: bool,
@@ -152,14 +166,14 @@ impl Server {
             // Some policies reject the current password, which an earlier attempt may have set.
             Err(fault) if fault.class == FailureClass::RejectedByTarget => {
                 let probe = self.probe(login).await;
-                if probe != Probe::Live && !answer::must_change(&probe) {
+                if probe != Probe::Live && !errors::must_change(&probe) {
                     return Err(fault);
                 }
                 format!("`{dn}` has this password already")
             }
             done => done?,
         };
-        match must_change::clear(session, directory, dn).await {
+        match must_change::clear_mark(session, directory, dn).await {
             Ok(()) => Ok(note),
             // The password is set, so the install has happened. Verification stops the rotation.
             Err(fault) if fault.class == FailureClass::RejectedByTarget => Ok(format!("{note}; {fault}")),
@@ -167,17 +181,17 @@ impl Server {
         }
     }
 
-    async fn lend(
+    async fn create_temporary_entry(
         &self,
-        session: &mut Session,
+        session: &mut LdapSession,
         dn: &str,
         temporary: &TemporaryUser,
-        group: &groups::Group,
+        group: &groups::LdapGroup,
     ) -> Result<String, Fault> {
         let directory = self.settings().directory;
         entries::add_temporary(session, directory, dn, temporary).await?;
-        self.set(session, dn, &temporary.login, false).await?;
-        entries::join(session, directory, dn, temporary, group).await
+        self.set_password(session, dn, &temporary.login, false).await?;
+        entries::join_group(session, directory, dn, temporary, group).await
     }
 
     /// Retires a login at one server. Returns `None` for a replica, which gets the change from the others.
@@ -187,19 +201,19 @@ impl Server {
         dn: &str,
         request: &RetireRequest<'_>,
     ) -> Result<Option<String>, Fault> {
-        let mut session = self.connector.administer(server, &self.admin).await?;
+        let mut session = self.connector.open_admin_session(server, &self.admin).await?;
         let survivor = match request.survivor {
-            Some(survivor) if names::is_same(dn, &self.entry(&survivor.principal)?) => Some(survivor),
+            Some(survivor) if names::is_same_dn(dn, &self.account_dn(&survivor.principal)?) => Some(survivor),
             Some(_) | None => None,
         };
         let result = match survivor {
             Some(survivor) => {
                 let passwords = [request.login.password(), survivor.password()];
-                match self.retire_value(&mut session, server, dn, passwords).await {
+                match self.retire_password(&mut session, server, dn, passwords).await {
                     // Removing a password counts as a reset too.
-                    Ok(note) => {
-                        must_change::clear(&mut session, self.settings().directory, dn).await.map(|()| note)
-                    }
+                    Ok(note) => must_change::clear_mark(&mut session, self.settings().directory, dn)
+                        .await
+                        .map(|()| note),
                     Err(fault) => Err(fault),
                 }
             }
@@ -208,46 +222,50 @@ impl Server {
         if session.is_replica { Ok(None) } else { result.map(Some) }
     }
 
-    async fn retire_value(
+    async fn retire_password(
         &self,
-        session: &mut Session,
+        session: &mut LdapSession,
         server: &Endpoint,
         dn: &str,
         passwords: [&str; 2],
     ) -> Result<String, Fault> {
-        if let Some(note) = entries::retire_value(session, self.settings().directory, dn, passwords).await? {
+        if let Some(note) =
+            entries::remove_password(session, self.settings().directory, dn, passwords).await?
+        {
             return Ok(note);
         }
         let [old, new] = passwords;
         let already_removed = || Ok(format!("`{dn}` no longer has this password"));
-        if entries::has_alone(session, dn, new).await? {
+        if entries::has_only_password(session, dn, new).await? {
             return already_removed();
         }
         match self.probe_at(server, dn, old).await {
             Probe::Refused(_) => already_removed(),
-            Probe::Live | Probe::Admitted(_) => entries::retire_foreign(session, dn, passwords).await,
+            Probe::Live | Probe::Admitted(_) => {
+                entries::remove_foreign_password(session, dn, passwords).await
+            }
             Probe::Unknown(fault) => Err(fault),
             Probe::Unasked(reason) => Err(Fault::permanent(reason)),
         }
     }
 }
 
-impl Tries<'_> {
+impl ServerFailover<'_> {
     /// Opens a session at the next server that responds.
-    async fn next(&mut self) -> Result<Session, Fault> {
-        let Server { connector, admin, .. } = self.directory;
-        while let Some(server) = self.left.next() {
-            match connector.administer(server, admin).await {
+    async fn next_session(&mut self) -> Result<LdapSession, Fault> {
+        let LdapProvider { connector, admin, .. } = self.provider;
+        while let Some(server) = self.remaining.next() {
+            match connector.open_admin_session(server, admin).await {
                 Ok(session) => return Ok(session),
-                Err(fault) => self.note(fault)?,
+                Err(fault) => self.record_failure(fault)?,
             }
         }
         Err(self.fault.take().unwrap_or_else(|| Fault::unreachable("no server is known")))
     }
 
     /// Records a failure if another server may succeed. Otherwise returns it.
-    fn note(&mut self, fault: Fault) -> Result<(), Fault> {
-        if !fault.class.may_pass() || fault.effect != Effect::None {
+    fn record_failure(&mut self, fault: Fault) -> Result<(), Fault> {
+        if !fault.class.is_transient() || fault.effect != Effect::None {
             return Err(fault);
         }
         // An unreachable server is more useful to report than a read-only replica.
@@ -259,20 +277,22 @@ impl Tries<'_> {
 }
 
 #[async_trait]
-impl Provider for Server {
+impl Provider for LdapProvider {
     async fn check(&self, requirements: Requirements<'_>) -> Result<Vec<PreflightIssue>, Fault> {
-        let mut tries = self.tries().await;
+        let mut tries = self.failover().await;
         loop {
-            let mut session = tries.next().await?;
-            let mut issues = match self.survey(&mut session, requirements).await {
+            let mut session = tries.next_session().await?;
+            let mut issues = match self.run_checks(&mut session, requirements).await {
                 Ok(issues) => issues,
                 Err(fault) => {
-                    tries.note(fault)?;
+                    tries.record_failure(fault)?;
                     continue;
                 }
             };
             for role in requirements.break_glass_roles {
-                issues.extend(preflight::of_lent(&mut session, self.settings(), role).await?.err());
+                issues.extend(
+                    preflight::check_break_glass_group(&mut session, self.settings(), role).await?.err(),
+                );
             }
             issues.extend(self.settings().network.tls.unverified_notice());
             return Ok(issues);
@@ -286,12 +306,12 @@ impl Provider for Server {
         let mut issues = self.check(Requirements { break_glass_roles: &[], ..requirements }).await?;
         // A locked-out login must not block the rotation, because a new password is what fixes it.
         issues.retain(|issue| issue.severity != IssueSeverity::LockedOut);
-        pass(&issues)
+        fail_if_blocking(&issues)
     }
 
     /// Probes at the first server that responds.
     async fn probe(&self, login: &Login) -> Probe {
-        let dn = match self.entry(&login.principal) {
+        let dn = match self.account_dn(&login.principal) {
             Ok(dn) => dn,
             Err(fault) => return Probe::Unknown(fault),
         };
@@ -309,13 +329,13 @@ impl Provider for Server {
 
     async fn install(&self, request: &InstallRequest<'_>) -> Result<String, Fault> {
         let login = request.login;
-        let dn = self.entry(&login.principal)?;
-        let mut tries = self.tries().await;
+        let dn = self.account_dn(&login.principal)?;
+        let mut tries = self.failover().await;
         loop {
-            let mut session = tries.next().await?;
-            match self.set(&mut session, &dn, login, request.overlaps).await {
+            let mut session = tries.next_session().await?;
+            match self.set_password(&mut session, &dn, login, request.overlaps).await {
                 Ok(done) => return Ok(done),
-                Err(fault) => tries.note(fault)?,
+                Err(fault) => tries.record_failure(fault)?,
             }
         }
     }
@@ -325,7 +345,7 @@ impl Provider for Server {
         // A successful login resets the count of failures.
         let places = self.probe_everywhere(login).await;
         let name = &login.principal;
-        if places.iter().any(|(_, probe)| answer::must_change(probe))
+        if places.iter().any(|(_, probe)| errors::must_change(probe))
             && !places.iter().any(|(_, it)| *it == Probe::Live)
         {
             return Err(Fault::rejected(format!(
@@ -333,7 +353,7 @@ impl Provider for Server {
                  Server: `passwordExpirationTime`; Active Directory: `pwdLastSet`), or exempt the entry from that policy"
             )));
         }
-        let is_behind = |probe: &Probe| matches!(probe, Probe::Refused(_)) || answer::must_change(probe);
+        let is_behind = |probe: &Probe| matches!(probe, Probe::Refused(_)) || errors::must_change(probe);
         if let Some((place, _)) = places.iter().find(|(_, probe)| is_behind(probe)) {
             let message = format!("waiting for {place} to replicate the new password of `{name}`");
             // A rotation can wait indefinitely, but a person is waiting for a grant.
@@ -345,7 +365,7 @@ impl Provider for Server {
 
     async fn retire(&self, request: &RetireRequest<'_>) -> Result<String, Fault> {
         protect_admin(request, |name| self.is_admin(name))?;
-        let dn = self.entry(&request.login.principal)?;
+        let dn = self.account_dn(&request.login.principal)?;
         let servers = self.servers().await;
         let results = join_all(servers.iter().map(|server| self.retire_at(server, &dn, request))).await;
         let (mut notes, mut faults) = (Vec::new(), Vec::new());
@@ -387,22 +407,22 @@ impl Provider for Server {
 }
 
 #[async_trait]
-impl Topology for Server {
-    async fn places(&self) -> Result<Vec<Place>, Fault> {
+impl Topology for LdapProvider {
+    async fn places(&self) -> Result<Vec<TargetPlace>, Fault> {
         let servers = self.servers().await;
         if servers.len() == 1 {
             return Ok(Vec::new());
         }
         Ok(join_all(servers.iter().map(async |server| {
             let hindrance =
-                self.connector.administer(server, &self.admin).await.err().map(|fault| fault.message);
-            Place { name: server.to_string(), kind: PlaceKind::Server, hindrance }
+                self.connector.open_admin_session(server, &self.admin).await.err().map(|fault| fault.message);
+            TargetPlace { name: server.to_string(), kind: PlaceKind::Server, hindrance }
         }))
         .await)
     }
 
     async fn probe_everywhere(&self, login: &Login) -> Vec<(String, Probe)> {
-        let dn = match self.entry(&login.principal) {
+        let dn = match self.account_dn(&login.principal) {
             Ok(dn) => dn,
             Err(fault) => return vec![(String::new(), Probe::Unknown(fault))],
         };
@@ -417,48 +437,49 @@ impl Topology for Server {
     }
 
     async fn probe_for_consumers(&self, login: &Login) -> Option<(String, Probe)> {
-        let address = self.settings().network.address(DESCRIPTION.name, None);
+        let address = self.settings().network.consumer_address(DESCRIPTION.name, None);
         let consumers = Endpoint { host: address.host?, port: address.port? };
         if self.servers().await.contains(&consumers) {
             return None;
         }
-        let dn = self.entry(&login.principal).ok()?;
+        let dn = self.account_dn(&login.principal).ok()?;
         Some((consumers.to_string(), self.connector.probe(&consumers, &dn, login.password()).await))
     }
 }
 
 #[async_trait]
-impl TemporaryUsers for Server {
+impl TemporaryUsers for LdapProvider {
     async fn install_user(&self, temporary: &TemporaryUser) -> Result<String, Fault> {
-        let dn = self.temporary(&temporary.login.principal)?;
-        let mut tries = self.tries().await;
+        let dn = self.temporary_dn(&temporary.login.principal)?;
+        let mut tries = self.failover().await;
         loop {
-            let mut session = tries.next().await?;
-            let checked = preflight::of_lent(&mut session, self.settings(), &temporary.role).await?;
+            let mut session = tries.next_session().await?;
+            let checked =
+                preflight::check_break_glass_group(&mut session, self.settings(), &temporary.role).await?;
             let group = checked.map_err(|issue| Fault::rejected(issue.message))?;
-            match self.lend(&mut session, &dn, temporary, &group).await {
+            match self.create_temporary_entry(&mut session, &dn, temporary, &group).await {
                 Ok(done) => return Ok(done),
-                Err(fault) => tries.note(fault)?,
+                Err(fault) => tries.record_failure(fault)?,
             }
         }
     }
 
     async fn remove_user(&self, principal: &str, role: &str) -> Result<String, Fault> {
-        let dn = self.temporary(principal)?;
-        let mut tries = self.tries().await;
+        let dn = self.temporary_dn(principal)?;
+        let mut tries = self.failover().await;
         loop {
-            let mut session = tries.next().await?;
-            let group = groups::group(&mut session, self.settings().directory, role).await?;
-            match entries::remove(&mut session, &dn, group.as_ref()).await {
+            let mut session = tries.next_session().await?;
+            let group = groups::read_group(&mut session, self.settings().directory, role).await?;
+            match entries::remove_temporary(&mut session, &dn, group.as_ref()).await {
                 Ok(done) => return Ok(done),
-                Err(fault) => tries.note(fault)?,
+                Err(fault) => tries.record_failure(fault)?,
             }
         }
     }
 }
 
 #[async_trait]
-impl AccountControl for Server {
+impl AccountControl for LdapProvider {
     async fn clear_failures(&self, survivor: &Login) {
         self.probe_everywhere(survivor).await;
     }
@@ -469,16 +490,18 @@ impl AccountControl for Server {
 }
 
 #[async_trait]
-impl Inspector for Server {
+impl Inspector for LdapProvider {
     /// Uses the last login time, which each OpenLDAP server records separately if configured. Active Directory does not
     /// record every login.
     async fn logins_since(&self, login: &Login, since: Time) -> Result<LoginActivity, Fault> {
-        let dn = self.entry(&login.principal)?;
+        let dn = self.account_dn(&login.principal)?;
         let queries = self.servers().await.iter().map(async |server| {
-            let mut session = self.connector.administer(server, &self.admin).await?;
-            let entry = session.entry(&dn, "(objectClass=*)", &LAST_LOGIN).await?;
+            let mut session = self.connector.open_admin_session(server, &self.admin).await?;
+            let entry = session.read_entry(&dn, "(objectClass=*)", &LAST_LOGIN_ATTRIBUTES).await?;
             let last = entry.and_then(|entry| {
-                LAST_LOGIN.iter().find_map(|name| password::read_time(first(&entry, name)?))
+                LAST_LOGIN_ATTRIBUTES
+                    .iter()
+                    .find_map(|name| password::parse_ldap_time(first_value(&entry, name)?))
             });
             Ok::<_, Fault>((server, last))
         });

@@ -7,9 +7,10 @@ use provider_sdk::{
     TEMPORARY_PREFIX,
     certificate::{CLIENT_CERTIFICATE, CLIENT_KEY},
     network::{
-        CONNECT_TIMEOUT, CONSUMER_HOST, CONSUMER_PORT, ENDPOINTS, HOST, Network, PASSWORD, STATEMENT_TIMEOUT,
+        CONNECT_TIMEOUT, CONSUMER_HOST, CONSUMER_PORT, ENDPOINTS, HOST, NetworkSettings, PASSWORD,
+        STATEMENT_TIMEOUT,
     },
-    params::{Description, Form, Param, ParamError, Params},
+    params::{KindDescription, Param, ParamError, ParamType, Params},
     target::AccountNameError,
     tls::{CA_CERT, CA_FILE, TLS},
 };
@@ -18,29 +19,29 @@ use crate::names;
 
 const TLS_PORT: &str = "636";
 
-pub(super) static DESCRIPTION: Description = Description {
+pub(super) static DESCRIPTION: KindDescription = KindDescription {
     name: "ldap",
     about: "passwords of entries in OpenLDAP, 389 Directory Server or Active Directory",
     params: &[
         HOST,
-        Param::default("port", Form::Port, "389", "TCP port; 636 with implicit TLS (LDAPS)"),
+        Param::default("port", ParamType::Port, "389", "TCP port; 636 with implicit TLS (LDAPS)"),
         Param::default(
             "directory",
-            Form::OneOf(&["openldap", "active-directory"]),
+            ParamType::OneOf(&["openldap", "active-directory"]),
             "openldap",
             "type of directory; use `openldap` for 389 Directory Server and similar",
         )
         .harmless(),
-        Param::required("admin_user", Form::Text, "the DN that changes other entries").harmless(),
+        Param::required("admin_user", ParamType::Text, "the DN that changes other entries").harmless(),
         Param::optional(
             "people",
-            Form::Text,
+            ParamType::Text,
             "base DN of accounts given by name only; break-glass creates its entries there, or else beside the granted group",
         ),
         TLS,
         Param::default(
             "starttls",
-            Form::OneOf(&["no", "yes"]),
+            ParamType::OneOf(&["no", "yes"]),
             "no",
             "whether to connect unencrypted and upgrade with StartTLS",
         ),
@@ -58,7 +59,7 @@ pub(super) static DESCRIPTION: Description = Description {
 
 /// The type of directory, which determines how passwords are stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Directory {
+pub enum DirectoryKind {
     /// Any number of passwords in `userPassword`. OpenLDAP accepts hashes; 389 Directory Server computes them itself.
     OpenLdap,
     /// One password in `unicodePwd`, which can be written and not read.
@@ -66,37 +67,37 @@ pub enum Directory {
 }
 
 #[derive(Clone, Debug)]
-pub struct Settings {
-    pub network: Network,
+pub struct LdapSettings {
+    pub network: NetworkSettings,
     pub start_tls: bool,
-    pub directory: Directory,
+    pub directory: DirectoryKind,
     pub admin_user: String,
     /// The base DN of accounts that are given by name only.
     people: Option<String>,
     /// The base DN of temporary entries.
-    lent_below: Option<String>,
+    temporary_base_dn: Option<String>,
 }
 
-impl Settings {
+impl LdapSettings {
     pub fn parse(target: &Target) -> Result<Self, ParamError> {
         let params = Params::read(&target.params, &DESCRIPTION)?;
-        let start_tls = params.word("starttls")? == Some("yes");
-        let network = network(&target.params, start_tls)?;
+        let start_tls = params.choice("starttls")? == Some("yes");
+        let network = read_network(&target.params, start_tls)?;
         if start_tls && !network.tls.is_enabled() {
             return Err(ParamError::invalid("starttls", "it needs TLS: set `tls: verify-full`"));
         }
         if network.tls.is_enabled() && network.servers.iter().any(|server| server.host.contains(':')) {
             return Err(ParamError::invalid("host", "with TLS it must be a name or an IPv4 address"));
         }
-        let directory = match params.word("directory")? {
-            Some("active-directory") => Directory::ActiveDirectory,
-            Some(_) | None => Directory::OpenLdap,
+        let directory = match params.choice("directory")? {
+            Some("active-directory") => DirectoryKind::ActiveDirectory,
+            Some(_) | None => DirectoryKind::OpenLdap,
         };
-        if directory == Directory::ActiveDirectory && !network.tls.is_enabled() {
+        if directory == DirectoryKind::ActiveDirectory && !network.tls.is_enabled() {
             return Err(ParamError::invalid("tls", "Active Directory accepts new passwords only over TLS"));
         }
         let checked_dn = |name, dn: &str| {
-            names::check(dn).map_err(|error| ParamError::invalid(name, error))?;
+            names::validate_dn(dn).map_err(|error| ParamError::invalid(name, error))?;
             Ok::<_, ParamError>(dn.to_owned())
         };
         let people = params.text("people")?.map(|dn| checked_dn("people", dn)).transpose()?;
@@ -104,35 +105,38 @@ impl Settings {
             start_tls,
             directory,
             admin_user: checked_dn("admin_user", params.required("admin_user")?)?,
-            lent_below: lent_below(people.as_deref(), &target.break_glass_roles)?,
+            temporary_base_dn: temporary_base_dn(people.as_deref(), &target.break_glass_roles)?,
             people,
             network,
         })
     }
 
     /// Whether connections use implicit TLS (LDAPS) rather than StartTLS or none.
-    pub const fn begins_with_tls(&self) -> bool {
+    pub const fn uses_implicit_tls(&self) -> bool {
         self.network.tls.is_enabled() && !self.start_tls
     }
 
     /// Returns the DN of an account, which is given either as a DN or as a name below `people`.
-    pub fn entry(&self, account: &str) -> Result<String, AccountNameError> {
+    pub fn account_dn(&self, account: &str) -> Result<String, AccountNameError> {
         if account.contains('=') {
-            names::check(account).map_err(|error| AccountNameError::invalid(account, "an account", error))?;
+            names::validate_dn(account)
+                .map_err(|error| AccountNameError::invalid(account, "an account", error))?;
             return Ok(account.to_owned());
         }
         let (base, problem) = match account.starts_with(TEMPORARY_PREFIX) {
-            true => (&self.lent_below, "the base DN of temporary entries is not known: declare `people`"),
+            true => {
+                (&self.temporary_base_dn, "the base DN of temporary entries is not known: declare `people`")
+            }
             false => (&self.people, "it must be a DN unless `people` is declared"),
         };
         let base = base.as_ref().ok_or_else(|| AccountNameError::invalid(account, "an account", problem))?;
-        Ok(names::below(self.directory.naming(), account, base))
+        Ok(names::child_dn(self.directory.rdn_attribute(), account, base))
     }
 }
 
-impl Directory {
+impl DirectoryKind {
     /// Returns the attribute of an entry's relative DN.
-    pub const fn naming(self) -> &'static str {
+    pub const fn rdn_attribute(self) -> &'static str {
         match self {
             Self::OpenLdap => "uid",
             Self::ActiveDirectory => "cn",
@@ -141,26 +145,26 @@ impl Directory {
 }
 
 /// Reads the network settings. The default port depends on TLS, and the default for TLS depends on the host.
-fn network(given: &BTreeMap<String, String>, start_tls: bool) -> Result<Network, ParamError> {
-    let network = Network::read(Params::read(given, &DESCRIPTION)?)?;
+fn read_network(given: &BTreeMap<String, String>, start_tls: bool) -> Result<NetworkSettings, ParamError> {
+    let network = NetworkSettings::read(Params::read(given, &DESCRIPTION)?)?;
     if !network.tls.is_enabled() || start_tls || given.contains_key("port") {
         return Ok(network);
     }
     let mut given = given.clone();
     given.insert("port".to_owned(), TLS_PORT.to_owned());
-    Network::read(Params::read(&given, &DESCRIPTION)?)
+    NetworkSettings::read(Params::read(&given, &DESCRIPTION)?)
 }
 
-fn lent_below(people: Option<&str>, roles: &[String]) -> Result<Option<String>, ParamError> {
+fn temporary_base_dn(people: Option<&str>, roles: &[String]) -> Result<Option<String>, ParamError> {
     const PARAM: &str = "breakGlassRoles";
     roles
         .iter()
-        .try_for_each(|role| names::check(role))
+        .try_for_each(|role| names::validate_dn(role))
         .map_err(|error| ParamError::invalid(PARAM, error))?;
     if let Some(people) = people {
         return Ok(Some(people.to_owned()));
     }
-    let mut parents = roles.iter().filter_map(|role| names::parent(role));
+    let mut parents = roles.iter().filter_map(|role| names::parent_dn(role));
     let first = parents.next();
     if parents.any(|parent| Some(parent) != first) {
         return Err(ParamError::invalid(
@@ -177,9 +181,9 @@ mod tests {
 
     use super::*;
 
-    fn parse(pairs: &[(&str, &str)], roles: &[&str]) -> Result<Settings, ParamError> {
+    fn parse(pairs: &[(&str, &str)], roles: &[&str]) -> Result<LdapSettings, ParamError> {
         let given = [("host", "localhost"), ("admin_user", "cn=revolve,dc=example")].iter().chain(pairs);
-        Settings::parse(&Target {
+        LdapSettings::parse(&Target {
             name: "directory".parse().unwrap(),
             provider: "ldap".into(),
             params: given.map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect(),
@@ -213,11 +217,11 @@ mod tests {
     #[test]
     fn an_account_is_a_dn_or_a_name_below_a_known_base() {
         let bare = parse(&[], &["cn=operators,ou=groups"]).unwrap();
-        assert_eq!(bare.entry("uid=app,ou=people").as_deref(), Ok("uid=app,ou=people"));
-        assert_eq!(bare.entry("revolve_bg_1_x").as_deref(), Ok("uid=revolve_bg_1_x,ou=groups"));
-        assert!(bare.entry("app").is_err());
+        assert_eq!(bare.account_dn("uid=app,ou=people").as_deref(), Ok("uid=app,ou=people"));
+        assert_eq!(bare.account_dn("revolve_bg_1_x").as_deref(), Ok("uid=revolve_bg_1_x,ou=groups"));
+        assert!(bare.account_dn("app").is_err());
         let placed = parse(&[("people", "ou=people")], &["cn=operators,ou=groups"]).unwrap();
-        assert_eq!(placed.entry("a,b").as_deref(), Ok(r"uid=a\2cb,ou=people"));
-        assert_eq!(placed.entry("revolve_bg_1_x").as_deref(), Ok("uid=revolve_bg_1_x,ou=people"));
+        assert_eq!(placed.account_dn("a,b").as_deref(), Ok(r"uid=a\2cb,ou=people"));
+        assert_eq!(placed.account_dn("revolve_bg_1_x").as_deref(), Ok("uid=revolve_bg_1_x,ou=people"));
     }
 }

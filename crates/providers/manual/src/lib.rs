@@ -7,26 +7,27 @@ use model::resource::{
     target::{ProviderProfile, Target},
 };
 use provider_sdk::{
-    Address, Capabilities, ClosedSessions, Fault, InstallRequest, KeyIssuer, Login, Material, NodeSettings,
-    Origin, PreflightIssue, Probe, Provider, Requirements, RetireRequest, TemporaryUser, TemporaryUsers,
-    params::{Description, Form, Param, ParamError, Params},
+    Capabilities, ClosedSessions, Fault, InstallRequest, KeyIssuer, Login, Material, NodeSettings,
+    PreflightIssue, Probe, Provider, Requirements, RetireRequest, TargetAddress, TemporaryUser,
+    TemporaryUsers, ValueOrigin,
+    params::{KindDescription, Param, ParamError, ParamType, Params},
     target::{StrategyError, TargetKind},
 };
 
 const NAME: &str = "manual";
 
-static DESCRIPTION: Description = Description {
+static DESCRIPTION: KindDescription = KindDescription {
     name: NAME,
     about: "a system that people change: Revolve keeps schedule, values and evidence",
     params: &[
-        Param::optional("assignee", Form::Text, "who makes the change").harmless(),
-        Param::optional("days", Form::Count(365), "days allowed for each part before a reminder"),
-        Param::optional("install", Form::Text, "instructions for installing a new value").harmless(),
-        Param::optional("retire", Form::Text, "instructions for retiring the old value").harmless(),
-        Param::optional("rollback", Form::Text, "instructions for rolling back a new value").harmless(),
-        Param::optional("host", Form::Text, "where consumers connect"),
-        Param::optional("port", Form::Port, "the port for consumers"),
-        Param::optional("engine", Form::Text, "engine name that consumers see; defaults to `manual`"),
+        Param::optional("assignee", ParamType::Text, "who makes the change").harmless(),
+        Param::optional("days", ParamType::Count(365), "days allowed for each part before a reminder"),
+        Param::optional("install", ParamType::Text, "instructions for installing a new value").harmless(),
+        Param::optional("retire", ParamType::Text, "instructions for retiring the old value").harmless(),
+        Param::optional("rollback", ParamType::Text, "instructions for rolling back a new value").harmless(),
+        Param::optional("host", ParamType::Text, "where consumers connect"),
+        Param::optional("port", ParamType::Port, "the port for consumers"),
+        Param::optional("engine", ParamType::Text, "engine name that consumers see; defaults to `manual`"),
     ],
     access: &[],
     is_open: false,
@@ -35,7 +36,7 @@ static DESCRIPTION: Description = Description {
 pub struct Manual;
 
 impl TargetKind for Manual {
-    fn description(&self) -> &'static Description {
+    fn description(&self) -> &'static KindDescription {
         &DESCRIPTION
     }
 
@@ -49,7 +50,7 @@ impl TargetKind for Manual {
         self.address(target).map(drop)
     }
 
-    fn supports(&self, _: &Target, _: &Strategy) -> Result<(), StrategyError> {
+    fn check_strategy(&self, _: &Target, _: &Strategy) -> Result<(), StrategyError> {
         Ok(())
     }
 
@@ -58,10 +59,10 @@ impl TargetKind for Manual {
     }
 
     fn capabilities(&self, _: &Target) -> Capabilities {
-        Capabilities { origin: Origin::Issued, tells_sessions_apart: true, ends_by_itself: false }
+        Capabilities { origin: ValueOrigin::Issued, distinguishes_sessions: true, expires_users: false }
     }
 
-    fn address(&self, target: &Target) -> Result<Address, ParamError> {
+    fn address(&self, target: &Target) -> Result<TargetAddress, ParamError> {
         let params = Params::read(&target.params, &DESCRIPTION)?;
         let text = |name| params.text(name).map(|text| text.map(str::to_owned));
         if params.text("days")?.is_some() {
@@ -70,7 +71,7 @@ impl TargetKind for Manual {
         for name in ["assignee", "install", "retire", "rollback"] {
             params.text(name)?;
         }
-        Ok(Address {
+        Ok(TargetAddress {
             engine: text("engine")?.unwrap_or_else(|| NAME.to_owned()),
             host: text("host")?,
             port: params.port("port")?,
@@ -79,20 +80,20 @@ impl TargetKind for Manual {
     }
 
     fn connect(&self, _: &Target, _: Material, _: &NodeSettings) -> Result<Box<dyn Provider>, Fault> {
-        Ok(Box::new(People))
+        Ok(Box::new(ManualProvider))
     }
 }
 
-struct People;
+struct ManualProvider;
 
 /// The fault of every operation that would contact the target. Workers only run the `Prepare` step here, which lists
 /// the values that are not recorded.
-fn by_hand() -> Fault {
+fn manual_target_fault() -> Fault {
     Fault::permanent("this target is changed by hand: Revolve cannot contact it")
 }
 
 #[async_trait]
-impl Provider for People {
+impl Provider for ManualProvider {
     async fn check(&self, _: Requirements<'_>) -> Result<Vec<PreflightIssue>, Fault> {
         Ok(vec![PreflightIssue::notice("this target is changed by hand: Revolve cannot check it")])
     }
@@ -102,19 +103,19 @@ impl Provider for People {
     }
 
     async fn probe(&self, _: &Login) -> Probe {
-        Probe::Unknown(by_hand())
+        Probe::Unknown(manual_target_fault())
     }
 
     async fn install(&self, _: &InstallRequest<'_>) -> Result<String, Fault> {
-        Err(by_hand())
+        Err(manual_target_fault())
     }
 
     async fn retire(&self, _: &RetireRequest<'_>) -> Result<String, Fault> {
-        Err(by_hand())
+        Err(manual_target_fault())
     }
 
     async fn sever(&self, _: &RetireRequest<'_>) -> Result<ClosedSessions, Fault> {
-        Err(by_hand())
+        Err(manual_target_fault())
     }
 
     fn issuer(&self) -> &dyn KeyIssuer {
@@ -127,9 +128,9 @@ impl Provider for People {
 }
 
 #[async_trait]
-impl KeyIssuer for People {
+impl KeyIssuer for ManualProvider {
     async fn issue_key(&self, _: &str, _: &str) -> Result<Login, Fault> {
-        Err(by_hand())
+        Err(manual_target_fault())
     }
 
     async fn list_keys(&self, _: &str) -> Result<Vec<String>, Fault> {
@@ -138,12 +139,12 @@ impl KeyIssuer for People {
 }
 
 #[async_trait]
-impl TemporaryUsers for People {
+impl TemporaryUsers for ManualProvider {
     async fn install_user(&self, _: &TemporaryUser) -> Result<String, Fault> {
-        Err(by_hand())
+        Err(manual_target_fault())
     }
 
     async fn remove_user(&self, _: &str, _: &str) -> Result<String, Fault> {
-        Err(by_hand())
+        Err(manual_target_fault())
     }
 }

@@ -4,11 +4,10 @@ use mysql_async::Error;
 use provider_sdk::Fault;
 use serde::Deserialize;
 
-use crate::{
-    answer,
-    method::{Method, NATIVE},
-    session::Session,
-};
+use crate::auth_method::AuthMethod;
+use crate::auth_method::NATIVE;
+use crate::errors;
+use crate::session::MySqlSession;
 
 /// The version and settings of a server that affect account changes.
 #[derive(Clone, Debug)]
@@ -20,17 +19,17 @@ pub struct ServerInfo {
     pub now: u64,
     pub read_only: bool,
     /// Days after which a password expires, unless its account overrides it. 0 means never.
-    pub lifetime: i64,
+    pub password_lifetime_days: i64,
     /// Consecutive failed logins after which MariaDB blocks a user.
-    pub refusals: Option<u64>,
+    pub max_failed_logins: Option<u64>,
     /// The active password validation plugins, if they make the server reject hashed passwords.
-    pub checkers: Option<String>,
+    pub validation_plugins: Option<String>,
 }
 
 impl ServerInfo {
     /// Whether the server receives a hash instead of the password.
-    pub const fn takes_hashes(&self) -> bool {
-        matches!(self.dialect, Dialect::MariaDb) && self.checkers.is_none()
+    pub const fn accepts_hashes(&self) -> bool {
+        matches!(self.dialect, Dialect::MariaDb) && self.validation_plugins.is_none()
     }
 }
 
@@ -40,49 +39,57 @@ pub enum Dialect {
     MySql,
 }
 
-pub async fn facts(session: &mut Session) -> Result<ServerInfo, Fault> {
+pub async fn read_server_info(session: &mut MySqlSession) -> Result<ServerInfo, Fault> {
     // An Amazon Aurora reader shows that it is read-only only through `innodb_read_only`.
     const QUERY: &str = "SELECT VERSION(), UNIX_TIMESTAMP(), CAST(@@read_only AS CHAR), CAST(@@innodb_read_only AS CHAR), \
         CAST(@@default_password_lifetime AS SIGNED)";
     const CHECKERS: &str = "SELECT GROUP_CONCAT(PLUGIN_NAME) FROM information_schema.PLUGINS \
         WHERE PLUGIN_TYPE = 'PASSWORD VALIDATION' AND PLUGIN_STATUS = 'ACTIVE' AND @@strict_password_validation";
-    let unsent = |error: Error| answer::unsent(&error);
-    let rows = session.rows(QUERY).await.map_err(unsent)?;
+    let unsent = |error: Error| errors::classify_read_error(&error);
+    let rows = session.query(QUERY).await.map_err(unsent)?;
     let (version, now, server, storage, lifetime): (String, u64, String, String, i64) =
         rows.into_iter().next().ok_or_else(|| Fault::retryable("the server returned no row"))?;
     let read_only = [server, storage].iter().any(|setting| !["0", "OFF"].contains(&setting.as_str()));
     let dialect = if version.contains("MariaDB") { Dialect::MariaDb } else { Dialect::MySql };
     let (mut checkers, mut refusals) = (None, None);
     if dialect == Dialect::MariaDb {
-        checkers = session.rows(CHECKERS).await.map_err(unsent)?.into_iter().next().flatten();
-        refusals = session.rows("SELECT @@max_password_errors").await.map_err(unsent)?.into_iter().next();
+        checkers = session.query(CHECKERS).await.map_err(unsent)?.into_iter().next().flatten();
+        refusals = session.query("SELECT @@max_password_errors").await.map_err(unsent)?.into_iter().next();
     }
     let mut numbers = version.split('.').map(|text| text.parse().unwrap_or_default());
     let version = (numbers.next().unwrap_or_default(), numbers.next().unwrap_or_default());
-    Ok(ServerInfo { dialect, version, now, read_only, lifetime, refusals, checkers })
+    Ok(ServerInfo {
+        dialect,
+        version,
+        now,
+        read_only,
+        password_lifetime_days: lifetime,
+        max_failed_logins: refusals,
+        validation_plugins: checkers,
+    })
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Account {
+pub struct MySqlAccount {
     pub host: String,
     pub is_locked: bool,
     /// Whether Revolve retired the account. If so, it is unlocked again together with the declared one.
-    pub is_ended: bool,
+    pub is_retired: bool,
     /// Whether it requires TLS or a client certificate.
     pub needs_tls: bool,
     pub needs_certificate: bool,
     /// Days after which the password expires. `None` means the server's default, and 0 means never.
-    pub lifetime: Option<i64>,
+    pub password_lifetime_days: Option<i64>,
     /// Consecutive failed logins after which MySQL locks it for some days.
-    pub refusals: Option<u64>,
+    pub max_failed_logins: Option<u64>,
     /// Authentication methods, newest first.
-    pub methods: Vec<Method>,
+    pub methods: Vec<AuthMethod>,
 }
 
-impl Account {
+impl MySqlAccount {
     /// Whether `password` matches, even if the account is locked. `None` if the hashes cannot be compared.
-    pub fn takes(&self, password: &str) -> Option<bool> {
-        let results: Vec<Option<bool>> = self.methods.iter().map(|method| method.takes(password)).collect();
+    pub fn accepts(&self, password: &str) -> Option<bool> {
+        let results: Vec<Option<bool>> = self.methods.iter().map(|method| method.accepts(password)).collect();
         if results.contains(&Some(true)) {
             return Some(true);
         }
@@ -90,17 +97,17 @@ impl Account {
     }
 
     /// Whether this account and `other` have a password in common. Equal unsalted hashes show that.
-    pub fn shares_with(&self, other: &Self) -> bool {
-        let has_password = |method: &&Method| !method.stored.is_empty() && !method.is_passwordless();
+    pub fn shares_password_with(&self, other: &Self) -> bool {
+        let has_password = |method: &&AuthMethod| !method.stored.is_empty() && !method.is_passwordless();
         self.methods.iter().filter(has_password).any(|method| other.methods.contains(method))
     }
 
     /// Whether `other`, an account of the same user, is rotated together with this one: it has the same password, or
     /// Revolve retired it.
-    pub fn moves_with(&self, other: &Self, current: Option<&str>) -> bool {
-        other.is_ended
-            || self.shares_with(other)
-            || current.is_some_and(|password| !other.is_locked && other.takes(password) == Some(true))
+    pub fn rotates_with(&self, other: &Self, current: Option<&str>) -> bool {
+        other.is_retired
+            || self.shares_password_with(other)
+            || current.is_some_and(|password| !other.is_locked && other.accepts(password) == Some(true))
     }
 
     /// Returns the account's plugin if Revolve knows its hash, otherwise [`NATIVE`].
@@ -117,44 +124,48 @@ impl Account {
 
     /// Whether clients can log in to MariaDB with any of several passwords. With newer plugins, most clients try only
     /// one.
-    pub fn keeps_several(&self) -> bool {
+    pub fn supports_multiple_passwords(&self) -> bool {
         self.plugin() == NATIVE
     }
 
     /// The methods after adding `password`. If the account can hold several, the others stay until an old one is
     /// retired. A locked account keeps none: they were retired.
-    pub fn with(&self, password: &str) -> Vec<Method> {
-        if !self.is_locked && self.takes(password) == Some(true) {
+    pub fn methods_after_adding(&self, password: &str) -> Vec<AuthMethod> {
+        if !self.is_locked && self.accepts(password) == Some(true) {
             return self.methods.clone();
         }
-        let stays = !self.is_locked && self.keeps_several();
-        let mut all = vec![Method::password(self.plugin(), password)];
+        let stays = !self.is_locked && self.supports_multiple_passwords();
+        let mut all = vec![AuthMethod::from_password(self.plugin(), password)];
         all.extend(self.methods.iter().filter(|one| stays || one.is_passwordless()).cloned());
         all
     }
 
     /// The methods after removing `old` and keeping `survivor`. If the survivor is the newest, all other passwords go
     /// too, since they are unrecorded. An older survivor means a rollback.
-    pub fn without(&self, old: &str, survivor: &str) -> Vec<Method> {
+    pub fn methods_after_removing(&self, old: &str, survivor: &str) -> Vec<AuthMethod> {
         let newest = self.methods.iter().find(|method| !method.is_passwordless());
-        let is_newest = newest.is_some_and(|method| method.takes(survivor) == Some(true));
-        let stays = |method: &&Method| {
+        let is_newest = newest.is_some_and(|method| method.accepts(survivor) == Some(true));
+        let stays = |method: &&AuthMethod| {
             let unwanted = if is_newest {
-                method.takes(survivor) != Some(true)
+                method.accepts(survivor) != Some(true)
             } else {
-                method.takes(old) == Some(true)
+                method.accepts(old) == Some(true)
             };
             method.is_passwordless() || !unwanted
         };
-        let mut remaining: Vec<Method> = self.methods.iter().filter(stays).cloned().collect();
-        if remaining.iter().all(Method::is_passwordless) {
-            remaining.insert(0, Method::password(self.plugin(), survivor));
+        let mut remaining: Vec<AuthMethod> = self.methods.iter().filter(stays).cloned().collect();
+        if remaining.iter().all(AuthMethod::is_passwordless) {
+            remaining.insert(0, AuthMethod::from_password(self.plugin(), survivor));
         }
         remaining
     }
 }
 
-pub async fn named(session: &mut Session, dialect: Dialect, name: &str) -> Result<Vec<Account>, Fault> {
+pub async fn read_accounts(
+    session: &mut MySqlSession,
+    dialect: Dialect,
+    name: &str,
+) -> Result<Vec<MySqlAccount>, Fault> {
     // MariaDB roles have no host.
     const MARIADB: &str =
         "SELECT Host, Priv FROM mysql.global_priv WHERE User = ? AND Host <> '' ORDER BY Host";
@@ -162,55 +173,59 @@ pub async fn named(session: &mut Session, dialect: Dialect, name: &str) -> Resul
         User_attributes->>'$.additional_password', User_attributes->>'$.metadata.revolve' IS NOT NULL, \
         CAST(User_attributes->>'$.Password_locking.failed_login_attempts' AS UNSIGNED) \
         FROM mysql.user WHERE User = ? ORDER BY Host";
-    let unsent = |error: Error| answer::unsent(&error);
+    let unsent = |error: Error| errors::classify_read_error(&error);
     match dialect {
         Dialect::MariaDb => {
-            let rows: Vec<(String, String)> = session.rows_for(MARIADB, (name,)).await.map_err(unsent)?;
-            rows.into_iter().map(|(host, text)| read(host, &text)).collect()
+            let rows: Vec<(String, String)> =
+                session.query_with_params(MARIADB, (name,)).await.map_err(unsent)?;
+            rows.into_iter().map(|(host, text)| parse_global_priv(host, &text)).collect()
         }
         Dialect::MySql => {
-            let rows: Vec<InMySql> = session.rows_for(MYSQL, (name,)).await.map_err(unsent)?;
-            Ok(rows.into_iter().map(Account::from).collect())
+            let rows: Vec<MySqlUserRow> = session.query_with_params(MYSQL, (name,)).await.map_err(unsent)?;
+            Ok(rows.into_iter().map(MySqlAccount::from).collect())
         }
     }
 }
 
 /// Splits accounts into the one for the declared host and the others.
-pub fn declared(mut all: Vec<Account>, host: &str) -> (Option<Account>, Vec<Account>) {
+pub fn split_declared(mut all: Vec<MySqlAccount>, host: &str) -> (Option<MySqlAccount>, Vec<MySqlAccount>) {
     let at = all.iter().position(|account| account.host.eq_ignore_ascii_case(host));
     (at.map(|at| all.remove(at)), all)
 }
 
 /// A row of `mysql.user`: host, locked flag, TLS requirement, password lifetime, plugin, hash, previous password's
 /// hash, whether Revolve retired it, and the failed login limit.
-type InMySql = (String, bool, String, Option<i64>, String, Option<String>, Option<String>, bool, Option<u64>);
+type MySqlUserRow =
+    (String, bool, String, Option<i64>, String, Option<String>, Option<String>, bool, Option<u64>);
 
-impl From<InMySql> for Account {
-    fn from((host, is_locked, tls, lifetime, plugin, hash, before, is_marked, refusals): InMySql) -> Self {
-        let second = before.map(|stored| Method::new(plugin.clone(), stored));
+impl From<MySqlUserRow> for MySqlAccount {
+    fn from(
+        (host, is_locked, tls, lifetime, plugin, hash, before, is_marked, refusals): MySqlUserRow,
+    ) -> Self {
+        let second = before.map(|stored| AuthMethod::new(plugin.clone(), stored));
         Self {
             host,
             is_locked,
-            is_ended: is_locked && is_marked,
+            is_retired: is_locked && is_marked,
             needs_tls: !tls.is_empty(),
             needs_certificate: !["", "ANY"].contains(&tls.as_str()),
-            lifetime,
-            refusals: refusals.filter(|count| *count > 0),
-            methods: [Method::new(plugin, hash.unwrap_or_default())].into_iter().chain(second).collect(),
+            password_lifetime_days: lifetime,
+            max_failed_logins: refusals.filter(|count| *count > 0),
+            methods: [AuthMethod::new(plugin, hash.unwrap_or_default())].into_iter().chain(second).collect(),
         }
     }
 }
 
 /// A row of `mysql.global_priv`.
 #[derive(Debug, Deserialize)]
-struct Row {
+struct GlobalPrivRow {
     #[serde(default)]
     plugin: String,
     #[serde(default)]
     authentication_string: String,
     /// All methods, if there are several. An empty entry stands for the two fields above.
     #[serde(default)]
-    auth_or: Vec<Alternative>,
+    auth_or: Vec<AlternativeAuth>,
     #[serde(default)]
     account_locked: bool,
     /// 0 for none, 1 for TLS, more for a certificate.
@@ -220,53 +235,53 @@ struct Row {
 }
 
 #[derive(Debug, Deserialize)]
-struct Alternative {
+struct AlternativeAuth {
     plugin: Option<String>,
     #[serde(default)]
     authentication_string: String,
 }
 
-fn read(host: String, text: &str) -> Result<Account, Fault> {
-    let row: Row = serde_json::from_str(text)
+fn parse_global_priv(host: String, text: &str) -> Result<MySqlAccount, Fault> {
+    let row: GlobalPrivRow = serde_json::from_str(text)
         .map_err(|_| Fault::permanent("`mysql.global_priv` is not in the format of MariaDB 10.4 to 11"))?;
     let plugin = if row.plugin.is_empty() { NATIVE.to_owned() } else { row.plugin };
-    let first = Method::new(plugin, row.authentication_string);
-    let mut methods: Vec<Method> = row
+    let first = AuthMethod::new(plugin, row.authentication_string);
+    let mut methods: Vec<AuthMethod> = row
         .auth_or
         .into_iter()
         .map(|other| match other.plugin {
-            Some(plugin) => Method::new(plugin, other.authentication_string),
+            Some(plugin) => AuthMethod::new(plugin, other.authentication_string),
             None => first.clone(),
         })
         .collect();
     if methods.is_empty() {
         methods.push(first);
     }
-    let is_ended = row.account_locked && methods.iter().any(Method::is_ended);
-    methods.retain(Method::is_usable);
-    Ok(Account {
+    let is_ended = row.account_locked && methods.iter().any(AuthMethod::is_retired);
+    methods.retain(AuthMethod::is_usable);
+    Ok(MySqlAccount {
         host,
         is_locked: row.account_locked,
-        is_ended,
+        is_retired: is_ended,
         needs_tls: row.ssl_type > 0,
         needs_certificate: row.ssl_type > 1,
-        lifetime: row.password_lifetime.filter(|days| *days >= 0),
-        refusals: None,
+        password_lifetime_days: row.password_lifetime.filter(|days| *days >= 0),
+        max_failed_logins: None,
         methods,
     })
 }
 
 /// Quotes an account name for a statement. Between backticks, only the backtick is special.
-pub fn quoted(name: &str, host: &str) -> String {
-    format!("{}@{}", identifier(name), identifier(host))
+pub fn quote_account(name: &str, host: &str) -> String {
+    format!("{}@{}", quote_identifier(name), quote_identifier(host))
 }
 
-pub fn identifier(name: &str) -> String {
+pub fn quote_identifier(name: &str) -> String {
     format!("`{}`", name.replace('`', "``"))
 }
 
 /// Quotes a string literal for a session in which backslashes are escapes.
-pub fn literal(text: &str) -> String {
+pub fn quote_literal(text: &str) -> String {
     format!("'{}'", text.replace('\\', "\\\\").replace('\'', "''"))
 }
 
@@ -279,21 +294,21 @@ mod tests {
         "authentication_string":"*0F9CE6C4B9C3AA1B7AAD7D7C4C1D1B8A4E3D7B7F","password_last_changed":1797777602,
         "auth_or":[{},{"plugin":"ed25519","authentication_string":"abc"}],"password_lifetime":-1}"#;
 
-    fn account(plugin: &str, passwords: &[&str]) -> Account {
-        let methods = passwords.iter().map(|password| Method::password(plugin, password)).collect();
-        Account { methods, ..Account::default() }
+    fn account(plugin: &str, passwords: &[&str]) -> MySqlAccount {
+        let methods = passwords.iter().map(|password| AuthMethod::from_password(plugin, password)).collect();
+        MySqlAccount { methods, ..MySqlAccount::default() }
     }
 
     /// Returns which of the passwords `1`, `2` and `3` the methods accept.
-    fn opened(methods: Vec<Method>) -> Vec<&'static str> {
-        let account = Account { methods, ..Account::default() };
-        ["1", "2", "3"].into_iter().filter(|password| account.takes(password) == Some(true)).collect()
+    fn opened(methods: Vec<AuthMethod>) -> Vec<&'static str> {
+        let account = MySqlAccount { methods, ..MySqlAccount::default() };
+        ["1", "2", "3"].into_iter().filter(|password| account.accepts(password) == Some(true)).collect()
     }
 
     #[test]
     fn all_methods_of_an_account_are_read() {
-        let two = read("%".into(), TWO).unwrap();
-        let clauses: Vec<String> = two.methods.iter().map(Method::clause).collect();
+        let two = parse_global_priv("%".into(), TWO).unwrap();
+        let clauses: Vec<String> = two.methods.iter().map(AuthMethod::to_clause).collect();
         assert_eq!(
             clauses,
             [
@@ -301,66 +316,78 @@ mod tests {
                 "`ed25519` USING 'abc'"
             ]
         );
-        assert_eq!((two.lifetime, two.is_locked, two.needs_tls), (None, false, false));
+        assert_eq!((two.password_lifetime_days, two.is_locked, two.needs_tls), (None, false, false));
         let ended =
             r#"{"plugin":"mysql_native_password","authentication_string":"invalid","account_locked":true}"#;
-        let ended = read("%".into(), ended).unwrap();
-        assert!(ended.is_ended && ended.is_locked && ended.methods.is_empty());
-        let new =
-            read("%".into(), r#"{"plugin":"","authentication_string":"","account_locked":true}"#).unwrap();
-        assert!(new.is_locked && !new.is_ended, "an administrator locked it");
-        let certified = read("%".into(), r#"{"access":0,"ssl_type":2,"password_lifetime":3}"#).unwrap();
+        let ended = parse_global_priv("%".into(), ended).unwrap();
+        assert!(ended.is_retired && ended.is_locked && ended.methods.is_empty());
+        let new = parse_global_priv(
+            "%".into(),
+            r#"{"plugin":"","authentication_string":"","account_locked":true}"#,
+        )
+        .unwrap();
+        assert!(new.is_locked && !new.is_retired, "an administrator locked it");
+        let certified =
+            parse_global_priv("%".into(), r#"{"access":0,"ssl_type":2,"password_lifetime":3}"#).unwrap();
         assert!(certified.needs_tls && certified.needs_certificate && certified.methods.is_empty());
-        assert!(read("%".into(), "{").is_err());
+        assert!(parse_global_priv("%".into(), "{").is_err());
     }
 
     #[test]
     fn passwords_stay_beside_the_new_one_until_an_old_one_is_retired() {
         let two = account(NATIVE, &["1", "2"]);
-        let mut three = Account { methods: two.with("3"), ..two };
+        let mut three = MySqlAccount { methods: two.methods_after_adding("3"), ..two };
         assert_eq!(opened(three.methods.clone()), ["1", "2", "3"]);
-        assert_eq!(three.with("3"), three.methods, "repeated");
-        assert_eq!(opened(three.without("2", "3")), ["3"], "the unrecorded password is removed too");
-        assert_eq!(opened(three.without("3", "2")), ["1", "2"], "rolled back");
+        assert_eq!(three.methods_after_adding("3"), three.methods, "repeated");
+        assert_eq!(
+            opened(three.methods_after_removing("2", "3")),
+            ["3"],
+            "the unrecorded password is removed too"
+        );
+        assert_eq!(opened(three.methods_after_removing("3", "2")), ["1", "2"], "rolled back");
         three.is_locked = true;
-        assert_eq!(opened(three.with("3")), ["3"]);
-        assert_eq!(opened(account(NATIVE, &["1"]).without("1", "2")), ["2"], "the survivor is added");
+        assert_eq!(opened(three.methods_after_adding("3")), ["3"]);
+        assert_eq!(
+            opened(account(NATIVE, &["1"]).methods_after_removing("1", "2")),
+            ["2"],
+            "the survivor is added"
+        );
     }
 
     #[test]
     fn newer_plugins_are_kept_and_have_one_password() {
         for plugin in ["ed25519", "parsec"] {
             let one = account(plugin, &["1"]);
-            let next = Account { methods: one.with("2"), ..one };
+            let next = MySqlAccount { methods: one.methods_after_adding("2"), ..one };
             assert_eq!((next.plugin(), opened(next.methods.clone())), (plugin, vec!["2"]));
-            assert_eq!(next.without("1", "2"), next.methods);
-            assert_eq!(opened(next.without("2", "1")), ["1"], "rolled back");
+            assert_eq!(next.methods_after_removing("1", "2"), next.methods);
+            assert_eq!(opened(next.methods_after_removing("2", "1")), ["1"], "rolled back");
         }
     }
 
     #[test]
     fn passwordless_methods_are_kept() {
-        let socket = Method::new("unix_socket", "");
+        let socket = AuthMethod::new("unix_socket", "");
         let mut account = account("ed25519", &["1"]);
         account.methods.insert(0, socket.clone());
-        account.methods = account.with("2");
+        account.methods = account.methods_after_adding("2");
         assert_eq!((account.methods[0].plugin.as_str(), account.methods.len()), ("ed25519", 2));
-        account.methods = account.without("1", "2");
+        account.methods = account.methods_after_removing("1", "2");
         assert_eq!(account.methods[1..], [socket]);
     }
 
     #[test]
     fn a_shared_password_is_detected_by_its_hash() {
         let [one, other] = [&["1", "2"], &["2", "3"]].map(|passwords| account("ed25519", passwords));
-        assert!(one.shares_with(&other) && !one.shares_with(&account("ed25519", &["3"])));
-        let [new, unset] = [Method::new(NATIVE, ""), Method::new(NATIVE, "")]
-            .map(|method| Account { methods: vec![method], ..Account::default() });
-        assert!(!new.shares_with(&unset), "none has a password yet");
+        assert!(one.shares_password_with(&other) && !one.shares_password_with(&account("ed25519", &["3"])));
+        let [new, unset] = [AuthMethod::new(NATIVE, ""), AuthMethod::new(NATIVE, "")]
+            .map(|method| MySqlAccount { methods: vec![method], ..MySqlAccount::default() });
+        assert!(!new.shares_password_with(&unset), "none has a password yet");
     }
 
     #[test]
     fn identifiers_and_literals_are_escaped() {
-        assert_eq!(quoted("a`b", "%"), "`a``b`@`%`");
-        assert_eq!(literal(r"a'b\"), r"'a''b\\'");
+        assert_eq!(quote_account("a`b", "%"), "`a``b`@`%`");
+        assert_eq!(quote_literal(r"a'b\"), r"'a''b\\'");
     }
 }

@@ -2,10 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-pub const GLOBAL: &str = "*.*";
-const ALL: &str = "ALL PRIVILEGES";
+pub const GLOBAL_SCOPE: &str = "*.*";
+const ALL_PRIVILEGES: &str = "ALL PRIVILEGES";
 const USAGE: &str = "USAGE";
-/// What [`ALL`] means for a database. MySQL lists global privileges one by one.
+/// What [`ALL_PRIVILEGES`] means for a database. MySQL lists global privileges one by one.
 const ALL_ON_DATABASE: &str = "SELECT,INSERT,UPDATE,DELETE,CREATE,DROP,REFERENCES,INDEX,ALTER,CREATE TEMPORARY TABLES,\
     LOCK TABLES,EXECUTE,CREATE VIEW,SHOW VIEW,CREATE ROUTINE,ALTER ROUTINE,EVENT,TRIGGER";
 
@@ -35,7 +35,7 @@ impl GrantSet {
             if let Some((revoked, _)) =
                 line.strip_prefix("REVOKE ").and_then(|it| split_unquoted(it, " FROM "))
             {
-                set.revoked.extend(privileges(revoked).into_iter().flatten());
+                set.revoked.extend(parse_privileges(revoked).into_iter().flatten());
             }
             let Some((granted, grantee)) =
                 line.strip_prefix("GRANT ").and_then(|it| split_unquoted(it, " TO "))
@@ -43,9 +43,9 @@ impl GrantSet {
                 continue;
             };
             let has_option = |option| split_unquoted(grantee, option).is_some();
-            let Some(privileges) = privileges(granted) else {
+            let Some(privileges) = parse_privileges(granted) else {
                 let is_admin = has_option(" ADMIN OPTION");
-                set.roles.extend(list(granted).into_iter().map(|role| (role.to_owned(), is_admin)));
+                set.roles.extend(split_list(granted).into_iter().map(|role| (role.to_owned(), is_admin)));
                 continue;
             };
             let is_grantable = has_option(" GRANT OPTION");
@@ -60,22 +60,25 @@ impl GrantSet {
     pub fn has(&self, object: &str, name: &str, with_grant_option: bool) -> bool {
         self.privileges.iter().any(|(own, is_grantable)| {
             own.object == object
-                && (own.name == name || own.name == ALL || name == USAGE)
+                && (own.name == name || own.name == ALL_PRIVILEGES || name == USAGE)
                 && (*is_grantable || !with_grant_option)
         })
     }
 
     /// Whether the holder can give the privilege to others, by a grant on the object, its database or the server.
     pub fn can_grant(&self, ObjectPrivilege { object, name }: &ObjectPrivilege) -> bool {
-        let is_in_scope = |scope: &str| scope == GLOBAL || scope == object || is_database_of(scope, object);
+        let is_in_scope =
+            |scope: &str| scope == GLOBAL_SCOPE || scope == object || is_database_of(scope, object);
         let held: Vec<_> = self.privileges.iter().filter(|(own, _)| is_in_scope(&own.object)).collect();
         let holds = |name: &str| held.iter().any(|(own, _)| own.name == name);
         let on_all_columns = name.split(" (").next().unwrap_or(name);
         let is_held = match on_all_columns {
             USAGE => true,
             "PROXY" => holds(name),
-            ALL => holds(ALL) || (object != GLOBAL && ALL_ON_DATABASE.split(',').all(holds)),
-            _ => holds(ALL) || holds(name) || holds(on_all_columns),
+            ALL_PRIVILEGES => {
+                holds(ALL_PRIVILEGES) || (object != GLOBAL_SCOPE && ALL_ON_DATABASE.split(',').all(holds))
+            }
+            _ => holds(ALL_PRIVILEGES) || holds(name) || holds(on_all_columns),
         };
         is_held && held.iter().any(|(_, is_grantable)| **is_grantable)
     }
@@ -98,17 +101,19 @@ fn is_database_of(scope: &str, object: &str) -> bool {
 }
 
 /// Splits ``SELECT (`a`, `b`), INSERT ON object`` by privilege and column. `None` if it is a list of roles.
-fn privileges(text: &str) -> Option<Vec<ObjectPrivilege>> {
+fn parse_privileges(text: &str) -> Option<Vec<ObjectPrivilege>> {
     let (names, object) = split_unquoted(text, " ON ")?;
     let by_column = |name: &str| match name.strip_suffix(')').and_then(|it| it.split_once(" (")) {
-        Some((verb, columns)) => list(columns).iter().map(|column| format!("{verb} ({column})")).collect(),
+        Some((verb, columns)) => {
+            split_list(columns).iter().map(|column| format!("{verb} ({column})")).collect()
+        }
         None => vec![name.to_owned()],
     };
-    let names = list(names).into_iter().flat_map(by_column);
+    let names = split_list(names).into_iter().flat_map(by_column);
     Some(names.map(|name| ObjectPrivilege { object: object.to_owned(), name }).collect())
 }
 
-fn list(mut text: &str) -> Vec<&str> {
+fn split_list(mut text: &str) -> Vec<&str> {
     let mut items = Vec::new();
     while let Some((item, rest)) = split_unquoted(text, ",") {
         items.push(item.trim());
@@ -170,7 +175,9 @@ mod tests {
         };
         assert!(can_grant("SELECT (`a`)", "`sh_op`.`t`") && can_grant("DELETE", "`sh\\_op`.*"));
         assert!(
-            !can_grant("DELETE", "`other`.*") && !can_grant(ALL, "`sh_op`.*") && !can_grant("SELECT", GLOBAL)
+            !can_grant("DELETE", "`other`.*")
+                && !can_grant(ALL_PRIVILEGES, "`sh_op`.*")
+                && !can_grant("SELECT", GLOBAL_SCOPE)
         );
     }
 }

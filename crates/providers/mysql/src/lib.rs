@@ -6,10 +6,11 @@
 
 mod accounts;
 mod activity;
-mod answer;
+mod auth_method;
+mod errors;
 mod grants;
+mod inspection;
 mod members;
-mod method;
 mod permissions;
 mod places;
 mod preflight;
@@ -19,77 +20,77 @@ mod session;
 mod settings;
 mod sha_crypt;
 mod statistics;
-mod survey;
 mod tls;
 mod users;
 
 use std::collections::BTreeSet;
 
-use accounts::{Dialect, identifier};
+use accounts::{Dialect, quote_identifier};
 use async_trait::async_trait;
 use model::{
     process::attempt::FailureClass,
     resource::{
         credential::Strategy,
-        permissions::Permissions,
+        permissions::LeasePermissions,
         target::{SecretPolicy, Target},
     },
     time::Time,
-    usage::{Right, Usage},
+    usage::{AccessRight, ObservedUsage},
 };
 use permissions::TableGrant;
-use preflight::Connection;
+use preflight::ConnectionSecurity;
 use provider_sdk::{
-    AccountControl, Address, Capabilities, ClosedSessions, Fault, Inspector, InstallRequest, Login,
-    LoginActivity, Material, NodeSettings, Origin, Password, Place, PreflightIssue, Probe, Provider,
-    Requirements, RetireRequest, Rights, TemporaryUser, TemporaryUsers, Topology, Verification,
+    AccountControl, Capabilities, ClosedSessions, Fault, Inspector, InstallRequest, Login, LoginActivity,
+    Material, NodeSettings, Password, PreflightIssue, Probe, Provider, Requirements, RetireRequest,
+    RightsByName, TargetAddress, TargetPlace, TemporaryUser, TemporaryUsers, Topology, ValueOrigin,
+    Verification,
     network::Endpoint,
-    params::{Description, ParamError},
-    preflight::pass,
-    provider::{refuses_any_password, verify},
-    target::{AccountNameError, StrategyError, TargetKind, protect_admin, refused},
+    params::{KindDescription, ParamError},
+    preflight::fail_if_blocking,
+    provider::{check_wrong_password_refused, verify},
+    target::{AccountNameError, StrategyError, TargetKind, invalid_target_fault, protect_admin},
 };
 use second_user::UserComparison;
-use session::{Connector, Session};
-use settings::{DESCRIPTION, Settings};
-use users::Users;
+use session::{MySqlConnector, MySqlSession};
+use settings::{DESCRIPTION, MySqlSettings};
+use users::UserManager;
 
 /// Maximum length of a user name in characters. Every MariaDB version accepts this many; MySQL accepts fewer.
-const USER_CHARACTERS: usize = 80;
+const MAX_USER_NAME_CHARS: usize = 80;
 
 pub struct MySql;
 
 impl TargetKind for MySql {
-    fn description(&self) -> &'static Description {
+    fn description(&self) -> &'static KindDescription {
         &DESCRIPTION
     }
 
     fn check(&self, target: &Target) -> Result<(), ParamError> {
-        Settings::parse(&target.params).map(drop)
+        MySqlSettings::parse(&target.params).map(drop)
     }
 
-    fn supports(&self, _: &Target, strategy: &Strategy) -> Result<(), StrategyError> {
-        supports(strategy)
+    fn check_strategy(&self, _: &Target, strategy: &Strategy) -> Result<(), StrategyError> {
+        check_strategy(strategy)
     }
 
-    fn shows_sessions(&self) -> bool {
+    fn can_list_sessions(&self) -> bool {
         true
     }
 
     fn capabilities(&self, _: &Target) -> Capabilities {
-        Capabilities { origin: Origin::Generated, tells_sessions_apart: false, ends_by_itself: false }
+        Capabilities { origin: ValueOrigin::Generated, distinguishes_sessions: false, expires_users: false }
     }
 
-    fn address(&self, target: &Target) -> Result<Address, ParamError> {
-        Settings::parse(&target.params).map(|settings| settings.address())
+    fn address(&self, target: &Target) -> Result<TargetAddress, ParamError> {
+        MySqlSettings::parse(&target.params).map(|settings| settings.consumer_address())
     }
 
-    fn server(&self, target: &Target) -> Result<Address, ParamError> {
-        Settings::parse(&target.params).map(|settings| settings.server())
+    fn server_address(&self, target: &Target) -> Result<TargetAddress, ParamError> {
+        MySqlSettings::parse(&target.params).map(|settings| settings.server_address())
     }
 
-    fn steps_at_once(&self, target: &Target) -> usize {
-        Settings::parse(&target.params).map_or(1, |settings| settings.max_connections)
+    fn max_concurrent_steps(&self, target: &Target) -> usize {
+        MySqlSettings::parse(&target.params).map_or(1, |settings| settings.max_connections)
     }
 
     fn connect(
@@ -98,52 +99,53 @@ impl TargetKind for MySql {
         access: Material,
         _: &NodeSettings,
     ) -> Result<Box<dyn Provider>, Fault> {
-        let settings = Settings::parse(&target.params).map_err(|error| refused(target, &error))?;
-        let connector = Connector::new(settings, &access)?;
+        let settings =
+            MySqlSettings::parse(&target.params).map_err(|error| invalid_target_fault(target, &error))?;
+        let connector = MySqlConnector::new(settings, &access)?;
         let admin = Login::new(connector.settings().admin_user.clone(), access);
-        Ok(Box::new(Server { connector, admin }))
+        Ok(Box::new(MySqlProvider { connector, admin }))
     }
 }
 
-fn supports(strategy: &Strategy) -> Result<(), StrategyError> {
+fn check_strategy(strategy: &Strategy) -> Result<(), StrategyError> {
     if let Strategy::AlternatingUsers { usernames: [first, second] } = strategy
         && first == second
     {
         return Err(StrategyError::SameUserTwice { noun: "users", name: first.clone() });
     }
-    Ok(strategy.usernames().into_iter().try_for_each(check_user)?)
+    Ok(strategy.usernames().into_iter().try_for_each(check_user_name)?)
 }
 
-fn check_user(name: &str) -> Result<(), AccountNameError> {
+fn check_user_name(name: &str) -> Result<(), AccountNameError> {
     match name.chars().count() {
         0 => Err(AccountNameError::Empty { noun: "a user" }),
-        1..=USER_CHARACTERS if !name.contains('\0') => Ok(()),
+        1..=MAX_USER_NAME_CHARS if !name.contains('\0') => Ok(()),
         _ => Err(AccountNameError::invalid(
             name,
             "a user",
-            format!("at most {USER_CHARACTERS} characters and no NUL"),
+            format!("at most {MAX_USER_NAME_CHARS} characters and no NUL"),
         )),
     }
 }
 
 /// A server, and the replicas and cluster members that share its accounts.
 #[derive(Debug)]
-struct Server {
-    connector: Connector,
+struct MySqlProvider {
+    connector: MySqlConnector,
     admin: Login,
 }
 
 /// The result of the read-only checks.
 #[derive(Default)]
-struct Survey {
-    obstacles: Vec<PreflightIssue>,
+struct PreflightReport {
+    issues: Vec<PreflightIssue>,
     /// The users that can currently log in.
-    live: Vec<String>,
+    live_users: Vec<String>,
     /// How two alternating users differ.
     comparison: UserComparison,
 }
 
-impl Server {
+impl MySqlProvider {
     /// Returns the declared primary.
     fn primary(&self) -> &Endpoint {
         &self.connector.servers()[0]
@@ -153,73 +155,71 @@ impl Server {
         &self.connector.settings().user_host
     }
 
-    async fn administer(&self) -> Result<Session, Fault> {
-        self.writer().await.map(|(_, session)| session)
+    async fn admin_session(&self) -> Result<MySqlSession, Fault> {
+        self.connect_to_writer().await.map(|(_, session)| session)
     }
 
-    async fn users(&self) -> Result<Users<'_>, Fault> {
-        let mut session = self.administer().await?;
-        let facts = accounts::facts(&mut session).await?;
+    async fn user_manager(&self) -> Result<UserManager<'_>, Fault> {
+        let mut session = self.admin_session().await?;
+        let facts = accounts::read_server_info(&mut session).await?;
         let is_private = self.connector.settings().network.is_private();
-        Ok(Users { session, facts, host: self.user_host(), is_private })
+        Ok(UserManager { session, server_info: facts, host: self.user_host(), is_private })
     }
 
-    async fn survey(&self, requirements: Requirements<'_>) -> Result<Survey, Fault> {
-        let mut session = self.administer().await?;
-        let admin = preflight::admin(&mut session).await?;
-        let mut survey = Survey { obstacles: admin.obstacles(), ..Survey::default() };
-        if !admin.reads_accounts() {
+    async fn run_checks(&self, requirements: Requirements<'_>) -> Result<PreflightReport, Fault> {
+        let mut session = self.admin_session().await?;
+        let admin = preflight::read_admin_info(&mut session).await?;
+        let mut survey = PreflightReport { issues: admin.check_privileges(), ..PreflightReport::default() };
+        if !admin.can_read_accounts() {
             return Ok(survey);
         }
         if let Some(strategy) = requirements.strategy {
-            supports(strategy).map_err(Fault::permanent)?;
+            check_strategy(strategy).map_err(Fault::permanent)?;
             if let Strategy::AlternatingUsers { usernames: [first, second] } = strategy {
                 let host = self.user_host();
                 survey.comparison =
                     second_user::compare(&mut session, &admin, [first, second], host, requirements.current)
                         .await?;
             }
-            self.survey_users(&mut session, &admin, strategy, requirements, &mut survey).await?;
-            survey
-                .obstacles
-                .extend(survey.comparison.obstacles(self.connector.settings().manages_second_user));
+            self.check_users(&mut session, &admin, strategy, requirements, &mut survey).await?;
+            survey.issues.extend(survey.comparison.to_issues(self.connector.settings().manages_second_user));
         }
         for role in requirements.break_glass_roles {
-            survey.obstacles.extend(preflight::of_lent(&mut session, &admin, role).await?);
+            survey.issues.extend(preflight::check_break_glass_role(&mut session, &admin, role).await?);
         }
         Ok(survey)
     }
 
-    async fn survey_users(
+    async fn check_users(
         &self,
-        session: &mut Session,
-        admin: &preflight::Admin,
+        session: &mut MySqlSession,
+        admin: &preflight::AdminInfo,
         strategy: &Strategy,
         requirements: Requirements<'_>,
-        Survey { obstacles: found, live, comparison }: &mut Survey,
+        PreflightReport { issues: found, live_users: live, comparison }: &mut PreflightReport,
     ) -> Result<(), Fault> {
         let network = &self.connector.settings().network;
-        let connection = Connection {
+        let connection = ConnectionSecurity {
             has_tls: network.tls.is_enabled(),
             has_certificate: self.connector.has_certificate(),
         };
-        let (host, server_info) = (self.user_host(), &admin.facts);
+        let (host, server_info) = (self.user_host(), &admin.server_info);
         let overlaps = matches!(strategy, Strategy::Overlapping { .. });
-        found.extend(preflight::of_policy(server_info, overlaps, network.is_private()));
+        found.extend(preflight::check_password_policy(server_info, overlaps, network.is_private()));
         for name in strategy.usernames() {
             if name == self.admin.principal && !requirements.is_own_login {
                 return Err(Fault::permanent(format!(
                     "`{name}` is the administrative user and cannot revoke its own login"
                 )));
             }
-            let all = accounts::named(session, server_info.dialect, name).await?;
-            let (account, others) = accounts::declared(all, host);
+            let all = accounts::read_accounts(session, server_info.dialect, name).await?;
+            let (account, others) = accounts::split_declared(all, host);
             let current =
                 requirements.current.filter(|current| current.principal == name).map(Login::password);
             // The comparison reports a missing second user, with everything that it needs.
             if account.is_some() || comparison.is_equal() {
-                found.extend(preflight::of_account(name, host, account.as_ref(), connection));
-                found.extend(preflight::namesakes(
+                found.extend(preflight::check_account(name, host, account.as_ref(), connection));
+                found.extend(preflight::check_other_accounts(
                     name,
                     account.as_ref(),
                     &others,
@@ -227,16 +227,21 @@ impl Server {
                     &comparison.hosts,
                 ));
             }
-            found.extend(admin.followed_as(name));
+            found.extend(admin.check_replication_user(name));
             if let Some(account) = account {
-                let together = others.iter().filter(|other| account.moves_with(other, current));
+                let together = others.iter().filter(|other| account.rotates_with(other, current));
                 found.extend(
                     std::iter::once(&account)
                         .chain(together)
-                        .filter_map(|one| preflight::of_overlap(name, one, server_info, overlaps)),
+                        .filter_map(|one| preflight::check_overlap(name, one, server_info, overlaps)),
                 );
-                found.extend(preflight::of_refusals(name, &account, server_info, strategy));
-                found.extend(preflight::of_lifetime(name, &account, server_info, requirements.lifetime));
+                found.extend(preflight::check_lockout(name, &account, server_info, strategy));
+                found.extend(preflight::check_password_lifetime(
+                    name,
+                    &account,
+                    server_info,
+                    requirements.lifetime,
+                ));
                 live.extend((!account.is_locked).then(|| name.to_owned()));
             }
         }
@@ -248,8 +253,12 @@ impl Server {
     }
 
     /// Checks that the server rejects a wrong password. It may count failed logins until one succeeds.
-    async fn refuses_any(&self, name: &str, requirements: Requirements<'_>) -> Result<(), Fault> {
-        let checked = refuses_any_password(self, &anyone(name)).await;
+    async fn check_wrong_password_refused(
+        &self,
+        name: &str,
+        requirements: Requirements<'_>,
+    ) -> Result<(), Fault> {
+        let checked = check_wrong_password_refused(self, &random_login(name)).await;
         if let Some(current) = requirements.current.filter(|current| current.principal == name) {
             self.probe(current).await;
         }
@@ -258,27 +267,27 @@ impl Server {
 
     /// Sets a temporary user's default role, which is active from its next login. The user runs the statement itself,
     /// because setting another user's default role needs write access to the grant tables.
-    async fn switch_on(&self, temporary: &TemporaryUser) -> Result<(), Fault> {
+    async fn set_default_role(&self, temporary: &TemporaryUser) -> Result<(), Fault> {
         let login = &temporary.login;
         let opened = self.connector.open(self.primary(), login, None).await;
-        let mut session = opened.map_err(|error| match answer::login_refused(&error) {
+        let mut session = opened.map_err(|error| match errors::classify_login_error(&error) {
             Probe::Unknown(fault) => fault,
             Probe::Refused(reason) | Probe::Admitted(reason) => Fault::retryable(reason),
             Probe::Live | Probe::Unasked(_) => Fault::retryable("failed to open a session"),
         })?;
-        let statement = format!("SET DEFAULT ROLE {}", identifier(&temporary.role));
-        session.run(&statement).await.map_err(|error| answer::sent(&error))
+        let statement = format!("SET DEFAULT ROLE {}", quote_identifier(&temporary.role));
+        session.execute(&statement).await.map_err(|error| errors::classify_write_error(&error))
     }
 }
 
 #[async_trait]
-impl Provider for Server {
+impl Provider for MySqlProvider {
     async fn check(&self, requirements: Requirements<'_>) -> Result<Vec<PreflightIssue>, Fault> {
-        let Survey { obstacles: mut issues, live, .. } = self.survey(requirements).await?;
+        let PreflightReport { mut issues, live_users: live, .. } = self.run_checks(requirements).await?;
         issues.extend(self.hidden_sessions().await?.map(PreflightIssue::notice));
         issues.extend(self.connector.settings().network.tls.unverified_notice());
         for name in live {
-            match self.refuses_any(&name, requirements).await {
+            match self.check_wrong_password_refused(&name, requirements).await {
                 Err(fault) if fault.class == FailureClass::Permanent => {
                     issues.push(PreflightIssue { fix: None, ..PreflightIssue::missing(fault.message, "") });
                 }
@@ -289,19 +298,20 @@ impl Provider for Server {
     }
 
     async fn preflight(&self, requirements: Requirements<'_>) -> Result<(), Fault> {
-        let Survey { obstacles, live, comparison } = self.survey(requirements).await?;
-        pass(&obstacles)?;
+        let PreflightReport { issues: obstacles, live_users: live, comparison } =
+            self.run_checks(requirements).await?;
+        fail_if_blocking(&obstacles)?;
         for name in live {
-            self.refuses_any(&name, requirements).await?;
+            self.check_wrong_password_refused(&name, requirements).await?;
         }
         if comparison.is_equal() {
             return Ok(());
         }
         // Differences pass only with `manage_second_user`.
-        let mut users = self.users().await?;
-        comparison.repair(&mut users.session, users.facts.dialect).await?;
+        let mut users = self.user_manager().await?;
+        comparison.repair(&mut users.session, users.server_info.dialect).await?;
         drop(users);
-        pass(&self.survey(requirements).await?.comparison.obstacles(false))
+        fail_if_blocking(&self.run_checks(requirements).await?.comparison.to_issues(false))
     }
 
     async fn probe(&self, login: &Login) -> Probe {
@@ -310,24 +320,24 @@ impl Provider for Server {
 
     async fn verify(&self, login: &Login) -> Result<Verification, Fault> {
         let note = verify(self, login).await?;
-        let mut places = self.followed(login).await;
+        let mut places = self.probe_after_replication(login).await;
         self.mark_lagging(login, &mut places).await?;
         Ok(Verification { note, places })
     }
 
     async fn install(&self, request: &InstallRequest<'_>) -> Result<String, Fault> {
-        self.users().await?.install(request).await
+        self.user_manager().await?.install(request).await
     }
 
     async fn retire(&self, request: &RetireRequest<'_>) -> Result<String, Fault> {
         self.protect_admin(request)?;
         let survivor = request.survivor.filter(|survivor| survivor.principal == request.login.principal);
-        self.users().await?.retire(request.login, survivor).await
+        self.user_manager().await?.retire(request.login, survivor).await
     }
 
     async fn sever(&self, request: &RetireRequest<'_>) -> Result<ClosedSessions, Fault> {
         self.protect_admin(request)?;
-        self.cut(&request.login.principal).await
+        self.terminate_sessions(&request.login.principal).await
     }
 
     fn topology(&self) -> Option<&dyn Topology> {
@@ -348,13 +358,13 @@ impl Provider for Server {
 }
 
 #[async_trait]
-impl Topology for Server {
-    async fn places(&self) -> Result<Vec<Place>, Fault> {
-        self.all_servers().await
+impl Topology for MySqlProvider {
+    async fn places(&self) -> Result<Vec<TargetPlace>, Fault> {
+        self.list_places().await
     }
 
     async fn probe_everywhere(&self, login: &Login) -> Vec<(String, Probe)> {
-        self.probe_each(login).await
+        self.probe_each_place(login).await
     }
 
     async fn sever_at(
@@ -363,24 +373,27 @@ impl Topology for Server {
         places: &[String],
     ) -> Result<ClosedSessions, Fault> {
         self.protect_admin(request)?;
-        self.cut_late(&request.login.principal, places).await
+        self.terminate_sessions_at_places(&request.login.principal, places).await
     }
 }
 
 #[async_trait]
-impl TemporaryUsers for Server {
-    async fn check_permissions(&self, may: &Permissions) -> Result<Vec<PreflightIssue>, Fault> {
-        let grants = match TableGrant::all(may) {
+impl TemporaryUsers for MySqlProvider {
+    async fn check_permissions(&self, may: &LeasePermissions) -> Result<Vec<PreflightIssue>, Fault> {
+        let grants = match TableGrant::from_permissions(may) {
             Ok(grants) => grants,
             Err(refused) => return Ok(refused),
         };
-        let mut session = self.administer().await?;
-        let admin = preflight::admin(&mut session).await?;
-        let mut issues = admin.obstacles();
-        if admin.reads_accounts() {
-            issues.extend(permissions::obstacles(&mut session, &admin, &grants).await?);
+        let mut session = self.admin_session().await?;
+        let admin = preflight::read_admin_info(&mut session).await?;
+        let mut issues = admin.check_privileges();
+        if admin.can_read_accounts() {
+            issues.extend(permissions::check_grants(&mut session, &admin, &grants).await?);
         }
-        issues.extend(permissions::of_database(self.connector.settings().database.as_deref(), &grants));
+        issues.extend(permissions::check_default_database(
+            self.connector.settings().database.as_deref(),
+            &grants,
+        ));
         Ok(issues)
     }
 
@@ -396,64 +409,65 @@ impl TemporaryUsers for Server {
 
     async fn install_user(&self, temporary: &TemporaryUser) -> Result<String, Fault> {
         if let Some(may) = &temporary.may {
-            pass(&self.check_permissions(may).await?)?;
-            let grants = TableGrant::all(may).expect("`check_permissions` has validated the grants");
-            return self.users().await?.install_with_grants(temporary, &grants).await;
+            fail_if_blocking(&self.check_permissions(may).await?)?;
+            let grants =
+                TableGrant::from_permissions(may).expect("`check_permissions` has validated the grants");
+            return self.user_manager().await?.install_with_grants(temporary, &grants).await;
         }
         let roles = std::slice::from_ref(&temporary.role);
         let survey =
-            self.survey(Requirements { break_glass_roles: roles, ..Requirements::default() }).await?;
-        pass(&survey.obstacles)?;
-        let mut users = self.users().await?;
+            self.run_checks(Requirements { break_glass_roles: roles, ..Requirements::default() }).await?;
+        fail_if_blocking(&survey.issues)?;
+        let mut users = self.user_manager().await?;
         let note = users.install_temporary(temporary).await?;
-        if users.facts.dialect == Dialect::MariaDb {
-            self.switch_on(temporary).await?;
+        if users.server_info.dialect == Dialect::MariaDb {
+            self.set_default_role(temporary).await?;
         }
         Ok(note)
     }
 
     async fn remove_user(&self, principal: &str, role: &str) -> Result<String, Fault> {
-        self.users().await?.remove(principal, role).await
+        self.user_manager().await?.remove_temporary(principal, role).await
     }
 }
 
 #[async_trait]
-impl AccountControl for Server {
+impl AccountControl for MySqlProvider {
     async fn close_user(&self, stand_in: &Login) -> Result<String, Fault> {
         let closed =
             provider_sdk::provider::close_user(self, stand_in, stand_in.principal == self.admin.principal)
                 .await?;
-        self.users().await?.check_no_other_account(&stand_in.principal).await.map(|()| closed)
+        self.user_manager().await?.check_no_other_account(&stand_in.principal).await.map(|()| closed)
     }
 }
 
 #[async_trait]
-impl Inspector for Server {
-    async fn list_sessions(&self) -> Result<Option<Vec<model::watch::Session>>, Fault> {
-        self.sessions_everywhere().await.map(Some)
+impl Inspector for MySqlProvider {
+    async fn list_sessions(&self) -> Result<Option<Vec<model::watch::TargetSession>>, Fault> {
+        self.list_all_sessions().await.map(Some)
     }
 
-    async fn list_rights(&self, names: &BTreeSet<String>) -> Result<Rights, Fault> {
-        survey::rights(&mut self.administer().await?, names).await
+    async fn list_rights(&self, names: &BTreeSet<String>) -> Result<RightsByName, Fault> {
+        inspection::list_rights(&mut self.admin_session().await?, names).await
     }
 
-    async fn granted_rights(&self, principal: &str) -> Result<BTreeSet<Right>, Fault> {
-        let mut session = self.administer().await?;
-        let dialect = accounts::facts(&mut session).await?.dialect;
-        privileges::granted(&mut session, dialect, principal).await
+    async fn granted_rights(&self, principal: &str) -> Result<BTreeSet<AccessRight>, Fault> {
+        let mut session = self.admin_session().await?;
+        let dialect = accounts::read_server_info(&mut session).await?.dialect;
+        privileges::granted_rights(&mut session, dialect, principal).await
     }
 
-    async fn access_stats(&self, principal: &str) -> Result<Usage, Fault> {
-        self.statistics(principal).await
+    async fn access_stats(&self, principal: &str) -> Result<ObservedUsage, Fault> {
+        self.measure_usage(principal).await
     }
 
     async fn list_logins(&self) -> Result<Vec<String>, Fault> {
         // Skips roles, which have no host, and the server's built-in users.
         const QUERY: &str = "SELECT User FROM mysql.user WHERE Host = ? AND Host <> '' \
             AND User <> ? AND User <> '' AND User NOT LIKE 'mysql.%' AND User <> 'mariadb.sys' ORDER BY User";
-        let mut session = self.administer().await?;
-        let names = session.rows_for(QUERY, (self.user_host(), self.admin.principal.as_str())).await;
-        names.map_err(|error| answer::unsent(&error))
+        let mut session = self.admin_session().await?;
+        let names = session.query_with_params(QUERY, (self.user_host(), self.admin.principal.as_str())).await;
+        names.map_err(|error| errors::classify_read_error(&error))
     }
 
     async fn logins_since(&self, login: &Login, since: Time) -> Result<LoginActivity, Fault> {
@@ -461,12 +475,12 @@ impl Inspector for Server {
     }
 
     async fn hidden_sessions(&self) -> Result<Option<String>, Fault> {
-        self.out_of_reach().await
+        self.describe_unreachable_servers().await
     }
 }
 
 /// Returns a login for the user `name` with a random password.
-fn anyone(name: &str) -> Login {
+fn random_login(name: &str) -> Login {
     Login::new(name, Password::generate(&SecretPolicy::default()))
 }
 
@@ -477,10 +491,10 @@ mod tests {
     #[test]
     fn duplicate_and_invalid_user_names_are_rejected() {
         let twice = Strategy::AlternatingUsers { usernames: ["app".into(), "app".into()] };
-        assert!(supports(&twice).is_err());
+        assert!(check_strategy(&twice).is_err());
         for bad in ["", "a\0b", &"x".repeat(81)] {
-            assert!(supports(&Strategy::Overlapping { username: bad.into() }).is_err(), "{bad}");
+            assert!(check_strategy(&Strategy::Overlapping { username: bad.into() }).is_err(), "{bad}");
         }
-        assert_eq!(supports(&Strategy::SingleUser { username: "app`; b".into() }), Ok(()));
+        assert_eq!(check_strategy(&Strategy::SingleUser { username: "app`; b".into() }), Ok(()));
     }
 }

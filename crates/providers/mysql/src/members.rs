@@ -5,39 +5,43 @@ use std::{collections::BTreeSet, time::Duration};
 use mysql_async::{Error, Row};
 use provider_sdk::{
     Fault,
-    network::{Endpoint, endpoints, is_loopback},
+    network::{Endpoint, is_loopback, parse_endpoints},
 };
 use tokio::{net::lookup_host, time::timeout};
 
-use crate::{accounts, accounts::Dialect, answer, session::Session, settings::Settings};
+use crate::accounts;
+use crate::accounts::Dialect;
+use crate::errors;
+use crate::session::MySqlSession;
+use crate::settings::MySqlSettings;
 
 /// Timeout for resolving host names, which is done to recognize declared servers.
-const LOOKUP_WITHIN: Duration = Duration::from_secs(2);
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Shows a member's status in its Galera cluster.
-const STATUS: &str = "SHOW GLOBAL STATUS LIKE 'wsrep_cluster_status'";
+const GALERA_STATUS_QUERY: &str = "SHOW GLOBAL STATUS LIKE 'wsrep_cluster_status'";
 /// Shows whether the server is in a replication group, as in InnoDB Cluster.
-const GROUP: &str = "SHOW GLOBAL VARIABLES LIKE 'group_replication_group_name'";
+const GROUP_NAME_QUERY: &str = "SHOW GLOBAL VARIABLES LIKE 'group_replication_group_name'";
 
 /// The other servers that a server reports, without those in `endpoints`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Members {
-    pub found: Vec<Endpoint>,
+pub struct DiscoveredMembers {
+    pub endpoints: Vec<Endpoint>,
     /// The number of further servers whose addresses are unknown.
-    pub nameless: usize,
+    pub unlocated_count: usize,
 }
 
-impl Members {
+impl DiscoveredMembers {
     fn add(&mut self, address: Option<Endpoint>) {
         match address {
-            Some(address) => self.found.push(address),
-            None => self.nameless += 1,
+            Some(address) => self.endpoints.push(address),
+            None => self.unlocated_count += 1,
         }
     }
 
     /// Warns of servers that Revolve cannot locate.
-    pub fn nameless(&self) -> Option<String> {
-        let servers = match self.nameless {
+    pub fn unlocated_warning(&self) -> Option<String> {
+        let servers = match self.unlocated_count {
             0 => return None,
             1 => "1 other server replicates from this one or is in a cluster with it".to_owned(),
             many => format!("{many} other servers replicate from this one or are in a cluster with it"),
@@ -49,96 +53,103 @@ impl Members {
 }
 
 /// Discovers the undeclared cluster members and replicas.
-pub async fn others(session: &mut Session, dialect: Dialect, settings: &Settings) -> Result<Members, Fault> {
+pub async fn discover(
+    session: &mut MySqlSession,
+    dialect: Dialect,
+    settings: &MySqlSettings,
+) -> Result<DiscoveredMembers, Fault> {
     let port = settings.network.servers[0].port;
-    let mut all = galera(session, port).await?;
+    let mut all = galera_members(session, port).await?;
     if dialect == Dialect::MySql {
-        add_group(session, &mut all).await?;
-        add_aurora(session, settings, &mut all).await?;
+        add_group_members(session, &mut all).await?;
+        add_aurora_readers(session, settings, &mut all).await?;
     }
     add_replicas(session, dialect, settings, &mut all).await?;
-    Ok(undeclared(all, &settings.network.servers).await)
+    Ok(remove_declared(all, &settings.network.servers).await)
 }
 
 /// Whether this server is a cluster member that accepts writes and replicates them to the others.
-pub async fn is_writer(session: &mut Session) -> Result<bool, Fault> {
+pub async fn is_writer(session: &mut MySqlSession) -> Result<bool, Fault> {
     const READY: &str = "SHOW GLOBAL STATUS LIKE 'wsrep_ready'";
-    let is_ready = value(session, READY).await?.is_some_and(|ready| ready == "ON");
-    let is_member = (is_ready && value(session, STATUS).await?.is_some_and(|status| status == "Primary"))
-        || value(session, GROUP).await?.is_some_and(|name| !name.is_empty());
-    Ok(is_member && !accounts::facts(session).await?.read_only)
+    let is_ready = read_variable(session, READY).await?.is_some_and(|ready| ready == "ON");
+    let is_member = (is_ready
+        && read_variable(session, GALERA_STATUS_QUERY).await?.is_some_and(|status| status == "Primary"))
+        || read_variable(session, GROUP_NAME_QUERY).await?.is_some_and(|name| !name.is_empty());
+    Ok(is_member && !accounts::read_server_info(session).await?.read_only)
 }
 
 /// Whether this Galera member has lost quorum, and so accepts no writes.
-pub async fn is_cut_off(session: &mut Session) -> Result<bool, Fault> {
-    Ok(value(session, STATUS).await?.is_some_and(|status| status == "non-Primary"))
+pub async fn has_lost_quorum(session: &mut MySqlSession) -> Result<bool, Fault> {
+    Ok(read_variable(session, GALERA_STATUS_QUERY).await?.is_some_and(|status| status == "non-Primary"))
 }
 
 /// Whether this replica applies changes late on purpose. `false` if the administrative user may not see its status.
-pub async fn is_delayed(session: &mut Session) -> Result<bool, Fault> {
-    let channels: Vec<Row> = asked(session.rows("SHOW REPLICA STATUS").await)?.unwrap_or_default();
+pub async fn is_delayed(session: &mut MySqlSession) -> Result<bool, Fault> {
+    let channels: Vec<Row> =
+        none_if_rejected(session.query("SHOW REPLICA STATUS").await)?.unwrap_or_default();
     Ok(channels
         .iter()
         .any(|row| row.get_opt::<u64, _>("SQL_Delay").and_then(Result::ok).is_some_and(|it| it > 0)))
 }
 
 /// Removes the declared servers, even if they are reported under another name.
-async fn undeclared(all: Members, servers: &[Endpoint]) -> Members {
+async fn remove_declared(all: DiscoveredMembers, servers: &[Endpoint]) -> DiscoveredMembers {
     let declared = servers.len() - 1;
-    let total = all.found.len() + all.nameless;
+    let total = all.endpoints.len() + all.unlocated_count;
     if total <= declared {
-        return Members::default();
+        return DiscoveredMembers::default();
     }
     let mut known = BTreeSet::new();
     for server in servers {
-        known.extend(addresses(server).await);
+        known.extend(resolve_addresses(server).await);
     }
     let mut found = Vec::new();
-    for server in all.found {
-        if !servers.contains(&server) && known.is_disjoint(&addresses(&server).await) {
+    for server in all.endpoints {
+        if !servers.contains(&server) && known.is_disjoint(&resolve_addresses(&server).await) {
             found.push(server);
         }
     }
     let nameless = (total - declared).saturating_sub(found.len());
-    Members { found, nameless }
+    DiscoveredMembers { endpoints: found, unlocated_count: nameless }
 }
 
-async fn addresses(server: &Endpoint) -> BTreeSet<std::net::SocketAddr> {
-    let found = timeout(LOOKUP_WITHIN, lookup_host((server.host.as_str(), server.port))).await;
+async fn resolve_addresses(server: &Endpoint) -> BTreeSet<std::net::SocketAddr> {
+    let found = timeout(LOOKUP_TIMEOUT, lookup_host((server.host.as_str(), server.port))).await;
     found.ok().and_then(Result::ok).map(Iterator::collect).unwrap_or_default()
 }
 
 /// The members of a Galera cluster.
-async fn galera(session: &mut Session, port: u16) -> Result<Members, Fault> {
+async fn galera_members(session: &mut MySqlSession, port: u16) -> Result<DiscoveredMembers, Fault> {
     const SIZE: &str = "SHOW GLOBAL STATUS LIKE 'wsrep_cluster_size'";
     const OWN: &str = "SHOW GLOBAL STATUS LIKE 'wsrep_gcomm_uuid'";
     const OTHERS: &str = "SELECT node_incoming_address FROM mysql.wsrep_cluster_members WHERE node_uuid <> ?";
-    let mut members = Members::default();
-    let size = value(session, SIZE).await?.and_then(|text| text.parse().ok()).unwrap_or(0_usize);
+    let mut members = DiscoveredMembers::default();
+    let size = read_variable(session, SIZE).await?.and_then(|text| text.parse().ok()).unwrap_or(0_usize);
     if size < 2 {
         return Ok(members);
     }
-    let own = value(session, OWN).await?.unwrap_or_default();
-    let others: Vec<String> = asked(session.rows_for(OTHERS, (own,)).await)?.unwrap_or_default();
-    others.iter().for_each(|text| members.add(address(text, port)));
-    members.nameless += (size - 1).saturating_sub(others.len());
+    let own = read_variable(session, OWN).await?.unwrap_or_default();
+    let others: Vec<String> =
+        none_if_rejected(session.query_with_params(OTHERS, (own,)).await)?.unwrap_or_default();
+    others.iter().for_each(|text| members.add(parse_member_address(text, port)));
+    members.unlocated_count += (size - 1).saturating_sub(others.len());
     Ok(members)
 }
 
 /// Parses the address that a Galera member reports. It reports `AUTO` if it does not know it.
-fn address(text: &str, port: u16) -> Option<Endpoint> {
+fn parse_member_address(text: &str, port: u16) -> Option<Endpoint> {
     let text = Some(text).filter(|text| !text.is_empty() && *text != "AUTO");
-    endpoints("endpoints", text, port).ok()?.pop()
+    parse_endpoints("endpoints", text, port).ok()?.pop()
 }
 
 /// Adds the members of a replication group.
-async fn add_group(session: &mut Session, members: &mut Members) -> Result<(), Fault> {
+async fn add_group_members(session: &mut MySqlSession, members: &mut DiscoveredMembers) -> Result<(), Fault> {
     const OTHERS: &str = "SELECT MEMBER_HOST, MEMBER_PORT FROM performance_schema.replication_group_members \
         WHERE MEMBER_ID <> @@server_uuid AND MEMBER_STATE <> 'OFFLINE'";
-    if value(session, GROUP).await?.is_none_or(|name| name.is_empty()) {
+    if read_variable(session, GROUP_NAME_QUERY).await?.is_none_or(|name| name.is_empty()) {
         return Ok(());
     }
-    match asked(session.rows::<(String, u16)>(OTHERS).await)? {
+    match none_if_rejected(session.query::<(String, u16)>(OTHERS).await)? {
         Some(others) => {
             others.into_iter().for_each(|(host, port)| members.add(Some(Endpoint { host, port })))
         }
@@ -148,15 +159,19 @@ async fn add_group(session: &mut Session, members: &mut Members) -> Result<(), F
 }
 
 /// The readers of Amazon Aurora. The rows of deleted instances linger, so old ones are ignored, as AWS's drivers do.
-async fn add_aurora(session: &mut Session, settings: &Settings, members: &mut Members) -> Result<(), Fault> {
+async fn add_aurora_readers(
+    session: &mut MySqlSession,
+    settings: &MySqlSettings,
+    members: &mut DiscoveredMembers,
+) -> Result<(), Fault> {
     const VERSION: &str = "SHOW GLOBAL VARIABLES LIKE 'aurora_version'";
     const READERS: &str = "SELECT SERVER_ID FROM information_schema.REPLICA_HOST_STATUS \
         WHERE SESSION_ID <> 'MASTER_SESSION_ID' AND LAST_UPDATE_TIMESTAMP >= NOW() - INTERVAL 300 SECOND";
-    if value(session, VERSION).await?.is_none() {
+    if read_variable(session, VERSION).await?.is_none() {
         return Ok(());
     }
     let writer = &settings.network.servers[0];
-    for name in asked(session.rows::<String>(READERS).await)?.unwrap_or_default() {
+    for name in none_if_rejected(session.query::<String>(READERS).await)?.unwrap_or_default() {
         let host = provider_sdk::rds_host::instance_host(&writer.host, &name);
         members.add(host.map(|host| Endpoint { host, port: writer.port }));
     }
@@ -165,13 +180,14 @@ async fn add_aurora(session: &mut Session, settings: &Settings, members: &mut Me
 
 /// The replicas that are connected.
 async fn add_replicas(
-    session: &mut Session,
+    session: &mut MySqlSession,
     dialect: Dialect,
-    settings: &Settings,
-    members: &mut Members,
+    settings: &MySqlSettings,
+    members: &mut DiscoveredMembers,
 ) -> Result<(), Fault> {
     const READERS: &str = "SELECT HOST FROM information_schema.PROCESSLIST WHERE COMMAND LIKE 'Binlog Dump%'";
-    let readers: Vec<String> = session.rows(READERS).await.map_err(|error| answer::unsent(&error))?;
+    let readers: Vec<String> =
+        session.query(READERS).await.map_err(|error| errors::classify_read_error(&error))?;
     if readers.is_empty() {
         return Ok(());
     }
@@ -180,7 +196,7 @@ async fn add_replicas(
         Dialect::MySql => "SHOW REPLICAS",
     };
     // Without the privilege to see the list, the connections still show how many replicas there are.
-    let listed: Vec<Row> = asked(session.rows(list).await)?.unwrap_or_default();
+    let listed: Vec<Row> = none_if_rejected(session.query(list).await)?.unwrap_or_default();
     let client_hosts: BTreeSet<&str> = readers.iter().map(|host| without_port(host)).collect();
     let sole_client_host = if client_hosts.len() == 1 { client_hosts.first().copied() } else { None };
     let listed: Vec<(String, u16)> =
@@ -188,15 +204,15 @@ async fn add_replicas(
     for (host, port) in &listed {
         let host = if host.is_empty() { sole_client_host } else { Some(host.as_str()) };
         let server = host.map(|host| Endpoint { host: host.to_owned(), port: *port });
-        members.add(server.filter(|server| may_be_asked(server, settings)));
+        members.add(server.filter(|server| is_trusted_replica(server, settings)));
     }
-    members.nameless += readers.len().saturating_sub(listed.len());
+    members.unlocated_count += readers.len().saturating_sub(listed.len());
     Ok(())
 }
 
 /// Whether to send the admin password to a replica. A replica reports its own address and needs fewer rights than an
 /// admin, so a private CA must vouch for it unless it is on this machine.
-fn may_be_asked(server: &Endpoint, settings: &Settings) -> bool {
+fn is_trusted_replica(server: &Endpoint, settings: &MySqlSettings) -> bool {
     is_loopback(&server.host) || settings.network.tls.ca.is_declared()
 }
 
@@ -205,17 +221,18 @@ fn without_port(client: &str) -> &str {
 }
 
 /// The value of one variable; `None` if there is no such variable.
-async fn value(session: &mut Session, query: &str) -> Result<Option<String>, Fault> {
-    let rows: Vec<(String, String)> = session.rows(query).await.map_err(|error| answer::unsent(&error))?;
+async fn read_variable(session: &mut MySqlSession, query: &str) -> Result<Option<String>, Fault> {
+    let rows: Vec<(String, String)> =
+        session.query(query).await.map_err(|error| errors::classify_read_error(&error))?;
     Ok(rows.into_iter().next().map(|(_, value)| value))
 }
 
 /// Converts an error from the server into `None`, unless it ended the session.
-pub fn asked<T>(result: Result<T, Error>) -> Result<Option<T>, Fault> {
+pub fn none_if_rejected<T>(result: Result<T, Error>) -> Result<Option<T>, Fault> {
     match result {
         Ok(rows) => Ok(Some(rows)),
-        Err(error @ Error::Server(_)) if !answer::ends_session(&error) => Ok(None),
-        Err(error) => Err(answer::unsent(&error)),
+        Err(error @ Error::Server(_)) if !errors::ends_session(&error) => Ok(None),
+        Err(error) => Err(errors::classify_read_error(&error)),
     }
 }
 
@@ -229,20 +246,27 @@ mod tests {
 
     #[test]
     fn member_addresses_are_parsed_unless_unknown() {
-        assert_eq!(address("10.0.0.2:3307", 3306), Some(server("10.0.0.2", 3307)));
-        assert_eq!(address("db-2", 3306), Some(server("db-2", 3306)));
+        assert_eq!(parse_member_address("10.0.0.2:3307", 3306), Some(server("10.0.0.2", 3307)));
+        assert_eq!(parse_member_address("db-2", 3306), Some(server("db-2", 3306)));
         for unknown in ["AUTO", "", "10.0.0.2:0"] {
-            assert_eq!(address(unknown, 3306), None, "{unknown}");
+            assert_eq!(parse_member_address(unknown, 3306), None, "{unknown}");
         }
     }
 
     #[tokio::test]
     async fn servers_that_are_declared_are_not_found_again() {
-        let all = Members { found: vec![server("127.0.0.1", 3307), server("127.0.0.1", 3308)], nameless: 0 };
+        let all = DiscoveredMembers {
+            endpoints: vec![server("127.0.0.1", 3307), server("127.0.0.1", 3308)],
+            unlocated_count: 0,
+        };
         let primary = server("localhost", 3306);
-        let one = undeclared(all.clone(), &[primary.clone(), server("localhost", 3307)]).await;
-        assert_eq!(one, Members { found: vec![server("127.0.0.1", 3308)], nameless: 0 });
+        let one = remove_declared(all.clone(), &[primary.clone(), server("localhost", 3307)]).await;
+        assert_eq!(one, DiscoveredMembers { endpoints: vec![server("127.0.0.1", 3308)], unlocated_count: 0 });
         let both = [primary, server("proxy-a", 1), server("proxy-b", 1)];
-        assert_eq!(undeclared(all, &both).await, Members::default(), "declared under other names");
+        assert_eq!(
+            remove_declared(all, &both).await,
+            DiscoveredMembers::default(),
+            "declared under other names"
+        );
     }
 }

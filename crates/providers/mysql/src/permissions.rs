@@ -2,23 +2,25 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use model::resource::permissions::Permissions;
+use model::resource::permissions::LeasePermissions;
 use provider_sdk::{Fault, PreflightIssue};
 
-use crate::{
-    accounts::{Dialect, identifier, literal, quoted},
-    answer,
-    preflight::Admin,
-    privileges,
-    privileges::{Privilege, unsent},
-    session::Session,
-};
+use crate::accounts::Dialect;
+use crate::accounts::quote_account;
+use crate::accounts::quote_identifier;
+use crate::accounts::quote_literal;
+use crate::errors;
+use crate::preflight::AdminInfo;
+use crate::privileges;
+use crate::privileges::DataPrivilege;
+use crate::privileges::read_fault;
+use crate::session::MySqlSession;
 
 /// Databases that contain password hashes, or the statements and settings of other accounts.
 const SYSTEM_DATABASES: [&str; 5] =
     ["information_schema", "mysql", "mysql_innodb_cluster_metadata", "performance_schema", "sys"];
 /// Maximum length of a database, table or column name.
-const NAME_CHARACTERS: usize = 64;
+const MAX_NAME_CHARS: usize = 64;
 
 /// Why an object in `may` cannot be granted.
 #[derive(Debug, thiserror::Error)]
@@ -45,7 +47,7 @@ pub struct TableGrant<'a> {
 
 impl<'a> TableGrant<'a> {
     /// Returns the grants for `may`, or the reasons why no server can give them.
-    pub fn all(may: &'a Permissions) -> Result<Vec<Self>, Vec<PreflightIssue>> {
+    pub fn from_permissions(may: &'a LeasePermissions) -> Result<Vec<Self>, Vec<PreflightIssue>> {
         let (mut grants, mut refused) = (Vec::new(), Vec::new());
         for object in may.read.union(&may.write) {
             match Self::new(may, object) {
@@ -62,15 +64,17 @@ impl<'a> TableGrant<'a> {
         if refused.is_empty() { Ok(grants) } else { Err(refused) }
     }
 
-    fn new(may: &'a Permissions, object: &'a str) -> Result<Self, TableGrantError> {
-        let parts = object.split_once('.').filter(|(database, table)| is_name(database) && is_name(table));
+    fn new(may: &'a LeasePermissions, object: &'a str) -> Result<Self, TableGrantError> {
+        let parts = object
+            .split_once('.')
+            .filter(|(database, table)| is_valid_name(database) && is_valid_name(table));
         let (database, table) =
             parts.ok_or_else(|| TableGrantError::NotOneTable { object: object.to_owned() })?;
         if SYSTEM_DATABASES.contains(&database.to_lowercase().as_str()) {
             return Err(TableGrantError::SystemTable { object: object.to_owned() });
         }
         let limit = may.columns.get(object);
-        if limit.is_some_and(|columns| columns.is_empty() || !columns.iter().all(|it| is_name(it))) {
+        if limit.is_some_and(|columns| columns.is_empty() || !columns.iter().all(|it| is_valid_name(it))) {
             return Err(TableGrantError::InvalidColumns { object: object.to_owned() });
         }
         let (reads, writes) = (may.read.contains(object), may.write.contains(object));
@@ -90,44 +94,45 @@ impl<'a> TableGrant<'a> {
     }
 
     pub fn statement(&self, account: &str) -> String {
-        let columns: Vec<String> = self.columns.iter().map(|column| identifier(column)).collect();
+        let columns: Vec<String> = self.columns.iter().map(|column| quote_identifier(column)).collect();
         let columns = if columns.is_empty() { String::new() } else { format!(" ({})", columns.join(", ")) };
         let verbs: Vec<String> = self.verbs.iter().map(|verb| format!("{verb}{columns}")).collect();
-        format!("GRANT {} ON {} TO {account}", verbs.join(", "), self.name())
+        format!("GRANT {} ON {} TO {account}", verbs.join(", "), self.qualified_name())
     }
 
-    pub fn privileges(&self) -> Vec<Privilege> {
+    pub fn privileges(&self) -> Vec<DataPrivilege> {
         let columns = if self.columns.is_empty() { &[""][..] } else { &self.columns };
-        let of = |verb| columns.iter().map(move |it| Privilege::new(self.database, self.table, it, verb));
+        let of = |verb| columns.iter().map(move |it| DataPrivilege::new(self.database, self.table, it, verb));
         self.verbs.iter().copied().flat_map(of).collect()
     }
 
-    fn name(&self) -> String {
-        qualified(self.database, self.table)
+    fn qualified_name(&self) -> String {
+        qualify(self.database, self.table)
     }
 
     /// Whether this grant includes all of another, such as ``SELECT, INSERT ON `shop`.`orders` ``.
     fn includes(&self, grant: &str) -> bool {
-        let verbs = grant.strip_suffix(&format!(" ON {}", self.name())).filter(|_| self.columns.is_empty());
+        let verbs =
+            grant.strip_suffix(&format!(" ON {}", self.qualified_name())).filter(|_| self.columns.is_empty());
         verbs.is_some_and(|verbs| verbs.split(", ").all(|verb| self.verbs.contains(&verb)))
     }
 }
 
 /// Lists why a login cannot get exactly these grants at this server.
-pub async fn obstacles(
-    session: &mut Session,
-    admin: &Admin,
+pub async fn check_grants(
+    session: &mut MySqlSession,
+    admin: &AdminInfo,
     grants: &[TableGrant<'_>],
 ) -> Result<Vec<PreflightIssue>, Fault> {
-    let dialect = admin.facts.dialect;
-    let held = privileges::effective(session, dialect, vec![admin.holder.clone()]).await?;
-    let account = quoted(&admin.holder.0, &admin.holder.1);
-    let mut issues = of_everybody(session, dialect, grants).await?;
+    let dialect = admin.server_info.dialect;
+    let held = privileges::effective_privileges(session, dialect, vec![admin.account_id.clone()]).await?;
+    let account = quote_account(&admin.account_id.0, &admin.account_id.1);
+    let mut issues = check_public_privileges(session, dialect, grants).await?;
     for grant in grants {
-        if may_give(session, &held, grant).await? {
-            issues.extend(of_table(session, grant, &account).await?);
+        if can_grant(session, &held, grant).await? {
+            issues.extend(check_table(session, grant, &account).await?);
         } else {
-            let name = grant.name();
+            let name = grant.qualified_name();
             let fix = format!("GRANT {} ON {name} TO {account} WITH GRANT OPTION", grant.verbs.join(", "));
             issues
                 .push(PreflightIssue::missing(format!("{account} may not grant privileges on {name}"), fix));
@@ -137,28 +142,28 @@ pub async fn obstacles(
 }
 
 /// Warns if no grant is in the target's `database`. The server refuses a login to a database without any privileges.
-pub fn of_database(database: Option<&str>, grants: &[TableGrant<'_>]) -> Option<PreflightIssue> {
+pub fn check_default_database(database: Option<&str>, grants: &[TableGrant<'_>]) -> Option<PreflightIssue> {
     let database = database.filter(|name| grants.iter().all(|grant| grant.database != *name))?;
     Some(PreflightIssue::notice(format!(
         "`may` names no table in `{database}`, the `database` of the target: the login must connect without it"
     )))
 }
 
-async fn may_give(
-    session: &mut Session,
-    held: &BTreeSet<Privilege>,
+async fn can_grant(
+    session: &mut MySqlSession,
+    held: &BTreeSet<DataPrivilege>,
     grant: &TableGrant<'_>,
 ) -> Result<bool, Fault> {
     let patterns: BTreeSet<&str> =
         held.iter().filter(|it| it.table.is_empty()).map(|it| it.database.as_str()).collect();
     let mut matching = BTreeSet::from([""]);
     for pattern in patterns {
-        let query = format!("SELECT {} LIKE {}", literal(grant.database), literal(pattern));
-        if session.rows::<bool>(&query).await.map_err(unsent)? == [true] {
+        let query = format!("SELECT {} LIKE {}", quote_literal(grant.database), quote_literal(pattern));
+        if session.query::<bool>(&query).await.map_err(read_fault)? == [true] {
             matching.insert(pattern);
         }
     }
-    let covers = |it: &&Privilege| match it.table.as_str() {
+    let covers = |it: &&DataPrivilege| match it.table.as_str() {
         "" => matching.contains(it.database.as_str()),
         table => it.database == grant.database && table == grant.table && it.column.is_empty(),
     };
@@ -166,8 +171,8 @@ async fn may_give(
     Ok(verbs.contains("GRANT") && grant.verbs.iter().all(|verb| verbs.contains(verb)))
 }
 
-async fn of_table(
-    session: &mut Session,
+async fn check_table(
+    session: &mut MySqlSession,
     grant: &TableGrant<'_>,
     admin: &str,
 ) -> Result<Option<PreflightIssue>, Fault> {
@@ -175,30 +180,34 @@ async fn of_table(
         "SELECT TABLE_TYPE FROM information_schema.TABLES WHERE TABLE_SCHEMA = ? AND TABLE_NAME = ?";
     const COLUMNS: &str =
         "SELECT LOWER(COLUMN_NAME) FROM information_schema.COLUMNS WHERE TABLE_SCHEMA = ? AND TABLE_NAME = ?";
-    let (name, table_key) = (grant.name(), (grant.database, grant.table));
+    let (name, table_key) = (grant.qualified_name(), (grant.database, grant.table));
     let absent = |object: String| {
         let message = format!("there is no {object}: create it first, or correct `may`");
         Some(PreflightIssue { fix: None, ..PreflightIssue::missing(message, "") })
     };
-    let types: Vec<String> = session.rows_for(TYPE, table_key).await.map_err(unsent)?;
+    let types: Vec<String> = session.query_with_params(TYPE, table_key).await.map_err(read_fault)?;
     if types.is_empty() {
         return Ok(absent(format!("table {name}")));
     }
-    let columns: Vec<String> = session.rows_for(COLUMNS, table_key).await.map_err(unsent)?;
+    let columns: Vec<String> = session.query_with_params(COLUMNS, table_key).await.map_err(read_fault)?;
     if let Some(column) = grant.columns.iter().find(|it| !columns.contains(&it.to_lowercase())) {
-        return Ok(absent(format!("column {} in {name}", identifier(column))));
+        return Ok(absent(format!("column {} in {name}", quote_identifier(column))));
     }
-    if types == ["VIEW"] { of_view(session, name, admin).await } else { Ok(None) }
+    if types == ["VIEW"] { check_view(session, name, admin).await } else { Ok(None) }
 }
 
 /// Checks that a view exposes no files or system tables, because it reads with its definer's rights. Follows nested
 /// views that the admin user can see.
-async fn of_view(session: &mut Session, name: String, admin: &str) -> Result<Option<PreflightIssue>, Fault> {
+async fn check_view(
+    session: &mut MySqlSession,
+    name: String,
+    admin: &str,
+) -> Result<Option<PreflightIssue>, Fault> {
     const VIEWS: &str =
         "SELECT TABLE_SCHEMA, TABLE_NAME, COALESCE(VIEW_DEFINITION, '') FROM information_schema.VIEWS";
-    let views: Vec<(String, String, String)> = session.rows(VIEWS).await.map_err(unsent)?;
+    let views: Vec<(String, String, String)> = session.query(VIEWS).await.map_err(read_fault)?;
     let mut views: BTreeMap<String, String> =
-        views.into_iter().map(|(database, view, text)| (qualified(&database, &view), text)).collect();
+        views.into_iter().map(|(database, view, text)| (qualify(&database, &view), text)).collect();
     let mut pending = vec![name.clone()];
     while let Some(view) = pending.pop() {
         let Some(text) = views.remove(&view) else { continue };
@@ -221,8 +230,8 @@ async fn of_view(session: &mut Session, name: String, admin: &str) -> Result<Opt
 }
 
 /// Reports privileges that every account has beyond these grants. They cannot be revoked from a single account.
-async fn of_everybody(
-    session: &mut Session,
+async fn check_public_privileges(
+    session: &mut MySqlSession,
     dialect: Dialect,
     grants: &[TableGrant<'_>],
 ) -> Result<Vec<PreflightIssue>, Fault> {
@@ -231,24 +240,26 @@ async fn of_everybody(
         PreflightIssue::missing(format!("every account has {privilege}, which `may` does not name"), fix)
     };
     let mut issues = Vec::new();
-    for database in session.rows::<String>(ANONYMOUS).await.map_err(unsent)? {
-        let fix =
-            format!("DELETE FROM mysql.db WHERE User = '' AND Db = {}; FLUSH PRIVILEGES", literal(&database));
-        issues.push(excess(format!("rights in {}", identifier(&database)), fix));
+    for database in session.query::<String>(ANONYMOUS).await.map_err(read_fault)? {
+        let fix = format!(
+            "DELETE FROM mysql.db WHERE User = '' AND Db = {}; FLUSH PRIVILEGES",
+            quote_literal(&database)
+        );
+        issues.push(excess(format!("rights in {}", quote_identifier(&database)), fix));
     }
     if dialect == Dialect::MySql {
         let roles = privileges::mandatory_roles(session).await?;
-        let roles: BTreeSet<String> = roles.iter().map(|(role, host)| quoted(role, host)).collect();
+        let roles: BTreeSet<String> = roles.iter().map(|(role, host)| quote_account(role, host)).collect();
         if !roles.is_empty() {
             let privilege = format!("the mandatory role {}", Vec::from_iter(roles).join(", "));
             issues.push(excess(privilege, "SET PERSIST mandatory_roles = ''".to_owned()));
         }
         return Ok(issues);
     }
-    let lines: Vec<String> = match session.rows("SHOW GRANTS FOR PUBLIC").await {
+    let lines: Vec<String> = match session.query("SHOW GRANTS FOR PUBLIC").await {
         // `PUBLIC` exists from MariaDB 10.11 on.
-        Err(error) if answer::code(&error) == Some(answer::NO_SUCH_GRANT) => Vec::new(),
-        lines => lines.map_err(unsent)?,
+        Err(error) if errors::server_code(&error) == Some(errors::NO_SUCH_GRANT) => Vec::new(),
+        lines => lines.map_err(read_fault)?,
     };
     for line in &lines {
         let public = line.strip_prefix("GRANT ").and_then(|rest| rest.rsplit_once(" TO PUBLIC"));
@@ -260,12 +271,12 @@ async fn of_everybody(
     Ok(issues)
 }
 
-fn is_name(text: &str) -> bool {
-    (1..=NAME_CHARACTERS).contains(&text.chars().count()) && text != "*" && !text.contains(char::is_control)
+fn is_valid_name(text: &str) -> bool {
+    (1..=MAX_NAME_CHARS).contains(&text.chars().count()) && text != "*" && !text.contains(char::is_control)
 }
 
-fn qualified(database: &str, table: &str) -> String {
-    format!("{}.{}", identifier(database), identifier(table))
+fn qualify(database: &str, table: &str) -> String {
+    format!("{}.{}", quote_identifier(database), quote_identifier(table))
 }
 
 #[cfg(test)]
@@ -275,20 +286,20 @@ mod tests {
     #[test]
     fn only_single_tables_outside_the_server_s_own_are_granted() {
         for object in ["orders", "shop.*", "*.*", ".orders", "shop.a\nb", "mysql.user", "MySQL.db", "sys.x"] {
-            let may = Permissions { read: [object.to_owned()].into(), ..Permissions::default() };
-            assert!(TableGrant::all(&may).is_err(), "{object}");
+            let may = LeasePermissions { read: [object.to_owned()].into(), ..LeasePermissions::default() };
+            assert!(TableGrant::from_permissions(&may).is_err(), "{object}");
         }
     }
 
     #[test]
     fn names_are_quoted_and_a_column_limit_excludes_delete() {
         let object = "s.t` TO x; --".to_owned();
-        let mut may = Permissions { write: [object.clone()].into(), ..Permissions::default() };
-        let statement = |may: &Permissions| TableGrant::all(may).unwrap()[0].statement("u");
+        let mut may = LeasePermissions { write: [object.clone()].into(), ..LeasePermissions::default() };
+        let statement = |may: &LeasePermissions| TableGrant::from_permissions(may).unwrap()[0].statement("u");
         assert_eq!(statement(&may), "GRANT INSERT, UPDATE, DELETE ON `s`.`t`` TO x; --` TO u");
         may.columns.insert(object.clone(), ["a`".to_owned()].into());
         assert_eq!(statement(&may), "GRANT INSERT (`a```), UPDATE (`a```) ON `s`.`t`` TO x; --` TO u");
         may.columns.insert(object, BTreeSet::new());
-        assert!(TableGrant::all(&may).is_err(), "an empty list must not mean all columns");
+        assert!(TableGrant::from_permissions(&may).is_err(), "an empty list must not mean all columns");
     }
 }

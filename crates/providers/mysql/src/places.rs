@@ -5,38 +5,39 @@ use std::time::Duration;
 use futures::future::join_all;
 use model::{process::attempt::FailureClass, time::Time};
 use provider_sdk::{
-    ClosedSessions, Fault, Login, LoginActivity, Place, PlaceKind, Probe, TEMPORARY_PREFIX, network::Endpoint,
+    ClosedSessions, Fault, Login, LoginActivity, PlaceKind, Probe, TEMPORARY_PREFIX, TargetPlace,
+    network::Endpoint,
 };
 use tokio::time::sleep;
 
 use crate::{
-    Server, accounts, accounts::Account, activity, activity::Clients, members, members::Members,
-    session::Session,
+    MySqlProvider, accounts, accounts::MySqlAccount, activity, activity::SessionsByAddress, members,
+    members::DiscoveredMembers, session::MySqlSession,
 };
 
 /// How often to poll replicas for a new password within one attempt.
-const LOOKS: u32 = 20;
-const BETWEEN_LOOKS: Duration = Duration::from_millis(100);
+const MAX_REPLICA_POLLS: u32 = 20;
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-impl Server {
+impl MySqlProvider {
     /// Opens a session at the primary. In a cluster, every member accepts writes, so another one from `endpoints` is
     /// used while the declared one is down.
-    pub(super) async fn writer(&self) -> Result<(&Endpoint, Session), Fault> {
+    pub(super) async fn connect_to_writer(&self) -> Result<(&Endpoint, MySqlSession), Fault> {
         let [primary, others @ ..] = self.connector.servers() else {
             return Err(Fault::permanent("no server is declared"));
         };
-        let fault = match self.connector.administer(primary, &self.admin).await {
+        let fault = match self.connector.open_admin_session(primary, &self.admin).await {
             Ok(mut session) => {
-                if others.is_empty() || !members::is_cut_off(&mut session).await? {
+                if others.is_empty() || !members::has_lost_quorum(&mut session).await? {
                     return Ok((primary, session));
                 }
                 Fault::retryable(format!("{primary} has lost contact with the other members of its cluster"))
             }
-            Err(fault) if is_away(&fault) => fault,
+            Err(fault) if is_transient(&fault) => fault,
             Err(fault) => return Err(fault),
         };
         for other in others {
-            if let Ok(mut session) = self.connector.administer(other, &self.admin).await
+            if let Ok(mut session) = self.connector.open_admin_session(other, &self.admin).await
                 && members::is_writer(&mut session).await?
             {
                 return Ok((other, session));
@@ -46,65 +47,68 @@ impl Server {
     }
 
     pub(super) async fn probe_at_writer(&self, login: &Login) -> Probe {
-        let probe = self.attempt(self.primary(), login).await;
+        let probe = self.try_login(self.primary(), login).await;
         if let Probe::Unknown(fault) = &probe
-            && is_away(fault)
+            && is_transient(fault)
             && self.connector.servers().len() > 1
-            && let Ok((server, _)) = self.writer().await
+            && let Ok((server, _)) = self.connect_to_writer().await
         {
-            return self.attempt(server, login).await;
+            return self.try_login(server, login).await;
         }
         probe
     }
 
     /// Discovers the servers that the target reports in addition to the declared ones.
-    pub(super) async fn members(&self) -> Result<Members, Fault> {
-        let mut session = self.administer().await?;
-        let dialect = accounts::facts(&mut session).await?.dialect;
-        members::others(&mut session, dialect, self.connector.settings()).await
+    pub(super) async fn discover_members(&self) -> Result<DiscoveredMembers, Fault> {
+        let mut session = self.admin_session().await?;
+        let dialect = accounts::read_server_info(&mut session).await?.dialect;
+        members::discover(&mut session, dialect, self.connector.settings()).await
     }
 
-    pub(super) async fn all_servers(&self) -> Result<Vec<Place>, Fault> {
-        let discovered = self.members().await?.found;
+    pub(super) async fn list_places(&self) -> Result<Vec<TargetPlace>, Fault> {
+        let discovered = self.discover_members().await?.endpoints;
         let all = self.connector.servers().iter().chain(&discovered);
-        Ok(join_all(all.map(|server| self.place(server))).await)
+        Ok(join_all(all.map(|server| self.check_place(server))).await)
     }
 
-    async fn place(&self, server: &Endpoint) -> Place {
-        let hindrance = self.connector.administer(server, &self.admin).await.err().map(|fault| fault.message);
-        Place { name: server.to_string(), kind: PlaceKind::Server, hindrance }
+    async fn check_place(&self, server: &Endpoint) -> TargetPlace {
+        let hindrance =
+            self.connector.open_admin_session(server, &self.admin).await.err().map(|fault| fault.message);
+        TargetPlace { name: server.to_string(), kind: PlaceKind::Server, hindrance }
     }
 
     async fn probe_at(&self, server: &Endpoint, login: &Login) -> (String, Probe) {
-        (server.to_string(), self.attempt(server, login).await)
+        (server.to_string(), self.try_login(server, login).await)
     }
 
     /// Attempts a login at one server. If the server requests a plugin that the client does not support, compares the
     /// password with the stored hashes instead. MySQL also requests such plugins for unknown user names.
-    async fn attempt(&self, server: &Endpoint, login: &Login) -> Probe {
+    async fn try_login(&self, server: &Endpoint, login: &Login) -> Probe {
         let probe = self.connector.probe(server, login).await;
         if !matches!(probe, Probe::Unasked(_)) {
             return probe;
         }
-        self.stored_at(server, login).await.map_or_else(Probe::Unknown, |reported| reported.unwrap_or(probe))
+        self.probe_by_stored_hash(server, login)
+            .await
+            .map_or_else(Probe::Unknown, |reported| reported.unwrap_or(probe))
     }
 
-    async fn stored_at(&self, server: &Endpoint, login: &Login) -> Result<Option<Probe>, Fault> {
-        let mut session = self.connector.administer(server, &self.admin).await?;
-        let dialect = accounts::facts(&mut session).await?.dialect;
-        let all = accounts::named(&mut session, dialect, &login.principal).await?;
-        let Some(account) = accounts::declared(all, self.user_host()).0 else {
+    async fn probe_by_stored_hash(&self, server: &Endpoint, login: &Login) -> Result<Option<Probe>, Fault> {
+        let mut session = self.connector.open_admin_session(server, &self.admin).await?;
+        let dialect = accounts::read_server_info(&mut session).await?.dialect;
+        let all = accounts::read_accounts(&mut session, dialect, &login.principal).await?;
+        let Some(account) = accounts::split_declared(all, self.user_host()).0 else {
             return Ok(Some(Probe::Refused("there is no such account".into())));
         };
-        let is_comparable = account.is_locked || account.takes(login.password()).is_some();
-        Ok(if is_comparable { compared(&account, login.password(), true) } else { None })
+        let is_comparable = account.is_locked || account.accepts(login.password()).is_some();
+        Ok(if is_comparable { probe_from_hashes(&account, login.password(), true) } else { None })
     }
 
     /// Attempts a login at each server, and compares the password with the user's accounts for other hosts.
-    pub(super) async fn probe_each(&self, login: &Login) -> Vec<(String, Probe)> {
+    pub(super) async fn probe_each_place(&self, login: &Login) -> Vec<(String, Probe)> {
         let declared = self.connector.servers().iter();
         let mut probes = join_all(declared.map(|server| self.probe_at(server, login))).await;
-        let (members, accounts) = match self.beside(login).await {
+        let (members, accounts) = match self.inspect_other_places(login).await {
             Ok(discovered) => discovered,
             Err(fault) => {
                 // The login may work at places that only the server knows.
@@ -114,7 +118,8 @@ impl Server {
                 return probes;
             }
         };
-        for (place, probe) in join_all(members.found.iter().map(|server| self.probe_at(server, login))).await
+        for (place, probe) in
+            join_all(members.endpoints.iter().map(|server| self.probe_at(server, login))).await
         {
             // The target reports it as running, so the route to it is missing.
             let probe = if let Probe::Unknown(fault) = probe { Probe::Unasked(fault.message) } else { probe };
@@ -125,30 +130,33 @@ impl Server {
     }
 
     /// Returns the discovered servers, and the result of comparing the password with the accounts for other hosts.
-    async fn beside(&self, login: &Login) -> Result<(Members, Vec<(String, Probe)>), Fault> {
-        let mut session = self.administer().await?;
-        let dialect = accounts::facts(&mut session).await?.dialect;
-        let members = members::others(&mut session, dialect, self.connector.settings()).await?;
-        let all = accounts::named(&mut session, dialect, &login.principal).await?;
-        let (declared, others) = accounts::declared(all, self.user_host());
+    async fn inspect_other_places(
+        &self,
+        login: &Login,
+    ) -> Result<(DiscoveredMembers, Vec<(String, Probe)>), Fault> {
+        let mut session = self.admin_session().await?;
+        let dialect = accounts::read_server_info(&mut session).await?.dialect;
+        let members = members::discover(&mut session, dialect, self.connector.settings()).await?;
+        let all = accounts::read_accounts(&mut session, dialect, &login.principal).await?;
+        let (declared, others) = accounts::split_declared(all, self.user_host());
         let probes = others.iter().filter_map(|other| {
-            let moves = declared.as_ref().is_some_and(|declared| declared.moves_with(other, None));
+            let moves = declared.as_ref().is_some_and(|declared| declared.rotates_with(other, None));
             let name = format!("{}@{}", login.principal, other.host);
-            Some((name, compared(other, login.password(), moves)?))
+            Some((name, probe_from_hashes(other, login.password(), moves)?))
         });
         Ok((members, probes.collect()))
     }
 
     /// Probes a new password at each place, and gives replicas a short time to catch up. Returns nothing if there is
     /// only one place.
-    pub(super) async fn followed(&self, login: &Login) -> Vec<(String, Probe)> {
-        let mut probes = self.probe_each(login).await;
-        for _ in 1..LOOKS {
+    pub(super) async fn probe_after_replication(&self, login: &Login) -> Vec<(String, Probe)> {
+        let mut probes = self.probe_each_place(login).await;
+        for _ in 1..MAX_REPLICA_POLLS {
             if !probes.iter().any(|(_, probe)| matches!(probe, Probe::Refused(_))) {
                 break;
             }
-            sleep(BETWEEN_LOOKS).await;
-            probes = self.probe_each(login).await;
+            sleep(POLL_INTERVAL).await;
+            probes = self.probe_each_place(login).await;
         }
         if probes.len() > 1 { probes } else { Vec::new() }
     }
@@ -164,7 +172,7 @@ impl Server {
         if !is_refused || login.principal.starts_with(TEMPORARY_PREFIX) {
             return Ok(());
         }
-        let (declared, discovered) = (self.connector.servers(), self.members().await?.found);
+        let (declared, discovered) = (self.connector.servers(), self.discover_members().await?.endpoints);
         for (place, probe) in probes {
             let server = declared.iter().chain(&discovered).find(|server| server.to_string() == *place);
             if let (Probe::Refused(reason), Some(server)) = (&*probe, server)
@@ -178,36 +186,41 @@ impl Server {
 
     /// Whether a discovered replica shares the accounts, and is not known to be delayed on purpose.
     async fn will_catch_up(&self, server: &Endpoint) -> Result<bool, Fault> {
-        match self.connector.administer(server, &self.admin).await {
+        match self.connector.open_admin_session(server, &self.admin).await {
             Ok(mut session) => Ok(!members::is_delayed(&mut session).await?),
-            Err(fault) if is_away(&fault) => Err(fault),
+            Err(fault) if is_transient(&fault) => Err(fault),
             Err(_) => Ok(false),
         }
     }
 
     /// Terminates a user's sessions at the named servers, which were down earlier.
-    pub(super) async fn cut_late(&self, username: &str, places: &[String]) -> Result<ClosedSessions, Fault> {
-        let discovered = self.members().await?.found;
+    pub(super) async fn terminate_sessions_at_places(
+        &self,
+        username: &str,
+        places: &[String],
+    ) -> Result<ClosedSessions, Fault> {
+        let discovered = self.discover_members().await?.endpoints;
         let all = self.connector.servers().iter().chain(&discovered);
         let selected: Vec<&Endpoint> = all.filter(|server| places.contains(&server.to_string())).collect();
-        let results = join_all(selected.iter().map(|server| self.cut_at(server, username))).await;
+        let results =
+            join_all(selected.iter().map(|server| self.terminate_sessions_at(server, username))).await;
         Ok(selected.iter().map(ToString::to_string).zip(results).collect())
     }
 
     /// Terminates a user's sessions at each server, and reports declared servers that do not respond.
-    pub(super) async fn cut(&self, username: &str) -> Result<ClosedSessions, Fault> {
-        let first = self.cut_at_writer(username).await;
+    pub(super) async fn terminate_sessions(&self, username: &str) -> Result<ClosedSessions, Fault> {
+        let first = self.terminate_sessions_at_writer(username).await;
         let (done, discovered, mut count) = match &first {
-            Ok((server, members, count)) => (Some(*server), members.found.as_slice(), *count),
+            Ok((server, members, count)) => (Some(*server), members.endpoints.as_slice(), *count),
             Err(_) => (None, &[][..], 0),
         };
         let declared: Vec<&Endpoint> =
             self.connector.servers().iter().filter(|server| Some(*server) != done).collect();
         let (results, others) = tokio::join!(
-            join_all(declared.iter().map(|server| self.cut_at(server, username))),
-            join_all(discovered.iter().map(|server| self.cut_at(server, username)))
+            join_all(declared.iter().map(|server| self.terminate_sessions_at(server, username))),
+            join_all(discovered.iter().map(|server| self.terminate_sessions_at(server, username)))
         );
-        // [`Self::out_of_reach`] reports the other unreachable servers.
+        // [`Self::describe_unreachable_servers`] reports the other unreachable servers.
         count += others.into_iter().flatten().sum::<u64>();
         let mut missed = Vec::new();
         for (server, result) in declared.iter().zip(results) {
@@ -223,44 +236,55 @@ impl Server {
     }
 
     /// Discovers the other servers in the same session, because a full server keeps only one connection for admins.
-    async fn cut_at_writer(&self, username: &str) -> Result<(&Endpoint, Members, u64), Fault> {
-        let (server, mut session) = self.writer().await?;
-        let dialect = accounts::facts(&mut session).await?.dialect;
-        let members = members::others(&mut session, dialect, self.connector.settings()).await?;
-        let terminated = activity::sever(&mut session, username).await;
-        Ok((server, members, terminated.map_err(|fault| fault.within(&server.to_string()))?))
+    async fn terminate_sessions_at_writer(
+        &self,
+        username: &str,
+    ) -> Result<(&Endpoint, DiscoveredMembers, u64), Fault> {
+        let (server, mut session) = self.connect_to_writer().await?;
+        let dialect = accounts::read_server_info(&mut session).await?.dialect;
+        let members = members::discover(&mut session, dialect, self.connector.settings()).await?;
+        let terminated = activity::terminate_sessions(&mut session, username).await;
+        Ok((server, members, terminated.map_err(|fault| fault.with_context(&server.to_string()))?))
     }
 
-    async fn cut_at(&self, server: &Endpoint, username: &str) -> Result<u64, Fault> {
-        let mut session = self.connector.administer(server, &self.admin).await?;
-        activity::sever(&mut session, username).await.map_err(|fault| fault.within(&server.to_string()))
+    async fn terminate_sessions_at(&self, server: &Endpoint, username: &str) -> Result<u64, Fault> {
+        let mut session = self.connector.open_admin_session(server, &self.admin).await?;
+        activity::terminate_sessions(&mut session, username)
+            .await
+            .map_err(|fault| fault.with_context(&server.to_string()))
     }
 
     /// Describes the servers where sessions are not terminated, because they are unreachable or their address is
     /// unknown.
-    pub(super) async fn out_of_reach(&self) -> Result<Option<String>, Fault> {
-        let members = self.members().await?;
-        let places = join_all(members.found.iter().map(|server| self.place(server))).await;
+    pub(super) async fn describe_unreachable_servers(&self) -> Result<Option<String>, Fault> {
+        let members = self.discover_members().await?;
+        let places = join_all(members.endpoints.iter().map(|server| self.check_place(server))).await;
         let mut reported: Vec<String> = places
             .into_iter()
             .filter_map(|place| place.hindrance)
             .map(|reason| format!("sessions at an unreachable server are not terminated: {reason}"))
             .collect();
-        reported.extend(members.nameless());
+        reported.extend(members.unlocated_warning());
         Ok((!reported.is_empty()).then(|| reported.join("; ")))
     }
 
-    async fn used_at(&self, server: &Endpoint, username: &str, since: Time) -> Result<Clients, Fault> {
-        let mut session = self.connector.administer(server, &self.admin).await?;
-        let now = accounts::facts(&mut session).await?.now;
-        activity::recent(&mut session, username, now.saturating_sub(since.0.div_ceil(1_000))).await
+    async fn recent_clients_at(
+        &self,
+        server: &Endpoint,
+        username: &str,
+        since: Time,
+    ) -> Result<SessionsByAddress, Fault> {
+        let mut session = self.connector.open_admin_session(server, &self.admin).await?;
+        let now = accounts::read_server_info(&mut session).await?.now;
+        activity::recent_clients(&mut session, username, now.saturating_sub(since.0.div_ceil(1_000))).await
     }
 
     /// Lists the clients that have used a login at any server since `since`.
     pub(super) async fn clients_since(&self, username: &str, since: Time) -> Result<LoginActivity, Fault> {
-        let discovered = self.members().await?.found;
+        let discovered = self.discover_members().await?.endpoints;
         let all: Vec<&Endpoint> = self.connector.servers().iter().chain(&discovered).collect();
-        let results = join_all(all.iter().map(|server| self.used_at(server, username, since))).await;
+        let results =
+            join_all(all.iter().map(|server| self.recent_clients_at(server, username, since))).await;
         let (mut clients, mut missed) = (Vec::new(), false);
         for (server, result) in all.iter().zip(results) {
             missed |= result.is_err();
@@ -279,14 +303,14 @@ impl Server {
 }
 
 /// Whether the failure is transient, so another server may be tried instead.
-const fn is_away(fault: &Fault) -> bool {
+const fn is_transient(fault: &Fault) -> bool {
     matches!(fault.class, FailureClass::Unreachable | FailureClass::Retryable)
 }
 
 /// Compares `password` with the hashes of an account that Revolve cannot log in to. Returns `None` if the account has
 /// another password and is not rotated with the declared one.
-fn compared(account: &Account, password: &str, is_rotated_together: bool) -> Option<Probe> {
-    match account.takes(password) {
+fn probe_from_hashes(account: &MySqlAccount, password: &str, is_rotated_together: bool) -> Option<Probe> {
+    match account.accepts(password) {
         _ if account.is_locked => is_rotated_together.then(|| Probe::Refused("it is locked".into())),
         Some(true) => Some(Probe::Admitted("the server holds the hash of this password".into())),
         Some(false) => is_rotated_together
@@ -301,25 +325,26 @@ fn compared(account: &Account, password: &str, is_rotated_together: bool) -> Opt
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::method::Method;
+    use crate::auth_method::AuthMethod;
 
-    fn account(method: Method) -> Account {
-        Account { methods: vec![method], ..Account::default() }
+    fn account(method: AuthMethod) -> MySqlAccount {
+        MySqlAccount { methods: vec![method], ..MySqlAccount::default() }
     }
 
     #[test]
     fn an_account_for_other_hosts_is_refused_only_if_its_hash_says_so() {
-        let leaked = account(Method::password("ed25519", "leaked"));
-        assert!(matches!(compared(&leaked, "leaked", true), Some(Probe::Admitted(_))));
-        assert!(matches!(compared(&leaked, "the next", true), Some(Probe::Refused(_))));
-        assert_eq!(compared(&leaked, "the next", false), None, "an unrelated account");
-        let Some(Probe::Unasked(reason)) = compared(&account(Method::new("pam", "mariadb")), "leaked", false)
+        let leaked = account(AuthMethod::from_password("ed25519", "leaked"));
+        assert!(matches!(probe_from_hashes(&leaked, "leaked", true), Some(Probe::Admitted(_))));
+        assert!(matches!(probe_from_hashes(&leaked, "the next", true), Some(Probe::Refused(_))));
+        assert_eq!(probe_from_hashes(&leaked, "the next", false), None, "an unrelated account");
+        let Some(Probe::Unasked(reason)) =
+            probe_from_hashes(&account(AuthMethod::new("pam", "mariadb")), "leaked", false)
         else {
             panic!("the result should be unknown");
         };
         assert!(reason.contains("`pam`"), "{reason}");
-        let locked = Account { is_locked: true, ..leaked };
-        assert!(matches!(compared(&locked, "leaked", true), Some(Probe::Refused(_))));
-        assert_eq!(compared(&locked, "leaked", false), None);
+        let locked = MySqlAccount { is_locked: true, ..leaked };
+        assert!(matches!(probe_from_hashes(&locked, "leaked", true), Some(Probe::Refused(_))));
+        assert_eq!(probe_from_hashes(&locked, "leaked", false), None);
     }
 }

@@ -5,17 +5,19 @@ use std::collections::BTreeSet;
 use model::{resource::credential::Strategy, time::Span};
 use provider_sdk::{Fault, PreflightIssue};
 
-use crate::{
-    accounts,
-    accounts::{Account, Dialect, ServerInfo, identifier, quoted},
-    answer,
-    grants::GrantSet,
-    privileges::Holder,
-    session::Session,
-};
+use crate::accounts;
+use crate::accounts::Dialect;
+use crate::accounts::MySqlAccount;
+use crate::accounts::ServerInfo;
+use crate::accounts::quote_account;
+use crate::accounts::quote_identifier;
+use crate::errors;
+use crate::grants::GrantSet;
+use crate::privileges::AccountId;
+use crate::session::MySqlSession;
 
 /// Global privileges that allow creating logins or accessing the server's files.
-const POWERS: [&str; 10] = [
+const DANGEROUS_GLOBAL_PRIVILEGES: [&str; 10] = [
     "ALL PRIVILEGES",
     "CREATE USER",
     "FILE",
@@ -28,56 +30,57 @@ const POWERS: [&str; 10] = [
     "UPDATE",
 ];
 /// Privileges on the `mysql` database that allow creating logins.
-const POWERS_OVER_ACCOUNTS: [&str; 3] = ["ALL PRIVILEGES", "INSERT", "UPDATE"];
+const DANGEROUS_GRANT_TABLE_PRIVILEGES: [&str; 3] = ["ALL PRIVILEGES", "INSERT", "UPDATE"];
 
 /// The admin user's privileges, and information about the server.
-pub struct Admin {
-    pub facts: ServerInfo,
-    pub holder: Holder,
+pub struct AdminInfo {
+    pub server_info: ServerInfo,
+    pub account_id: AccountId,
     /// The quoted account name.
     account: String,
-    grants: Grants,
+    grants: GrantLines,
     /// The users that replicas log in as to read the binary log.
-    followers: Vec<String>,
+    replication_users: Vec<String>,
     /// Whether the server has `mysql.rds_kill`, with which Amazon RDS terminates other users' sessions.
     has_rds_kill: bool,
 }
 
-pub async fn admin(session: &mut Session) -> Result<Admin, Fault> {
+pub async fn read_admin_info(session: &mut MySqlSession) -> Result<AdminInfo, Fault> {
     const FOLLOWERS: &str =
         "SELECT DISTINCT USER FROM information_schema.PROCESSLIST WHERE COMMAND LIKE 'Binlog Dump%'";
     const RDS_KILL: &str = "SELECT COUNT(*) FROM information_schema.ROUTINES \
         WHERE ROUTINE_SCHEMA = 'mysql' AND ROUTINE_NAME = 'rds_kill'";
-    let facts = accounts::facts(session).await?;
+    let facts = accounts::read_server_info(session).await?;
     let name: Vec<String> =
-        session.rows("SELECT CURRENT_USER()").await.map_err(|error| answer::unsent(&error))?;
+        session.query("SELECT CURRENT_USER()").await.map_err(|error| errors::classify_read_error(&error))?;
     let (name, host) = name.first().and_then(|name| name.rsplit_once('@')).unwrap_or_default();
-    let grants = session.rows("SHOW GRANTS").await.map_err(|error| answer::unsent(&error))?;
-    let followers = session.rows(FOLLOWERS).await.map_err(|error| answer::unsent(&error))?;
-    let procedures: Vec<u64> = session.rows(RDS_KILL).await.map_err(|error| answer::unsent(&error))?;
-    Ok(Admin {
-        facts,
-        holder: (name.to_owned(), host.to_owned()),
-        account: quoted(name, host),
-        grants: Grants(grants),
-        followers,
+    let grants = session.query("SHOW GRANTS").await.map_err(|error| errors::classify_read_error(&error))?;
+    let followers = session.query(FOLLOWERS).await.map_err(|error| errors::classify_read_error(&error))?;
+    let procedures: Vec<u64> =
+        session.query(RDS_KILL).await.map_err(|error| errors::classify_read_error(&error))?;
+    Ok(AdminInfo {
+        server_info: facts,
+        account_id: (name.to_owned(), host.to_owned()),
+        account: quote_account(name, host),
+        grants: GrantLines(grants),
+        replication_users: followers,
         has_rds_kill: procedures.first().is_some_and(|count| *count > 0),
     })
 }
 
 /// Without `PROCESS` the server lists only the user's own sessions.
-pub async fn sees_sessions(session: &mut Session) -> Result<bool, Fault> {
-    let grants = session.rows("SHOW GRANTS").await.map_err(|error| answer::unsent(&error))?;
-    Ok(Grants(grants).has("*.*", &["PROCESS", "ALL PRIVILEGES"]))
+pub async fn can_see_sessions(session: &mut MySqlSession) -> Result<bool, Fault> {
+    let grants = session.query("SHOW GRANTS").await.map_err(|error| errors::classify_read_error(&error))?;
+    Ok(GrantLines(grants).has_any("*.*", &["PROCESS", "ALL PRIVILEGES"]))
 }
 
 /// The lines of `SHOW GRANTS`.
 #[derive(Debug, Default)]
-struct Grants(Vec<String>);
+struct GrantLines(Vec<String>);
 
-impl Grants {
+impl GrantLines {
     /// The rights on `object`, such as `*.*`.
-    fn on<'a>(&'a self, object: &'a str) -> impl Iterator<Item = &'a str> {
+    fn privileges_on<'a>(&'a self, object: &'a str) -> impl Iterator<Item = &'a str> {
         let rights = move |line: &'a String| {
             let (rights, rest) = line.strip_prefix("GRANT ")?.split_once(" ON ")?;
             // MariaDB puts a space after each comma. MySQL does not always.
@@ -86,13 +89,13 @@ impl Grants {
         self.0.iter().filter_map(rights).flatten()
     }
 
-    fn has(&self, object: &str, any: &[&str]) -> bool {
-        self.on(object).any(|right| any.contains(&right))
+    fn has_any(&self, object: &str, any: &[&str]) -> bool {
+        self.privileges_on(object).any(|right| any.contains(&right))
     }
 
     /// Whether the admin may grant the role.
-    fn may_lend(&self, role: &str) -> bool {
-        let name = identifier(role);
+    fn can_grant_role(&self, role: &str) -> bool {
+        let name = quote_identifier(role);
         let names = [name.clone(), format!("{name}@`%`")];
         let has_admin_option = |line: &String| {
             let roles = line.strip_prefix("GRANT ").and_then(|line| line.split_once(" TO "));
@@ -101,59 +104,61 @@ impl Grants {
                     roles.split(',').any(|one| names.iter().any(|name| name == one.trim()))
                 })
         };
-        self.has("*.*", &["ROLE_ADMIN"]) || self.0.iter().any(has_admin_option)
+        self.has_any("*.*", &["ROLE_ADMIN"]) || self.0.iter().any(has_admin_option)
     }
 }
 
-impl Admin {
+impl AdminInfo {
     pub fn grant_set(&self) -> GrantSet {
         GrantSet::parse(&self.grants.0)
     }
 
-    pub fn reads_accounts(&self) -> bool {
+    pub fn can_read_accounts(&self) -> bool {
         let any = ["SELECT", "ALL PRIVILEGES"];
-        self.grants.has("*.*", &any) || self.grants.has("`mysql`.*", &any)
+        self.grants.has_any("*.*", &any) || self.grants.has_any("`mysql`.*", &any)
     }
 
-    fn cuts_sessions(&self, right: &str) -> bool {
+    fn can_kill_sessions(&self, right: &str) -> bool {
         // `SUPER` includes this privilege, except in MariaDB 11 and later.
-        let is_super = self.facts.dialect == Dialect::MySql || self.facts.version.0 < 11;
-        self.grants.has("*.*", &[right, "ALL PRIVILEGES"])
-            || (is_super && self.grants.has("*.*", &["SUPER"]))
+        let is_super = self.server_info.dialect == Dialect::MySql || self.server_info.version.0 < 11;
+        self.grants.has_any("*.*", &[right, "ALL PRIVILEGES"])
+            || (is_super && self.grants.has_any("*.*", &["SUPER"]))
             || self.has_rds_kill
     }
 
     /// Reports a read-only server, and the privileges that the admin user lacks.
-    pub fn obstacles(&self) -> Vec<PreflightIssue> {
+    pub fn check_privileges(&self) -> Vec<PreflightIssue> {
         let mut issues = Vec::new();
-        if self.facts.read_only {
+        if self.server_info.read_only {
             let message = "the server is read-only: declare the primary as `host`";
             issues.push(PreflightIssue { fix: None, ..PreflightIssue::missing(message, "") });
         }
-        let kill_privilege = match self.facts.dialect {
-            Dialect::MariaDb if self.facts.version < (10, 5) => "SUPER",
+        let kill_privilege = match self.server_info.dialect {
+            Dialect::MariaDb if self.server_info.version < (10, 5) => "SUPER",
             Dialect::MariaDb => "CONNECTION ADMIN",
             Dialect::MySql => "CONNECTION_ADMIN",
         };
-        let has = |right| self.grants.has("*.*", &[right, "ALL PRIVILEGES"]);
+        let has = |right| self.grants.has_any("*.*", &[right, "ALL PRIVILEGES"]);
         let needed = [
             ("CREATE USER", "change accounts", has("CREATE USER")),
             ("PROCESS", "see other users' sessions", has("PROCESS")),
-            (kill_privilege, "terminate other users' sessions", self.cuts_sessions(kill_privilege)),
+            (kill_privilege, "terminate other users' sessions", self.can_kill_sessions(kill_privilege)),
         ];
         for (right, action, _) in needed.into_iter().filter(|(.., is_granted)| !is_granted) {
-            issues.push(self.lacks(action, format!("GRANT {right} ON *.* TO {}", self.account)));
+            issues.push(
+                self.missing_privilege_issue(action, format!("GRANT {right} ON *.* TO {}", self.account)),
+            );
         }
-        if !self.reads_accounts() {
+        if !self.can_read_accounts() {
             let grant = format!("GRANT SELECT ON mysql.* TO {}", self.account);
-            issues.push(self.lacks("read accounts", grant));
+            issues.push(self.missing_privilege_issue("read accounts", grant));
         }
         issues
     }
 
     /// Returns a notice if replicas log in as a user that is to be rotated.
-    pub fn followed_as(&self, name: &str) -> Option<PreflightIssue> {
-        self.followers.iter().any(|follower| follower == name).then(|| {
+    pub fn check_replication_user(&self, name: &str) -> Option<PreflightIssue> {
+        self.replication_users.iter().any(|follower| follower == name).then(|| {
             PreflightIssue::notice(format!(
                 "replicas log in as `{name}`: they stop at their next connection unless they are given each new password, so give them \
                  a user of their own"
@@ -161,25 +166,25 @@ impl Admin {
         })
     }
 
-    fn lacks(&self, action: &str, grant: String) -> PreflightIssue {
+    fn missing_privilege_issue(&self, action: &str, grant: String) -> PreflightIssue {
         PreflightIssue::missing(format!("{} may not {action}", self.account), grant)
     }
 }
 
 #[derive(Clone, Copy)]
-pub struct Connection {
+pub struct ConnectionSecurity {
     pub has_tls: bool,
     pub has_certificate: bool,
 }
 
 /// Checks how an account authenticates, and whether a refused login would prove anything.
-pub fn of_account(
+pub fn check_account(
     name: &str,
     host: &str,
-    account: Option<&Account>,
-    connection: Connection,
+    account: Option<&MySqlAccount>,
+    connection: ConnectionSecurity,
 ) -> Vec<PreflightIssue> {
-    let quoted = quoted(name, host);
+    let quoted = quote_account(name, host);
     let Some(account) = account else {
         let message = format!("there is no user {quoted}: create it with its grants first");
         return vec![PreflightIssue::missing(message, format!("CREATE USER {quoted} ACCOUNT LOCK"))];
@@ -200,44 +205,44 @@ pub fn of_account(
 }
 
 /// Reports an account that cannot keep an old password beside the new one, if the strategy needs that.
-pub fn of_overlap(
+pub fn check_overlap(
     name: &str,
-    account: &Account,
+    account: &MySqlAccount,
     facts: &ServerInfo,
     overlaps: bool,
 ) -> Option<PreflightIssue> {
-    let supports_overlap = facts.dialect == Dialect::MySql || account.keeps_several();
+    let supports_overlap = facts.dialect == Dialect::MySql || account.supports_multiple_passwords();
     (overlaps && !supports_overlap).then(|| {
         PreflightIssue::refused(format!(
             "most clients try only one of several passwords with the plugin `{}`, which {} uses: use alternating-users",
             account.plugin(),
-            quoted(name, &account.host)
+            quote_account(name, &account.host)
         ))
     })
 }
 
 /// Consecutive failed logins that Revolve itself may cause by trying a wrong password and retired ones.
-const OWN_REFUSALS: u64 = 4;
+const OWN_FAILED_LOGINS: u64 = 4;
 
 /// Reports a lockout policy, under which the server refuses even the right password after too many failed logins.
-pub fn of_refusals(
+pub fn check_lockout(
     name: &str,
-    account: &Account,
+    account: &MySqlAccount,
     facts: &ServerInfo,
     strategy: &Strategy,
 ) -> Option<PreflightIssue> {
-    let quoted = quoted(name, &account.host);
-    let (limit, fix) = match account.refusals {
+    let quoted = quote_account(name, &account.host);
+    let (limit, fix) = match account.max_failed_logins {
         Some(limit) => (limit, format!("ALTER USER {quoted} FAILED_LOGIN_ATTEMPTS 10")),
-        None => (facts.refusals?, "SET GLOBAL max_password_errors = 100".to_owned()),
+        None => (facts.max_failed_logins?, "SET GLOBAL max_password_errors = 100".to_owned()),
     };
     let lockout = format!("after {limit} refused logins in a row the server locks out {quoted}");
-    if limit <= OWN_REFUSALS {
+    if limit <= OWN_FAILED_LOGINS {
         let message = format!("{lockout}, and Revolve tries wrong and retired passwords on purpose");
         return Some(PreflightIssue::missing(message, fix));
     }
     let is_shared = !matches!(strategy, Strategy::AlternatingUsers { .. });
-    (is_shared && limit <= FEW_REFUSALS).then(|| {
+    (is_shared && limit <= MAX_RELEVANT_LOCKOUT_LIMIT).then(|| {
         PreflightIssue::notice(format!(
             "{lockout}: one client that keeps using an old password locks out all others, unless the strategy is alternating-users"
         ))
@@ -245,20 +250,22 @@ pub fn of_refusals(
 }
 
 /// A client that keeps retrying soon reaches this many failures. A higher limit is effectively no limit.
-const FEW_REFUSALS: u64 = 10_000;
+const MAX_RELEVANT_LOCKOUT_LIMIT: u64 = 10_000;
 
 /// Reports passwords that expire before the next rotation.
-pub fn of_lifetime(
+pub fn check_password_lifetime(
     name: &str,
-    account: &Account,
+    account: &MySqlAccount,
     facts: &ServerInfo,
     needed: Option<Span>,
 ) -> Option<PreflightIssue> {
     const DAY_MS: u64 = 24 * 60 * 60 * 1_000;
-    let days = u64::try_from(account.lifetime.unwrap_or(facts.lifetime)).ok().filter(|days| *days > 0)?;
+    let days = u64::try_from(account.password_lifetime_days.unwrap_or(facts.password_lifetime_days))
+        .ok()
+        .filter(|days| *days > 0)?;
     let needed = needed?.0.div_ceil(DAY_MS);
     (!account.is_locked && days < needed).then(|| {
-        let quoted = quoted(name, &account.host);
+        let quoted = quote_account(name, &account.host);
         PreflightIssue::notice(format!(
             "passwords of {quoted} expire after {days} days, before the next rotation: new ones get {needed} days, but the current one is not extended"
         ))
@@ -266,9 +273,9 @@ pub fn of_lifetime(
 }
 
 /// Checks that the server's password handling allows setting a password, and keeping two if `overlaps` is set.
-pub fn of_policy(facts: &ServerInfo, overlaps: bool, is_private: bool) -> Option<PreflightIssue> {
+pub fn check_password_policy(facts: &ServerInfo, overlaps: bool, is_private: bool) -> Option<PreflightIssue> {
     const FIX: &str = "SET GLOBAL strict_password_validation = OFF";
-    let plugins = facts.checkers.as_ref();
+    let plugins = facts.validation_plugins.as_ref();
     if facts.dialect == Dialect::MySql {
         let message = "MySQL receives new passwords unhashed, so they need TLS: declare `tls: verify-full` or `tls: verify-ca`";
         return (!is_private).then(|| PreflightIssue::refused(message));
@@ -289,17 +296,17 @@ pub fn of_policy(facts: &ServerInfo, overlaps: bool, is_private: bool) -> Option
 
 /// Reports what happens to the user's accounts for other hosts, or suggests one if the declared account does not exist.
 /// At `shared_hosts`, both alternating users get new passwords.
-pub fn namesakes(
+pub fn check_other_accounts(
     name: &str,
-    declared: Option<&Account>,
-    others: &[Account],
+    declared: Option<&MySqlAccount>,
+    others: &[MySqlAccount],
     current: Option<&str>,
     shared_hosts: &BTreeSet<String>,
 ) -> Vec<PreflightIssue> {
-    let quoted = |account: &Account| quoted(name, &account.host);
+    let quoted = |account: &MySqlAccount| quote_account(name, &account.host);
     let Some(declared) = declared else {
         let existing: Vec<String> = others.iter().map(quoted).collect();
-        let refused = |other: &Account| {
+        let refused = |other: &MySqlAccount| {
             PreflightIssue::refused(format!(
                 "there is {}: declare `user_host: {}` to rotate it",
                 existing.join(", "),
@@ -308,8 +315,8 @@ pub fn namesakes(
         };
         return others.first().map(refused).into_iter().collect();
     };
-    let notice = |other: &Account| {
-        let message = match (declared.moves_with(other, current), other.is_locked) {
+    let notice = |other: &MySqlAccount| {
+        let message = match (declared.rotates_with(other, current), other.is_locked) {
             (true, _) => "has the same password and gets the new ones with it",
             (false, _) if shared_hosts.contains(&other.host.to_lowercase()) => {
                 "gets the new passwords too, like the other user's account for this host"
@@ -326,7 +333,7 @@ pub fn namesakes(
 }
 
 /// Splits a `SHOW GRANTS` line around the user and its authentication clause.
-pub fn right(line: &str, user: &str) -> (String, String) {
+pub fn split_grant_line(line: &str, user: &str) -> (String, String) {
     let (before, after) = line.split_once(user).unwrap_or((line, ""));
     let Some((_, secret)) = after.split_once(" IDENTIFIED ") else {
         return (before.to_owned(), after.to_owned());
@@ -336,24 +343,33 @@ pub fn right(line: &str, user: &str) -> (String, String) {
 }
 
 /// Checks that a break-glass role exists, can be granted and is not too privileged.
-pub async fn of_lent(session: &mut Session, admin: &Admin, role: &str) -> Result<Vec<PreflightIssue>, Fault> {
-    let name = identifier(role);
-    let grants = match session.rows(&format!("SHOW GRANTS FOR {name}")).await {
-        Ok(lines) => Grants(lines),
-        Err(error) if answer::code(&error) == Some(answer::NO_SUCH_GRANT) => {
+pub async fn check_break_glass_role(
+    session: &mut MySqlSession,
+    admin: &AdminInfo,
+    role: &str,
+) -> Result<Vec<PreflightIssue>, Fault> {
+    let name = quote_identifier(role);
+    let grants = match session.query(&format!("SHOW GRANTS FOR {name}")).await {
+        Ok(lines) => GrantLines(lines),
+        Err(error) if errors::server_code(&error) == Some(errors::NO_SUCH_GRANT) => {
             let message = format!("there is no role {name}: create it with its grants first");
             return Ok(vec![PreflightIssue::missing(message, format!("CREATE ROLE {name}"))]);
         }
-        Err(error) => return Err(answer::unsent(&error)),
+        Err(error) => return Err(errors::classify_read_error(&error)),
     };
-    if grants.has("*.*", &POWERS) || grants.has("`mysql`.*", &POWERS_OVER_ACCOUNTS) {
+    if grants.has_any("*.*", &DANGEROUS_GLOBAL_PRIVILEGES)
+        || grants.has_any("`mysql`.*", &DANGEROUS_GRANT_TABLE_PRIVILEGES)
+    {
         return Ok(vec![PreflightIssue::refused(format!(
             "{name} can create logins that outlive a grant, or access the server's files, so it is not allowed for break-glass"
         ))]);
     }
     let grant = format!("GRANT {name} TO {} WITH ADMIN OPTION", admin.account);
-    let can_grant = admin.grants.may_lend(role);
-    Ok((!can_grant).then(|| admin.lacks(&format!("grant {name}"), grant)).into_iter().collect())
+    let can_grant = admin.grants.can_grant_role(role);
+    Ok((!can_grant)
+        .then(|| admin.missing_privilege_issue(&format!("grant {name}"), grant))
+        .into_iter()
+        .collect())
 }
 
 #[cfg(test)]
@@ -361,25 +377,27 @@ mod tests {
     use provider_sdk::IssueSeverity;
 
     use super::*;
-    use crate::method::Method;
+    use crate::auth_method::AuthMethod;
 
     /// Output of MariaDB 10.11.
-    fn grants() -> Grants {
+    fn grants() -> GrantLines {
         let lines = [
             "GRANT `shop` TO `revolve`@`%` WITH ADMIN OPTION",
             "GRANT `other` TO `revolve`@`%`",
             "GRANT PROCESS, CREATE USER, CONNECTION ADMIN ON *.* TO `revolve`@`%` IDENTIFIED BY PASSWORD '*9F'",
             "GRANT SELECT ON `mysql`.* TO `revolve`@`%`",
         ];
-        Grants(lines.map(str::to_owned).to_vec())
+        GrantLines(lines.map(str::to_owned).to_vec())
     }
 
     #[test]
     fn grants_are_read_as_the_server_writes_them() {
         let grants = grants();
-        assert!(grants.has("*.*", &["CREATE USER"]) && grants.has("`mysql`.*", &["SELECT"]));
-        assert!(!grants.has("*.*", &["SELECT"]) && !grants.has("*.*", &["USER"]));
-        assert!(grants.may_lend("shop") && !grants.may_lend("other") && !grants.may_lend("sho"));
+        assert!(grants.has_any("*.*", &["CREATE USER"]) && grants.has_any("`mysql`.*", &["SELECT"]));
+        assert!(!grants.has_any("*.*", &["SELECT"]) && !grants.has_any("*.*", &["USER"]));
+        assert!(
+            grants.can_grant_role("shop") && !grants.can_grant_role("other") && !grants.can_grant_role("sho")
+        );
     }
 
     /// Output of MySQL 9.7, which puts no space between dynamic privileges or between roles.
@@ -390,11 +408,15 @@ mod tests {
             "GRANT BACKUP_ADMIN,CONNECTION_ADMIN,XA_RECOVER_ADMIN ON *.* TO `revolve`@`%` WITH GRANT OPTION",
             "GRANT `orders`@`%`,`shop`@`%` TO `revolve`@`%` WITH ADMIN OPTION",
         ];
-        let grants = Grants(lines.map(str::to_owned).to_vec());
+        let grants = GrantLines(lines.map(str::to_owned).to_vec());
         for right in ["CREATE USER", "PROCESS", "CONNECTION_ADMIN"] {
-            assert!(grants.has("*.*", &[right]), "{right}");
+            assert!(grants.has_any("*.*", &[right]), "{right}");
         }
-        assert!(grants.may_lend("shop") && grants.may_lend("orders") && !grants.may_lend("other"));
+        assert!(
+            grants.can_grant_role("shop")
+                && grants.can_grant_role("orders")
+                && !grants.can_grant_role("other")
+        );
     }
 
     #[test]
@@ -404,46 +426,55 @@ mod tests {
             version: (9, 7),
             now: 0,
             read_only: false,
-            lifetime: 0,
-            refusals,
-            checkers: None,
+            password_lifetime_days: 0,
+            max_failed_logins: refusals,
+            validation_plugins: None,
         };
         let found = |refusals, strategy: &Strategy| {
-            of_refusals("app", &Account { refusals, ..Account::default() }, &facts(None), strategy)
-                .map(|one| (one.severity, one.fix.is_some()))
+            check_lockout(
+                "app",
+                &MySqlAccount { max_failed_logins: refusals, ..MySqlAccount::default() },
+                &facts(None),
+                strategy,
+            )
+            .map(|one| (one.severity, one.fix.is_some()))
         };
         let one = Strategy::Overlapping { username: "app".into() };
         let two = Strategy::AlternatingUsers { usernames: ["app".into(), "b".into()] };
         assert_eq!(found(Some(3), &two), Some((IssueSeverity::Missing, true)));
         assert_eq!(found(Some(10), &one), Some((IssueSeverity::Notice, false)));
         assert_eq!((found(Some(10), &two), found(None, &one)), (None, None));
-        let by_server = of_refusals("app", &Account::default(), &facts(Some(2)), &two).unwrap();
+        let by_server = check_lockout("app", &MySqlAccount::default(), &facts(Some(2)), &two).unwrap();
         assert!(by_server.fix.unwrap().contains("max_password_errors"));
-        assert_eq!(of_refusals("app", &Account::default(), &facts(Some(u64::from(u32::MAX))), &one), None);
+        assert_eq!(
+            check_lockout("app", &MySqlAccount::default(), &facts(Some(u64::from(u32::MAX))), &one),
+            None
+        );
     }
 
     #[test]
     fn accounts_for_other_hosts_are_reported_with_the_effect_on_them() {
-        let account = |host: &str, password: &str| Account {
+        let account = |host: &str, password: &str| MySqlAccount {
             host: host.into(),
-            methods: vec![Method::password("ed25519", password)],
-            ..Account::default()
+            methods: vec![AuthMethod::from_password("ed25519", password)],
+            ..MySqlAccount::default()
         };
         let others = [account("10.%", "leaked"), account("localhost", "its own")];
-        let reported = namesakes("app", Some(&account("%", "leaked")), &others, None, &BTreeSet::new());
+        let reported =
+            check_other_accounts("app", Some(&account("%", "leaked")), &others, None, &BTreeSet::new());
         assert!(
             reported[0].message.contains("gets the new ones")
                 && reported[1].message.contains("keeps its password"),
             "{reported:?}"
         );
-        let reported = namesakes("app", None, &others, None, &BTreeSet::new());
+        let reported = check_other_accounts("app", None, &others, None, &BTreeSet::new());
         assert!(reported.len() == 1 && reported[0].message.contains("`user_host: 10.%`"), "{reported:?}");
     }
 
     #[test]
     fn rights_are_compared_without_user_and_password() {
         let user = "`a`@`%`";
-        let line = |text: &str| right(text, user);
+        let line = |text: &str| split_grant_line(text, user);
         assert_eq!(
             line(
                 "GRANT USAGE ON *.* TO `a`@`%` IDENTIFIED BY PASSWORD '*9F' REQUIRE SSL WITH MAX_USER_CONNECTIONS 5"

@@ -5,32 +5,35 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use provider_sdk::{Fault, Login, PreflightIssue, network::MANAGE_SECOND_USER_HINT};
 
-use crate::{
-    accounts,
-    accounts::{Account, Dialect, identifier, literal, quoted},
-    answer,
-    grants::{GLOBAL, GrantSet},
-    method::Method,
-    preflight::Admin,
-    privileges,
-    privileges::unsent,
-    session::Session,
-};
+use crate::accounts;
+use crate::accounts::Dialect;
+use crate::accounts::MySqlAccount;
+use crate::accounts::quote_account;
+use crate::accounts::quote_identifier;
+use crate::accounts::quote_literal;
+use crate::auth_method::AuthMethod;
+use crate::errors;
+use crate::grants::GLOBAL_SCOPE;
+use crate::grants::GrantSet;
+use crate::preflight::AdminInfo;
+use crate::privileges;
+use crate::privileges::read_fault;
+use crate::session::MySqlSession;
 
-const FIRST_USER: &str = "`manage_second_user` never changes the first user";
-const IN_USE: &str = "`manage_second_user` does not restrict a user that may be in use";
-const NO_RIGHT: &str = "the administrative user lacks the right to fix this";
+const FIRST_USER_BLOCKER: &str = "`manage_second_user` never changes the first user";
+const IN_USE_BLOCKER: &str = "`manage_second_user` does not restrict a user that may be in use";
+const NO_RIGHT_BLOCKER: &str = "the administrative user lacks the right to fix this";
 
 /// The result of a comparison.
 #[derive(Default)]
 pub struct UserComparison {
     /// The host patterns whose accounts get the credential's passwords.
     pub hosts: BTreeSet<String>,
-    differences: Vec<Difference>,
+    differences: Vec<AccountDifference>,
     lacks_account: bool,
 }
 
-struct Difference {
+struct AccountDifference {
     message: String,
     statement: String,
     /// Why Revolve does not run the statement itself.
@@ -38,7 +41,7 @@ struct Difference {
 }
 
 /// What an account may do after logging in.
-struct Profile {
+struct AccountProfile {
     /// The quoted account.
     account: String,
     grants: GrantSet,
@@ -60,68 +63,69 @@ struct RoleSettings {
 
 /// Compares the accounts of `users` for the declared host, and for every other host that shares their passwords.
 pub async fn compare(
-    session: &mut Session,
-    admin: &Admin,
+    session: &mut MySqlSession,
+    admin: &AdminInfo,
     users: [&str; 2],
     declared_host: &str,
     current: Option<&Login>,
 ) -> Result<UserComparison, Fault> {
-    let dialect = admin.facts.dialect;
-    let first = accounts::named(session, dialect, users[0]).await?;
-    let second = accounts::named(session, dialect, users[1]).await?;
-    if at_host(&first, declared_host).is_none() {
+    let dialect = admin.server_info.dialect;
+    let first = accounts::read_accounts(session, dialect, users[0]).await?;
+    let second = accounts::read_accounts(session, dialect, users[1]).await?;
+    if account_for_host(&first, declared_host).is_none() {
         return Ok(UserComparison::default());
     }
     let mut hosts = BTreeSet::from([declared_host.to_lowercase()]);
     for (name, all) in users.into_iter().zip([&first, &second]) {
-        let Some(declared) = at_host(all, declared_host) else { continue };
+        let Some(declared) = account_for_host(all, declared_host) else { continue };
         let password = current.filter(|login| login.principal == name).map(Login::password);
-        let sharing = all.iter().filter(|other| declared.moves_with(other, password));
+        let sharing = all.iter().filter(|other| declared.rotates_with(other, password));
         hosts.extend(sharing.map(|other| other.host.to_lowercase()));
     }
     let roles = RoleSettings::read(session, dialect).await?;
     let is_first_current = current.is_some_and(|login| login.principal == users[0]);
     let (mut differences, mut lacks_account) = (Vec::new(), false);
     for host in &hosts {
-        let (one, other) = (at_host(&first, host), at_host(&second, host));
+        let (one, other) = (account_for_host(&first, host), account_for_host(&second, host));
         let is_in_use = !is_first_current && other.is_some_and(|account| !account.is_locked);
         // If the first user lacks an account that the second has, the second is the model.
         let is_reversed = one.is_none();
         let [model, copy] = if is_reversed { [users[1], users[0]] } else { users };
         let Some(existing) = one.or(other) else { continue };
-        let model = Profile::read(session, dialect, (model, host), &roles).await?;
-        let mut diff = Diff { dialect, admin: admin.grant_set(), is_in_use, found: Vec::new() };
+        let model = AccountProfile::read(session, dialect, (model, host), &roles).await?;
+        let mut diff =
+            DifferenceCollector { dialect, admin: admin.grant_set(), is_in_use, differences: Vec::new() };
         let copy = if one.and(other).is_some() {
-            Profile::read(session, dialect, (copy, host), &roles).await?
+            AccountProfile::read(session, dialect, (copy, host), &roles).await?
         } else {
             lacks_account = true;
-            diff.create(&model, quoted(copy, host), existing)
+            diff.add_missing_account(&model, quote_account(copy, host), existing)
         };
         diff.compare(&model, &copy);
         if is_reversed {
-            diff.found.iter_mut().for_each(|difference| difference.blocker = Some(FIRST_USER));
+            diff.differences.iter_mut().for_each(|difference| difference.blocker = Some(FIRST_USER_BLOCKER));
         }
-        differences.append(&mut diff.found);
+        differences.append(&mut diff.differences);
     }
     Ok(UserComparison { hosts, differences, lacks_account })
 }
 
-fn at_host<'a>(all: &'a [Account], host: &str) -> Option<&'a Account> {
+fn account_for_host<'a>(all: &'a [MySqlAccount], host: &str) -> Option<&'a MySqlAccount> {
     all.iter().find(|account| account.host.eq_ignore_ascii_case(host))
 }
 
 impl UserComparison {
     /// The differences, in the order in which their statements must run. They are only notices if Revolve will repair
     /// all.
-    pub fn obstacles(&self, is_managed: bool) -> Vec<PreflightIssue> {
+    pub fn to_issues(&self, is_managed: bool) -> Vec<PreflightIssue> {
         let will_repair =
             is_managed && self.differences.iter().all(|difference| difference.blocker.is_none());
         let mut hint = self
             .differences
             .iter()
-            .any(|it| it.blocker != Some(FIRST_USER))
+            .any(|it| it.blocker != Some(FIRST_USER_BLOCKER))
             .then_some(MANAGE_SECOND_USER_HINT);
-        let to_issue = |Difference { message, statement, blocker }: &Difference| {
+        let to_issue = |AccountDifference { message, statement, blocker }: &AccountDifference| {
             if will_repair {
                 return PreflightIssue::notice(format!("{message}; the next rotation will run: {statement}"));
             }
@@ -141,14 +145,17 @@ impl UserComparison {
     }
 
     /// Runs the statements that Revolve may run.
-    pub async fn repair(&self, session: &mut Session, dialect: Dialect) -> Result<(), Fault> {
+    pub async fn repair(&self, session: &mut MySqlSession, dialect: Dialect) -> Result<(), Fault> {
         if dialect == Dialect::MariaDb {
             // Otherwise `GRANT` would recreate a user that was dropped meanwhile, without a password.
-            session.run("SET SESSION sql_mode = 'NO_AUTO_CREATE_USER'").await.map_err(unsent)?;
+            session.execute("SET SESSION sql_mode = 'NO_AUTO_CREATE_USER'").await.map_err(read_fault)?;
         }
-        for Difference { statement, .. } in self.differences.iter().filter(|it| it.blocker.is_none()) {
+        for AccountDifference { statement, .. } in self.differences.iter().filter(|it| it.blocker.is_none()) {
             let advice = format!("to repair the second user, run: {statement}");
-            session.run(statement).await.map_err(|error| answer::sent(&error).advised(&advice))?;
+            session
+                .execute(statement)
+                .await
+                .map_err(|error| errors::classify_write_error(&error).with_advice(&advice))?;
             tracing::info!(statement, "repaired the second user");
         }
         Ok(())
@@ -156,30 +163,36 @@ impl UserComparison {
 }
 
 /// Collects the differences between two accounts for one host.
-struct Diff {
+struct DifferenceCollector {
     dialect: Dialect,
     admin: GrantSet,
     /// Whether applications may be logging in with the second account.
     is_in_use: bool,
-    found: Vec<Difference>,
+    differences: Vec<AccountDifference>,
 }
 
-impl Diff {
+impl DifferenceCollector {
     fn add(&mut self, message: String, statement: String, blocker: Option<&'static str>) {
-        self.found.push(Difference { message, statement, blocker });
+        self.differences.push(AccountDifference { message, statement, blocker });
     }
 
     /// Adds the creation of a locked account with the plugin of `like`, and returns its profile. It is marked as
     /// retired, so that it gets the next password whatever its host.
-    fn create(&mut self, model: &Profile, account: String, like: &Account) -> Profile {
+    fn add_missing_account(
+        &mut self,
+        model: &AccountProfile,
+        account: String,
+        like: &MySqlAccount,
+    ) -> AccountProfile {
         let options = match self.dialect {
             Dialect::MariaDb => {
-                let method = Method::ended(like.plugin());
-                format!("IDENTIFIED VIA {} ACCOUNT LOCK", method.clause())
+                let method = AuthMethod::retired(like.plugin());
+                format!("IDENTIFIED VIA {} ACCOUNT LOCK", method.to_clause())
             }
             Dialect::MySql => {
                 let known = like.methods.iter().find(|method| method.is_known());
-                let plugin = known.map(|it| format!("WITH {} ", identifier(&it.plugin))).unwrap_or_default();
+                let plugin =
+                    known.map(|it| format!("WITH {} ", quote_identifier(&it.plugin))).unwrap_or_default();
                 format!(
                     "IDENTIFIED {plugin}BY RANDOM PASSWORD ACCOUNT LOCK ATTRIBUTE '{{\"revolve\": \"ended\"}}'"
                 )
@@ -187,7 +200,7 @@ impl Diff {
         };
         let message = format!("there is no user {account} to alternate with {}", model.account);
         self.add(message, format!("CREATE USER IF NOT EXISTS {account} {options}"), None);
-        Profile {
+        AccountProfile {
             account,
             grants: GrantSet::default(),
             default_roles: BTreeSet::new(),
@@ -196,18 +209,18 @@ impl Diff {
         }
     }
 
-    fn compare(&mut self, first: &Profile, second: &Profile) {
-        self.missing_grants(first, second, None);
-        self.missing_grants(second, first, Some(FIRST_USER));
-        self.partial_revokes(first, second);
+    fn compare(&mut self, first: &AccountProfile, second: &AccountProfile) {
+        self.compare_grants(first, second, None);
+        self.compare_grants(second, first, Some(FIRST_USER_BLOCKER));
+        self.compare_partial_revokes(first, second);
         if first.default_roles != second.default_roles {
             match first.default_roles.is_subset(&second.default_roles) {
-                true => self.default_roles(second, first, Some(FIRST_USER)),
-                false => self.default_roles(first, second, None),
+                true => self.compare_default_roles(second, first, Some(FIRST_USER_BLOCKER)),
+                false => self.compare_default_roles(first, second, None),
             }
         }
         let (one, other) = (&first.account, &second.account);
-        let in_use = self.is_in_use.then_some(IN_USE);
+        let in_use = self.is_in_use.then_some(IN_USE_BLOCKER);
         if first.tls != second.tls {
             let message = format!("{one} has REQUIRE {}, but {other} has REQUIRE {}", first.tls, second.tls);
             self.add(message, format!("ALTER USER {other} REQUIRE {}", first.tls), in_use);
@@ -223,7 +236,12 @@ impl Diff {
         }
     }
 
-    fn missing_grants(&mut self, has: &Profile, lacks: &Profile, blocker: Option<&'static str>) {
+    fn compare_grants(
+        &mut self,
+        has: &AccountProfile,
+        lacks: &AccountProfile,
+        blocker: Option<&'static str>,
+    ) {
         let (one, other) = (&has.account, &lacks.account);
         let mut by_object = BTreeMap::<_, Vec<_>>::new();
         for (privilege, is_grantable) in &has.grants.privileges {
@@ -238,7 +256,7 @@ impl Diff {
             self.add(
                 format!("{other} lacks {names} ON {object}{option}, which {one} has"),
                 format!("GRANT {names} ON {object} TO {other}{option}"),
-                blocker.or((!is_allowed).then_some(NO_RIGHT)),
+                blocker.or((!is_allowed).then_some(NO_RIGHT_BLOCKER)),
             );
         }
         for (role, is_admin) in &has.grants.roles {
@@ -248,40 +266,47 @@ impl Diff {
                 self.add(
                     format!("{other} lacks the role {role}{option}, which {one} has"),
                     format!("GRANT {role} TO {other}{option}"),
-                    blocker.or((!is_allowed).then_some(NO_RIGHT)),
+                    blocker.or((!is_allowed).then_some(NO_RIGHT_BLOCKER)),
                 );
             }
         }
     }
 
-    fn partial_revokes(&mut self, first: &Profile, second: &Profile) {
+    fn compare_partial_revokes(&mut self, first: &AccountProfile, second: &AccountProfile) {
         let (one, other) = (&first.account, &second.account);
         for privilege in first.grants.revoked.symmetric_difference(&second.grants.revoked) {
             let (name, object) = (&privilege.name, &privilege.object);
-            let no_right = (!self.admin.can_grant(privilege)).then_some(NO_RIGHT);
+            let no_right = (!self.admin.can_grant(privilege)).then_some(NO_RIGHT_BLOCKER);
             if first.grants.revoked.contains(privilege) {
                 let message = format!("{name} ON {object} is revoked from {one}, but not from {other}");
-                let blocker = no_right.or(self.is_in_use.then_some(IN_USE));
+                let blocker = no_right.or(self.is_in_use.then_some(IN_USE_BLOCKER));
                 self.add(message, format!("REVOKE {name} ON {object} FROM {other}"), blocker);
-            } else if first.grants.has(GLOBAL, name, false) {
+            } else if first.grants.has(GLOBAL_SCOPE, name, false) {
                 let message = format!("{name} ON {object} is revoked from {other}, but not from {one}");
                 self.add(message, format!("GRANT {name} ON {object} TO {other}"), no_right);
             }
         }
     }
 
-    fn default_roles(&mut self, has: &Profile, lacks: &Profile, blocker: Option<&'static str>) {
+    fn compare_default_roles(
+        &mut self,
+        has: &AccountProfile,
+        lacks: &AccountProfile,
+        blocker: Option<&'static str>,
+    ) {
         let (one, other) = (&has.account, &lacks.account);
         let roles = has.default_roles.iter().map(String::as_str).collect::<Vec<_>>().join(", ");
         let (statement, is_allowed) = match self.dialect {
             Dialect::MySql => (format!("ALTER USER {other} DEFAULT ROLE {roles}"), true),
             Dialect::MariaDb => (
                 format!("SET DEFAULT ROLE {roles} FOR {other}"),
-                [GLOBAL, "`mysql`.*"].iter().any(|object| self.admin.has(object, "UPDATE", false)),
+                [GLOBAL_SCOPE, "`mysql`.*"].iter().any(|object| self.admin.has(object, "UPDATE", false)),
             ),
         };
         let is_restricting = self.is_in_use && !lacks.default_roles.is_subset(&has.default_roles);
-        let blocker = blocker.or((!is_allowed).then_some(NO_RIGHT)).or(is_restricting.then_some(IN_USE));
+        let blocker = blocker
+            .or((!is_allowed).then_some(NO_RIGHT_BLOCKER))
+            .or(is_restricting.then_some(IN_USE_BLOCKER));
         self.add(
             format!("{one} logs in with the default role {roles}, but {other} does not"),
             statement,
@@ -290,15 +315,16 @@ impl Diff {
     }
 }
 
-impl Profile {
+impl AccountProfile {
     async fn read(
-        session: &mut Session,
+        session: &mut MySqlSession,
         dialect: Dialect,
         (name, host): (&str, &str),
         roles: &RoleSettings,
     ) -> Result<Self, Fault> {
-        let account = quoted(name, host);
-        let lines: Vec<String> = session.rows(&format!("SHOW GRANTS FOR {account}")).await.map_err(unsent)?;
+        let account = quote_account(name, host);
+        let lines: Vec<String> =
+            session.query(&format!("SHOW GRANTS FOR {account}")).await.map_err(read_fault)?;
         let mut grants = GrantSet::parse(&lines);
         grants.roles.retain(|role, is_admin| *is_admin || !roles.mandatory.contains(role));
         let mut default_roles = read_default_roles(session, dialect, (name, host)).await?;
@@ -314,7 +340,7 @@ impl Profile {
 }
 
 async fn read_default_roles(
-    session: &mut Session,
+    session: &mut MySqlSession,
     dialect: Dialect,
     account: (&str, &str),
 ) -> Result<BTreeSet<String>, Fault> {
@@ -324,19 +350,19 @@ async fn read_default_roles(
             "SELECT DEFAULT_ROLE_USER, DEFAULT_ROLE_HOST FROM mysql.default_roles WHERE USER = ? AND HOST = ?"
         }
     };
-    let roles: Vec<(String, String)> = session.rows_for(query, account).await.map_err(unsent)?;
+    let roles: Vec<(String, String)> = session.query_with_params(query, account).await.map_err(read_fault)?;
     let quote = |(name, host): &(String, String)| match dialect {
-        Dialect::MariaDb => identifier(name),
-        Dialect::MySql => quoted(name, host),
+        Dialect::MariaDb => quote_identifier(name),
+        Dialect::MySql => quote_account(name, host),
     };
     Ok(roles.iter().map(quote).collect())
 }
 
-async fn read_tls_requirement(session: &mut Session, account: (&str, &str)) -> Result<String, Fault> {
+async fn read_tls_requirement(session: &mut MySqlSession, account: (&str, &str)) -> Result<String, Fault> {
     const QUERY: &str =
         "SELECT ssl_type, ssl_cipher, x509_issuer, x509_subject FROM mysql.user WHERE User = ? AND Host = ?";
     type Requirement = (String, Vec<u8>, Vec<u8>, Vec<u8>);
-    let rows: Vec<Requirement> = session.rows_for(QUERY, account).await.map_err(unsent)?;
+    let rows: Vec<Requirement> = session.query_with_params(QUERY, account).await.map_err(read_fault)?;
     let (kind, cipher, issuer, subject) = rows.into_iter().next().unwrap_or_default();
     Ok(match kind.as_str() {
         "" => "NONE".to_owned(),
@@ -345,15 +371,15 @@ async fn read_tls_requirement(session: &mut Session, account: (&str, &str)) -> R
         _ => {
             let parts = [("CIPHER", cipher), ("ISSUER", issuer), ("SUBJECT", subject)];
             let given = parts.iter().filter(|(_, value)| !value.is_empty());
-            let clauses =
-                given.map(|(word, value)| format!("{word} {}", literal(&String::from_utf8_lossy(value))));
+            let clauses = given
+                .map(|(word, value)| format!("{word} {}", quote_literal(&String::from_utf8_lossy(value))));
             clauses.collect::<Vec<_>>().join(" AND ")
         }
     })
 }
 
 async fn read_limits(
-    session: &mut Session,
+    session: &mut MySqlSession,
     dialect: Dialect,
     account: (&str, &str),
 ) -> Result<BTreeMap<&'static str, String>, Fault> {
@@ -369,7 +395,7 @@ async fn read_limits(
         "SELECT CONCAT_WS(' ', max_questions, max_updates, max_connections, max_user_connections, {statement_time}) \
          FROM mysql.user WHERE User = ? AND Host = ?"
     );
-    let rows: Vec<String> = session.rows_for(&query, account).await.map_err(unsent)?;
+    let rows: Vec<String> = session.query_with_params(&query, account).await.map_err(read_fault)?;
     let values = rows.iter().flat_map(|row| row.split(' ')).map(str::to_owned);
     Ok(KEYWORDS
         .into_iter()
@@ -379,16 +405,16 @@ async fn read_limits(
 }
 
 impl RoleSettings {
-    async fn read(session: &mut Session, dialect: Dialect) -> Result<Self, Fault> {
+    async fn read(session: &mut MySqlSession, dialect: Dialect) -> Result<Self, Fault> {
         if dialect == Dialect::MariaDb {
             return Ok(Self::default());
         }
         let variables: Vec<(String, String)> =
-            session.rows("SHOW GLOBAL VARIABLES LIKE 'activate%roles%'").await.map_err(unsent)?;
+            session.query("SHOW GLOBAL VARIABLES LIKE 'activate%roles%'").await.map_err(read_fault)?;
         let is_on = |variable: &str| variables.iter().any(|(name, value)| name == variable && value == "ON");
         let mandatory = privileges::mandatory_roles(session).await?;
         Ok(Self {
-            mandatory: mandatory.iter().map(|(name, host)| quoted(name, host)).collect(),
+            mandatory: mandatory.iter().map(|(name, host)| quote_account(name, host)).collect(),
             activates_all: is_on("activate_all_roles_on_login"),
             activates_mandatory: is_on("activate_mandatory_roles"),
         })

@@ -10,23 +10,25 @@ use provider_sdk::{Fault, Login, Material, Probe, certificate::ClientCertificate
 use tokio::time::timeout;
 use zeroize::Zeroizing;
 
-use crate::{answer, settings::Settings, tls::ssl_options};
+use crate::errors;
+use crate::settings::MySqlSettings;
+use crate::tls::ssl_options;
 
 /// Fixed so that the client does not query them on each connection. No statement here comes near these limits.
-const PACKET_BYTES: usize = 4 * 1024 * 1024;
-const IDLE_SECONDS: usize = 60 * 60;
+const MAX_PACKET_BYTES: usize = 4 * 1024 * 1024;
+const IDLE_TIMEOUT_SECONDS: usize = 60 * 60;
 
 /// Opens sessions at the servers of one target.
-pub struct Connector {
-    settings: Settings,
+pub struct MySqlConnector {
+    settings: MySqlSettings,
     tls: Option<SslOpts>,
     has_certificate: bool,
 }
 
-impl Connector {
+impl MySqlConnector {
     /// Creates a connector that presents the client certificate in `access`, if there is one.
-    pub fn new(settings: Settings, access: &Material) -> Result<Self, Fault> {
-        let certificate = ClientCertificate::of(access)?;
+    pub fn new(settings: MySqlSettings, access: &Material) -> Result<Self, Fault> {
+        let certificate = ClientCertificate::from_access(access)?;
         let has_certificate = certificate.is_some();
         let tls = ssl_options(&settings.network.tls, certificate.as_ref())?;
         Ok(Self { settings, tls, has_certificate })
@@ -36,7 +38,7 @@ impl Connector {
         self.has_certificate
     }
 
-    pub const fn settings(&self) -> &Settings {
+    pub const fn settings(&self) -> &MySqlSettings {
         &self.settings
     }
 
@@ -45,28 +47,29 @@ impl Connector {
         &self.settings.network.servers
     }
 
-    pub async fn administer(&self, server: &Endpoint, admin: &Login) -> Result<Session, Fault> {
-        let within = |fault: Fault| fault.within(&server.to_string());
+    pub async fn open_admin_session(&self, server: &Endpoint, admin: &Login) -> Result<MySqlSession, Fault> {
+        let within = |fault: Fault| fault.with_context(&server.to_string());
         let opened = self.open(server, admin, None).await;
-        let mut session = opened.map_err(|error| within(answer::admin_refused(&error, &admin.principal)))?;
+        let mut session =
+            opened.map_err(|error| within(errors::classify_admin_login_error(&error, &admin.principal)))?;
         // Force backslash escapes and bound lock waits.
         let seconds = self.settings.network.statement_timeout.as_secs().max(1);
         let setup = format!("SET SESSION sql_mode = '', lock_wait_timeout = {seconds}");
-        session.run(&setup).await.map_err(|error| within(answer::unsent(&error)))?;
+        session.execute(&setup).await.map_err(|error| within(errors::classify_read_error(&error)))?;
         Ok(session)
     }
 
     /// Logs in and runs a query: a proxy may accept a login that the server refuses.
     pub async fn probe(&self, server: &Endpoint, login: &Login) -> Probe {
         match self.open(server, login, self.settings.database.as_deref()).await {
-            Ok(mut session) => match session.run("SELECT 1").await {
+            Ok(mut session) => match session.execute("SELECT 1").await {
                 Ok(()) => Probe::Live,
-                Err(error) if answer::code(&error) == Some(answer::NOT_READY) => {
-                    Probe::Unknown(answer::unsent(&error))
+                Err(error) if errors::server_code(&error) == Some(errors::NOT_READY) => {
+                    Probe::Unknown(errors::classify_read_error(&error))
                 }
                 Err(_) => Probe::Admitted("no row could be read".into()),
             },
-            Err(error) => answer::login_refused(&error),
+            Err(error) => errors::classify_login_error(&error),
         }
     }
 
@@ -75,7 +78,7 @@ impl Connector {
         server: &Endpoint,
         login: &Login,
         database: Option<&str>,
-    ) -> Result<Session, Error> {
+    ) -> Result<MySqlSession, Error> {
         let network = &self.settings.network;
         let options = OptsBuilder::default()
             .ip_or_hostname(server.host.as_str())
@@ -86,50 +89,50 @@ impl Connector {
             .ssl_opts(self.tls.clone())
             // Over a Unix socket, another account might match and no password be required.
             .prefer_socket(false)
-            .max_allowed_packet(Some(PACKET_BYTES))
-            .wait_timeout(Some(IDLE_SECONDS));
-        let conn = within(network.connect_timeout, Conn::new(Opts::from(options))).await?;
-        Ok(Session { conn: Some(conn), limit: network.statement_timeout })
+            .max_allowed_packet(Some(MAX_PACKET_BYTES))
+            .wait_timeout(Some(IDLE_TIMEOUT_SECONDS));
+        let conn = with_timeout(network.connect_timeout, Conn::new(Opts::from(options))).await?;
+        Ok(MySqlSession { conn: Some(conn), statement_timeout: network.statement_timeout })
     }
 }
 
-impl fmt::Debug for Connector {
+impl fmt::Debug for MySqlConnector {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.settings.fmt(f)
     }
 }
 
 /// A session in which every statement has a timeout.
-pub struct Session {
+pub struct MySqlSession {
     /// `None` only while the session is being dropped.
     conn: Option<Conn>,
-    limit: Duration,
+    statement_timeout: Duration,
 }
 
-impl Session {
-    pub async fn run(&mut self, statement: &str) -> Result<(), Error> {
-        let limit = self.limit;
-        within(limit, self.conn().query_drop(statement)).await
+impl MySqlSession {
+    pub async fn execute(&mut self, statement: &str) -> Result<(), Error> {
+        let limit = self.statement_timeout;
+        with_timeout(limit, self.conn().query_drop(statement)).await
     }
 
-    /// Like [`Self::run`], but zeroizes the statement afterwards.
-    pub async fn run_secret(&mut self, statement: Zeroizing<String>) -> Result<(), Error> {
-        self.run(&statement).await
+    /// Like [`Self::execute`], but zeroizes the statement afterwards.
+    pub async fn execute_secret(&mut self, statement: Zeroizing<String>) -> Result<(), Error> {
+        self.execute(&statement).await
     }
 
-    pub async fn rows<T: FromRow + Send + 'static>(&mut self, query: &str) -> Result<Vec<T>, Error> {
-        let limit = self.limit;
-        within(limit, self.conn().query(query)).await
+    pub async fn query<T: FromRow + Send + 'static>(&mut self, query: &str) -> Result<Vec<T>, Error> {
+        let limit = self.statement_timeout;
+        with_timeout(limit, self.conn().query(query)).await
     }
 
-    /// Like [`Self::rows`], but binds `values` to the `?` placeholders.
-    pub async fn rows_for<T: FromRow + Send + 'static>(
+    /// Like [`Self::query`], but binds `values` to the `?` placeholders.
+    pub async fn query_with_params<T: FromRow + Send + 'static>(
         &mut self,
         query: &str,
         values: impl Into<Params> + Send,
     ) -> Result<Vec<T>, Error> {
-        let (limit, values) = (self.limit, values.into());
-        within(limit, self.conn().exec(query, values)).await
+        let (limit, values) = (self.statement_timeout, values.into());
+        with_timeout(limit, self.conn().exec(query, values)).await
     }
 
     fn conn(&mut self) -> &mut Conn {
@@ -137,7 +140,7 @@ impl Session {
     }
 }
 
-impl Drop for Session {
+impl Drop for MySqlSession {
     /// Disconnects cleanly, or the server would log a warning.
     fn drop(&mut self) {
         if let (Some(conn), Ok(runtime)) = (self.conn.take(), tokio::runtime::Handle::try_current()) {
@@ -146,7 +149,7 @@ impl Drop for Session {
     }
 }
 
-async fn within<T>(limit: Duration, work: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
+async fn with_timeout<T>(limit: Duration, work: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
     timeout(limit, work).await.unwrap_or_else(|_| {
         let message = format!("no response within {} ms", limit.as_millis());
         Err(Error::Io(IoError::Io(io::Error::new(io::ErrorKind::TimedOut, message))))

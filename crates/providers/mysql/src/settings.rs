@@ -3,32 +3,32 @@
 use std::collections::BTreeMap;
 
 use provider_sdk::{
-    Address,
+    TargetAddress,
     certificate::{CLIENT_CERTIFICATE, CLIENT_KEY},
     network::{
         ADMIN_USER, CONNECT_TIMEOUT, CONSUMER_HOST, CONSUMER_PORT, ENDPOINTS, HOST, MANAGE_SECOND_USER,
-        Network, PASSWORD, STATEMENT_TIMEOUT,
+        NetworkSettings, PASSWORD, STATEMENT_TIMEOUT,
     },
-    params::{Description, Form, Param, ParamError, Params},
+    params::{KindDescription, Param, ParamError, ParamType, Params},
     tls::{CA_CERT, CA_FILE, TLS},
 };
 
-pub(super) static DESCRIPTION: Description = Description {
+pub(super) static DESCRIPTION: KindDescription = KindDescription {
     name: "mysql",
     about: "MariaDB 10.4 or later, and MySQL 8",
     params: &[
         HOST,
-        Param::default("port", Form::Port, "3306", "TCP port"),
+        Param::default("port", ParamType::Port, "3306", "TCP port"),
         Param::optional(
             "database",
-            Form::Text,
+            ParamType::Text,
             "database to log in to, if any; the users must have rights on it",
         )
         .harmless(),
         ADMIN_USER,
         Param::default(
             "user_host",
-            Form::Text,
+            ParamType::Text,
             "%",
             "the host part of every account, as in `'app'@'%'`; it must match the nodes of the cluster",
         ),
@@ -44,7 +44,7 @@ pub(super) static DESCRIPTION: Description = Description {
         // Enough to keep a server busy without using up the connections of its other clients.
         Param::default(
             "max_connections",
-            Form::Count(100),
+            ParamType::Count(100),
             "4",
             "most concurrent steps per node, each with one connection",
         ),
@@ -54,9 +54,9 @@ pub(super) static DESCRIPTION: Description = Description {
 };
 
 #[derive(Clone, Debug)]
-pub struct Settings {
+pub struct MySqlSettings {
     /// The primary, then its replicas.
-    pub network: Network,
+    pub network: NetworkSettings,
     pub database: Option<String>,
     pub admin_user: String,
     /// The host part of every account.
@@ -66,12 +66,12 @@ pub struct Settings {
     pub manages_second_user: bool,
 }
 
-impl Settings {
+impl MySqlSettings {
     pub fn parse(given: &BTreeMap<String, String>) -> Result<Self, ParamError> {
         let params = Params::read(given, &DESCRIPTION)?;
-        let network = Network::read(params)?;
+        let network = NetworkSettings::read(params)?;
         let admin_user = params.required("admin_user")?;
-        crate::check_user(admin_user).map_err(|error| ParamError::invalid("admin_user", error))?;
+        crate::check_user_name(admin_user).map_err(|error| ParamError::invalid("admin_user", error))?;
         Ok(Self {
             network,
             database: params.text("database")?.map(str::to_owned),
@@ -84,13 +84,13 @@ impl Settings {
 
     /// Returns the address that consumers connect to.
     #[must_use]
-    pub fn address(&self) -> Address {
-        self.network.address(DESCRIPTION.name, self.database.as_deref())
+    pub fn consumer_address(&self) -> TargetAddress {
+        self.network.consumer_address(DESCRIPTION.name, self.database.as_deref())
     }
 
     #[must_use]
-    pub fn server(&self) -> Address {
-        self.network.server(DESCRIPTION.name, self.database.as_deref())
+    pub fn server_address(&self) -> TargetAddress {
+        self.network.server_address(DESCRIPTION.name, self.database.as_deref())
     }
 }
 
@@ -98,9 +98,9 @@ impl Settings {
 mod tests {
     use super::*;
 
-    fn parse(pairs: &[(&str, &str)]) -> Result<Settings, ParamError> {
+    fn parse(pairs: &[(&str, &str)]) -> Result<MySqlSettings, ParamError> {
         let pairs = pairs.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
-        Settings::parse(&pairs.collect())
+        MySqlSettings::parse(&pairs.collect())
     }
 
     #[test]
@@ -108,7 +108,7 @@ mod tests {
         let all = parse(&[("host", "db"), ("admin_user", "revolve"), ("endpoints", "db-2")]).unwrap();
         assert_eq!((all.user_host.as_str(), all.max_connections, &all.database), ("%", 4, &None));
         assert_eq!(all.network.servers[1].port, 3306);
-        assert_eq!(all.address().engine, "mysql");
+        assert_eq!(all.consumer_address().engine, "mysql");
         let long = "x".repeat(81);
         assert!(parse(&[("host", "db"), ("admin_user", &long)]).is_err());
         assert_eq!(parse(&[("host", "db")]).unwrap_err(), ParamError::Missing("admin_user"));

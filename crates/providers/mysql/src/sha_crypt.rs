@@ -7,7 +7,7 @@ use aws_lc_rs::{
 };
 use zeroize::Zeroizing;
 
-type Hash = Zeroizing<[u8; SHA256_OUTPUT_LEN]>;
+type Sha256Hash = Zeroizing<[u8; SHA256_OUTPUT_LEN]>;
 
 const ALPHABET: &[u8; 64] = b"./0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz";
 const SALT_LEN: usize = 20;
@@ -15,15 +15,15 @@ const SALT_LEN: usize = 20;
 const MAX_ROUNDS: usize = 1_000_000;
 
 /// Whether `password` matches the stored hash. `None` if the hash has another format.
-pub fn takes(stored: &str, password: &str) -> Option<bool> {
-    let (rounds, salt, hash) = parts(stored)?;
-    let computed = Zeroizing::new(encoded(&hashed(password.as_bytes(), salt.as_bytes(), rounds)));
+pub fn verify_password(stored: &str, password: &str) -> Option<bool> {
+    let (rounds, salt, hash) = parse_stored(stored)?;
+    let computed = Zeroizing::new(encode_hash(&hash_password(password.as_bytes(), salt.as_bytes(), rounds)));
     Some(verify_slices_are_equal(computed.as_bytes(), hash.as_bytes()).is_ok())
 }
 
 /// Parses the rounds, salt and hash from `$A$005$…` (`caching_sha2_password`, with thousands of rounds in hexadecimal)
 /// or `$5$…` (`sha256_password`).
-fn parts(stored: &str) -> Option<(usize, &str, &str)> {
+fn parse_stored(stored: &str) -> Option<(usize, &str, &str)> {
     if let Some(rest) = stored.strip_prefix("$A$") {
         let (thousands, rest) = rest.split_once('$')?;
         let rounds = usize::from_str_radix(thousands, 16).ok()?.checked_mul(1_000)?;
@@ -34,20 +34,20 @@ fn parts(stored: &str) -> Option<(usize, &str, &str)> {
     Some((5_000, salt, hash))
 }
 
-fn hashed(password: &[u8], salt: &[u8], rounds: usize) -> Hash {
+fn hash_password(password: &[u8], salt: &[u8], rounds: usize) -> Sha256Hash {
     let inner = digest(&[password, salt, password]);
     let mut outer = Context::new(&SHA256);
     outer.update(password);
     outer.update(salt);
-    outer.update(&stretched(&inner, password.len()));
+    outer.update(&cycle_to_length(&inner, password.len()));
     let mut bits = password.len();
     while bits > 0 {
         outer.update(if bits & 1 == 1 { &inner[..] } else { password });
         bits >>= 1;
     }
-    let mut hash = finished(outer);
-    let passwords = stretched(&repeated(password, password.len()), password.len());
-    let salts = stretched(&repeated(salt, 16 + usize::from(hash[0])), salt.len());
+    let mut hash = finish_digest(outer);
+    let passwords = cycle_to_length(&digest_repeated(password, password.len()), password.len());
+    let salts = cycle_to_length(&digest_repeated(salt, 16 + usize::from(hash[0])), salt.len());
     for round in 0..rounds {
         let is_odd = round % 2 == 1;
         let mut next = Context::new(&SHA256);
@@ -59,36 +59,36 @@ fn hashed(password: &[u8], salt: &[u8], rounds: usize) -> Hash {
             next.update(&passwords);
         }
         next.update(if is_odd { &hash[..] } else { &passwords });
-        hash = finished(next);
+        hash = finish_digest(next);
     }
     hash
 }
 
-fn digest(parts: &[&[u8]]) -> Hash {
+fn digest(parts: &[&[u8]]) -> Sha256Hash {
     let mut context = Context::new(&SHA256);
     parts.iter().for_each(|part| context.update(part));
-    finished(context)
+    finish_digest(context)
 }
 
-fn repeated(part: &[u8], times: usize) -> Hash {
+fn digest_repeated(part: &[u8], times: usize) -> Sha256Hash {
     let mut context = Context::new(&SHA256);
     (0..times).for_each(|_| context.update(part));
-    finished(context)
+    finish_digest(context)
 }
 
-fn finished(context: Context) -> Hash {
-    let mut hash = Hash::default();
+fn finish_digest(context: Context) -> Sha256Hash {
+    let mut hash = Sha256Hash::default();
     hash.copy_from_slice(context.finish().as_ref());
     hash
 }
 
 /// Repeats the hash to fill `len` bytes.
-fn stretched(hash: &Hash, len: usize) -> Zeroizing<Vec<u8>> {
+fn cycle_to_length(hash: &Sha256Hash, len: usize) -> Zeroizing<Vec<u8>> {
     Zeroizing::new(hash.iter().copied().cycle().take(len).collect())
 }
 
 /// Encodes the hash in crypt's alphabet and byte order: three bytes that are ten apart become four characters.
-fn encoded(hash: &Hash) -> String {
+fn encode_hash(hash: &Sha256Hash) -> String {
     let mut text = String::with_capacity(43);
     let mut add = |[high, middle, low]: [u8; 3], characters: usize| {
         let bits = u32::from_be_bytes([0, high, middle, low]);
@@ -113,13 +113,13 @@ mod tests {
         // Written by MySQL 9.7 for `new-one`.
         let stored =
             "$A$00A$M\u{4}KT*F{)zT\u{7}\u{10}ViR!\u{2}*^wFh5m9oJxYsd2aSZdZd964uwa1mC7xubSDE3P9otxfz8";
-        assert_eq!(takes(stored, "new-one"), Some(true));
-        assert_eq!(takes(stored, "old-one"), Some(false));
+        assert_eq!(verify_password(stored, "new-one"), Some(true));
+        assert_eq!(verify_password(stored, "old-one"), Some(false));
         // From the specification.
         let stored = "$5$saltstring$5B8vYYiY.CVt1RlTTf8KbXBH3hsxY/GNooZaBBGWEc5";
-        assert_eq!(takes(stored, "Hello world!"), Some(true));
+        assert_eq!(verify_password(stored, "Hello world!"), Some(true));
         for other in ["", "*9F", "$A$", "$A$005$short", "$A$FFFFFF$12345678901234567890x", "$6$a$b"] {
-            assert_eq!(takes(other, "x"), None, "{other}");
+            assert_eq!(verify_password(other, "x"), None, "{other}");
         }
     }
 }

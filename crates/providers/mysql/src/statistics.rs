@@ -4,19 +4,20 @@
 use std::collections::BTreeSet;
 
 use futures::future::join_all;
-use model::usage::{Action, Coverage, Right, Usage, counted};
+use model::usage::{AccessAction, AccessRight, ObservedUsage, UsageCoverage, sum_by_right};
 use provider_sdk::{Fault, TEMPORARY_PREFIX, network::Endpoint};
 
 use crate::{
-    Server, accounts, accounts::Dialect, members::asked, privileges, privileges::unsent, session::Session,
+    MySqlProvider, accounts, accounts::Dialect, members::none_if_rejected, privileges,
+    privileges::read_fault, session::MySqlSession,
 };
 
-const BY_ACCOUNT: &str =
+const PER_ACCOUNT_GAP: &str =
     "the server counts an account's statements until it restarts, and only its audit log names their tables";
 
 /// The counters of one account at one server.
 #[derive(Debug, Default)]
-struct Counters {
+struct AccountCounters {
     source: &'static str,
     /// Statement counts. Reads of no table, such as a driver's setup queries, are excluded where they can be
     /// recognized.
@@ -35,10 +36,10 @@ struct Counters {
 /// A statement type's name, its executions and errors, and the rows it sent and changed.
 type StatementEvents = (String, u64, u64, u64, u64);
 
-impl Server {
-    pub(super) async fn statistics(&self, name: &str) -> Result<Usage, Fault> {
-        let members = self.members().await?;
-        let all: Vec<&Endpoint> = self.connector.servers().iter().chain(&members.found).collect();
+impl MySqlProvider {
+    pub(super) async fn measure_usage(&self, name: &str) -> Result<ObservedUsage, Fault> {
+        let members = self.discover_members().await?;
+        let all: Vec<&Endpoint> = self.connector.servers().iter().chain(&members.endpoints).collect();
         let (mut per_server, mut gaps) = (Vec::new(), Vec::new());
         for result in join_all(all.iter().map(|server| self.counters_at(server, name))).await {
             match result {
@@ -46,38 +47,39 @@ impl Server {
                 Err(fault) => gaps.push(fault.message),
             }
         }
-        if members.nameless > 0 {
+        if members.unlocated_count > 0 {
             gaps.push("other servers were not checked: add them to `endpoints`".to_owned());
         }
         if per_server.is_empty() {
-            return Ok(Usage::unmeasured(gaps.join("; ")));
+            return Ok(ObservedUsage::unmeasured(gaps.join("; ")));
         }
         // The rights of a permanent user may have changed since counting began.
         let mut granted = BTreeSet::new();
         if name.starts_with(TEMPORARY_PREFIX) {
-            let mut session = self.administer().await?;
-            let dialect = accounts::facts(&mut session).await?.dialect;
-            granted = privileges::granted(&mut session, dialect, name).await?;
+            let mut session = self.admin_session().await?;
+            let dialect = accounts::read_server_info(&mut session).await?.dialect;
+            granted = privileges::granted_rights(&mut session, dialect, name).await?;
         }
-        gaps.insert(0, BY_ACCOUNT.to_owned());
+        gaps.insert(0, PER_ACCOUNT_GAP.to_owned());
         let sources: BTreeSet<&str> = per_server.iter().map(|it| it.source).collect();
-        let refused = per_server.iter().map(|it| (Right::new(Action::Other, "statements"), it.refused));
-        Ok(Usage {
-            coverage: Coverage::Partial,
+        let refused =
+            per_server.iter().map(|it| (AccessRight::new(AccessAction::Other, "statements"), it.refused));
+        Ok(ObservedUsage {
+            coverage: UsageCoverage::Partial,
             source: Vec::from_iter(sources).join(", "),
             gap: gaps.join("; "),
-            used: counted(per_server.iter().flat_map(|it| it.used(&granted))),
-            refused: counted(refused.filter(|(_, count)| *count > 0)),
+            used: sum_by_right(per_server.iter().flat_map(|it| it.used_rights(&granted))),
+            refused: sum_by_right(refused.filter(|(_, count)| *count > 0)),
         })
     }
 
     /// Fails with advice if the server keeps no statistics per account.
-    async fn counters_at(&self, server: &Endpoint, name: &str) -> Result<Counters, Fault> {
-        let mut session = self.connector.administer(server, &self.admin).await?;
-        let dialect = accounts::facts(&mut session).await?.dialect;
-        let mut counters = performance_schema(&mut session, dialect, name).await?;
+    async fn counters_at(&self, server: &Endpoint, name: &str) -> Result<AccountCounters, Fault> {
+        let mut session = self.connector.open_admin_session(server, &self.admin).await?;
+        let dialect = accounts::read_server_info(&mut session).await?.dialect;
+        let mut counters = read_performance_schema(&mut session, dialect, name).await?;
         if counters.is_none() && dialect == Dialect::MariaDb {
-            counters = user_statistics(&mut session, name).await?;
+            counters = read_user_statistics(&mut session, name).await?;
         }
         let advice = match dialect {
             Dialect::MariaDb => "SET GLOBAL userstat = ON",
@@ -87,26 +89,30 @@ impl Server {
     }
 }
 
-impl Counters {
-    fn used(&self, granted: &BTreeSet<Right>) -> Vec<(Right, u64)> {
+impl AccountCounters {
+    fn used_rights(&self, granted: &BTreeSet<AccessRight>) -> Vec<(AccessRight, u64)> {
         let only = |action| {
             let mut rights = granted.iter().filter(|right| right.action == action);
             rights.next().filter(|right| !right.object.ends_with(".*") && rights.next().is_none()).cloned()
         };
         // `SELECT 1` reads no table, and the rows may be those of a write.
-        let may_have_written = self.has_tried_writing && granted.iter().any(|it| it.action == Action::Write);
-        let read = only(Action::Read).filter(|_| self.rows > 0 && !may_have_written);
-        let write = only(Action::Write).filter(|_| self.rows > 0);
+        let may_have_written =
+            self.has_tried_writing && granted.iter().any(|it| it.action == AccessAction::Write);
+        let read = only(AccessAction::Read).filter(|_| self.rows > 0 && !may_have_written);
+        let write = only(AccessAction::Write).filter(|_| self.rows > 0);
         let all = [
-            (read.unwrap_or_else(|| Right::new(Action::Other, "reading statements")), self.reads),
-            (write.unwrap_or_else(|| Right::new(Action::Other, "writing statements")), self.writes),
-            (Right::new(Action::Other, "prepared statements"), self.prepared),
+            (read.unwrap_or_else(|| AccessRight::new(AccessAction::Other, "reading statements")), self.reads),
+            (
+                write.unwrap_or_else(|| AccessRight::new(AccessAction::Other, "writing statements")),
+                self.writes,
+            ),
+            (AccessRight::new(AccessAction::Other, "prepared statements"), self.prepared),
         ];
         all.into_iter().filter(|(_, count)| *count > 0).collect()
     }
 
     /// `table_locks` is how often the account's statements have opened a table, if the server counts that.
-    fn of_statements(events: &[StatementEvents], table_locks: Option<u64>) -> Self {
+    fn from_statements(events: &[StatementEvents], table_locks: Option<u64>) -> Self {
         let mut counters = Self { source: "performance_schema", ..Self::default() };
         let (mut has_sent_rows, mut has_changed_rows) = (false, false);
         for (name, count, errors, rows_sent, rows_changed) in events {
@@ -146,11 +152,11 @@ impl Counters {
     }
 }
 
-async fn performance_schema(
-    session: &mut Session,
+async fn read_performance_schema(
+    session: &mut MySqlSession,
     dialect: Dialect,
     name: &str,
-) -> Result<Option<Counters>, Fault> {
+) -> Result<Option<AccountCounters>, Fault> {
     const ENABLED: &str = "SELECT COUNT(*) FROM performance_schema.setup_instruments \
         WHERE NAME = 'statement/sql/select' AND ENABLED = 'YES'";
     const STATEMENTS: &str = "SELECT SUBSTRING_INDEX(EVENT_NAME, '/', -1), COUNT_STAR, SUM_ERRORS, SUM_ROWS_SENT, SUM_ROWS_AFFECTED \
@@ -163,30 +169,41 @@ async fn performance_schema(
     // Access denied to a table, a column, an administrative statement or a routine.
     const REFUSED: &str = "SELECT SUM_ERROR_RAISED FROM performance_schema.events_errors_summary_by_account_by_error \
         WHERE USER = ? AND ERROR_NUMBER IN (1142, 1143, 1227, 1370)";
-    if asked(session.rows::<u64>(ENABLED).await)? != Some(vec![1]) {
+    if none_if_rejected(session.query::<u64>(ENABLED).await)? != Some(vec![1]) {
         return Ok(None);
     }
-    let Some(statements) = asked(session.rows_for::<StatementEvents>(STATEMENTS, (name,)).await)? else {
+    let Some(statements) =
+        none_if_rejected(session.query_with_params::<StatementEvents>(STATEMENTS, (name,)).await)?
+    else {
         return Ok(None);
     };
-    let table_locks =
-        asked(session.rows_for::<u64>(TABLE_LOCKS, (name,)).await)?.into_iter().flatten().next();
-    let mut counters = Counters::of_statements(&statements, table_locks);
-    counters.rows = asked(session.rows_for::<u64>(ROWS, (name,)).await)?.into_iter().flatten().sum();
+    let table_locks = none_if_rejected(session.query_with_params::<u64>(TABLE_LOCKS, (name,)).await)?
+        .into_iter()
+        .flatten()
+        .next();
+    let mut counters = AccountCounters::from_statements(&statements, table_locks);
+    counters.rows =
+        none_if_rejected(session.query_with_params::<u64>(ROWS, (name,)).await)?.into_iter().flatten().sum();
     if dialect == Dialect::MySql {
-        counters.refused =
-            asked(session.rows_for::<u64>(REFUSED, (name,)).await)?.into_iter().flatten().sum();
+        counters.refused = none_if_rejected(session.query_with_params::<u64>(REFUSED, (name,)).await)?
+            .into_iter()
+            .flatten()
+            .sum();
     }
     Ok(Some(counters))
 }
 
-async fn user_statistics(session: &mut Session, name: &str) -> Result<Option<Counters>, Fault> {
+async fn read_user_statistics(
+    session: &mut MySqlSession,
+    name: &str,
+) -> Result<Option<AccountCounters>, Fault> {
     const QUERY: &str = "SELECT SELECT_COMMANDS, UPDATE_COMMANDS, ROWS_READ, ROWS_INSERTED + ROWS_UPDATED + ROWS_DELETED \
         FROM information_schema.USER_STATISTICS WHERE BINARY USER = ?";
-    if session.rows::<bool>("SELECT @@userstat").await.map_err(unsent)? != [true] {
+    if session.query::<bool>("SELECT @@userstat").await.map_err(read_fault)? != [true] {
         return Ok(None);
     }
-    let rows: Vec<(u64, u64, u64, u64)> = session.rows_for(QUERY, (name,)).await.map_err(unsent)?;
+    let rows: Vec<(u64, u64, u64, u64)> =
+        session.query_with_params(QUERY, (name,)).await.map_err(read_fault)?;
     let (reads, writes, read, changed) = rows.into_iter().next().unwrap_or_default();
     let (has_tried_writing, rows) = (writes > 0, read + changed);
     // The counts include refused statements.
@@ -194,7 +211,7 @@ async fn user_statistics(session: &mut Session, name: &str) -> Result<Option<Cou
     // A driver's setup queries and Revolve's own probes read no rows.
     let reads = reads.min(read);
     let source = "USER_STATISTICS";
-    Ok(Some(Counters { source, reads, writes, has_tried_writing, rows, ..Counters::default() }))
+    Ok(Some(AccountCounters { source, reads, writes, has_tried_writing, rows, ..AccountCounters::default() }))
 }
 
 #[cfg(test)]
@@ -216,7 +233,7 @@ mod tests {
         ] {
             let events = [driver_queries, event]
                 .map(|(name, count, errors, sent, changed)| (name.to_owned(), count, errors, sent, changed));
-            let counters = Counters::of_statements(&events, table_locks);
+            let counters = AccountCounters::from_statements(&events, table_locks);
             assert_eq!((counters.reads, counters.writes, counters.prepared), expected, "{event:?}");
         }
     }

@@ -4,7 +4,7 @@ use mysql_async::{ClientIdentity, SslOpts};
 use provider_sdk::{
     Fault,
     certificate::ClientCertificate,
-    tls::{Tls, TlsMode, certificate_needs_tls},
+    tls::{TargetTls, TlsMode, certificate_needs_tls},
 };
 use rustls::{RootCertStore, crypto::aws_lc_rs};
 
@@ -15,7 +15,7 @@ const ANY_HOST: &str = "NotValidForName.invalid";
 
 /// The client's options, or `None` if TLS is disabled.
 pub(super) fn ssl_options(
-    tls: &Tls,
+    tls: &TargetTls,
     client: Option<&ClientCertificate<'_>>,
 ) -> Result<Option<SslOpts>, Fault> {
     let bytes = |pem: &str| pem.as_bytes().to_vec().into();
@@ -35,7 +35,7 @@ pub(super) fn ssl_options(
     Ok(Some(options))
 }
 
-fn with_trusted_cas(options: SslOpts, tls: &Tls) -> Result<SslOpts, Fault> {
+fn with_trusted_cas(options: SslOpts, tls: &TargetTls) -> Result<SslOpts, Fault> {
     let mut certificates = tls.ca.certificates()?;
     // The client would reject all of them because of one that it cannot parse.
     certificates.retain(|certificate| RootCertStore::empty().add(certificate.clone()).is_ok());

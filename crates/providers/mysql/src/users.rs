@@ -5,109 +5,114 @@ use mysql_async::Error;
 use provider_sdk::{Fault, InstallRequest, Login, TEMPORARY_PREFIX, TemporaryUser};
 use zeroize::Zeroizing;
 
-use crate::{
-    accounts,
-    accounts::{Account, Dialect, ServerInfo, identifier, literal, quoted},
-    answer,
-    method::{Method, NATIVE},
-    permissions::TableGrant,
-    privileges,
-    session::Session,
-};
+use crate::accounts;
+use crate::accounts::Dialect;
+use crate::accounts::MySqlAccount;
+use crate::accounts::ServerInfo;
+use crate::accounts::quote_account;
+use crate::accounts::quote_identifier;
+use crate::accounts::quote_literal;
+use crate::auth_method::AuthMethod;
+use crate::auth_method::NATIVE;
+use crate::errors;
+use crate::permissions::TableGrant;
+use crate::privileges;
+use crate::session::MySqlSession;
 
 /// Connection limit of a temporary user.
-const TEMPORARY_CONNECTIONS: u8 = 8;
+const TEMPORARY_CONNECTION_LIMIT: u8 = 8;
 /// Maximum number of leftover objects of a temporary user to list.
-const LEFT_SHOWN: usize = 20;
+const MAX_LEFTOVERS_LISTED: usize = 20;
 const DAY_SECONDS: u64 = 24 * 60 * 60;
 
-pub struct Users<'a> {
-    pub session: Session,
-    pub facts: ServerInfo,
+pub struct UserManager<'a> {
+    pub session: MySqlSession,
+    pub server_info: ServerInfo,
     /// The host part of the declared account. The user's other accounts change with it if they have the same password.
     pub host: &'a str,
     /// Whether a plaintext password may be sent to a server that does not accept hashes.
     pub is_private: bool,
 }
 
-impl Users<'_> {
+impl UserManager<'_> {
     /// Adds a password to a user and unlocks it.
     pub async fn install(&mut self, request: &InstallRequest<'_>) -> Result<String, Fault> {
         let name = &request.login.principal;
-        let (declared, others) = self.accounts(name).await?;
+        let (declared, others) = self.read_accounts(name).await?;
         let Some(declared) = declared else {
-            let user = quoted(name, self.host);
+            let user = quote_account(name, self.host);
             return Err(Fault::rejected(format!("there is no user {user}: create it with its grants first")));
         };
         let current = request.current.filter(|current| current.principal == *name).map(Login::password);
         let shared_hosts = match request.current.filter(|current| current.principal != *name) {
-            Some(other_user) => self.hosts_opened_by(other_user).await?,
+            Some(other_user) => self.hosts_accepting(other_user).await?,
             None => Vec::new(),
         };
-        let is_rotated_together =
-            |other: &&Account| declared.moves_with(other, current) || shared_hosts.contains(&other.host);
+        let is_rotated_together = |other: &&MySqlAccount| {
+            declared.rotates_with(other, current) || shared_hosts.contains(&other.host)
+        };
         let mut notes = Vec::new();
         // The declared account comes last, so once the password works there, it works for the others too.
         for other in others.iter().filter(is_rotated_together) {
-            notes.push(self.add(other, request, current).await?);
+            notes.push(self.add_password(other, request, current).await?);
         }
-        notes.push(self.add(&declared, request, current).await?);
+        notes.push(self.add_password(&declared, request, current).await?);
         Ok(notes.join("; "))
     }
 
     /// The host patterns from which applications can use `login`. The user that takes over must work from all of them.
-    async fn hosts_opened_by(&mut self, login: &Login) -> Result<Vec<String>, Fault> {
-        let (_, others) = self.accounts(&login.principal).await?;
+    async fn hosts_accepting(&mut self, login: &Login) -> Result<Vec<String>, Fault> {
+        let (_, others) = self.read_accounts(&login.principal).await?;
         let is_opened =
-            |account: &Account| !account.is_locked && account.takes(login.password()) == Some(true);
+            |account: &MySqlAccount| !account.is_locked && account.accepts(login.password()) == Some(true);
         Ok(others.into_iter().filter(is_opened).map(|account| account.host).collect())
     }
 
-    async fn add(
+    async fn add_password(
         &mut self,
-        account: &Account,
+        account: &MySqlAccount,
         request: &InstallRequest<'_>,
         current: Option<&str>,
     ) -> Result<String, Fault> {
         let login = request.login;
-        let user = quoted(&login.principal, &account.host);
-        if !account.is_locked && account.takes(login.password()) == Some(true) {
+        let user = quote_account(&login.principal, &account.host);
+        if !account.is_locked && account.accepts(login.password()) == Some(true) {
             return Ok(format!("{user} has this password already"));
         }
-        let (expiry_clause, expiry_note) = self.ends(account, request.needed_until);
-        let (secret, format_note) = match self.facts.takes_hashes() {
-            true => (alternatives(&account.with(login.password())), ""),
-            false => (self.plain(login, Some(account))?, ", which was sent unhashed"),
+        let (expiry_clause, expiry_note) = self.extend_expiry_clause(account, request.needed_until);
+        let (secret, format_note) = match self.server_info.accepts_hashes() {
+            true => (identified_via_clause(&account.methods_after_adding(login.password())), ""),
+            false => (self.plaintext_clause(login, Some(account))?, ", which was sent unhashed"),
         };
         let (mut retain, mut clear_mark) = ("", "");
-        if self.facts.dialect == Dialect::MySql {
+        if self.server_info.dialect == Dialect::MySql {
             // An empty password cannot be retained, and a locked account's password was retired.
             if !account.is_locked
                 && account.methods.iter().take(1).any(|it| it.is_known() && !it.stored.is_empty())
             {
-                self.bring_forward(account, &user, current).await?;
+                self.make_current_password_primary(account, &user, current).await?;
                 retain = " RETAIN CURRENT PASSWORD";
             }
-            clear_mark = if account.is_ended { " ATTRIBUTE '{\"revolve\": null}'" } else { "" };
+            clear_mark = if account.is_retired { " ATTRIBUTE '{\"revolve\": null}'" } else { "" };
         }
         let statement = Zeroizing::new(format!(
             "ALTER USER {user} {}{retain} ACCOUNT UNLOCK{expiry_clause}{clear_mark}",
             *secret
         ));
-        self.change(statement, login).await?;
+        self.execute_with_secret(statement, login).await?;
         Ok(format!("{user} has a new password{format_note}{expiry_note}"))
     }
 
     /// Makes the password in use the primary one. MySQL retains only the primary password when a new one is added.
-    async fn bring_forward(
+    async fn make_current_password_primary(
         &mut self,
-        account: &Account,
+        account: &MySqlAccount,
         user: &str,
         current: Option<&str>,
     ) -> Result<(), Fault> {
         if let ([newer, older], Some(current)) = (account.methods.as_slice(), current)
-            && newer.takes(current) == Some(false)
-            && older.takes(current) == Some(true)
+            && newer.accepts(current) == Some(false)
+            && older.accepts(current) == Some(true)
         {
             self.set_hash(user, older).await?;
         }
@@ -115,54 +120,59 @@ impl Users<'_> {
     }
 
     /// Sets the password of a MySQL account from a hash, which bypasses the password history.
-    async fn set_hash(&mut self, user: &str, method: &Method) -> Result<(), Fault> {
-        self.send(&format!("ALTER USER {user} {}", by_hash(method))).await
+    async fn set_hash(&mut self, user: &str, method: &AuthMethod) -> Result<(), Fault> {
+        self.execute(&format!("ALTER USER {user} {}", identified_with_hash_clause(method))).await
     }
 
     /// Removes a password and keeps that of `survivor`, or locks the account if there is no survivor. Does so for each
     /// of the user's accounts that accepts the password.
     pub async fn retire(&mut self, login: &Login, survivor: Option<&Login>) -> Result<String, Fault> {
         let name = &login.principal;
-        let (declared, others) = self.accounts(name).await?;
+        let (declared, others) = self.read_accounts(name).await?;
         let accepts_login =
-            |other: &&Account| !other.is_locked && other.takes(login.password()) == Some(true);
+            |other: &&MySqlAccount| !other.is_locked && other.accepts(login.password()) == Some(true);
         let mut notes = Vec::new();
         for account in declared.iter().chain(others.iter().filter(accepts_login)) {
             notes.push(match survivor {
-                Some(survivor) => self.take_away(account, login, survivor).await?,
-                None => self.close(account, name).await?,
+                Some(survivor) => self.remove_password(account, login, survivor).await?,
+                None => self.lock_account(account, name).await?,
             });
         }
         if declared.is_none() {
-            notes.push(format!("there is no user {}", quoted(name, self.host)));
+            notes.push(format!("there is no user {}", quote_account(name, self.host)));
         }
         Ok(notes.join("; "))
     }
 
-    async fn take_away(
+    async fn remove_password(
         &mut self,
-        account: &Account,
+        account: &MySqlAccount,
         login: &Login,
         survivor: &Login,
     ) -> Result<String, Fault> {
-        let user = quoted(&login.principal, &account.host);
-        if self.facts.dialect == Dialect::MySql {
-            let is_survivors = |method: &Method| method.takes(survivor.password()) == Some(true);
+        let user = quote_account(&login.principal, &account.host);
+        if self.server_info.dialect == Dialect::MySql {
+            let is_survivors = |method: &AuthMethod| method.accepts(survivor.password()) == Some(true);
             match account.methods.as_slice() {
                 [newest, ..] if is_survivors(newest) => {}
                 [_, older] if is_survivors(older) => self.set_hash(&user, older).await?,
                 _ => {
-                    let plain = self.plain(survivor, Some(account))?;
-                    self.change(Zeroizing::new(format!("ALTER USER {user} {}", *plain)), survivor).await?;
+                    let plain = self.plaintext_clause(survivor, Some(account))?;
+                    self.execute_with_secret(
+                        Zeroizing::new(format!("ALTER USER {user} {}", *plain)),
+                        survivor,
+                    )
+                    .await?;
                 }
             }
-            self.send(&format!("ALTER USER {user} DISCARD OLD PASSWORD")).await?;
+            self.execute(&format!("ALTER USER {user} DISCARD OLD PASSWORD")).await?;
             return Ok(format!("{user} has one password"));
         }
-        let remaining = account.without(login.password(), survivor.password());
+        let remaining = account.methods_after_removing(login.password(), survivor.password());
         if remaining != account.methods {
-            let statement = Zeroizing::new(format!("ALTER USER {user} {}", *alternatives(&remaining)));
-            self.change(statement, login).await?;
+            let statement =
+                Zeroizing::new(format!("ALTER USER {user} {}", *identified_via_clause(&remaining)));
+            self.execute_with_secret(statement, login).await?;
         }
         Ok(format!("{user} no longer has the old password"))
     }
@@ -170,9 +180,9 @@ impl Users<'_> {
     /// Fails if the user has unlocked accounts for other hosts. Without the password, there is no way to check whether
     /// they accept the same login.
     pub async fn check_no_other_account(&mut self, name: &str) -> Result<(), Fault> {
-        let (_, others) = self.accounts(name).await?;
+        let (_, others) = self.read_accounts(name).await?;
         let unlocked: Vec<String> =
-            others.iter().filter(|it| !it.is_locked).map(|it| quoted(name, &it.host)).collect();
+            others.iter().filter(|it| !it.is_locked).map(|it| quote_account(name, &it.host)).collect();
         if unlocked.is_empty() {
             Ok(())
         } else {
@@ -182,27 +192,29 @@ impl Users<'_> {
 
     /// Locks an account and removes its passwords, so unlocking it does not bring them back. Marks the account as
     /// retired by Revolve, so that it gets the next password.
-    async fn close(&mut self, account: &Account, name: &str) -> Result<String, Fault> {
-        let user = quoted(name, &account.host);
-        let emptied = match (self.facts.dialect, account.methods.first()) {
-            (Dialect::MariaDb, _) if self.facts.takes_hashes() => {
-                alternatives(&[Method::ended(account.plugin())]).as_str().to_owned()
+    async fn lock_account(&mut self, account: &MySqlAccount, name: &str) -> Result<String, Fault> {
+        let user = quote_account(name, &account.host);
+        let emptied = match (self.server_info.dialect, account.methods.first()) {
+            (Dialect::MariaDb, _) if self.server_info.accepts_hashes() => {
+                identified_via_clause(&[AuthMethod::retired(account.plugin())]).as_str().to_owned()
             }
             // MySQL refuses a malformed hash for this plugin.
-            (Dialect::MySql, Some(method)) if method.plugin == NATIVE => {
-                by_hash(&Method::password(NATIVE, crate::anyone(name).password()))
+            (Dialect::MySql, Some(method)) if method.plugin == NATIVE => identified_with_hash_clause(
+                &AuthMethod::from_password(NATIVE, crate::random_login(name).password()),
+            ),
+            (Dialect::MySql, Some(method)) if method.is_known() => {
+                identified_with_hash_clause(&AuthMethod::retired(&method.plugin))
             }
-            (Dialect::MySql, Some(method)) if method.is_known() => by_hash(&Method::ended(&method.plugin)),
             (Dialect::MariaDb | Dialect::MySql, _) => String::new(),
         };
-        self.send(&format!("ALTER USER {user} {emptied} ACCOUNT LOCK")).await?;
-        if self.facts.dialect == Dialect::MySql {
-            self.send(&format!("ALTER USER {user} DISCARD OLD PASSWORD")).await?;
+        self.execute(&format!("ALTER USER {user} {emptied} ACCOUNT LOCK")).await?;
+        if self.server_info.dialect == Dialect::MySql {
+            self.execute(&format!("ALTER USER {user} DISCARD OLD PASSWORD")).await?;
             let mark = format!("ALTER USER {user} ATTRIBUTE '{{\"revolve\": \"ended\"}}'");
-            match self.session.run(&mark).await {
+            match self.session.execute(&mark).await {
                 // MySQL before 8.0.21 has no attributes.
-                Err(error) if answer::code(&error) != Some(answer::NOT_UNDERSTOOD) => {
-                    return Err(answer::sent(&error));
+                Err(error) if errors::server_code(&error) != Some(errors::SYNTAX_ERROR) => {
+                    return Err(errors::classify_write_error(&error));
                 }
                 Ok(()) | Err(_) => {}
             }
@@ -213,13 +225,13 @@ impl Users<'_> {
     /// Creates a temporary user, or updates an existing one to the same state. The user is granted the role, which is
     /// not active yet.
     pub async fn install_temporary(&mut self, temporary: &TemporaryUser) -> Result<String, Fault> {
-        let user = self.temporary(&temporary.login.principal)?;
-        let role = identifier(&temporary.role);
+        let user = self.quote_temporary_user(&temporary.login.principal)?;
+        let role = quote_identifier(&temporary.role);
         let mut grants = vec![format!("GRANT {role} TO {user}")];
-        if self.facts.dialect == Dialect::MySql {
+        if self.server_info.dialect == Dialect::MySql {
             grants.push(format!("ALTER USER {user} DEFAULT ROLE {role}"));
         }
-        let days = self.create(&user, temporary, &grants).await?;
+        let days = self.create_user(&user, temporary, &grants).await?;
         Ok(format!("{user} is a member of {role}; its password expires after {days} days at the latest"))
     }
 
@@ -229,76 +241,79 @@ impl Users<'_> {
         temporary: &TemporaryUser,
         grants: &[TableGrant<'_>],
     ) -> Result<String, Fault> {
-        let user = self.temporary(&temporary.login.principal)?;
+        let user = self.quote_temporary_user(&temporary.login.principal)?;
         let holder = (temporary.login.principal.clone(), self.host.to_owned());
         let desired = grants.iter().flat_map(TableGrant::privileges).collect();
         // Keeps an existing user that has no other privileges, so that a retry does not disturb its work.
-        if !privileges::own(&mut self.session, &holder).await?.is_subset(&desired)
-            || !privileges::roles(&mut self.session, self.facts.dialect, &holder).await?.is_empty()
+        if !privileges::direct_privileges(&mut self.session, &holder).await?.is_subset(&desired)
+            || !privileges::direct_roles(&mut self.session, self.server_info.dialect, &holder)
+                .await?
+                .is_empty()
         {
-            self.send(&format!("DROP USER IF EXISTS {user}")).await?;
+            self.execute(&format!("DROP USER IF EXISTS {user}")).await?;
         }
         let statements: Vec<String> = grants.iter().map(|grant| grant.statement(&user)).collect();
-        let days = self.create(&user, temporary, &statements).await?;
+        let days = self.create_user(&user, temporary, &statements).await?;
         Ok(format!("{user} has the grants of `may`; its password expires after {days} days at the latest"))
     }
 
     /// Unlocks the user last, so that a replica that accepts its login also has its grants. Returns the password's
     /// lifetime in days.
-    async fn create(
+    async fn create_user(
         &mut self,
         user: &str,
         temporary: &TemporaryUser,
         grants: &[String],
     ) -> Result<u64, Fault> {
         let login = &temporary.login;
-        let secret = match self.facts.takes_hashes() {
-            true => alternatives(&[Method::password(NATIVE, login.password())]),
-            false => self.plain(login, None)?,
+        let secret = match self.server_info.accepts_hashes() {
+            true => identified_via_clause(&[AuthMethod::from_password(NATIVE, login.password())]),
+            false => self.plaintext_clause(login, None)?,
         };
-        if self.facts.dialect == Dialect::MariaDb {
+        if self.server_info.dialect == Dialect::MariaDb {
             // Otherwise `GRANT` would bring back a user that was removed meanwhile, without a password.
-            self.send("SET SESSION sql_mode = 'NO_AUTO_CREATE_USER'").await?;
+            self.execute("SET SESSION sql_mode = 'NO_AUTO_CREATE_USER'").await?;
         }
         // A password history would reject the same password in the last statement.
-        let history = match self.facts.dialect {
+        let history = match self.server_info.dialect {
             Dialect::MariaDb => "",
             Dialect::MySql => " PASSWORD HISTORY 0 PASSWORD REUSE INTERVAL 0 DAY",
         };
         let create = format!("CREATE USER IF NOT EXISTS {user} {} ACCOUNT LOCK{history}", *secret);
-        self.change(Zeroizing::new(create), login).await?;
+        self.execute_with_secret(Zeroizing::new(create), login).await?;
         for grant in grants {
-            self.send(grant).await?;
+            self.execute(grant).await?;
         }
         let days = self.days_until(temporary.valid_until).max(1);
         let unlock = format!(
-            "ALTER USER {user} {} WITH MAX_USER_CONNECTIONS {TEMPORARY_CONNECTIONS} ACCOUNT UNLOCK PASSWORD EXPIRE INTERVAL {days} DAY",
+            "ALTER USER {user} {} WITH MAX_USER_CONNECTIONS {TEMPORARY_CONNECTION_LIMIT} ACCOUNT UNLOCK PASSWORD EXPIRE INTERVAL {days} DAY",
             *secret
         );
-        self.change(Zeroizing::new(unlock), login).await.map(|()| days)
+        self.execute_with_secret(Zeroizing::new(unlock), login).await.map(|()| days)
     }
 
     /// Drops a temporary user, and reports the objects that still name it as their definer.
-    pub async fn remove(&mut self, name: &str, role: &str) -> Result<String, Fault> {
-        let user = self.temporary(name)?;
-        if self.accounts(name).await?.0.is_none() {
+    pub async fn remove_temporary(&mut self, name: &str, role: &str) -> Result<String, Fault> {
+        let user = self.quote_temporary_user(name)?;
+        if self.read_accounts(name).await?.0.is_none() {
             return Ok(format!("there is no user {user}"));
         }
         let holder = (name.to_owned(), self.host.to_owned());
         // A user without a role could not define any objects.
-        let objects = match privileges::roles(&mut self.session, self.facts.dialect, &holder).await {
-            Ok(roles) if roles.is_empty() => Ok(Vec::new()),
-            Ok(_) | Err(_) => self.left(name, role).await,
-        };
-        self.send(&format!("DROP USER IF EXISTS {user}")).await?;
+        let objects =
+            match privileges::direct_roles(&mut self.session, self.server_info.dialect, &holder).await {
+                Ok(roles) if roles.is_empty() => Ok(Vec::new()),
+                Ok(_) | Err(_) => self.list_defined_objects(name, role).await,
+            };
+        self.execute(&format!("DROP USER IF EXISTS {user}")).await?;
         Ok(match objects {
             Err(_) => format!("{user} is removed; failed to look up the objects that it defined"),
             Ok(objects) if objects.is_empty() => {
                 format!("{user} is removed; no objects defined by it were found")
             }
             Ok(objects) => {
-                let shown = objects[..objects.len().min(LEFT_SHOWN)].join(", ");
-                let more = objects.len().saturating_sub(LEFT_SHOWN);
+                let shown = objects[..objects.len().min(MAX_LEFTOVERS_LISTED)].join(", ");
+                let more = objects.len().saturating_sub(MAX_LEFTOVERS_LISTED);
                 let more = if more > 0 { format!(" and {more} more") } else { String::new() };
                 format!(
                     "{user} is removed; these objects still have it as their definer and must be recreated: {shown}{more}"
@@ -309,38 +324,41 @@ impl Users<'_> {
 
     /// Lists the objects whose definer is the user, as far as they are visible to the role. The server records no other
     /// ownership.
-    async fn left(&mut self, name: &str, role: &str) -> Result<Vec<String>, Error> {
+    async fn list_defined_objects(&mut self, name: &str, role: &str) -> Result<Vec<String>, Error> {
         const QUERY: &str = "SELECT CONCAT('view ', TABLE_SCHEMA, '.', TABLE_NAME) FROM information_schema.VIEWS WHERE DEFINER = ? \
             UNION ALL SELECT CONCAT(LOWER(ROUTINE_TYPE), ' ', ROUTINE_SCHEMA, '.', ROUTINE_NAME) \
                 FROM information_schema.ROUTINES WHERE DEFINER = ? \
             UNION ALL SELECT CONCAT('trigger ', TRIGGER_SCHEMA, '.', TRIGGER_NAME) FROM information_schema.TRIGGERS WHERE DEFINER = ? \
             UNION ALL SELECT CONCAT('event ', EVENT_SCHEMA, '.', EVENT_NAME) FROM information_schema.EVENTS WHERE DEFINER = ?";
-        self.session.run(&format!("SET ROLE {}", identifier(role))).await?;
+        self.session.execute(&format!("SET ROLE {}", quote_identifier(role))).await?;
         let definer = format!("{name}@{}", self.host);
         let values = (&definer, &definer, &definer, &definer);
-        let found = self.session.rows_for(QUERY, values).await;
-        self.session.run("SET ROLE NONE").await?;
+        let found = self.session.query_with_params(QUERY, values).await;
+        self.session.execute("SET ROLE NONE").await?;
         found
     }
 
     /// Returns the user's declared account and its other accounts.
-    async fn accounts(&mut self, name: &str) -> Result<(Option<Account>, Vec<Account>), Fault> {
-        let all = accounts::named(&mut self.session, self.facts.dialect, name).await?;
-        Ok(accounts::declared(all, self.host))
+    async fn read_accounts(
+        &mut self,
+        name: &str,
+    ) -> Result<(Option<MySqlAccount>, Vec<MySqlAccount>), Fault> {
+        let all = accounts::read_accounts(&mut self.session, self.server_info.dialect, name).await?;
+        Ok(accounts::split_declared(all, self.host))
     }
 
     /// Quotes a temporary user's name. Rejects any other name.
-    fn temporary(&self, name: &str) -> Result<String, Fault> {
+    fn quote_temporary_user(&self, name: &str) -> Result<String, Fault> {
         match name.starts_with(TEMPORARY_PREFIX) {
-            true => Ok(quoted(name, self.host)),
+            true => Ok(quote_account(name, self.host)),
             false => Err(Fault::permanent(format!("`{name}` is not a temporary user"))),
         }
     }
 
     /// If the password would expire before `needed_until`, returns the clause that extends it and a remark for the
     /// note.
-    fn ends(&self, account: &Account, needed_until: Time) -> (String, String) {
-        let lifetime = account.lifetime.unwrap_or(self.facts.lifetime);
+    fn extend_expiry_clause(&self, account: &MySqlAccount, needed_until: Time) -> (String, String) {
+        let lifetime = account.password_lifetime_days.unwrap_or(self.server_info.password_lifetime_days);
         let needed = self.days_until(needed_until);
         if lifetime <= 0 || lifetime.unsigned_abs() >= needed {
             return (String::new(), String::new());
@@ -350,43 +368,53 @@ impl Users<'_> {
 
     /// Returns the days until `time` by the server's clock, rounded up.
     fn days_until(&self, time: Time) -> u64 {
-        (time.0 / 1_000).saturating_sub(self.facts.now).div_ceil(DAY_SECONDS)
+        (time.0 / 1_000).saturating_sub(self.server_info.now).div_ceil(DAY_SECONDS)
     }
 
     /// Returns the `IDENTIFIED` clause with a plaintext password, for servers that do not accept hashes.
-    fn plain(&self, login: &Login, account: Option<&Account>) -> Result<Zeroizing<String>, Fault> {
+    fn plaintext_clause(
+        &self,
+        login: &Login,
+        account: Option<&MySqlAccount>,
+    ) -> Result<Zeroizing<String>, Fault> {
         if !self.is_private {
             return Err(Fault::permanent(
                 "the server does not accept hashed passwords, and without TLS the password would be sent unencrypted",
             ));
         }
-        let text = Zeroizing::new(literal(login.password()));
+        let text = Zeroizing::new(quote_literal(login.password()));
         // Unless the plugin is named, the server resets it to the default, and MySQL then does not retain the old
         // password.
         let plugin = account.and_then(|account| account.methods.iter().find(|method| method.is_known()));
         let plugin = plugin.map(|method| method.plugin.as_str());
-        Ok(Zeroizing::new(match (self.facts.dialect, plugin) {
-            (Dialect::MySql, Some(plugin)) => format!("IDENTIFIED WITH {} BY {}", literal(plugin), *text),
+        Ok(Zeroizing::new(match (self.server_info.dialect, plugin) {
+            (Dialect::MySql, Some(plugin)) => {
+                format!("IDENTIFIED WITH {} BY {}", quote_literal(plugin), *text)
+            }
             (Dialect::MariaDb, Some(plugin)) if plugin != NATIVE => {
-                format!("IDENTIFIED VIA {} USING PASSWORD({})", identifier(plugin), *text)
+                format!("IDENTIFIED VIA {} USING PASSWORD({})", quote_identifier(plugin), *text)
             }
             (Dialect::MySql | Dialect::MariaDb, _) => format!("IDENTIFIED BY {}", *text),
         }))
     }
 
-    async fn send(&mut self, statement: &str) -> Result<(), Fault> {
-        self.session.run(statement).await.map_err(|error| answer::sent(&error))
+    async fn execute(&mut self, statement: &str) -> Result<(), Fault> {
+        self.session.execute(statement).await.map_err(|error| errors::classify_write_error(&error))
     }
 
     /// Sends a statement with a secret. If it fails, reads the warnings, because the error does not always give the
     /// reason.
-    async fn change(&mut self, statement: Zeroizing<String>, login: &Login) -> Result<(), Fault> {
-        let Err(error) = self.session.run_secret(statement).await else { return Ok(()) };
-        let mut fault = answer::sent(&error);
-        if answer::code(&error).is_some_and(|code| answer::EXPLAINED.contains(&code)) {
+    async fn execute_with_secret(
+        &mut self,
+        statement: Zeroizing<String>,
+        login: &Login,
+    ) -> Result<(), Fault> {
+        let Err(error) = self.session.execute_secret(statement).await else { return Ok(()) };
+        let mut fault = errors::classify_write_error(&error);
+        if errors::server_code(&error).is_some_and(|code| errors::DETAILED_IN_WARNINGS.contains(&code)) {
             let warnings: Vec<(String, u16, String)> =
-                self.session.rows("SHOW WARNINGS").await.unwrap_or_default();
-            fault = answer::explained(fault, &warnings);
+                self.session.query("SHOW WARNINGS").await.unwrap_or_default();
+            fault = errors::with_warnings(fault, &warnings);
         }
         fault.message = fault.message.replace(login.password(), "…");
         Err(fault)
@@ -394,13 +422,13 @@ impl Users<'_> {
 }
 
 /// The authentication clause that follows the user name.
-fn alternatives(methods: &[Method]) -> Zeroizing<String> {
-    let clauses: Vec<String> = methods.iter().map(Method::clause).collect();
+fn identified_via_clause(methods: &[AuthMethod]) -> Zeroizing<String> {
+    let clauses: Vec<String> = methods.iter().map(AuthMethod::to_clause).collect();
     Zeroizing::new(format!("IDENTIFIED VIA {}", clauses.join(" OR ")))
 }
 
 /// The authentication clause for MySQL, in hexadecimal because its hashes may contain any character.
-fn by_hash(method: &Method) -> String {
+fn identified_with_hash_clause(method: &AuthMethod) -> String {
     let bytes: String = method.stored.bytes().map(|byte| format!("{byte:02X}")).collect();
-    format!("IDENTIFIED WITH {} AS 0x{bytes}", literal(&method.plugin))
+    format!("IDENTIFIED WITH {} AS 0x{bytes}", quote_literal(&method.plugin))
 }

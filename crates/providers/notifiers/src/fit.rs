@@ -1,13 +1,17 @@
 //! Shortens messages to fit a service's size limit.
 
-use provider_sdk::notify::Message;
+use provider_sdk::notify::NotificationMessage;
 
 /// Maximum number of notes that a message shows, whatever its size. The rest are only counted.
-const SHOWN: usize = 20;
+const MAX_SHOWN_NOTES: usize = 20;
 
 /// Renders as many leading notes as fit into `bytes`, and at least one. `render` receives the number of notes.
-pub(super) fn most<T: ToString>(message: &Message, bytes: usize, render: impl Fn(usize) -> T) -> T {
-    let mut all = (2..=message.notes.len().min(SHOWN)).rev().map(&render);
+pub(super) fn render_within<T: ToString>(
+    message: &NotificationMessage,
+    bytes: usize,
+    render: impl Fn(usize) -> T,
+) -> T {
+    let mut all = (2..=message.notes.len().min(MAX_SHOWN_NOTES)).rev().map(&render);
     all.find(|it| it.to_string().len() <= bytes).unwrap_or_else(|| render(message.notes.len().min(1)))
 }
 

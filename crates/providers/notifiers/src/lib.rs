@@ -12,7 +12,7 @@ use std::time::Duration;
 use model::process::attempt::FailureClass;
 use provider_sdk::{
     Fault, Material,
-    http::{Http, check_url, shortened},
+    http::{OutboundHttpClient, check_url, one_line_excerpt},
     params::AccessError,
 };
 use reqwest::Method;
@@ -22,7 +22,12 @@ use serde_json::Value;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Posts JSON, and returns the status and the start of the response body.
-async fn post(http: &Http, url: &str, body: &Value, headers: &[(&str, String)]) -> Result<String, Fault> {
+async fn post_json(
+    http: &OutboundHttpClient,
+    url: &str,
+    body: &Value,
+    headers: &[(&str, String)],
+) -> Result<String, Fault> {
     let mut request = http.request(Method::POST, url).header("content-type", "application/json");
     for (name, value) in headers {
         request = request.header(*name, value);
@@ -30,9 +35,11 @@ async fn post(http: &Http, url: &str, body: &Value, headers: &[(&str, String)]) 
     let reply = http.send(request.body(body.to_string())).await?;
     let text = String::from_utf8_lossy(&reply.body);
     if reply.status.is_success() {
-        return Ok(format!("HTTP {} {}", reply.status.as_u16(), shortened(&text)).trim_end().to_owned());
+        return Ok(format!("HTTP {} {}", reply.status.as_u16(), one_line_excerpt(&text))
+            .trim_end()
+            .to_owned());
     }
-    let fault = reply.fault(&text);
+    let fault = reply.to_fault(&text);
     // A web application firewall responds with 403 to text that looks like an attack.
     let is_about_content = matches!(reply.status.as_u16(), 400 | 403 | 413 | 422);
     let is_about_address = fault.class == FailureClass::RejectedByTarget && !is_about_content;

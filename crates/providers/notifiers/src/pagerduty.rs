@@ -3,101 +3,107 @@
 use async_trait::async_trait;
 use provider_sdk::{
     Fault, Material,
-    http::{Http, check_url},
-    notify::{Message, Note, NotifierKind, Params as Given, text::cut},
-    params::{Description, Form, Param, ParamError, Params},
+    http::{OutboundHttpClient, check_url},
+    notify::{FindingNote, NotificationMessage, NotifierKind, NotifierParams as Given, text::truncate_line},
+    params::{KindDescription, Param, ParamError, ParamType, Params},
 };
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 
-use crate::{REQUEST_TIMEOUT, post};
+use crate::{REQUEST_TIMEOUT, post_json};
 
 /// Maximum length of PagerDuty's `dedup_key`. Other short fields are truncated to it too.
-const LONGEST_KEY: usize = 255;
+const MAX_KEY_BYTES: usize = 255;
 
-static DESCRIPTION: Description = Description {
+static DESCRIPTION: KindDescription = KindDescription {
     name: "pagerduty",
     about: "PagerDuty alerts, resolved when their finding is",
     params: &[
         Param::default(
             "url",
-            Form::Text,
+            ParamType::Text,
             "https://events.pagerduty.com/v2/enqueue",
             "where events are sent; `https://events.eu.pagerduty.com/v2/enqueue` in the EU",
         ),
         Param::default(
             "severity",
-            Form::OneOf(&["critical", "error", "warning", "info"]),
+            ParamType::OneOf(&["critical", "error", "warning", "info"]),
             "error",
             "PagerDuty severity of every alert",
         )
         .harmless(),
     ],
-    access: &[Param::required("routing_key", Form::Text, "the integration key of the service")],
+    access: &[Param::required("routing_key", ParamType::Text, "the integration key of the service")],
     is_open: false,
 };
 
 pub struct PagerDuty;
 
-struct Settings<'a> {
+struct PagerDutySettings<'a> {
     url: &'a str,
     severity: &'a str,
 }
 
-impl<'a> Settings<'a> {
+impl<'a> PagerDutySettings<'a> {
     fn parse(given: &'a Given) -> Result<Self, ParamError> {
         let params = Params::read(given, &DESCRIPTION)?;
         let url = params.required("url")?;
         check_url(url).map_err(|reason| ParamError::invalid("url", reason))?;
-        Ok(Self { url, severity: params.word("severity")?.unwrap_or_default() })
+        Ok(Self { url, severity: params.choice("severity")?.unwrap_or_default() })
     }
 }
 
 #[async_trait]
 impl NotifierKind for PagerDuty {
-    fn description(&self) -> &'static Description {
+    fn description(&self) -> &'static KindDescription {
         &DESCRIPTION
     }
 
     fn check(&self, params: &Given) -> Result<(), ParamError> {
-        Settings::parse(params).map(drop)
+        PagerDutySettings::parse(params).map(drop)
     }
 
-    fn tells_end(&self) -> bool {
+    fn reports_resolved(&self) -> bool {
         true
     }
 
-    fn takes(&self, _: &Message) -> usize {
+    fn notes_per_message(&self, _: &NotificationMessage) -> usize {
         1
     }
 
-    async fn send(&self, params: &Given, access: &Material, message: &Message) -> Result<String, Fault> {
-        let settings = Settings::parse(params).map_err(|error| Fault::permanent(error.to_string()))?;
-        let (http, key) = (Http::new(None, REQUEST_TIMEOUT)?, access.get("routing_key").trim());
+    async fn send(
+        &self,
+        params: &Given,
+        access: &Material,
+        message: &NotificationMessage,
+    ) -> Result<String, Fault> {
+        let settings =
+            PagerDutySettings::parse(params).map_err(|error| Fault::permanent(error.to_string()))?;
+        let (http, key) = (OutboundHttpClient::new(None, REQUEST_TIMEOUT)?, access.get("routing_key").trim());
         let mut response = String::new();
-        for mut event in events(message, settings.severity) {
+        for mut event in build_events(message, settings.severity) {
             event["routing_key"] = key.into();
-            response = post(&http, settings.url, &event, &[]).await?;
+            response = post_json(&http, settings.url, &event, &[]).await?;
         }
         Ok(response)
     }
 }
 
 /// Builds the events in order, without the routing key.
-pub(super) fn events(message: &Message, severity: &str) -> Vec<Value> {
+pub(super) fn build_events(message: &NotificationMessage, severity: &str) -> Vec<Value> {
     let link = message.link.as_ref().map(|link| json!({ "href": link, "text": "All findings" }));
-    let trigger = |note: &Note| {
+    let trigger = |note: &FindingNote| {
         let mut facts: serde_json::Map<String, Value> =
-            note.facts().into_iter().map(|(name, value)| (name.to_owned(), value.into())).collect();
-        facts.insert("cause".to_owned(), cut(&note.cause, LONGEST_KEY).into());
+            note.details().into_iter().map(|(name, value)| (name.to_owned(), value.into())).collect();
+        facts.insert("cause".to_owned(), truncate_line(&note.cause, MAX_KEY_BYTES).into());
         json!({
             "event_action": "trigger",
             "dedup_key": dedup_key(message, &note.key),
             "client": "Revolve",
             "links": link.as_slice(),
             "payload": {
-                "summary": note.line(),
-                "source": cut(&format!("revolve {}", note.object), LONGEST_KEY),
+                "summary": note.summary_line(),
+                "source": truncate_line(&format!("revolve {}", note.object), MAX_KEY_BYTES),
                 "severity": severity,
                 "class": note.event,
                 "custom_details": facts,
@@ -105,12 +111,16 @@ pub(super) fn events(message: &Message, severity: &str) -> Vec<Value> {
         })
     };
     let resolve = |key: &String| json!({ "event_action": "resolve", "dedup_key": dedup_key(message, key) });
-    message.notes.iter().map(trigger).chain(message.over.iter().map(resolve)).collect()
+    message.notes.iter().map(trigger).chain(message.resolved.iter().map(resolve)).collect()
 }
 
-fn dedup_key(message: &Message, key: &str) -> String {
+fn dedup_key(message: &NotificationMessage, key: &str) -> String {
     let whole = format!("revolve {} {key}", message.cluster);
-    if whole.len() <= LONGEST_KEY { whole } else { format!("revolve {}", hex::encode(Sha256::digest(whole))) }
+    if whole.len() <= MAX_KEY_BYTES {
+        whole
+    } else {
+        format!("revolve {}", hex::encode(Sha256::digest(whole)))
+    }
 }
 
 #[cfg(test)]
@@ -119,8 +129,8 @@ mod tests {
 
     #[test]
     fn an_alert_is_resolved_under_the_key_that_it_was_raised_with() {
-        let message = Message::test(&"ops".parse().unwrap(), "c1".into(), model::time::Time(7));
-        let [raised, resolved] = &events(&message, "info")[..] else { panic!("two events") };
+        let message = NotificationMessage::test(&"ops".parse().unwrap(), "c1".into(), model::time::Time(7));
+        let [raised, resolved] = &build_events(&message, "info")[..] else { panic!("two events") };
         assert_eq!(
             (&raised["event_action"], &resolved["event_action"]),
             (&json!("trigger"), &json!("resolve"))
@@ -129,7 +139,7 @@ mod tests {
         assert_eq!(raised["payload"]["severity"], "info");
         assert_eq!(raised["payload"]["custom_details"]["severity"], "notice");
         assert_eq!(raised["payload"]["custom_details"]["cause"], "test");
-        let other = Message::test(&"ops".parse().unwrap(), "c2".into(), model::time::Time(7));
-        assert_ne!(events(&other, "info")[0]["dedup_key"], raised["dedup_key"], "of another cluster");
+        let other = NotificationMessage::test(&"ops".parse().unwrap(), "c2".into(), model::time::Time(7));
+        assert_ne!(build_events(&other, "info")[0]["dedup_key"], raised["dedup_key"], "of another cluster");
     }
 }

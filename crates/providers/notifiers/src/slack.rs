@@ -3,24 +3,24 @@
 use async_trait::async_trait;
 use provider_sdk::{
     Fault, Material,
-    http::Http,
-    notify::{Message, NotifierKind, Params as Given},
-    params::{AccessError, Description, Form, Param, ParamError, Params},
+    http::OutboundHttpClient,
+    notify::{NotificationMessage, NotifierKind, NotifierParams as Given},
+    params::{AccessError, KindDescription, Param, ParamError, ParamType, Params},
 };
 use serde_json::{Value, json};
 
-use crate::{REQUEST_TIMEOUT, check_secret_url, fit, post};
+use crate::{REQUEST_TIMEOUT, check_secret_url, fit, post_json};
 
 /// Slack allows 3,000 characters per text. With this limit, a note with three such texts still fits into a message.
-const LONGEST_TEXT: usize = 1_500;
+const MAX_TEXT_BYTES: usize = 1_500;
 /// Slack responds with `msg_blocks_too_long` above about 13,000 characters.
-const LONGEST: usize = 12_000;
+const MAX_BODY_BYTES: usize = 12_000;
 
-static DESCRIPTION: Description = Description {
+static DESCRIPTION: KindDescription = KindDescription {
     name: "slack",
     about: "a Slack channel, through an incoming webhook",
     params: &[],
-    access: &[Param::required("url", Form::Text, "URL of the incoming webhook")],
+    access: &[Param::required("url", ParamType::Text, "URL of the incoming webhook")],
     is_open: false,
 };
 
@@ -28,7 +28,7 @@ pub struct Slack;
 
 #[async_trait]
 impl NotifierKind for Slack {
-    fn description(&self) -> &'static Description {
+    fn description(&self) -> &'static KindDescription {
         &DESCRIPTION
     }
 
@@ -40,39 +40,56 @@ impl NotifierKind for Slack {
         check_secret_url(access)
     }
 
-    async fn send(&self, _: &Given, access: &Material, message: &Message) -> Result<String, Fault> {
-        post(&Http::new(None, REQUEST_TIMEOUT)?, access.get("url").trim(), &body(message), &[]).await
+    async fn send(
+        &self,
+        _: &Given,
+        access: &Material,
+        message: &NotificationMessage,
+    ) -> Result<String, Fault> {
+        post_json(
+            &OutboundHttpClient::new(None, REQUEST_TIMEOUT)?,
+            access.get("url").trim(),
+            &render_body(message),
+            &[],
+        )
+        .await
     }
 }
 
 /// Puts user text in escaped plain-text blocks, so that Slack reads no markup in it.
-pub(super) fn body(message: &Message) -> Value {
-    fit::most(message, LONGEST, |shown| {
+pub(super) fn render_body(message: &NotificationMessage) -> Value {
+    fit::render_within(message, MAX_BODY_BYTES, |shown| {
         let mut blocks = Vec::new();
         for note in &message.notes[..shown] {
-            blocks.push(json!({ "type": "section", "text": plain(&note.line()) }));
-            let facts = note.facts().into_iter().map(|(name, value)| plain(&format!("{name}: {value}")));
+            blocks.push(json!({ "type": "section", "text": plain_text_object(&note.summary_line()) }));
+            let facts = note
+                .details()
+                .into_iter()
+                .map(|(name, value)| plain_text_object(&format!("{name}: {value}")));
             blocks.push(json!({ "type": "context", "elements": facts.collect::<Vec<_>>() }));
         }
-        if let Some(rest) = message.rest(shown) {
-            let text = message.link.as_deref().map_or_else(|| plain(&rest), |link| linked(&rest, link));
+        if let Some(rest) = message.overflow_line(shown) {
+            let text = message
+                .link
+                .as_deref()
+                .map_or_else(|| plain_text_object(&rest), |link| link_object(&rest, link));
             blocks.push(json!({ "type": "section", "text": text }));
         }
-        json!({ "text": escaped(&format!("Revolve: {}", message.subject())), "blocks": blocks })
+        json!({ "text": escape_markup(&format!("Revolve: {}", message.subject())), "blocks": blocks })
     })
 }
 
-fn plain(text: &str) -> Value {
-    json!({ "type": "plain_text", "emoji": false, "text": escaped(text) })
+fn plain_text_object(text: &str) -> Value {
+    json!({ "type": "plain_text", "emoji": false, "text": escape_markup(text) })
 }
 
-fn linked(text: &str, link: &str) -> Value {
-    json!({ "type": "mrkdwn", "text": format!("<{}|{text}>", escaped(&link.replace('|', "%7C"))) })
+fn link_object(text: &str, link: &str) -> Value {
+    json!({ "type": "mrkdwn", "text": format!("<{}|{text}>", escape_markup(&link.replace('|', "%7C"))) })
 }
 
 /// Escapes the three characters that Slack uses for markup such as `<!channel>`, and truncates the text.
-fn escaped(text: &str) -> String {
-    provider_sdk::notify::text::cut_escaped(text, LONGEST_TEXT, |c| match c {
+fn escape_markup(text: &str) -> String {
+    provider_sdk::notify::text::truncate_escaped(text, MAX_TEXT_BYTES, |c| match c {
         '&' => Some("&amp;"),
         '<' => Some("&lt;"),
         '>' => Some("&gt;"),
@@ -86,9 +103,10 @@ mod tests {
 
     #[test]
     fn user_text_cannot_mention_a_channel() {
-        let mut message = Message::test(&"ops".parse().unwrap(), "c".into(), model::time::Time(0));
+        let mut message =
+            NotificationMessage::test(&"ops".parse().unwrap(), "c".into(), model::time::Time(0));
         message.notes[0].text = "<!channel> *now* & <https://evil|here>".into();
-        let body = body(&message);
+        let body = render_body(&message);
         assert_eq!(body["text"], "Revolve: &lt;!channel&gt; *now* &amp; &lt;https://evil|here&gt;");
         assert_eq!(body["blocks"][0]["text"]["type"], "plain_text");
         assert!(!body.to_string().contains('<'));
@@ -96,10 +114,11 @@ mod tests {
 
     #[test]
     fn a_long_message_stays_within_the_block_limit() {
-        let mut message = Message::test(&"ops".parse().unwrap(), "c".into(), model::time::Time(0));
+        let mut message =
+            NotificationMessage::test(&"ops".parse().unwrap(), "c".into(), model::time::Time(0));
         message.notes[0].owners = vec!["somebody".into(); 90];
         message.notes = vec![message.notes[0].clone(); 200];
-        let body = body(&message);
+        let body = render_body(&message);
         assert!(body["blocks"].as_array().unwrap().len() <= 50);
         assert!(body.to_string().contains("and 180 others: revolve status"));
         assert!(body.to_string().contains("and 87 others"));

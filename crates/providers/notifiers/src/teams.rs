@@ -3,22 +3,22 @@
 use async_trait::async_trait;
 use provider_sdk::{
     Fault, Material,
-    http::Http,
-    notify::{Message, NotifierKind, Params as Given},
-    params::{AccessError, Description, Form, Param, ParamError, Params},
+    http::OutboundHttpClient,
+    notify::{NotificationMessage, NotifierKind, NotifierParams as Given},
+    params::{AccessError, KindDescription, Param, ParamError, ParamType, Params},
 };
 use serde_json::{Value, json};
 
-use crate::{REQUEST_TIMEOUT, check_secret_url, fit, post};
+use crate::{REQUEST_TIMEOUT, check_secret_url, fit, post_json};
 
 /// Teams allows 28 KB, counted in UTF-16. A workflow accepts a longer message and then drops it.
-const LONGEST: usize = 14_000;
+const MAX_BODY_BYTES: usize = 14_000;
 
-static DESCRIPTION: Description = Description {
+static DESCRIPTION: KindDescription = KindDescription {
     name: "teams",
     about: "a Microsoft Teams channel, through a workflow",
     params: &[],
-    access: &[Param::required("url", Form::Text, "URL that triggers the workflow")],
+    access: &[Param::required("url", ParamType::Text, "URL that triggers the workflow")],
     is_open: false,
 };
 
@@ -26,7 +26,7 @@ pub struct Teams;
 
 #[async_trait]
 impl NotifierKind for Teams {
-    fn description(&self) -> &'static Description {
+    fn description(&self) -> &'static KindDescription {
         &DESCRIPTION
     }
 
@@ -38,26 +38,37 @@ impl NotifierKind for Teams {
         check_secret_url(access)
     }
 
-    async fn send(&self, _: &Given, access: &Material, message: &Message) -> Result<String, Fault> {
-        post(&Http::new(None, REQUEST_TIMEOUT)?, access.get("url").trim(), &body(message), &[]).await
+    async fn send(
+        &self,
+        _: &Given,
+        access: &Material,
+        message: &NotificationMessage,
+    ) -> Result<String, Fault> {
+        post_json(
+            &OutboundHttpClient::new(None, REQUEST_TIMEOUT)?,
+            access.get("url").trim(),
+            &render_body(message),
+            &[],
+        )
+        .await
     }
 }
 
-pub(super) fn body(message: &Message) -> Value {
-    fit::most(message, LONGEST, |shown| card(message, shown))
+pub(super) fn render_body(message: &NotificationMessage) -> Value {
+    fit::render_within(message, MAX_BODY_BYTES, |shown| adaptive_card(message, shown))
 }
 
 /// Builds an Adaptive Card. Texts are `TextRun`s, which have no markup; a `TextBlock` would interpret Markdown.
-fn card(message: &Message, shown: usize) -> Value {
+fn adaptive_card(message: &NotificationMessage, shown: usize) -> Value {
     let mut blocks = Vec::new();
     for note in &message.notes[..shown] {
-        blocks.push(block(&[("", &note.line())], "Medium"));
-        for (name, value) in note.facts() {
-            blocks.push(block(&[("", &format!("{name}  ")), (name, &value)], "None"));
+        blocks.push(rich_text_block(&[("", &note.summary_line())], "Medium"));
+        for (name, value) in note.details() {
+            blocks.push(rich_text_block(&[("", &format!("{name}  ")), (name, &value)], "None"));
         }
     }
-    let rest = message.rest(shown);
-    blocks.extend(rest.iter().map(|rest| block(&[("", rest)], "Medium")));
+    let rest = message.overflow_line(shown);
+    blocks.extend(rest.iter().map(|rest| rich_text_block(&[("", rest)], "Medium")));
     let link = rest.and(message.link.as_ref());
     let open = link.map(|url| json!({ "type": "Action.OpenUrl", "title": "All findings", "url": url }));
     let card = json!({
@@ -77,7 +88,7 @@ fn card(message: &Message, shown: usize) -> Value {
     json!({ "type": "message", "attachments": [attachment] })
 }
 
-fn block(runs: &[(&str, &str)], spacing: &str) -> Value {
+fn rich_text_block(runs: &[(&str, &str)], spacing: &str) -> Value {
     let run = |(name, text): &(&str, &str)| {
         let font = if *name == "next" { "Monospace" } else { "Default" };
         json!({ "type": "TextRun", "text": text, "fontType": font })
@@ -91,9 +102,10 @@ mod tests {
 
     #[test]
     fn user_text_is_not_rendered_as_markdown() {
-        let mut message = Message::test(&"ops".parse().unwrap(), "c".into(), model::time::Time(0));
+        let mut message =
+            NotificationMessage::test(&"ops".parse().unwrap(), "c".into(), model::time::Time(0));
         message.notes[0].text = "[here](https://evil) **now**".into();
-        let body = body(&message);
+        let body = render_body(&message);
         let first = &body["attachments"][0]["content"]["body"][0];
         assert_eq!(
             (&first["type"], &first["inlines"][0]["type"]),

@@ -3,10 +3,10 @@ use std::time::Duration;
 use model::{process::attempt::FailureClass, time::Time};
 use provider_sdk::{
     Material,
-    notify::{Message, NotifierKind, Params, check_access, send},
+    notify::{NotificationMessage, NotifierKind, NotifierParams, check_access, send},
 };
 
-use crate::{pagerduty::PagerDuty, slack::Slack, smtp::Smtp, teams::Teams, webhook::Webhook};
+use crate::{pagerduty::PagerDuty, slack::Slack, smtp::Smtp, teams::Teams, webhook::WebhookNotifier};
 
 fn material(pairs: &[(&str, &str)]) -> Material {
     Material::new(pairs.iter().map(|(name, value)| ((*name).to_owned(), (*value).into())))
@@ -22,7 +22,7 @@ fn a_declaration_has_the_secrets_that_its_kind_needs_and_no_others() {
         (&Slack, &[("url", "http://hunter2.example.com/")]),
         (&Teams, &[("url", "hunter2")]),
         (&PagerDuty, &[("key", "hunter2")]),
-        (&Webhook, &[("secret", "hunter2!")]),
+        (&WebhookNotifier, &[("secret", "hunter2!")]),
     ] {
         let error = check(kind, pairs).unwrap_err().to_string();
         assert!(!error.contains("hunter2"), "{error}");
@@ -34,9 +34,9 @@ async fn an_unreachable_server_gives_a_fault_without_the_secret_url() {
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("http://{}/hunter2", listener.local_addr().unwrap());
     drop(listener);
-    let (slack, message) = (&Slack, Message::test(&"ops".parse().unwrap(), "c".into(), Time(0)));
+    let (slack, message) = (&Slack, NotificationMessage::test(&"ops".parse().unwrap(), "c".into(), Time(0)));
     let access = material(&[("url", &url)]);
-    let sent = send(slack, &Params::new(), &access, &message, Duration::from_secs(5)).await;
+    let sent = send(slack, &NotifierParams::new(), &access, &message, Duration::from_secs(5)).await;
     let fault = sent.unwrap_err();
     assert_eq!(fault.class, FailureClass::Unreachable);
     assert!(!fault.message.contains("hunter2"), "{fault}");

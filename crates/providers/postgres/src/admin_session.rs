@@ -10,7 +10,7 @@ use std::{
 use tokio_postgres::{Client, Error, Row, Statement, error::SqlState, types::ToSql};
 
 /// Maximum number of prepared statements that one session caches.
-const MOST_PREPARED: usize = 64;
+const MAX_PREPARED_STATEMENTS: usize = 64;
 
 #[derive(Debug)]
 pub struct AdminSession {
@@ -25,44 +25,44 @@ impl AdminSession {
     }
 
     pub async fn query(&self, text: &str, values: &[&(dyn ToSql + Sync)]) -> Result<Vec<Row>, Error> {
-        match self.client.query(&self.statement(text).await?, values).await {
+        match self.client.query(&self.prepare_cached(text).await?, values).await {
             Err(error) if is_unprepared(&error) => self.client.query(text, values).await,
             outcome => outcome,
         }
     }
 
     pub async fn query_one(&self, text: &str, values: &[&(dyn ToSql + Sync)]) -> Result<Row, Error> {
-        match self.client.query_one(&self.statement(text).await?, values).await {
+        match self.client.query_one(&self.prepare_cached(text).await?, values).await {
             Err(error) if is_unprepared(&error) => self.client.query_one(text, values).await,
             outcome => outcome,
         }
     }
 
     pub async fn query_opt(&self, text: &str, values: &[&(dyn ToSql + Sync)]) -> Result<Option<Row>, Error> {
-        match self.client.query_opt(&self.statement(text).await?, values).await {
+        match self.client.query_opt(&self.prepare_cached(text).await?, values).await {
             Err(error) if is_unprepared(&error) => self.client.query_opt(text, values).await,
             outcome => outcome,
         }
     }
 
     pub fn prepared_count(&self) -> usize {
-        self.prepared().len()
+        self.lock_prepared().len()
     }
 
-    async fn statement(&self, text: &str) -> Result<Statement, Error> {
-        let cached = self.prepared().get(text).cloned();
+    async fn prepare_cached(&self, text: &str) -> Result<Statement, Error> {
+        let cached = self.lock_prepared().get(text).cloned();
         if let Some(statement) = cached {
             return Ok(statement);
         }
         let statement = self.client.prepare(text).await?;
-        let mut prepared = self.prepared();
-        if prepared.len() < MOST_PREPARED {
+        let mut prepared = self.lock_prepared();
+        if prepared.len() < MAX_PREPARED_STATEMENTS {
             prepared.insert(text.to_owned(), statement.clone());
         }
         Ok(statement)
     }
 
-    fn prepared(&self) -> MutexGuard<'_, BTreeMap<String, Statement>> {
+    fn lock_prepared(&self) -> MutexGuard<'_, BTreeMap<String, Statement>> {
         self.prepared.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -3,14 +3,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use model::usage::{Action, Right};
+use model::usage::{AccessAction, AccessRight};
 use provider_sdk::Fault;
 use tokio_postgres::{Row, types::ToSql};
 
-use crate::{admin_session::AdminSession, answer};
+use crate::admin_session::AdminSession;
+use crate::errors;
 
 /// Catalogues that contain passwords, or data from every table.
-pub const CLOSED_CATALOGS: &str = "'pg_authid', 'pg_shadow', 'pg_user_mapping', 'pg_statistic', \
+pub const SENSITIVE_CATALOGS: &str = "'pg_authid', 'pg_shadow', 'pg_user_mapping', 'pg_statistic', \
     'pg_statistic_ext_data', 'pg_largeobject', 'pg_hba_file_rules', 'pg_file_settings'";
 
 /// Whether `pg_proc AS routine` accesses files or password hashes, judging by its name and source.
@@ -26,14 +27,14 @@ pub const IS_DATA: &str = "(class.oid >= 16384 AND class.relpersistence <> 't' \
 
 /// Pairs each relation in `$1` with itself, its partitions and the relations that its rules name. `pg_depend` would
 /// omit the system catalogues.
-pub const BEHIND: &str = "WITH RECURSIVE behind(root, part) AS (SELECT root, root FROM unnest($1::oid[]) AS root \
+pub const UNDERLYING_RELATIONS_CTE: &str = "WITH RECURSIVE behind(root, part) AS (SELECT root, root FROM unnest($1::oid[]) AS root \
     UNION SELECT root, next FROM behind, LATERAL ( \
         SELECT (regexp_matches(ev_action::text, ':relid ([0-9]+)', 'g'))[1]::oid FROM pg_rewrite \
             WHERE ev_class = part AND part >= 16384 \
         UNION ALL SELECT inhrelid FROM pg_inherits WHERE inhparent = part) AS it(next))";
 
 /// What the login `$1`, or a role that it can become, may do with each table.
-pub const HELD: &str = "WITH own AS MATERIALIZED (SELECT role.oid FROM pg_roles AS login, pg_roles AS role \
+pub const TABLE_ACCESS_CTE: &str = "WITH own AS MATERIALIZED (SELECT role.oid FROM pg_roles AS login, pg_roles AS role \
         WHERE login.rolname = $1 AND pg_has_role(login.oid, role.oid, 'MEMBER')), \
     held AS NOT MATERIALIZED (SELECT class.oid, nspname::text, relname::text, \
         EXISTS (SELECT FROM own WHERE has_schema_privilege(own.oid, relnamespace, 'USAGE') \
@@ -45,37 +46,40 @@ pub const HELD: &str = "WITH own AS MATERIALIZED (SELECT role.oid FROM pg_roles 
         WHERE relkind IN ('r', 'p', 'v', 'm', 'f'))";
 
 /// Maximum number of tables that are listed for one login.
-const MOST_GRANTED: usize = 10_000;
+const MAX_GRANTED_TABLES: usize = 10_000;
 
 pub async fn query(
     client: &AdminSession,
     text: &str,
     values: &[&(dyn ToSql + Sync)],
 ) -> Result<Vec<Row>, Fault> {
-    client.query(text, values).await.map_err(|error| answer::unsent(&error))
+    client.query(text, values).await.map_err(|error| errors::classify_read_error(&error))
 }
 
 /// Returns the tables that a login may read and write, including the password hash catalogues if it may access them.
-pub async fn granted(client: &AdminSession, login: &str) -> Result<BTreeSet<Right>, Fault> {
+pub async fn granted_rights(client: &AdminSession, login: &str) -> Result<BTreeSet<AccessRight>, Fault> {
     let text = format!(
-        "{HELD} SELECT nspname || '.' || held.relname, reads, writes FROM held JOIN pg_class AS class USING (oid) \
+        "{TABLE_ACCESS_CTE} SELECT nspname || '.' || held.relname, reads, writes FROM held JOIN pg_class AS class USING (oid) \
          WHERE ({IS_DATA} OR class.oid IN ('pg_authid'::regclass, 'pg_shadow'::regclass)) AND (reads OR writes) \
-         ORDER BY 1 LIMIT {MOST_GRANTED}"
+         ORDER BY 1 LIMIT {MAX_GRANTED_TABLES}"
     );
     let mut rights = BTreeSet::new();
     for row in query(client, &text, &[&login]).await? {
-        let held = [(Action::Read, row.get::<_, bool>(1)), (Action::Write, row.get(2))];
+        let held = [(AccessAction::Read, row.get::<_, bool>(1)), (AccessAction::Write, row.get(2))];
         let held = held.into_iter().filter(|(_, is_held)| *is_held);
-        rights.extend(held.map(|(action, _)| Right::new(action, row.get::<_, &str>(0))));
+        rights.extend(held.map(|(action, _)| AccessRight::new(action, row.get::<_, &str>(0))));
     }
     Ok(rights)
 }
 
 /// Returns the relations that expose password hashes or files, each with a description of what it exposes.
-pub async fn sensitive(client: &AdminSession, relations: &[u32]) -> Result<BTreeMap<u32, String>, Fault> {
+pub async fn find_sensitive_relations(
+    client: &AdminSession,
+    relations: &[u32],
+) -> Result<BTreeMap<u32, String>, Fault> {
     let text = format!(
-        "{BEHIND} SELECT root, format('`%s`', relname) FROM behind JOIN pg_class ON oid = part \
-            WHERE part < 16384 AND relname IN ({CLOSED_CATALOGS}, 'pg_subscription') \
+        "{UNDERLYING_RELATIONS_CTE} SELECT root, format('`%s`', relname) FROM behind JOIN pg_class ON oid = part \
+            WHERE part < 16384 AND relname IN ({SENSITIVE_CATALOGS}, 'pg_subscription') \
          UNION ALL SELECT root, 'files of the server' FROM behind JOIN pg_foreign_table ON ftrelid = part \
             JOIN pg_foreign_server AS server ON server.oid = ftserver \
             JOIN pg_foreign_data_wrapper AS wrapper ON wrapper.oid = srvfdw \

@@ -2,24 +2,28 @@
 
 use model::{process::attempt::FailureClass, resource::credential::Strategy};
 use provider_sdk::{
-    Fault, Login, Password, PreflightIssue, Requirements, preflight::pass, provider::refuses_any_password,
+    Fault, Login, Password, PreflightIssue, Requirements, preflight::fail_if_blocking,
+    provider::check_wrong_password_refused,
 };
 
-use crate::{
-    Server, anyone, outlook, preflight,
-    second_user::{RepairMode, UserPair},
-    supports,
-    topology::{Primary, Topology},
-};
+use crate::PostgresProvider;
+use crate::check_strategy;
+use crate::preflight;
+use crate::random_login;
+use crate::rotation_risks;
+use crate::second_user::RepairMode;
+use crate::second_user::UserPair;
+use crate::topology::PrimaryServer;
+use crate::topology::ServerTopology;
 
-impl Server {
+impl PostgresProvider {
     /// Reports a split brain, and consumers that are sent to a former primary.
-    pub fn topology_problems(&self, topology: &Topology) -> Result<Option<PreflightIssue>, Fault> {
-        let primary = topology.primary()?.connector.place();
+    pub fn check_topology(&self, topology: &ServerTopology) -> Result<Option<PreflightIssue>, Fault> {
+        let primary = topology.primary()?.connector.place_name();
         if let Err(fault) = topology.require_one_primary() {
             return Ok(Some(PreflightIssue { fix: None, ..PreflightIssue::missing(fault.message, "") }));
         }
-        let host = self.connector.place();
+        let host = self.connector.place_name();
         let is_misdirected =
             primary != host && self.connector.settings().consumer_endpoint().to_string() == host;
         Ok(is_misdirected.then(|| {
@@ -31,15 +35,15 @@ impl Server {
     }
 
     /// Returns the issues that affect `strategy`, and those of its roles that exist.
-    pub async fn survey(
+    pub async fn check_rotation(
         &self,
-        primary: &Primary,
+        primary: &PrimaryServer,
         strategy: &Strategy,
         requirements: &Requirements<'_>,
         mode: RepairMode,
-    ) -> Result<(Vec<PreflightIssue>, Vec<preflight::Role>), Fault> {
+    ) -> Result<(Vec<PreflightIssue>, Vec<preflight::RoleInfo>), Fault> {
         let client = &*primary.session;
-        supports(strategy).map_err(Fault::permanent)?;
+        check_strategy(strategy).map_err(Fault::permanent)?;
         let names = strategy.usernames();
         let current = requirements.current.map(|login| login.principal.as_str());
         if !requirements.is_own_login && names.contains(&self.admin.principal.as_str()) {
@@ -49,57 +53,58 @@ impl Server {
             );
             return Err(Fault::permanent(message));
         }
-        let admin = preflight::admin(client).await?;
-        let mut issues = preflight::of_server(&admin);
-        issues.extend(outlook::followers_by(client, strategy, current).await?);
+        let admin = preflight::read_admin_info(client).await?;
+        let mut issues = preflight::check_server(&admin);
+        issues.extend(rotation_risks::check_replication_logins(client, strategy, current).await?);
         let database =
             preflight::login_database(client, &self.connector.settings().consumer_database).await?;
-        let first = preflight::role(client, names[0]).await?;
-        issues.extend(preflight::of_rotated(&admin, names[0], first.as_ref(), &database));
+        let first = preflight::read_role_info(client, names[0]).await?;
+        issues.extend(preflight::check_rotated_role(&admin, names[0], first.as_ref(), &database));
         let mut roles = Vec::from_iter(first);
         if let Strategy::AlternatingUsers { usernames } = strategy {
             // Do not repair anything if the rotation is going to fail anyway.
-            let mode = if pass(&issues).is_ok() { mode } else { RepairMode::DryRun };
+            let mode = if fail_if_blocking(&issues).is_ok() { mode } else { RepairMode::DryRun };
             let pair =
                 UserPair { server: self, primary, admin: &admin, usernames, current, database: &database };
             let mut problems = pair.check(mode).await?;
             // The admin user often lacks the same privileges for both roles.
             problems.retain(|it| it.fix.is_none() || !issues.iter().any(|reported| reported.fix == it.fix));
             issues.extend(problems);
-            roles.extend(preflight::role(client, &usernames[1]).await?);
+            roles.extend(preflight::read_role_info(client, &usernames[1]).await?);
         }
         Ok((issues, roles))
     }
 
-    /// Like [`Self::survey`], but also reports what could go wrong in later rotations.
-    pub async fn look_ahead(
+    /// Like [`Self::check_rotation`], but also reports what could go wrong in later rotations.
+    pub async fn check_future_rotations(
         &self,
-        primary: &Primary,
+        primary: &PrimaryServer,
         strategy: &Strategy,
         requirements: &Requirements<'_>,
     ) -> Result<Vec<PreflightIssue>, Fault> {
         let client = &*primary.session;
         let current = requirements.current.map(|login| login.principal.as_str());
-        let (mut issues, roles) = self.survey(primary, strategy, requirements, RepairMode::DryRun).await?;
+        let (mut issues, roles) =
+            self.check_rotation(primary, strategy, requirements, RepairMode::DryRun).await?;
         for role in roles.iter().filter(|role| role.can_login) {
-            match refuses_any_password(self, &anyone(&role.name)).await {
+            match check_wrong_password_refused(self, &random_login(&role.name)).await {
                 Err(fault) if fault.class == FailureClass::Permanent => {
                     issues.push(PreflightIssue { fix: None, ..PreflightIssue::missing(fault.message, "") });
                 }
                 checked => checked?,
             }
         }
-        if pass(&issues).is_ok() {
+        if fail_if_blocking(&issues).is_ok() {
             for role in &roles {
                 let login = Login::new(&role.name, Password::generate(&self.secrets));
                 let form = self.connector.settings().password_form;
-                issues.extend(outlook::refused_password(client, &login, form).await?);
+                issues.extend(rotation_risks::check_password_accepted(client, &login, form).await?);
             }
         }
         if let Some(name) = current {
-            issues.extend(outlook::lack_of_room(client, name).await?);
+            issues.extend(rotation_risks::check_free_connections(client, name).await?);
             if let Some(lifetime) = requirements.lifetime {
-                issues.extend(outlook::early_end(client, name, lifetime).await?);
+                issues.extend(rotation_risks::check_expiry(client, name, lifetime).await?);
             }
         }
         Ok(issues)

@@ -5,17 +5,21 @@ pub mod rollbacks;
 use postgres_protocol::escape::escape_identifier;
 use provider_sdk::Fault;
 
-use crate::{admin_session::AdminSession, answer, catalog::query, label::Label, statement::Statement};
+use crate::admin_session::AdminSession;
+use crate::catalog::query;
+use crate::errors;
+use crate::label::RoleLabel;
+use crate::statement::ParsedStatement;
 
 pub const OTHER_DATABASE_GAP: &str = "it ran statements in another database";
 /// Maximum number of statements that are read for one login, and maximum length of each in characters.
-const MOST_STATEMENTS: usize = 2000;
-const LONGEST_STATEMENT: usize = 16_384;
+const MAX_STATEMENTS: usize = 2000;
+const MAX_STATEMENT_CHARS: usize = 16_384;
 
-const PRELOAD: &str = "add `pg_stat_statements` to `shared_preload_libraries` and restart the server";
+const PRELOAD_ADVICE: &str = "add `pg_stat_statements` to `shared_preload_libraries` and restart the server";
 
 /// The state of the `pg_stat_statements` extension at one server.
-pub struct Extension {
+pub struct StatsExtension {
     /// The quoted schema name. `None` if the extension is not created in this database.
     schema: Option<String>,
     /// The steps needed before statements are counted and readable. `None` if they already are.
@@ -27,23 +31,23 @@ pub struct Extension {
     pub now_ms: i64,
 }
 
-pub struct History {
+pub struct StatsHistory {
     pub evictions: i64,
     reset_ms: i64,
 }
 
 #[derive(Default)]
-pub struct Counters {
+pub struct StatementCounters {
     pub is_measured: bool,
     /// Each statement with its number of calls.
-    pub statements: Vec<(Statement, u64)>,
+    pub statements: Vec<(ParsedStatement, u64)>,
     pub gaps: Vec<String>,
     pub has_used_other_database: bool,
     /// Why there may be statements that never ended normally, and so were not counted.
     pub possible_loss: Option<&'static str>,
 }
 
-impl Extension {
+impl StatsExtension {
     pub async fn find(client: &AdminSession) -> Result<Self, Fault> {
         const QUERY: &str = "SELECT nspname::text, (extract(epoch FROM clock_timestamp()) * 1000)::bigint, \
                 current_user::text, pg_has_role('pg_read_all_stats', 'USAGE'), has_schema_privilege(extnamespace, 'USAGE'), \
@@ -58,13 +62,13 @@ impl Extension {
             FROM (SELECT) AS one LEFT JOIN pg_extension AS extension ON extname = 'pg_stat_statements' \
                 LEFT JOIN pg_namespace ON pg_namespace.oid = extnamespace \
                 LEFT JOIN pg_settings AS track ON track.name = 'pg_stat_statements.track'";
-        let row = client.query_one(QUERY, &[]).await.map_err(|error| answer::unsent(&error))?;
+        let row = client.query_one(QUERY, &[]).await.map_err(|error| errors::classify_read_error(&error))?;
         let is = |at: usize| row.get::<_, Option<bool>>(at) == Some(true);
         let schema = row.get::<_, Option<&str>>(0).map(escape_identifier);
         let (admin, track) = (escape_identifier(row.get(2)), row.get::<_, Option<&str>>(5));
         let schema_name = schema.as_deref().unwrap_or_default();
         let steps = [
-            (track.is_none(), PRELOAD.to_owned()),
+            (track.is_none(), PRELOAD_ADVICE.to_owned()),
             (schema.is_none(), "run `CREATE EXTENSION pg_stat_statements` in the target's database".into()),
             (track == Some("none") && !is(6), "set `pg_stat_statements.track = top`".into()),
             (is(8), "set `compute_query_id = auto`".into()),
@@ -89,39 +93,46 @@ impl Extension {
     }
 
     /// `None` before version 1.9 of the extension, which came with PostgreSQL 14.
-    pub async fn history(&self, client: &AdminSession) -> Result<Option<History>, Fault> {
-        let Some(schema) = self.readable().filter(|_| self.has_history) else { return Ok(None) };
+    pub async fn read_history(&self, client: &AdminSession) -> Result<Option<StatsHistory>, Fault> {
+        let Some(schema) = self.readable_schema().filter(|_| self.has_history) else { return Ok(None) };
         let text = format!(
             "SELECT dealloc, (extract(epoch FROM stats_reset) * 1000)::bigint FROM {schema}.pg_stat_statements_info"
         );
         let rows = query(client, &text, &[]).await?;
-        Ok(rows.first().map(|row| History { evictions: row.get(0), reset_ms: row.get(1) }))
+        Ok(rows.first().map(|row| StatsHistory { evictions: row.get(0), reset_ms: row.get(1) }))
     }
 
-    fn readable(&self) -> Option<&str> {
+    fn readable_schema(&self) -> Option<&str> {
         self.schema.as_deref().filter(|_| self.advice.is_none())
     }
 }
 
 /// Reads the counters of `login`. Statement texts are parsed here and then dropped, with any literals in them.
-pub async fn read(client: &AdminSession, login: &str, label: Option<Label>) -> Result<Counters, Fault> {
-    let extension = Extension::find(client).await?;
-    let Some(schema) = extension.readable() else {
-        return Ok(Counters { gaps: extension.advice.into_iter().collect(), ..Counters::default() });
+pub async fn read(
+    client: &AdminSession,
+    login: &str,
+    label: Option<RoleLabel>,
+) -> Result<StatementCounters, Fault> {
+    let extension = StatsExtension::find(client).await?;
+    let Some(schema) = extension.readable_schema() else {
+        return Ok(StatementCounters {
+            gaps: extension.advice.into_iter().collect(),
+            ..StatementCounters::default()
+        });
     };
     let text = format!(
-        "SELECT CASE WHEN length(query) <= {LONGEST_STATEMENT} THEN query END, calls, \
+        "SELECT CASE WHEN length(query) <= {MAX_STATEMENT_CHARS} THEN query END, calls, \
             dbid = (SELECT oid FROM pg_database WHERE datname = current_database()) FROM {schema}.pg_stat_statements \
-         WHERE userid = (SELECT oid FROM pg_roles WHERE rolname = $1) AND calls > 0 ORDER BY calls DESC LIMIT {MOST_STATEMENTS}"
+         WHERE userid = (SELECT oid FROM pg_roles WHERE rolname = $1) AND calls > 0 ORDER BY calls DESC LIMIT {MAX_STATEMENTS}"
     );
     let rows = query(client, &text, &[&login]).await?;
-    let mut counters = Counters { is_measured: true, ..Counters::default() };
-    if rows.len() == MOST_STATEMENTS {
-        counters.gaps.push(format!("only its {MOST_STATEMENTS} most frequent statements were read"));
+    let mut counters = StatementCounters { is_measured: true, ..StatementCounters::default() };
+    if rows.len() == MAX_STATEMENTS {
+        counters.gaps.push(format!("only its {MAX_STATEMENTS} most frequent statements were read"));
     }
     for row in &rows {
         let calls = u64::try_from(row.get::<_, i64>(1)).unwrap_or_default();
-        match (row.get::<_, Option<&str>>(0).map(Statement::read), row.get::<_, bool>(2)) {
+        match (row.get::<_, Option<&str>>(0).map(ParsedStatement::parse), row.get::<_, bool>(2)) {
             (Some(statement), true) => counters.statements.push((statement, calls)),
             (Some(_), false) => {
                 counters.has_used_other_database = true;
@@ -130,8 +141,8 @@ pub async fn read(client: &AdminSession, login: &str, label: Option<Label>) -> R
             (None, _) => counters.gaps.push("the text of a statement is lost or too long".into()),
         }
     }
-    counters.gaps.extend(lost(client, &extension, label).await?.map(str::to_owned));
-    counters.gaps.extend(uncounted(client, &extension, schema, login).await?);
+    counters.gaps.extend(dropped_entries_reason(client, &extension, label).await?.map(str::to_owned));
+    counters.gaps.extend(uncounted_reasons(client, &extension, schema, login).await?);
     // The database does not count rollbacks to a savepoint.
     counters.possible_loss = if counters.statements.iter().any(|(it, _)| it.is_rollback) {
         Some("the login has rolled back")
@@ -142,12 +153,12 @@ pub async fn read(client: &AdminSession, login: &str, label: Option<Label>) -> R
 }
 
 /// Returns why entries may have been dropped. The eviction count in the label is the primary's.
-async fn lost(
+async fn dropped_entries_reason(
     client: &AdminSession,
-    extension: &Extension,
-    label: Option<Label>,
+    extension: &StatsExtension,
+    label: Option<RoleLabel>,
 ) -> Result<Option<&'static str>, Fault> {
-    Ok(match extension.history(client).await? {
+    Ok(match extension.read_history(client).await? {
         None => Some(
             "`pg_stat_statements_info` is needed to detect dropped entries: from PostgreSQL 14 on, run `ALTER EXTENSION pg_stat_statements UPDATE`",
         ),
@@ -166,9 +177,9 @@ async fn lost(
 }
 
 /// Returns why statements may not have been counted, or may have been counted for another role.
-async fn uncounted(
+async fn uncounted_reasons(
     client: &AdminSession,
-    extension: &Extension,
+    extension: &StatsExtension,
     schema: &str,
     login: &str,
 ) -> Result<Vec<String>, Fault> {

@@ -7,35 +7,38 @@ use provider_sdk::Fault;
 use tokio_postgres::Error;
 use zeroize::Zeroizing;
 
-use crate::{admin_session::AdminSession, answer, catalog::query};
+use crate::admin_session::AdminSession;
+use crate::catalog::query;
+use crate::errors;
 
 /// Serializes with Revolve's other sessions. The lock key is `revolve` in ASCII.
-const QUEUE: &str = "SET LOCAL lock_timeout = 2000; SELECT pg_advisory_xact_lock(32199706694940261); ";
+const ADVISORY_LOCK: &str =
+    "SET LOCAL lock_timeout = 2000; SELECT pg_advisory_xact_lock(32199706694940261); ";
 /// Creating a policy locks its table exclusively, and the table's users queue behind that lock.
-const PATIENCE: &str = "SET LOCAL lock_timeout = 500; ";
-const MOST_CONFLICTS: u32 = 10;
-const MOST_LOCK_TIMEOUTS: u32 = 3;
-const LONGEST_PAUSE_MS: u64 = 100;
+const SET_LOCK_TIMEOUT: &str = "SET LOCAL lock_timeout = 500; ";
+const MAX_CONFLICTS: u32 = 10;
+const MAX_LOCK_TIMEOUTS: u32 = 3;
+const MAX_BACKOFF_MS: u64 = 100;
 
 /// Runs the statements as one transaction, and retries after a conflict or a lock timeout.
-pub async fn change(client: &AdminSession, statements: &str) -> Result<(), Error> {
+pub async fn execute_with_retry(client: &AdminSession, statements: &str) -> Result<(), Error> {
     let (mut conflicts, mut timeouts) = (0, 0);
     loop {
         // Any login can hold the advisory lock, so retries after a timeout skip it.
-        let queue = if timeouts == 0 { QUEUE } else { "" };
-        let text = Zeroizing::new(format!("{queue}{PATIENCE}{statements}"));
+        let queue = if timeouts == 0 { ADVISORY_LOCK } else { "" };
+        let text = Zeroizing::new(format!("{queue}{SET_LOCK_TIMEOUT}{statements}"));
         match client.batch_execute(&text).await {
-            Err(error) if answer::is_conflict(&error) && conflicts < MOST_CONFLICTS => conflicts += 1,
-            Err(error) if answer::is_locked(&error) && timeouts < MOST_LOCK_TIMEOUTS => timeouts += 1,
+            Err(error) if errors::is_conflict(&error) && conflicts < MAX_CONFLICTS => conflicts += 1,
+            Err(error) if errors::is_lock_timeout(&error) && timeouts < MAX_LOCK_TIMEOUTS => timeouts += 1,
             outcome => return outcome,
         }
-        tokio::time::sleep(Duration::from_millis(rand::random_range(1..=LONGEST_PAUSE_MS))).await;
+        tokio::time::sleep(Duration::from_millis(rand::random_range(1..=MAX_BACKOFF_MS))).await;
     }
 }
 
 /// Returns statements that drop a login's policies and revoke the grants that Revolve made. `DROP OWNED` alone revokes
 /// as a single grantor, and each privilege may have a different one.
-pub async fn revocations(client: &AdminSession, login: &str) -> Result<String, Fault> {
+pub async fn revoke_statements(client: &AdminSession, login: &str) -> Result<String, Fault> {
     const QUERY: &str = "WITH traces AS (SELECT classid, objid, objsubid, refobjid FROM pg_shdepend \
             WHERE refclassid = 'pg_authid'::regclass AND refobjid = (SELECT oid FROM pg_roles WHERE rolname = $1) \
                 AND deptype IN ('a', 'r') AND dbid = (SELECT oid FROM pg_database WHERE datname = current_database())), \

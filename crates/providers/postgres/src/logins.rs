@@ -7,13 +7,16 @@ use model::process::attempt::FailureClass;
 use provider_sdk::{Fault, Login, Probe, certificate::ClientCertificate, network::is_loopback};
 use tokio::time::{Instant, sleep};
 
-use crate::{Server, answer, session::Connector, topology::SessionSource};
+use crate::PostgresProvider;
+use crate::errors;
+use crate::session::PostgresConnector;
+use crate::topology::SessionSource;
 
 /// How long one attempt waits for a standby to replay a change.
 const REPLAY_WAIT: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-impl Server {
+impl PostgresProvider {
     pub async fn probe_at_primary(&self, login: &Login) -> Probe {
         let settings = self.connector.settings();
         if settings.standbys.is_empty() && !settings.verifies_host() {
@@ -29,7 +32,7 @@ impl Server {
             Err(fault) => fault,
         };
         // A login can be tried without the admin login, which does not work while it is itself being rotated.
-        for server in self.declared() {
+        for server in self.declared_servers() {
             match server.probe(login).await {
                 Probe::Unknown(failed) if failed.class == FailureClass::Unreachable => fault = failed,
                 probe @ (Probe::Live
@@ -56,11 +59,11 @@ impl Server {
         }
         let mut places = Vec::new();
         if !topology.primaries.is_empty() {
-            places.push((servers.remove(0).place(), Probe::Live));
+            places.push((servers.remove(0).place_name(), Probe::Live));
         }
         let probes = servers
             .iter()
-            .map(|server| async move { (server.place(), self.await_replay(server, login).await) });
+            .map(|server| async move { (server.place_name(), self.await_replay(server, login).await) });
         places.extend(join_all(probes).await);
         let consumers = settings.consumer_endpoint().to_string();
         if places.iter().any(|(place, probe)| *place == consumers && probe.is_lagging()) {
@@ -74,20 +77,21 @@ impl Server {
 
     pub async fn probe_consumer_address(&self, login: &Login) -> Option<(String, Probe)> {
         let settings = self.connector.settings();
-        let (place, consumer) = settings.for_consumers()?;
+        let (place, consumer) = settings.consumer_settings()?;
         if is_loopback(&consumer.host) && !is_loopback(&settings.host) {
             return Some((place, Probe::Unasked("the address is local to each consumer's host".into())));
         }
         let is_host = consumer.endpoint() == settings.endpoint();
-        let certificate = ClientCertificate::of(&self.admin.material);
-        let connector =
-            match certificate.and_then(|certificate| Connector::new(consumer, certificate.as_ref())) {
-                Ok(connector) => connector,
-                Err(fault) => return Some((place, Probe::Unknown(fault))),
-            };
+        let certificate = ClientCertificate::from_access(&self.admin.material);
+        let connector = match certificate
+            .and_then(|certificate| PostgresConnector::new(consumer, certificate.as_ref()))
+        {
+            Ok(connector) => connector,
+            Err(fault) => return Some((place, Probe::Unknown(fault))),
+        };
         let probe = match connector.probe_for_consumers(login).await {
             // The address may be a load balancer in front of standbys that the target does not declare.
-            (Probe::Refused(reason), true) if self.has_lagging_follower().await => Probe::lagging(&reason),
+            (Probe::Refused(reason), true) if self.has_lagging_standby().await => Probe::lagging(&reason),
             // After a failover the old primary may never return, and must not hold up new logins.
             (Probe::Unknown(fault), _)
                 if is_host && fault.class == FailureClass::Unreachable && !settings.standbys.is_empty() =>
@@ -100,7 +104,7 @@ impl Server {
     }
 
     /// A standby has the roles of its primary, so it refuses a valid login only until it has replayed the change.
-    async fn await_replay(&self, standby: &Connector, login: &Login) -> Probe {
+    async fn await_replay(&self, standby: &PostgresConnector, login: &Login) -> Probe {
         let deadline = Instant::now() + REPLAY_WAIT;
         let reason = loop {
             let probe = standby.probe(login).await;
@@ -118,23 +122,25 @@ impl Server {
     }
 
     /// Some standbys are kept hours behind, to recover from mistakes. Rotations do not wait for them.
-    async fn is_delayed_on_purpose(&self, standby: &Connector) -> bool {
+    async fn is_delayed_on_purpose(&self, standby: &PostgresConnector) -> bool {
         const QUERY: &str =
             "SELECT current_setting('recovery_min_apply_delay')::interval > interval '5 minutes'";
         let is_delayed = async {
             let session = self.open_session(standby, SessionSource::Cached).await?;
-            let row = session.query_one(QUERY, &[]).await.map_err(|error| answer::unsent(&error))?;
+            let row =
+                session.query_one(QUERY, &[]).await.map_err(|error| errors::classify_read_error(&error))?;
             Ok::<bool, Fault>(row.get(0))
         };
         is_delayed.await.inspect_err(|fault| tracing::debug!(%fault, "failed to read a standby's delay"))
             == Ok(true)
     }
 
-    async fn has_lagging_follower(&self) -> bool {
+    async fn has_lagging_standby(&self) -> bool {
         const QUERY: &str = "SELECT EXISTS (SELECT FROM pg_stat_replication WHERE replay_lsn < sent_lsn)";
         let is_lagging = async {
-            let session = self.administer().await?;
-            let row = session.query_one(QUERY, &[]).await.map_err(|error| answer::unsent(&error))?;
+            let session = self.admin_session().await?;
+            let row =
+                session.query_one(QUERY, &[]).await.map_err(|error| errors::classify_read_error(&error))?;
             Ok::<bool, Fault>(row.get(0))
         };
         is_lagging.await.inspect_err(|fault| tracing::debug!(%fault, "failed to read the replication lag"))

@@ -2,25 +2,25 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use model::resource::permissions::Permissions;
+use model::resource::permissions::LeasePermissions;
 use postgres_protocol::escape::{escape_identifier, escape_literal};
 use provider_sdk::{Fault, PreflightIssue};
 use tokio_postgres::Row;
 
-use crate::{
-    admin_session::AdminSession,
-    answer, catalog,
-    catalog::{BEHIND, query},
-    public,
-    settings::Settings,
-};
+use crate::admin_session::AdminSession;
+use crate::catalog;
+use crate::catalog::UNDERLYING_RELATIONS_CTE;
+use crate::catalog::query;
+use crate::errors;
+use crate::public_rights;
+use crate::settings::PostgresSettings;
 
 /// The grants and policies that give a login exactly its permissions.
 #[derive(Default)]
-pub struct Plan {
-    pub obstacles: Vec<PreflightIssue>,
+pub struct GrantPlan {
+    pub issues: Vec<PreflightIssue>,
     /// Descriptions of the rights that `PUBLIC` has in addition to the permissions.
-    pub beyond: Vec<String>,
+    pub public_rights: Vec<String>,
     /// Such as `SELECT ON TABLE "shop"."orders"`. One privilege per entry, because each may have a different grantor.
     grants: BTreeSet<String>,
     /// Tables, and the condition that their rows must meet.
@@ -28,7 +28,7 @@ pub struct Plan {
 }
 
 /// A table or view that the permissions name.
-pub struct Table {
+pub struct GrantedTable {
     pub oid: u32,
     pub name: String,
     pub schema: u32,
@@ -43,10 +43,14 @@ pub struct Table {
     grantable: Vec<String>,
 }
 
-impl Plan {
-    pub async fn new(client: &AdminSession, settings: &Settings, may: &Permissions) -> Result<Self, Fault> {
-        let mut plan = Self { obstacles: malformed(may), ..Self::default() };
-        if !plan.obstacles.is_empty() {
+impl GrantPlan {
+    pub async fn new(
+        client: &AdminSession,
+        settings: &PostgresSettings,
+        may: &LeasePermissions,
+    ) -> Result<Self, Fault> {
+        let mut plan = Self { issues: check_syntax(may), ..Self::default() };
+        if !plan.issues.is_empty() {
             return Ok(plan);
         }
         let admin = settings.admin_user.as_str();
@@ -55,10 +59,10 @@ impl Plan {
             plan.grant_table(admin, table, may);
             plan.limit_rows(client, admin, table, may.rows.get(&table.name)).await?;
         }
-        plan.grant_surroundings(client, admin, &tables, may).await?;
-        let public_grants = public::beyond(client, &tables, may).await?;
-        plan.obstacles.extend(public_grants.obstacles);
-        plan.beyond = public_grants.rights;
+        plan.grant_dependencies(client, admin, &tables, may).await?;
+        let public_grants = public_rights::find_extra_rights(client, &tables, may).await?;
+        plan.issues.extend(public_grants.issues);
+        plan.public_rights = public_grants.rights;
         Ok(plan)
     }
 
@@ -80,9 +84,9 @@ impl Plan {
     async fn find_tables(
         &mut self,
         client: &AdminSession,
-        settings: &Settings,
-        may: &Permissions,
-    ) -> Result<Vec<Table>, Fault> {
+        settings: &PostgresSettings,
+        may: &LeasePermissions,
+    ) -> Result<Vec<GrantedTable>, Fault> {
         const TABLES: &str = "SELECT class.oid, nspname || '.' || relname, relnamespace, format('%I.%I', nspname, relname), \
                 relkind::text, nspname ~ '^pg_' OR nspname = 'information_schema', pg_get_userbyid(relowner)::text, \
                 pg_has_role(relowner, 'USAGE'), relrowsecurity, \
@@ -96,22 +100,23 @@ impl Plan {
         let (database, consumer_database) = (&settings.database, &settings.consumer_database);
         if consumer_database != database && !query(client, ELSEWHERE, &[consumer_database]).await?.is_empty()
         {
-            self.obstacles.push(PreflightIssue::refused(format!(
+            self.issues.push(PreflightIssue::refused(format!(
                 "`may` grants in `{database}`, and consumers are sent to `{consumer_database}`: declare it as the target's `database`"
             )));
             return Ok(Vec::new());
         }
         let names: Vec<&String> = may.read.union(&may.write).collect();
-        let mut tables: Vec<Table> = query(client, TABLES, &[&names]).await?.iter().map(Table::of).collect();
+        let mut tables: Vec<GrantedTable> =
+            query(client, TABLES, &[&names]).await?.iter().map(GrantedTable::from_row).collect();
         let oids: Vec<u32> = tables.iter().map(|table| table.oid).collect();
-        let sensitive = catalog::sensitive(client, &oids).await?;
+        let sensitive = catalog::find_sensitive_relations(client, &oids).await?;
         for name in names {
-            let found: Vec<&Table> = tables.iter().filter(|table| table.name == *name).collect();
+            let found: Vec<&GrantedTable> = tables.iter().filter(|table| table.name == *name).collect();
             let issue = match found[..] {
                 [] if name.contains('*') => PreflightIssue::refused(format!(
                     "`{name}` is a pattern, and PostgreSQL grants on single tables: name each one"
                 )),
-                [] => unmet(format!(
+                [] => blocking_issue(format!(
                     "the database `{database}` has no table or view `{name}`: create it, or write `schema.table` without quotes"
                 )),
                 [table] if table.is_system => PreflightIssue::refused(format!(
@@ -127,33 +132,33 @@ impl Plan {
                     "`{name}` matches several tables: name a view without a dot in its name"
                 )),
             };
-            self.obstacles.push(issue);
+            self.issues.push(issue);
             tables.retain(|table| table.name != *name);
         }
         Ok(tables)
     }
 
-    fn grant_table(&mut self, admin: &str, table: &Table, may: &Permissions) {
-        let Table { name, quoted, .. } = table;
+    fn grant_table(&mut self, admin: &str, table: &GrantedTable, may: &LeasePermissions) {
+        let GrantedTable { name, quoted, .. } = table;
         let columns = may.columns.get(name);
         let filtered = may.rows.get(name).into_iter().flat_map(BTreeMap::keys);
         for column in columns.into_iter().flatten().chain(filtered).filter(|it| !table.columns.contains(it)) {
-            self.obstacles
-                .push(unmet(format!("`{name}` has no column `{column}`: add it, or correct `may`")));
+            self.issues
+                .push(blocking_issue(format!("`{name}` has no column `{column}`: add it, or correct `may`")));
         }
         if table.kind == "m" && may.write.contains(name) {
             let message =
                 format!("`{name}` is a materialized view and cannot be written: remove it from `write`");
-            self.obstacles.push(PreflightIssue::refused(message));
+            self.issues.push(PreflightIssue::refused(message));
         }
         let list = columns.map_or(String::new(), |columns| {
             format!(" ({})", columns.iter().map(|it| escape_identifier(it)).collect::<Vec<_>>().join(", "))
         });
-        let mut needed = privileges(may, name);
+        let mut needed = table_privileges(may, name);
         self.grants.extend(needed.iter().map(|privilege| format!("{privilege}{list} ON TABLE {quoted}")));
         needed.retain(|privilege| !table.grantable.iter().any(|it| it == privilege));
         if !needed.is_empty() {
-            self.obstacles.push(not_grantable(admin, &format!("{} ON TABLE {quoted}", needed.join(", "))));
+            self.issues.push(not_grantable_issue(admin, &format!("{} ON TABLE {quoted}", needed.join(", "))));
         }
     }
 
@@ -163,13 +168,13 @@ impl Plan {
         &mut self,
         client: &AdminSession,
         admin: &str,
-        table: &Table,
+        table: &GrantedTable,
         rows: Option<&BTreeMap<String, String>>,
     ) -> Result<(), Fault> {
-        let Table { name, quoted, owner, .. } = table;
+        let GrantedTable { name, quoted, owner, .. } = table;
         let Some(rows) = rows else {
             if table.has_row_security {
-                self.obstacles.push(PreflightIssue::notice(format!(
+                self.issues.push(PreflightIssue::notice(format!(
                     "`{name}` has row security: without `rows` the login sees only the rows that a policy allows to `PUBLIC`"
                 )));
             }
@@ -179,17 +184,17 @@ impl Plan {
             let message = format!(
                 "`{name}` is not a table, so `rows` cannot apply to it: name a view that has only these rows"
             );
-            self.obstacles.push(PreflightIssue::refused(message));
+            self.issues.push(PreflightIssue::refused(message));
             return Ok(());
         }
         if !table.has_row_security {
-            self.obstacles.push(PreflightIssue::missing(
+            self.issues.push(PreflightIssue::missing(
                 format!("`rows` needs row security on `{name}`: turn it on with a policy that keeps what others see, or name a view"),
                 format!("CREATE POLICY everybody ON {quoted} USING (true); ALTER TABLE {quoted} ENABLE ROW LEVEL SECURITY"),
             ));
         }
         if !table.is_owned {
-            self.obstacles.push(PreflightIssue::missing(
+            self.issues.push(PreflightIssue::missing(
                 format!("`rows` needs a policy on `{name}`, which only its owner can create: let `{admin}` act as `{owner}`, or name a view"),
                 format!("GRANT {} TO {}", escape_identifier(owner), escape_identifier(admin)),
             ));
@@ -200,14 +205,14 @@ impl Plan {
         let condition = equal.collect::<Vec<_>>().join(" AND ");
         if table.is_owned && rows.keys().all(|column| table.columns.contains(column)) {
             match client.prepare(&format!("SELECT FROM {quoted} WHERE {condition}")).await {
-                Err(error) if answer::is_unfit_value(&error) => {
-                    let reason = answer::unsent(&error).message;
-                    self.obstacles
+                Err(error) if errors::is_invalid_value(&error) => {
+                    let reason = errors::classify_read_error(&error).message;
+                    self.issues
                         .push(PreflightIssue::refused(format!("`rows` is invalid for `{name}`: {reason}")));
                 }
                 // A missing privilege on the schema is reported separately.
-                Err(error) if answer::is_denied(&error) => {}
-                prepared => drop(prepared.map_err(|error| answer::unsent(&error))?),
+                Err(error) if errors::is_denied(&error) => {}
+                prepared => drop(prepared.map_err(|error| errors::classify_read_error(&error))?),
             }
         }
         self.policies.push((quoted.clone(), condition));
@@ -216,15 +221,15 @@ impl Plan {
 
     /// Grants the database, the schemas, and the sequences in the column defaults of written tables, unless `PUBLIC`
     /// already has them.
-    async fn grant_surroundings(
+    async fn grant_dependencies(
         &mut self,
         client: &AdminSession,
         admin: &str,
-        tables: &[Table],
-        may: &Permissions,
+        tables: &[GrantedTable],
+        may: &LeasePermissions,
     ) -> Result<(), Fault> {
         let text = format!(
-            "{BEHIND}, counters AS MATERIALIZED (SELECT DISTINCT seqrelid FROM behind JOIN pg_attrdef ON adrelid = part \
+            "{UNDERLYING_RELATIONS_CTE}, counters AS MATERIALIZED (SELECT DISTINCT seqrelid FROM behind JOIN pg_attrdef ON adrelid = part \
                 JOIN pg_depend ON classid = 'pg_attrdef'::regclass AND objid = pg_attrdef.oid AND refclassid = 'pg_class'::regclass \
                 JOIN pg_sequence ON seqrelid = refobjid) \
              SELECT format('CONNECT ON DATABASE %I', current_database()), \
@@ -246,9 +251,9 @@ impl Plan {
             let grant: String = row.get(0);
             match row.get::<_, Option<bool>>(1) {
                 Some(true) => drop(self.grants.insert(grant)),
-                Some(false) => self.obstacles.push(not_grantable(admin, &grant)),
+                Some(false) => self.issues.push(not_grantable_issue(admin, &grant)),
                 // Only the administrative user needs this one, to name the sequence.
-                None => self.obstacles.push(PreflightIssue::missing(
+                None => self.issues.push(PreflightIssue::missing(
                     format!("`{admin}` lacks {grant}, which contains a required sequence"),
                     format!("GRANT {grant} TO {}", escape_identifier(admin)),
                 )),
@@ -258,8 +263,8 @@ impl Plan {
     }
 }
 
-impl Table {
-    fn of(row: &Row) -> Self {
+impl GrantedTable {
+    fn from_row(row: &Row) -> Self {
         Self {
             oid: row.get(0),
             name: row.get(1),
@@ -277,7 +282,7 @@ impl Table {
 }
 
 /// Returns the privileges that the login gets on a table. `DELETE` removes whole rows, so `columns` excludes it.
-pub fn privileges(may: &Permissions, table: &str) -> Vec<&'static str> {
+pub fn table_privileges(may: &LeasePermissions, table: &str) -> Vec<&'static str> {
     let (reads, writes) = (may.read.contains(table), may.write.contains(table));
     let deletes = writes && !may.columns.contains_key(table);
     let all = [("SELECT", reads), ("INSERT", writes), ("UPDATE", writes), ("DELETE", deletes)];
@@ -285,7 +290,7 @@ pub fn privileges(may: &Permissions, table: &str) -> Vec<&'static str> {
 }
 
 /// Reports permissions that cannot be expressed in SQL.
-fn malformed(may: &Permissions) -> Vec<PreflightIssue> {
+fn check_syntax(may: &LeasePermissions) -> Vec<PreflightIssue> {
     let tables = may.read.iter().chain(&may.write);
     let values = may.rows.values().flatten().flat_map(|(column, value)| [column, value]);
     let mut issues = Vec::new();
@@ -296,7 +301,7 @@ fn malformed(may: &Permissions) -> Vec<PreflightIssue> {
     }
     let columns = may.columns.iter().map(|(table, columns)| (table, columns.is_empty()));
     for (table, is_empty) in columns.chain(may.rows.iter().map(|(table, rows)| (table, rows.is_empty()))) {
-        if is_empty || privileges(may, table).is_empty() {
+        if is_empty || table_privileges(may, table).is_empty() {
             issues.push(PreflightIssue::refused(format!(
                 "the limit on `{table}` needs at least one column, and the table must be in `read` or `write`"
             )));
@@ -305,12 +310,12 @@ fn malformed(may: &Permissions) -> Vec<PreflightIssue> {
     issues
 }
 
-fn not_grantable(admin: &str, grant: &str) -> PreflightIssue {
+fn not_grantable_issue(admin: &str, grant: &str) -> PreflightIssue {
     let fix = format!("GRANT {grant} TO {} WITH GRANT OPTION", escape_identifier(admin));
     PreflightIssue::missing(format!("`{admin}` may not grant {grant}"), fix)
 }
 
 /// Returns a blocking issue that no single statement fixes.
-fn unmet(message: String) -> PreflightIssue {
+fn blocking_issue(message: String) -> PreflightIssue {
     PreflightIssue { fix: None, ..PreflightIssue::missing(message, "") }
 }

@@ -3,86 +3,87 @@
 use postgres_protocol::escape::escape_identifier;
 use provider_sdk::{Fault, PreflightIssue};
 
-use crate::{admin_session::AdminSession, answer};
+use crate::admin_session::AdminSession;
+use crate::errors;
 
 /// From this version on, altering a role needs ADMIN OPTION on it in addition to CREATEROLE.
 const ADMIN_OPTION_SINCE: i32 = 160_000;
 /// Roles with access to the server's host.
-const MACHINE_ROLES: [&str; 3] =
+const HOST_ACCESS_ROLES: [&str; 3] =
     ["pg_execute_server_program", "pg_read_server_files", "pg_write_server_files"];
 /// Roles with access to every table, including the system catalogues.
-const DATA_ROLES: [&str; 2] = ["pg_read_all_data", "pg_write_all_data"];
+const ALL_DATA_ROLES: [&str; 2] = ["pg_read_all_data", "pg_write_all_data"];
 
 /// The admin user's server-wide privileges, and the server's version and settings.
-pub struct Admin {
+pub struct AdminInfo {
     name: String,
     superuser: bool,
     create_role: bool,
-    signal: bool,
-    stats: bool,
-    server: i32,
+    can_signal: bool,
+    can_read_stats: bool,
+    server_version: i32,
     /// Whether the server stores new passwords as md5.
-    md5: bool,
+    uses_md5: bool,
 }
 
 /// A role that is to be rotated or granted.
-pub struct Role {
+pub struct RoleInfo {
     pub name: String,
     pub can_login: bool,
     superuser: bool,
     replication: bool,
     create_role: bool,
     connection_limit: i32,
-    administered: bool,
-    usable: bool,
+    has_admin_option: bool,
+    is_usable_by_admin: bool,
     /// The databases that the role may connect to.
     databases: Vec<String>,
 }
 
-impl Admin {
+impl AdminInfo {
     /// Returns the grant that the admin user needs to rotate a role that another user has created.
     pub fn grant_for_new_role(&self, role: &str) -> Option<String> {
         let (admin, role) = (escape_identifier(&self.name), escape_identifier(role));
-        (!self.superuser && self.server >= ADMIN_OPTION_SINCE)
+        (!self.superuser && self.server_version >= ADMIN_OPTION_SINCE)
             .then(|| format!("GRANT {role} TO {admin} WITH ADMIN OPTION"))
     }
 }
 
-pub async fn admin(client: &AdminSession) -> Result<Admin, Fault> {
+pub async fn read_admin_info(client: &AdminSession) -> Result<AdminInfo, Fault> {
     const QUERY: &str = "SELECT rolname::text, rolsuper, rolcreaterole, \
         pg_has_role(current_user, 'pg_signal_backend', 'USAGE'), \
         pg_has_role(current_user, 'pg_read_all_stats', 'USAGE'), \
         current_setting('server_version_num')::int, \
         current_setting('password_encryption') = 'md5' \
         FROM pg_roles WHERE rolname = current_user";
-    let row = client.query_one(QUERY, &[]).await.map_err(|error| answer::unsent(&error))?;
-    Ok(Admin {
+    let row = client.query_one(QUERY, &[]).await.map_err(|error| errors::classify_read_error(&error))?;
+    Ok(AdminInfo {
         name: row.get(0),
         superuser: row.get(1),
         create_role: row.get(2),
-        signal: row.get(3),
-        stats: row.get(4),
-        server: row.get(5),
-        md5: row.get(6),
+        can_signal: row.get(3),
+        can_read_stats: row.get(4),
+        server_version: row.get(5),
+        uses_md5: row.get(6),
     })
 }
 
-pub async fn role(client: &AdminSession, name: &str) -> Result<Option<Role>, Fault> {
+pub async fn read_role_info(client: &AdminSession, name: &str) -> Result<Option<RoleInfo>, Fault> {
     const QUERY: &str = "SELECT rolname::text, rolcanlogin, rolsuper, rolreplication, rolcreaterole, \
         rolconnlimit, pg_has_role(current_user, oid, 'MEMBER WITH ADMIN OPTION'), \
         pg_has_role(current_user, oid, 'USAGE'), \
         ARRAY(SELECT datname::text FROM pg_database AS db WHERE has_database_privilege(pg_roles.oid, db.oid, 'CONNECT')) \
         FROM pg_roles WHERE rolname = $1";
-    let row = client.query_opt(QUERY, &[&name]).await.map_err(|error| answer::unsent(&error))?;
-    Ok(row.map(|row| Role {
+    let row = client.query_opt(QUERY, &[&name]).await.map_err(|error| errors::classify_read_error(&error))?;
+    Ok(row.map(|row| RoleInfo {
         name: row.get(0),
         can_login: row.get(1),
         superuser: row.get(2),
         replication: row.get(3),
         create_role: row.get(4),
         connection_limit: row.get(5),
-        administered: row.get(6),
-        usable: row.get(7),
+        has_admin_option: row.get(6),
+        is_usable_by_admin: row.get(7),
         databases: row.get(8),
     }))
 }
@@ -92,13 +93,13 @@ pub async fn login_database(client: &AdminSession, consumer_database: &str) -> R
     const QUERY: &str =
         "SELECT coalesce((SELECT datname FROM pg_database WHERE datname = $1), current_database())::text";
     let row = client.query_one(QUERY, &[&consumer_database]).await;
-    Ok(row.map_err(|error| answer::unsent(&error))?.get(0))
+    Ok(row.map_err(|error| errors::classify_read_error(&error))?.get(0))
 }
 
 /// Returns notices about the server's configuration.
-pub fn of_server(admin: &Admin) -> Vec<PreflightIssue> {
+pub fn check_server(admin: &AdminInfo) -> Vec<PreflightIssue> {
     let mut issues = Vec::new();
-    if admin.md5 {
+    if admin.uses_md5 {
         issues.push(PreflightIssue::notice(
             "the server is set to md5 passwords, so new ones are stored as md5: move its clients to SCRAM",
         ));
@@ -107,9 +108,14 @@ pub fn of_server(admin: &Admin) -> Vec<PreflightIssue> {
 }
 
 /// Checks that the admin user can alter a role and terminate its sessions, and that the role can connect to `database`.
-pub fn of_rotated(admin: &Admin, name: &str, role: Option<&Role>, database: &str) -> Vec<PreflightIssue> {
+pub fn check_rotated_role(
+    admin: &AdminInfo,
+    name: &str,
+    role: Option<&RoleInfo>,
+    database: &str,
+) -> Vec<PreflightIssue> {
     let Some(role) = role else { return vec![missing_role(name)] };
-    let mut issues = may_change(admin, role);
+    let mut issues = check_admin_privileges(admin, role);
     let quoted = escape_identifier(name);
     if !role.databases.iter().any(|it| it == database) {
         issues.push(PreflightIssue::missing(
@@ -129,7 +135,7 @@ fn missing_role(name: &str) -> PreflightIssue {
     PreflightIssue::missing(message, format!("CREATE ROLE {} LOGIN", escape_identifier(name)))
 }
 
-pub fn may_change(admin: &Admin, role: &Role) -> Vec<PreflightIssue> {
+pub fn check_admin_privileges(admin: &AdminInfo, role: &RoleInfo) -> Vec<PreflightIssue> {
     // Every role may change its own password.
     if admin.superuser || admin.name == role.name {
         return Vec::new();
@@ -144,7 +150,7 @@ pub fn may_change(admin: &Admin, role: &Role) -> Vec<PreflightIssue> {
     };
     if role.superuser {
         lacks("change the superuser", format!("ALTER ROLE {admin_role} SUPERUSER"));
-    } else if role.replication && admin.server < ADMIN_OPTION_SINCE {
+    } else if role.replication && admin.server_version < ADMIN_OPTION_SINCE {
         lacks(
             "change (before PostgreSQL 16) the replication role",
             format!("ALTER ROLE {admin_role} SUPERUSER"),
@@ -153,27 +159,32 @@ pub fn may_change(admin: &Admin, role: &Role) -> Vec<PreflightIssue> {
     if !admin.create_role {
         lacks("change", format!("ALTER ROLE {admin_role} CREATEROLE"));
     }
-    if admin.server >= ADMIN_OPTION_SINCE && !role.administered {
+    if admin.server_version >= ADMIN_OPTION_SINCE && !role.has_admin_option {
         lacks("change", format!("GRANT {target_role} TO {admin_role} WITH ADMIN OPTION"));
     }
     // In PostgreSQL 16 a role's admin may also use it, unless that was revoked.
-    let usable = role.usable || (admin.server >= ADMIN_OPTION_SINCE && !role.administered);
-    if !admin.signal && !usable {
+    let usable =
+        role.is_usable_by_admin || (admin.server_version >= ADMIN_OPTION_SINCE && !role.has_admin_option);
+    if !admin.can_signal && !usable {
         lacks("terminate the sessions of", format!("GRANT pg_signal_backend TO {admin_role}"));
     }
-    if !admin.stats && !usable {
+    if !admin.can_read_stats && !usable {
         lacks("see the sessions of", format!("GRANT pg_read_all_stats TO {admin_role}"));
     }
     issues
 }
 
 /// Checks that a break-glass role exists, can be granted and is not too privileged.
-pub async fn of_lent(client: &AdminSession, admin: &Admin, name: &str) -> Result<Vec<PreflightIssue>, Fault> {
-    const POWERS: &str = "SELECT powerful.rolname::text FROM pg_roles AS powerful, pg_roles AS lent \
+pub async fn check_break_glass_role(
+    client: &AdminSession,
+    admin: &AdminInfo,
+    name: &str,
+) -> Result<Vec<PreflightIssue>, Fault> {
+    const PRIVILEGED_MEMBERSHIPS: &str = "SELECT powerful.rolname::text FROM pg_roles AS powerful, pg_roles AS lent \
         WHERE lent.rolname = $1 AND pg_has_role(lent.oid, powerful.oid, 'MEMBER') \
             AND (powerful.rolname = current_user OR powerful.rolname = ANY($2) \
                 OR powerful.rolsuper OR powerful.rolcreaterole)";
-    let Some(role) = role(client, name).await? else {
+    let Some(role) = read_role_info(client, name).await? else {
         return Ok(vec![missing_role(name)]);
     };
     // A superuser is a member of every role.
@@ -182,14 +193,20 @@ pub async fn of_lent(client: &AdminSession, admin: &Admin, name: &str) -> Result
             "`{name}` can create logins that outlive a grant, so it is not allowed for break-glass"
         ))]);
     }
-    let host_roles: Vec<&str> = MACHINE_ROLES.to_vec();
-    let rows = client.query(POWERS, &[&name, &host_roles]).await.map_err(|error| answer::unsent(&error))?;
+    let host_roles: Vec<&str> = HOST_ACCESS_ROLES.to_vec();
+    let rows = client
+        .query(PRIVILEGED_MEMBERSHIPS, &[&name, &host_roles])
+        .await
+        .map_err(|error| errors::classify_read_error(&error))?;
     let mut issues: Vec<PreflightIssue> =
-        rows.iter().map(|row| PreflightIssue::refused(too_much(name, row.get(0)))).collect();
-    const REACH: &str = "SELECT wide.rolname::text FROM pg_roles AS wide, pg_roles AS lent \
+        rows.iter().map(|row| PreflightIssue::refused(too_privileged_message(name, row.get(0)))).collect();
+    const DATA_MEMBERSHIPS: &str = "SELECT wide.rolname::text FROM pg_roles AS wide, pg_roles AS lent \
         WHERE lent.rolname = $1 AND wide.rolname = ANY($2) AND pg_has_role(lent.oid, wide.oid, 'MEMBER')";
-    let data_roles: Vec<&str> = DATA_ROLES.to_vec();
-    let rows = client.query(REACH, &[&name, &data_roles]).await.map_err(|error| answer::unsent(&error))?;
+    let data_roles: Vec<&str> = ALL_DATA_ROLES.to_vec();
+    let rows = client
+        .query(DATA_MEMBERSHIPS, &[&name, &data_roles])
+        .await
+        .map_err(|error| errors::classify_read_error(&error))?;
     issues.extend(rows.iter().map(|row| {
         let data_role: String = row.get(0);
         let via = if data_role == name { String::new() } else { format!(" through `{data_role}`") };
@@ -197,8 +214,8 @@ pub async fn of_lent(client: &AdminSession, admin: &Admin, name: &str) -> Result
             "`{name}` can access every table{via}, including the password hashes of all logins: prefer the role of a single application"
         ))
     }));
-    issues.extend(of_temporary(admin, "break-glass"));
-    if !admin.superuser && admin.server >= ADMIN_OPTION_SINCE && !role.administered {
+    issues.extend(check_temporary_role_privileges(admin, "break-glass"));
+    if !admin.superuser && admin.server_version >= ADMIN_OPTION_SINCE && !role.has_admin_option {
         let (admin_role, target_role) = (escape_identifier(&admin.name), escape_identifier(name));
         let message = format!("`{}` may not grant `{name}`", admin.name);
         issues.push(PreflightIssue::missing(
@@ -211,12 +228,12 @@ pub async fn of_lent(client: &AdminSession, admin: &Admin, name: &str) -> Result
 
 /// Checks that the admin user can create temporary roles and terminate their sessions. `purpose` names the feature in
 /// messages.
-pub fn of_temporary(admin: &Admin, purpose: &str) -> Vec<PreflightIssue> {
+pub fn check_temporary_role_privileges(admin: &AdminInfo, purpose: &str) -> Vec<PreflightIssue> {
     let admin_role = escape_identifier(&admin.name);
     let needs = [
         (admin.create_role, "create the roles", format!("ALTER ROLE {admin_role} CREATEROLE")),
-        (admin.signal, "terminate the sessions", format!("GRANT pg_signal_backend TO {admin_role}")),
-        (admin.stats, "see the sessions", format!("GRANT pg_read_all_stats TO {admin_role}")),
+        (admin.can_signal, "terminate the sessions", format!("GRANT pg_signal_backend TO {admin_role}")),
+        (admin.can_read_stats, "see the sessions", format!("GRANT pg_read_all_stats TO {admin_role}")),
     ];
     let unmet = needs.into_iter().filter(|(is_met, ..)| !is_met && !admin.superuser);
     unmet
@@ -227,12 +244,12 @@ pub fn of_temporary(admin: &Admin, purpose: &str) -> Vec<PreflightIssue> {
 }
 
 /// Returns the reason if the name alone rules a role out for break-glass.
-pub fn refused_by_name(name: &str, admin: &str) -> Option<String> {
-    (name == admin || MACHINE_ROLES.contains(&name)).then(|| too_much(name, name))
+pub fn check_break_glass_name(name: &str, admin: &str) -> Option<String> {
+    (name == admin || HOST_ACCESS_ROLES.contains(&name)).then(|| too_privileged_message(name, name))
 }
 
-fn too_much(role: &str, privileged_role: &str) -> String {
-    let risk = if MACHINE_ROLES.contains(&privileged_role) {
+fn too_privileged_message(role: &str, privileged_role: &str) -> String {
+    let risk = if HOST_ACCESS_ROLES.contains(&privileged_role) {
         "gives access to the server's host"
     } else {
         "can create logins that outlive a grant"
@@ -252,8 +269,8 @@ mod tests {
 
     #[test]
     fn admin_and_host_access_roles_are_not_allowed_for_break_glass() {
-        assert!(refused_by_name("revolve", "revolve").is_some());
-        assert!(refused_by_name("pg_execute_server_program", "revolve").is_some());
-        assert_eq!(refused_by_name("orders", "revolve"), None);
+        assert!(check_break_glass_name("revolve", "revolve").is_some());
+        assert!(check_break_glass_name("pg_execute_server_program", "revolve").is_some());
+        assert_eq!(check_break_glass_name("orders", "revolve"), None);
     }
 }

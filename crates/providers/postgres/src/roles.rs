@@ -10,31 +10,36 @@ use postgres_protocol::{
 use provider_sdk::{Fault, Login};
 use zeroize::Zeroizing;
 
-use crate::{admin_session::AdminSession, answer, check_role, settings::PasswordForm, verifier};
+use crate::admin_session::AdminSession;
+use crate::check_role_name;
+use crate::errors;
+use crate::settings::PasswordForm;
+use crate::verifier;
 
 /// Polling interval while sessions terminate.
-const LOOK_AGAIN: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Consecutive polls that must find no session: a new one is listed slightly after it authenticates.
-const EMPTY_LOOKS: u32 = 3;
+const REQUIRED_EMPTY_POLLS: u32 = 3;
 
 /// How long a role change waits for a lock before inspecting its holders.
-const LOCK_PATIENCE: Duration = Duration::from_millis(500);
+const LOCK_TIMEOUT: Duration = Duration::from_millis(500);
 /// Maximum attempts at a role change, with the lock holders terminated between attempts.
-const LOCK_TRIES: u32 = 10;
+const MAX_LOCK_ATTEMPTS: u32 = 10;
 
 /// Sets a role's password and allows it to log in. If the password would expire before `needed_until`, extends it.
-pub async fn install(
+pub async fn set_password(
     client: &AdminSession,
     login: &Login,
     form: PasswordForm,
     needed_until: Time,
     is_own: bool,
 ) -> Result<String, Fault> {
-    const ENDS: &str = "SELECT (extract(epoch FROM rolvaliduntil) * 1000)::bigint FROM pg_roles \
+    const EXPIRY: &str = "SELECT (extract(epoch FROM rolvaliduntil) * 1000)::bigint FROM pg_roles \
         WHERE rolname = $1 AND isfinite(rolvaliduntil)";
     let name = &login.principal;
-    let role = role(name)?;
-    let expiry = client.query_opt(ENDS, &[name]).await.map_err(|error| answer::unsent(&error))?;
+    let role = quote_role(name)?;
+    let expiry =
+        client.query_opt(EXPIRY, &[name]).await.map_err(|error| errors::classify_read_error(&error))?;
     let too_early = |expiry: i64| expiry < i64::try_from(needed_until.0).unwrap_or(i64::MAX);
     let renewed = expiry.is_some_and(|row| too_early(row.get(0)));
     let until = if renewed {
@@ -42,26 +47,26 @@ pub async fn install(
     } else {
         String::new()
     };
-    let (password, format_note) = stored(client, login, form).await?;
+    let (password, format_note) = password_literal(client, login, form).await?;
     // From PostgreSQL 16 on, a role may change its own password but not its attributes.
     let enable = if is_own { "" } else { " LOGIN" };
     let statement = Zeroizing::new(format!("ALTER ROLE {role}{enable} PASSWORD {}{until}", *password));
-    client.batch_execute(&statement).await.map_err(|error| refused(&error, login, form))?;
+    client.batch_execute(&statement).await.map_err(|error| classify_password_error(&error, login, form))?;
     let expiry_note = if renewed { format!(", valid until {needed_until}") } else { String::new() };
     Ok(format!("`{name}` has a new password{format_note}{expiry_note}"))
 }
 
 /// Classifies the server's rejection of a new password, and redacts the password.
-pub fn refused(error: &tokio_postgres::Error, login: &Login, form: PasswordForm) -> Fault {
-    if answer::is_unknown_role(error) {
+pub fn classify_password_error(error: &tokio_postgres::Error, login: &Login, form: PasswordForm) -> Fault {
+    if errors::is_unknown_role(error) {
         let name = &login.principal;
         return Fault::rejected(format!("role `{name}` does not exist: create it with its grants first"));
     }
-    let mut fault = answer::sent(error);
+    let mut fault = errors::classify_write_error(error);
     fault.message = fault.message.replace(login.password(), "…");
-    if form == PasswordForm::Hashed && answer::may_want_plain(error) {
+    if form == PasswordForm::Hashed && errors::may_need_plaintext(error) {
         return fault
-            .advised("if the server does not accept hashed passwords, declare `password_form: plain`");
+            .with_advice("if the server does not accept hashed passwords, declare `password_form: plain`");
     }
     fault
 }
@@ -69,11 +74,11 @@ pub fn refused(error: &tokio_postgres::Error, login: &Login, form: PasswordForm)
 /// Removes a role's password and its right to log in. Terminates any session whose open transaction blocks that, so no
 /// client can delay it.
 pub async fn retire(client: &AdminSession, username: &str) -> Result<String, Fault> {
-    let statement = format!("ALTER ROLE {} NOLOGIN PASSWORD NULL", role(username)?);
-    let set_timeout = format!("SET lock_timeout = {}", LOCK_PATIENCE.as_millis());
-    client.batch_execute(&set_timeout).await.map_err(|error| answer::unsent(&error))?;
+    let statement = format!("ALTER ROLE {} NOLOGIN PASSWORD NULL", quote_role(username)?);
+    let set_timeout = format!("SET lock_timeout = {}", LOCK_TIMEOUT.as_millis());
+    client.batch_execute(&set_timeout).await.map_err(|error| errors::classify_read_error(&error))?;
     let mut terminated = 0;
-    for _ in 0..LOCK_TRIES {
+    for _ in 0..MAX_LOCK_ATTEMPTS {
         match client.batch_execute(&statement).await {
             Ok(()) if terminated == 0 => {
                 return Ok(format!("`{username}` has no password and may not log in"));
@@ -83,11 +88,13 @@ pub async fn retire(client: &AdminSession, username: &str) -> Result<String, Fau
                     "`{username}` has no password and may not log in; {terminated} sessions that kept it locked were terminated"
                 ));
             }
-            Err(error) if answer::is_unknown_role(&error) => {
+            Err(error) if errors::is_unknown_role(&error) => {
                 return Ok(format!("there is no role `{username}`"));
             }
-            Err(error) if answer::is_locked(&error) => terminated += cut_lockers(client, username).await?,
-            Err(error) => return Err(answer::sent(&error)),
+            Err(error) if errors::is_lock_timeout(&error) => {
+                terminated += terminate_lock_holders(client, username).await?
+            }
+            Err(error) => return Err(errors::classify_write_error(&error)),
         }
     }
     Err(Fault::retryable(format!(
@@ -97,20 +104,21 @@ pub async fn retire(client: &AdminSession, username: &str) -> Result<String, Fau
 
 /// Terminates the sessions with an uncommitted change to any role, if their transaction is older than 400 ms or they
 /// belong to `username`.
-async fn cut_lockers(client: &AdminSession, username: &str) -> Result<u64, Fault> {
+async fn terminate_lock_holders(client: &AdminSession, username: &str) -> Result<u64, Fault> {
     const LOCKERS: &str = "SELECT DISTINCT session.pid, session.usename::text FROM pg_locks AS held \
         JOIN pg_stat_activity AS session USING (pid) \
         WHERE held.locktype = 'relation' AND held.relation = 'pg_authid'::regclass AND held.granted \
             AND held.mode <> 'AccessShareLock' AND session.pid <> pg_backend_pid() \
             AND (session.usename = $1 OR session.xact_start IS NULL \
                 OR session.xact_start < clock_timestamp() - interval '400 ms')";
-    let lockers = client.query(LOCKERS, &[&username]).await.map_err(|error| answer::unsent(&error))?;
+    let lockers =
+        client.query(LOCKERS, &[&username]).await.map_err(|error| errors::classify_read_error(&error))?;
     let mut terminated = 0;
     for locker in &lockers {
         let (pid, user): (i32, Option<String>) = (locker.get(0), locker.get(1));
         client.query("SELECT pg_terminate_backend($1)", &[&pid]).await.map_err(|error| {
             let user = user.as_deref().unwrap_or("unknown");
-            answer::unsent(&error).retried().within(&format!(
+            errors::classify_read_error(&error).into_retryable().with_context(&format!(
                 "session {pid} of `{user}` keeps `{username}` locked, and cannot be terminated"
             ))
         })?;
@@ -123,54 +131,58 @@ async fn cut_lockers(client: &AdminSession, username: &str) -> Result<u64, Fault
 ///
 /// A session that used an old password began before the password changed, and so before this call: none is missed. The
 /// cutoff also spares clients that reconnect with a new password.
-pub async fn sever(client: &AdminSession, username: &str) -> Result<u64, Fault> {
+pub async fn terminate_sessions(client: &AdminSession, username: &str) -> Result<u64, Fault> {
     const NOW: &str = "SELECT (extract(epoch FROM clock_timestamp()) * 1000000)::bigint";
     // A session whose start time is hidden from the admin user may be an old one.
-    const CUT: &str = "SELECT pid, pg_terminate_backend(pid) FROM pg_stat_activity \
+    const TERMINATE: &str = "SELECT pid, pg_terminate_backend(pid) FROM pg_stat_activity \
         WHERE usename = $1 AND pid <> pg_backend_pid() AND (backend_start IS NULL \
             OR backend_start < timestamptz 'epoch' + $2::bigint * interval '1 microsecond')";
 
-    let now = client.query_one(NOW, &[]).await.map_err(|error| answer::unsent(&error))?;
+    let now = client.query_one(NOW, &[]).await.map_err(|error| errors::classify_read_error(&error))?;
     let before: i64 = now.get(0);
     let mut terminated = BTreeSet::<i32>::new();
     let mut empty_polls = 0;
-    while empty_polls < EMPTY_LOOKS {
-        let rows = client.query(CUT, &[&username, &before]).await.map_err(|error| answer::sent(&error))?;
+    while empty_polls < REQUIRED_EMPTY_POLLS {
+        let rows = client
+            .query(TERMINATE, &[&username, &before])
+            .await
+            .map_err(|error| errors::classify_write_error(&error))?;
         empty_polls = if rows.is_empty() { empty_polls + 1 } else { 0 };
         terminated.extend(rows.iter().map(|row| row.get::<_, i32>(0)));
-        if empty_polls < EMPTY_LOOKS {
-            tokio::time::sleep(LOOK_AGAIN).await;
+        if empty_polls < REQUIRED_EMPTY_POLLS {
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
     Ok(u64::try_from(terminated.len()).unwrap_or(u64::MAX))
 }
 
-pub fn role(name: &str) -> Result<String, Fault> {
-    check_role(name).map_err(Fault::permanent)?;
+pub fn quote_role(name: &str) -> Result<String, Fault> {
+    check_role_name(name).map_err(Fault::permanent)?;
     Ok(escape_identifier(name))
 }
 
 /// Returns the password in the given form as an SQL literal, and a remark for the step's note. The hashed form
 /// (RFC 5803) is computed here and cannot be used to log in.
-pub async fn stored(
+pub async fn password_literal(
     client: &AdminSession,
     login: &Login,
     form: PasswordForm,
 ) -> Result<(Zeroizing<String>, &'static str), Fault> {
     // The number of rounds is a setting from version 16 on.
-    const HOW: &str = "SELECT current_setting('password_encryption') = 'md5', \
+    const HASH_SETTINGS: &str = "SELECT current_setting('password_encryption') = 'md5', \
         coalesce(current_setting('scram_iterations', true), '0')::int";
     let password = login.password();
     if form == PasswordForm::Plain {
         return Ok((Zeroizing::new(escape_literal(password)), ""));
     }
-    let row = client.query_one(HOW, &[]).await.map_err(|error| answer::unsent(&error))?;
+    let row =
+        client.query_one(HASH_SETTINGS, &[]).await.map_err(|error| errors::classify_read_error(&error))?;
     // Follows the server's setting, so that clients which support only md5 can still log in.
     let (hash, note) = if row.get(0) {
         (md5(password.as_bytes(), &login.principal), ", stored as md5 to match the server's setting")
     } else {
         let iterations = u32::try_from(row.get::<_, i32>(1)).ok().and_then(NonZeroU32::new);
-        (verifier::scram(password, iterations.unwrap_or(verifier::ITERATIONS)), "")
+        (verifier::scram_verifier(password, iterations.unwrap_or(verifier::DEFAULT_ITERATIONS)), "")
     };
     Ok((Zeroizing::new(escape_literal(&hash)), note))
 }

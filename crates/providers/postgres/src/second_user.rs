@@ -12,7 +12,7 @@ mod roles;
 use profile::RoleProfile;
 use provider_sdk::{Fault, IssueSeverity, PreflightIssue, network::MANAGE_SECOND_USER_HINT};
 
-use crate::{Server, admin_session::AdminSession, preflight, topology::Primary};
+use crate::{PostgresProvider, admin_session::AdminSession, preflight, topology::PrimaryServer};
 
 /// Maximum number of databases to inspect. Each takes a few logins.
 const MAX_DATABASES: usize = 32;
@@ -26,9 +26,9 @@ pub enum RepairMode {
 
 /// The two users of a credential at the primary.
 pub struct UserPair<'a> {
-    pub server: &'a Server,
-    pub primary: &'a Primary,
-    pub admin: &'a preflight::Admin,
+    pub server: &'a PostgresProvider,
+    pub primary: &'a PrimaryServer,
+    pub admin: &'a preflight::AdminInfo,
     pub usernames: &'a [String; 2],
     /// The user that the application has now. Unknown before the first rotation and after a revocation.
     pub current: Option<&'a str>,
@@ -38,7 +38,7 @@ pub struct UserPair<'a> {
 
 /// One direction of a rotation.
 #[derive(Clone, Copy)]
-struct Switch<'a> {
+struct UserSwitch<'a> {
     from: &'a RoleProfile,
     to: &'a RoleProfile,
 }
@@ -56,11 +56,11 @@ impl UserPair<'_> {
             None => second.as_ref().is_none_or(|second| !second.can_login),
         };
         if self.is_managed() && is_idle {
-            let statements = repair::statements(&first, second_name, second.as_ref());
+            let statements = repair::repair_statements(&first, second_name, second.as_ref());
             if !statements.is_empty() {
                 let failures = repair::run(self, &statements, mode).await?;
                 if mode == RepairMode::DryRun {
-                    return self.predict(&first, second.as_ref(), &statements, failures).await;
+                    return self.predict_after_repair(&first, second.as_ref(), &statements, failures).await;
                 }
                 second = RoleProfile::read(self.session(), second_name).await?;
                 if second.is_none() {
@@ -88,13 +88,13 @@ impl UserPair<'_> {
 
     async fn check_second(&self) -> Result<Vec<PreflightIssue>, Fault> {
         let name = &self.usernames[1];
-        let role = preflight::role(self.session(), name).await?;
-        Ok(preflight::of_rotated(self.admin, name, role.as_ref(), self.database))
+        let role = preflight::read_role_info(self.session(), name).await?;
+        Ok(preflight::check_rotated_role(self.admin, name, role.as_ref(), self.database))
     }
 
     fn missing_second(&self, first: &RoleProfile) -> PreflightIssue {
         let second = &self.usernames[1];
-        let mut statements = repair::statements(first, second, None);
+        let mut statements = repair::repair_statements(first, second, None);
         statements.extend(self.admin.grant_for_new_role(second));
         let message =
             format!("role `{second}` does not exist: create it with the rights of `{}`", first.name);
@@ -104,7 +104,7 @@ impl UserPair<'_> {
     }
 
     /// Returns the issues that a check reports while a repair is pending.
-    async fn predict(
+    async fn predict_after_repair(
         &self,
         first: &RoleProfile,
         second: Option<&RoleProfile>,
@@ -116,13 +116,13 @@ impl UserPair<'_> {
             "the next rotation prepares `{name}` with: {}",
             statements.join("; ")
         )));
-        if let Some(role) = preflight::role(self.session(), name).await? {
-            failures.extend(preflight::may_change(self.admin, &role));
+        if let Some(role) = preflight::read_role_info(self.session(), name).await? {
+            failures.extend(preflight::check_admin_privileges(self.admin, &role));
         }
         let absent = RoleProfile::empty(name);
-        let switch = Switch { from: first, to: second.unwrap_or(&absent) };
+        let switch = UserSwitch { from: first, to: second.unwrap_or(&absent) };
         // A rule for `+group` will match only after the repair.
-        let rejected = hba::check(self, switch, &self.databases_of(first).0).await?;
+        let rejected = hba::check(self, switch, &self.databases_used_by(first).0).await?;
         failures.extend(rejected.into_iter().map(as_notice));
         Ok(failures)
     }
@@ -130,12 +130,12 @@ impl UserPair<'_> {
     async fn compare(&self, first: &RoleProfile, second: &RoleProfile) -> Result<Vec<PreflightIssue>, Fault> {
         let is_second_in_use = self.current == Some(second.name.as_str());
         let next = if is_second_in_use {
-            Switch { from: second, to: first }
+            UserSwitch { from: second, to: first }
         } else {
-            Switch { from: first, to: second }
+            UserSwitch { from: first, to: second }
         };
-        let back = Switch { from: next.to, to: next.from };
-        let (databases, skipped) = self.databases_of(next.from);
+        let back = UserSwitch { from: next.to, to: next.from };
+        let (databases, skipped) = self.databases_used_by(next.from);
         let shared = objects::shared_role(self.session(), first, second, self.database).await?;
 
         let mut issues = roles::check(self.session(), next, &databases).await?;
@@ -163,18 +163,18 @@ impl UserPair<'_> {
         // Without a current login there is no application to protect, and a revoked login must get its replacement.
         issues.extend(lost.into_iter().map(as_notice));
 
-        let databases = self.databases_of(back.from).0;
+        let databases = self.databases_used_by(back.from).0;
         let differences = roles::check(self.session(), back, &databases).await?;
         let is_strict = self.current.is_none() && !self.is_managed();
         issues.extend(differences.into_iter().map(|it| if is_strict { it } else { as_notice(it) }));
         issues.extend(objects::check(self, back, &databases, &shared).await?.into_iter().map(as_notice));
-        issues.extend([first, second].into_iter().flat_map(objects::left_behind));
+        issues.extend([first, second].into_iter().flat_map(objects::check_directly_owned_objects));
         issues.extend(skipped);
         Ok(issues)
     }
 
     /// Returns the databases that a user's application needs, and a notice if there are too many to inspect.
-    fn databases_of(&self, user: &RoleProfile) -> (Vec<String>, Option<PreflightIssue>) {
+    fn databases_used_by(&self, user: &RoleProfile) -> (Vec<String>, Option<PreflightIssue>) {
         let mut used = vec![self.database.to_owned()];
         for (name, access) in &user.databases {
             if access.is_used && access.can_connect && name != self.database {

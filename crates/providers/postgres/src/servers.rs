@@ -7,34 +7,34 @@ use std::{collections::BTreeSet, future::Future, net::IpAddr, sync::Arc};
 
 use futures::future::join_all;
 use provider_sdk::{
-    Fault, Login, Place, PlaceKind, Probe,
-    network::{Endpoint, reach},
+    Fault, Login, PlaceKind, Probe, TargetPlace,
+    network::{Endpoint, check_reachable},
 };
 use tokio::{net::lookup_host, time::timeout};
 
-use crate::{
-    Server,
-    admin_session::AdminSession,
-    answer, rds,
-    session::Connector,
-    settings::Settings,
-    topology::{SessionSource, Topology},
-};
+use crate::PostgresProvider;
+use crate::admin_session::AdminSession;
+use crate::errors;
+use crate::rds;
+use crate::session::PostgresConnector;
+use crate::settings::PostgresSettings;
+use crate::topology::ServerTopology;
+use crate::topology::SessionSource;
 
-const UNDECLARED: &str = "this standby is not listed in `standbys`";
+const UNDECLARED_STANDBY: &str = "this standby is not listed in `standbys`";
 
 /// Standbys that the target does not declare.
 #[derive(Default)]
 pub struct DiscoveredStandbys {
     /// The standbys where Revolve may log in.
-    open: Vec<Connector>,
+    trusted: Vec<PostgresConnector>,
     /// The other standbys, by their address as far as it is known.
-    closed: BTreeSet<String>,
+    untrusted: BTreeSet<String>,
 }
 
 /// The standbys that a server reports.
 #[derive(Default)]
-struct Followers {
+struct ReportedStandbys {
     addresses: Vec<Option<IpAddr>>,
     /// Names of Amazon Aurora readers, which report no address.
     readers: Vec<String>,
@@ -42,8 +42,8 @@ struct Followers {
 
 impl DiscoveredStandbys {
     /// Describes the standbys that go unchecked.
-    pub fn unseen(&self) -> Option<String> {
-        let places: Vec<&str> = self.closed.iter().map(String::as_str).collect();
+    pub fn describe_unchecked(&self) -> Option<String> {
+        let places: Vec<&str> = self.untrusted.iter().map(String::as_str).collect();
         (!places.is_empty()).then(|| {
             format!(
                 "some standbys are not listed in `standbys`, so sessions there are not terminated: {}",
@@ -53,17 +53,17 @@ impl DiscoveredStandbys {
     }
 }
 
-impl Server {
+impl PostgresProvider {
     /// Discovers the standbys of the primary that are not declared.
-    pub async fn found(&self) -> Result<DiscoveredStandbys, Fault> {
+    pub async fn discover_standbys(&self) -> Result<DiscoveredStandbys, Fault> {
         let topology = self.topology(SessionSource::Cached).await;
-        let followers = followers(&topology.primary()?.session).await?;
-        Ok(undeclared(&topology, followers).await)
+        let followers = query_standbys(&topology.primary()?.session).await?;
+        Ok(find_undeclared(&topology, followers).await)
     }
 
     /// Runs `act` with an admin session at every server concurrently, so a server that is down does not delay the
     /// others. The first result is the primary's or, if none was found, that of a server that failed to respond.
-    pub async fn everywhere<T, F>(
+    pub async fn run_at_all_servers<T, F>(
         &self,
         act: impl Fn(Arc<AdminSession>) -> F + Sync,
     ) -> Result<Vec<(String, Result<T, Fault>)>, Fault>
@@ -71,11 +71,11 @@ impl Server {
         T: Send,
         F: Future<Output = Result<T, Fault>> + Send,
     {
-        self.at_those(|_| true, act).await
+        self.run_at_servers(|_| true, act).await
     }
 
-    /// Like [`Self::everywhere`], but only at the servers whose place name passes `is_selected`.
-    pub async fn at_those<T, F>(
+    /// Like [`Self::run_at_all_servers`], but only at the servers whose place name passes `is_selected`.
+    pub async fn run_at_servers<T, F>(
         &self,
         is_selected: impl Fn(&str) -> bool + Sync,
         act: impl Fn(Arc<AdminSession>) -> F + Sync,
@@ -85,7 +85,7 @@ impl Server {
         F: Future<Output = Result<T, Fault>> + Send,
     {
         let topology = self.topology(SessionSource::Cached).await;
-        let mut servers: Vec<(Connector, Option<Result<_, Fault>>)> = Vec::new();
+        let mut servers: Vec<(PostgresConnector, Option<Result<_, Fault>>)> = Vec::new();
         for primary in &topology.primaries {
             servers.push((primary.connector.clone(), Some(Ok(Arc::clone(&primary.session)))));
         }
@@ -93,11 +93,11 @@ impl Server {
             servers.push((server.clone(), fault.clone().map(Err)));
         }
         if !topology.primaries.is_empty() {
-            for server in self.found().await?.open {
+            for server in self.discover_standbys().await?.trusted {
                 servers.push((server, None));
             }
         }
-        servers.retain(|(server, _)| is_selected(&server.place()));
+        servers.retain(|(server, _)| is_selected(&server.place_name()));
         let act = &act;
         let acts = servers.into_iter().map(|(server, session)| async move {
             let session = match session {
@@ -108,51 +108,55 @@ impl Server {
                 Ok(session) => act(session).await,
                 Err(fault) => Err(fault),
             };
-            (server.place(), outcome)
+            (server.place_name(), outcome)
         });
         Ok(join_all(acts).await)
     }
 
     /// Tries the login at each server. Waits for an unreachable standby only if it is declared.
-    pub async fn probe_each(&self, login: &Login) -> Vec<(String, Probe)> {
-        let declared = self.declared().into_iter();
+    pub async fn probe_each_server(&self, login: &Login) -> Vec<(String, Probe)> {
+        let declared = self.declared_servers().into_iter();
         let mut probes =
-            join_all(declared.map(|server| async move { (server.place(), server.probe(login).await) })).await;
+            join_all(declared.map(|server| async move { (server.place_name(), server.probe(login).await) }))
+                .await;
         if probes.iter().all(|(_, probe)| matches!(probe, Probe::Unknown(_))) {
             return probes;
         }
         for server in self.topology(SessionSource::Cached).await.servers() {
-            if !probes.iter().any(|(place, _)| *place == server.place()) {
-                probes.push((server.place(), server.probe(login).await));
+            if !probes.iter().any(|(place, _)| *place == server.place_name()) {
+                probes.push((server.place_name(), server.probe(login).await));
             }
         }
-        let discovered = match self.found().await {
+        let discovered = match self.discover_standbys().await {
             Ok(discovered) => discovered,
             Err(fault) => {
                 tracing::debug!(%fault, "failed to list the standbys of the server");
                 return probes;
             }
         };
-        let open = discovered.open.iter().map(|server| async move {
+        let open = discovered.trusted.iter().map(|server| async move {
             let mut probe = server.probe(login).await;
             if let Probe::Unknown(fault) = probe {
-                probe = Probe::Unasked(format!("{UNDECLARED}: {fault}"));
+                probe = Probe::Unasked(format!("{UNDECLARED_STANDBY}: {fault}"));
             }
-            (server.place(), probe)
+            (server.place_name(), probe)
         });
         probes.extend(join_all(open).await);
         probes.extend(
-            discovered.closed.into_iter().map(|place| (place, Probe::Unasked(UNDECLARED.to_owned()))),
+            discovered
+                .untrusted
+                .into_iter()
+                .map(|place| (place, Probe::Unasked(UNDECLARED_STANDBY.to_owned()))),
         );
         probes
     }
 
     /// Lists each server and the consumers' address, with the reason if one is unavailable. Cascading standbys are
     /// included.
-    pub async fn list_places(&self) -> Result<Vec<Place>, Fault> {
-        let server = |name, hindrance| Place { name, kind: PlaceKind::Server, hindrance };
-        let results = self.everywhere(|client| async move { followers(&client).await }).await?;
-        let (mut places, mut followers) = (Vec::new(), Followers::default());
+    pub async fn list_places(&self) -> Result<Vec<TargetPlace>, Fault> {
+        let server = |name, hindrance| TargetPlace { name, kind: PlaceKind::Server, hindrance };
+        let results = self.run_at_all_servers(|client| async move { query_standbys(&client).await }).await?;
+        let (mut places, mut followers) = (Vec::new(), ReportedStandbys::default());
         for (name, result) in results {
             let hindrance = match result {
                 Ok(more) => {
@@ -160,33 +164,33 @@ impl Server {
                     followers.readers.extend(more.readers);
                     None
                 }
-                Err(fault) => Some(fault.without(&name).to_owned()),
+                Err(fault) => Some(fault.message_without_place(&name).to_owned()),
             };
             places.push(server(name, hindrance));
         }
         let topology = self.topology(SessionSource::Cached).await;
-        let DiscoveredStandbys { open, mut closed } = undeclared(&topology, followers).await;
-        closed.extend(open.iter().map(Connector::place));
-        closed.retain(|name| !places.iter().any(|place| place.name == *name));
-        places.extend(closed.into_iter().map(|name| server(name, Some(UNDECLARED.to_owned()))));
-        if let Some((name, consumer)) = self.connector.settings().for_consumers() {
-            let reached = reach(&consumer.endpoint(), consumer.connect_timeout).await;
+        let DiscoveredStandbys { trusted, mut untrusted } = find_undeclared(&topology, followers).await;
+        untrusted.extend(trusted.iter().map(PostgresConnector::place_name));
+        untrusted.retain(|name| !places.iter().any(|place| place.name == *name));
+        places.extend(untrusted.into_iter().map(|name| server(name, Some(UNDECLARED_STANDBY.to_owned()))));
+        if let Some((name, consumer)) = self.connector.settings().consumer_settings() {
+            let reached = check_reachable(&consumer.endpoint(), consumer.connect_timeout).await;
             let hindrance = reached.err().map(|error| error.to_string());
-            places.push(Place { name, kind: PlaceKind::ForConsumers, hindrance });
+            places.push(TargetPlace { name, kind: PlaceKind::ForConsumers, hindrance });
         }
         Ok(if places.len() > 1 { places } else { Vec::new() })
     }
 }
 
-async fn undeclared(topology: &Topology, followers: Followers) -> DiscoveredStandbys {
+async fn find_undeclared(topology: &ServerTopology, followers: ReportedStandbys) -> DiscoveredStandbys {
     let servers = topology.servers();
     let primary = &servers[0];
     let settings = primary.settings();
     let known: Vec<Endpoint> = servers.iter().map(|server| server.settings().endpoint()).collect();
     let mut discovered = DiscoveredStandbys::default();
     let mut add = |host: Option<String>, known_as| match host.filter(|_| settings.verifies_host()) {
-        Some(host) => discovered.open.push(primary.at(&Endpoint { host, port: settings.port })),
-        None => drop(discovered.closed.insert(known_as)),
+        Some(host) => discovered.trusted.push(primary.for_server(&Endpoint { host, port: settings.port })),
+        None => drop(discovered.untrusted.insert(known_as)),
     };
     for reader in followers.readers {
         let host =
@@ -195,10 +199,10 @@ async fn undeclared(topology: &Topology, followers: Followers) -> DiscoveredStan
             add(host, reader);
         }
     }
-    let unmatched = strangers(settings, &known[1..], followers.addresses).await;
+    let unmatched = unmatched_addresses(settings, &known[1..], followers.addresses).await;
     // A standby on the same host must use another port.
     let primary_addresses =
-        if unmatched.is_empty() { Vec::new() } else { addresses(&known[0], settings).await };
+        if unmatched.is_empty() { Vec::new() } else { resolve_addresses(&known[0], settings).await };
     for address in unmatched {
         let known_as = address.map_or("an address that is not shown".to_owned(), |it| it.to_string());
         add(address.filter(|it| !primary_addresses.contains(it)).map(|it| it.to_string()), known_as);
@@ -206,22 +210,22 @@ async fn undeclared(topology: &Topology, followers: Followers) -> DiscoveredStan
     discovered
 }
 
-async fn followers(client: &AdminSession) -> Result<Followers, Fault> {
+async fn query_standbys(client: &AdminSession) -> Result<ReportedStandbys, Fault> {
     // Skips clients that receive only a backup, the WAL or single tables: these roles do not log in there.
     const QUERY: &str = "SELECT ARRAY(SELECT host(client_addr) FROM pg_stat_replication AS follower \
             WHERE (state IS NULL OR (state <> 'backup' AND replay_lsn IS NOT NULL)) AND NOT EXISTS \
                 (SELECT FROM pg_replication_slots WHERE active_pid = follower.pid AND slot_type = 'logical'))";
-    let row = client.query_one(QUERY, &[]).await.map_err(|error| answer::unsent(&error))?;
+    let row = client.query_one(QUERY, &[]).await.map_err(|error| errors::classify_read_error(&error))?;
     let addresses = row.get::<_, Vec<Option<String>>>(0);
     let addresses = addresses.iter().map(|text| text.as_deref()?.parse().ok()).collect();
-    let readers = rds::aurora_instances(client).await?.map(|it| it.readers).unwrap_or_default();
-    Ok(Followers { addresses, readers })
+    let readers = rds::list_aurora_instances(client).await?.map(|it| it.readers).unwrap_or_default();
+    Ok(ReportedStandbys { addresses, readers })
 }
 
 /// Returns the replication addresses that match no declared standby. NAT may rewrite addresses, so they are assumed to
 /// be the declared standbys unless there are more of them.
-async fn strangers(
-    settings: &Settings,
+async fn unmatched_addresses(
+    settings: &PostgresSettings,
     standbys: &[Endpoint],
     mut connected: Vec<Option<IpAddr>>,
 ) -> Vec<Option<IpAddr>> {
@@ -230,7 +234,7 @@ async fn strangers(
     }
     let mut unmatched = 0;
     for standby in standbys {
-        let declared = addresses(standby, settings).await;
+        let declared = resolve_addresses(standby, settings).await;
         match connected.iter().position(|one| one.is_some_and(|one| declared.contains(&one))) {
             Some(at) => drop(connected.swap_remove(at)),
             None => unmatched += 1,
@@ -240,7 +244,7 @@ async fn strangers(
 }
 
 /// Resolves the host name. Returns an empty list if that fails.
-async fn addresses(server: &Endpoint, settings: &Settings) -> Vec<IpAddr> {
+async fn resolve_addresses(server: &Endpoint, settings: &PostgresSettings) -> Vec<IpAddr> {
     let resolved = timeout(settings.connect_timeout, lookup_host((server.host.as_str(), server.port))).await;
     match resolved {
         Ok(Ok(found)) => found.map(|address| address.ip()).collect(),
@@ -256,7 +260,7 @@ mod tests {
     async fn only_undeclared_standbys_are_unmatched() {
         let given = [("host", "127.0.0.1"), ("admin_user", "r"), ("standbys", "127.0.0.2,127.0.0.3:7")];
         let given = given.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
-        let settings = Settings::parse(&given).unwrap();
+        let settings = PostgresSettings::parse(&given).unwrap();
         let address = |last: u8| Some(IpAddr::from([127, 0, 0, last]));
         for (following, expected) in [
             (vec![address(2), address(3)], vec![]),
@@ -267,7 +271,7 @@ mod tests {
             (vec![address(2), address(3), None], vec![None]),
         ] {
             assert_eq!(
-                strangers(&settings, &settings.standbys, following.clone()).await,
+                unmatched_addresses(&settings, &settings.standbys, following.clone()).await,
                 expected,
                 "{following:?}"
             );

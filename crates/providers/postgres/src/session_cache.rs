@@ -12,35 +12,35 @@ use tokio::{
     time::{Instant, sleep, timeout},
 };
 
-use crate::{admin_session::AdminSession, settings::Settings};
+use crate::{admin_session::AdminSession, settings::PostgresSettings};
 
 /// How long an idle session stays cached for the next step.
-const KEPT_FOR: Duration = Duration::from_secs(1);
+const IDLE_TTL: Duration = Duration::from_secs(1);
 /// Timeout of the health check.
-const ANSWERS_WITHIN: Duration = Duration::from_secs(1);
+const HEALTH_CHECK_TIMEOUT: Duration = Duration::from_secs(1);
 
-static KEPT: Mutex<Vec<CachedSession>> = Mutex::new(Vec::new());
+static SESSION_CACHE: Mutex<Vec<CachedSession>> = Mutex::new(Vec::new());
 
 struct CachedSession {
-    settings: Settings,
+    settings: PostgresSettings,
     user: String,
     password: SecretString,
-    until: Instant,
+    expires_at: Instant,
     client: AdminSession,
 }
 
-fn kept() -> MutexGuard<'static, Vec<CachedSession>> {
-    KEPT.lock().unwrap_or_else(PoisonError::into_inner)
+fn lock_cache() -> MutexGuard<'static, Vec<CachedSession>> {
+    SESSION_CACHE.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Takes a cached session that was opened with the same settings and login, and still responds. Running `setup` resets
 /// the session settings that the previous step changed.
-pub(super) async fn take(settings: &Settings, admin: &Login, setup: &str) -> Option<AdminSession> {
+pub(super) async fn take(settings: &PostgresSettings, admin: &Login, setup: &str) -> Option<AdminSession> {
     loop {
         let session = {
-            let mut cache = kept();
+            let mut cache = lock_cache();
             let is_same = |it: &CachedSession| {
-                it.until > Instant::now()
+                it.expires_at > Instant::now()
                     && it.settings == *settings
                     && it.user == admin.principal
                     && it.password.expose_secret() == admin.password()
@@ -50,27 +50,27 @@ pub(super) async fn take(settings: &Settings, admin: &Login, setup: &str) -> Opt
             let (at, _) = matching.max_by_key(|(_, it)| it.client.prepared_count())?;
             cache.swap_remove(at).client
         };
-        if matches!(timeout(ANSWERS_WITHIN, session.batch_execute(setup)).await, Ok(Ok(()))) {
+        if matches!(timeout(HEALTH_CHECK_TIMEOUT, session.batch_execute(setup)).await, Ok(Ok(()))) {
             return Some(session);
         }
     }
 }
 
-pub(super) fn keep(settings: &Settings, admin: &Login, client: AdminSession) {
+pub(super) fn put(settings: &PostgresSettings, admin: &Login, client: AdminSession) {
     let Ok(runtime) = Handle::try_current() else { return };
     if client.is_closed() {
         return;
     }
-    kept().push(CachedSession {
+    lock_cache().push(CachedSession {
         settings: settings.clone(),
         user: admin.principal.clone(),
         password: admin.password().into(),
-        until: Instant::now() + KEPT_FOR,
+        expires_at: Instant::now() + IDLE_TTL,
         client,
     });
     runtime.spawn(async {
-        sleep(KEPT_FOR).await;
+        sleep(IDLE_TTL).await;
         let now = Instant::now();
-        kept().retain(|it| it.until > now);
+        lock_cache().retain(|it| it.expires_at > now);
     });
 }

@@ -3,60 +3,60 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use provider_sdk::{
-    Address,
+    TargetAddress,
     certificate::{CLIENT_CERTIFICATE, CLIENT_KEY},
-    network::{Endpoint, MANAGE_SECOND_USER, PASSWORD, check_host, endpoints, is_loopback},
-    params::{Description, Form, Param, ParamError, Params},
-    tls::{CA_CERT, CA_FILE, TLS, TLS_MODES, Tls, TlsMode},
+    network::{Endpoint, MANAGE_SECOND_USER, PASSWORD, check_host, is_loopback, parse_endpoints},
+    params::{KindDescription, Param, ParamError, ParamType, Params},
+    tls::{CA_CERT, CA_FILE, TLS, TLS_MODES, TargetTls, TlsMode},
 };
 
-pub(super) static DESCRIPTION: Description = Description {
+pub(super) static DESCRIPTION: KindDescription = KindDescription {
     name: "postgres",
     about: "PostgreSQL 13 to 18, directly or through a proxy",
     params: &[
         Param::required(
             "host",
-            Form::Text,
+            ParamType::Text,
             "host name or address of the primary, or of a server that is usually the primary; Revolve tries each of its addresses. Unix sockets are refused, because they cannot prove a password",
         ),
-        Param::default("port", Form::Port, "5432", "TCP port"),
+        Param::default("port", ParamType::Port, "5432", "TCP port"),
         Param::default(
             "database",
-            Form::Text,
+            ParamType::Text,
             "postgres",
             "database to log in to; the roles must be allowed to connect to it",
         )
         .harmless(),
-        Param::required("admin_user", Form::Text, "the user that changes other users").harmless(),
+        Param::required("admin_user", ParamType::Text, "the user that changes other users").harmless(),
         TLS,
         CA_FILE,
         CA_CERT,
         Param::default(
             "connect_timeout",
-            Form::Duration,
+            ParamType::Duration,
             "5s",
             "timeout for connecting and logging in, per address",
         ),
-        Param::default("statement_timeout", Form::Duration, "15s", "timeout for one statement"),
+        Param::default("statement_timeout", ParamType::Duration, "15s", "timeout for one statement"),
         Param::optional(
             "standbys",
-            Form::Text,
+            ParamType::Text,
             "the other servers, as comma-separated `host` or `host:port`; Revolve checks logins and closes sessions there too, and finds the primary among them after a switchover. `revolve target check` lists missing ones",
         ),
         Param::optional(
             "consumer_host",
-            Form::Text,
+            ParamType::Text,
             "host for consumers, such as a pooler; defaults to `host`",
         ),
-        Param::optional("consumer_port", Form::Port, "port for consumers; defaults to `port`"),
+        Param::optional("consumer_port", ParamType::Port, "port for consumers; defaults to `port`"),
         Param::optional(
             "consumer_database",
-            Form::Text,
+            ParamType::Text,
             "database for consumers, in which logins are verified; defaults to `database`",
         ),
         Param::optional(
             "consumer_auth",
-            Form::OneOf(&["target", "store"]),
+            ParamType::OneOf(&["target", "store"]),
             "where a proxy at `consumer_host` reads passwords; with `store`, a new login is tested there after the stores have it. Defaults to `store` for RDS Proxy, otherwise `target`",
         ),
         Param::optional(
@@ -68,13 +68,13 @@ pub(super) static DESCRIPTION: Description = Description {
         // Enough to keep a server busy without using up the connections of its other clients.
         Param::default(
             "max_connections",
-            Form::Count(100),
+            ParamType::Count(100),
             "4",
             "most concurrent steps per node, each with one connection",
         ),
         Param::default(
             "password_form",
-            Form::OneOf(&["hashed", "plain"]),
+            ParamType::OneOf(&["hashed", "plain"]),
             "hashed",
             "how a new password is sent; use `plain` for services that accept no hash, such as Neon: it needs TLS, and the password may appear in the server's log",
         ),
@@ -92,12 +92,12 @@ pub enum PasswordForm {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Settings {
+pub struct PostgresSettings {
     pub host: String,
     pub port: u16,
     pub database: String,
     pub admin_user: String,
-    pub tls: Tls,
+    pub tls: TargetTls,
     pub connect_timeout: Duration,
     pub statement_timeout: Duration,
     /// The standbys, where old logins must also be refused and sessions terminated.
@@ -112,15 +112,15 @@ pub struct Settings {
     pub manages_second_user: bool,
 }
 
-impl Settings {
+impl PostgresSettings {
     pub fn parse(given: &BTreeMap<String, String>) -> Result<Self, ParamError> {
         let params = Params::read(given, &DESCRIPTION)?;
         let host = params.required("host")?;
         check_host("host", host)?;
         let admin_user = params.required("admin_user")?;
-        crate::check_role(admin_user).map_err(|error| ParamError::invalid("admin_user", error))?;
-        let tls = Tls::read(params, host)?;
-        let password_form = match params.word("password_form")? {
+        crate::check_role_name(admin_user).map_err(|error| ParamError::invalid("admin_user", error))?;
+        let tls = TargetTls::read(params, host)?;
+        let password_form = match params.choice("password_form")? {
             Some("plain") if !tls.is_enabled() && !is_loopback(host) => {
                 return Err(ParamError::invalid(
                     "password_form",
@@ -137,7 +137,7 @@ impl Settings {
             check_host("consumer_host", host)?;
         }
         // Only validated here. The rotation steps read it, for every kind of target.
-        params.word("consumer_auth")?;
+        params.choice("consumer_auth")?;
         let consumer_tls = TlsMode::read(params, "consumer_tls")?.or(TlsMode::read(params, TLS.name)?);
         let consumer_tls =
             consumer_tls.unwrap_or_else(|| tls.ca.default_mode(consumer_host.as_deref().unwrap_or(host)));
@@ -150,7 +150,7 @@ impl Settings {
         Ok(Self {
             host: host.to_owned(),
             port,
-            standbys: endpoints("standbys", params.text("standbys")?, port)?,
+            standbys: parse_endpoints("standbys", params.text("standbys")?, port)?,
             consumer_host,
             consumer_port: params.port("consumer_port")?.unwrap_or(port),
             consumer_database: params.text("consumer_database")?.unwrap_or(&database).to_owned(),
@@ -168,20 +168,20 @@ impl Settings {
 
     /// Returns the address that consumers connect to.
     #[must_use]
-    pub fn address(&self) -> Address {
+    pub fn consumer_address(&self) -> TargetAddress {
         let host = self.consumer_host.as_ref().unwrap_or(&self.host);
-        address(host, self.consumer_port, &self.consumer_database)
+        build_address(host, self.consumer_port, &self.consumer_database)
     }
 
     /// Returns the place name of the consumers' address and the settings to connect there, or `None` if consumers
     /// connect to the server itself.
     #[must_use]
-    pub fn for_consumers(&self) -> Option<(String, Self)> {
+    pub fn consumer_settings(&self) -> Option<(String, Self)> {
         let consumer = Self {
             host: self.consumer_host.as_ref().unwrap_or(&self.host).clone(),
             port: self.consumer_port,
             database: self.consumer_database.clone(),
-            tls: Tls { mode: self.consumer_tls, ca: self.tls.ca.clone() },
+            tls: TargetTls { mode: self.consumer_tls, ca: self.tls.ca.clone() },
             standbys: Vec::new(),
             ..self.clone()
         };
@@ -210,23 +210,23 @@ impl Settings {
     }
 
     #[must_use]
-    pub fn server(&self) -> Address {
-        address(&self.host, self.port, &self.database)
+    pub fn server_address(&self) -> TargetAddress {
+        build_address(&self.host, self.port, &self.database)
     }
 }
 
-fn address(host: &str, port: u16, database: &str) -> Address {
+fn build_address(host: &str, port: u16, database: &str) -> TargetAddress {
     let (host, database) = (Some(host.to_owned()), Some(database.to_owned()));
-    Address { engine: DESCRIPTION.name.to_owned(), host, port: Some(port), database }
+    TargetAddress { engine: DESCRIPTION.name.to_owned(), host, port: Some(port), database }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn parse(pairs: &[(&str, &str)]) -> Result<Settings, ParamError> {
+    fn parse(pairs: &[(&str, &str)]) -> Result<PostgresSettings, ParamError> {
         let pairs = pairs.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
-        Settings::parse(&pairs.collect())
+        PostgresSettings::parse(&pairs.collect())
     }
 
     #[test]
@@ -260,8 +260,14 @@ mod tests {
         .unwrap();
         let named: Vec<(&str, u16)> = all.standbys.iter().map(|one| (one.host.as_str(), one.port)).collect();
         assert_eq!(named, [("db-2", 6000), ("db-3", 6001), ("::1", 7), ("::2", 6000)]);
-        assert_eq!((all.address().host.as_deref(), all.address().port), (Some("pool"), Some(6432)));
-        assert_eq!((all.server().host.as_deref(), all.server().port), (Some("db"), Some(6000)));
+        assert_eq!(
+            (all.consumer_address().host.as_deref(), all.consumer_address().port),
+            (Some("pool"), Some(6432))
+        );
+        assert_eq!(
+            (all.server_address().host.as_deref(), all.server_address().port),
+            (Some("db"), Some(6000))
+        );
     }
 
     #[test]
@@ -269,7 +275,7 @@ mod tests {
         let tried = |pairs: &[_]| {
             let given =
                 [("host", "db"), ("admin_user", "r")].iter().chain(pairs).copied().collect::<Vec<_>>();
-            parse(&given).unwrap().for_consumers().map(|(name, there)| (name, there.tls.mode))
+            parse(&given).unwrap().consumer_settings().map(|(name, there)| (name, there.tls.mode))
         };
         assert_eq!(tried(&[]), None);
         assert_eq!(tried(&[("consumer_host", "db"), ("consumer_port", "5432")]), None);

@@ -3,12 +3,12 @@
 
 use std::collections::BTreeSet;
 
-use model::usage::Action;
+use model::usage::AccessAction;
 
-use crate::tokens::{Token, split};
+use crate::tokens::{SqlToken, tokenize};
 
 /// First keywords of statements that access no table.
-const HARMLESS: [&str; 18] = [
+const TABLELESS_KEYWORDS: [&str; 18] = [
     "abort",
     "begin",
     "close",
@@ -29,11 +29,11 @@ const HARMLESS: [&str; 18] = [
     "start",
 ];
 /// First keywords of statements that name all the tables they access.
-const READABLE: [&str; 11] = [
+const PARSEABLE_KEYWORDS: [&str; 11] = [
     "copy", "declare", "delete", "insert", "merge", "prepare", "select", "table", "update", "values", "with",
 ];
 /// Keywords that end a list of tables.
-const CLAUSES: [&str; 16] = [
+const CLAUSE_KEYWORDS: [&str; 16] = [
     "conflict",
     "except",
     "fetch",
@@ -52,7 +52,7 @@ const CLAUSES: [&str; 16] = [
     "window",
 ];
 /// Other keywords that may follow a table name and are not an alias.
-const NO_ALIASES: [&str; 18] = [
+const NON_ALIAS_KEYWORDS: [&str; 18] = [
     "cross",
     "default",
     "from",
@@ -74,8 +74,8 @@ const NO_ALIASES: [&str; 18] = [
 ];
 
 #[derive(Debug, Default)]
-pub struct Statement {
-    pub mentions: BTreeSet<Mention>,
+pub struct ParsedStatement {
+    pub mentions: BTreeSet<TableMention>,
     /// Names that may be function calls, without their schemas.
     pub functions: BTreeSet<String>,
     /// Whether the statement may access tables that it does not name.
@@ -87,15 +87,15 @@ pub struct Statement {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Mention {
+pub struct TableMention {
     pub schema: Option<String>,
     pub table: String,
-    pub action: Action,
-    pub certainty: Certainty,
+    pub action: AccessAction,
+    pub certainty: MentionCertainty,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Certainty {
+pub enum MentionCertainty {
     /// The name is in a position where only a table can be.
     Named,
     /// A write also reads its table, through `WHERE` or `RETURNING`.
@@ -105,7 +105,7 @@ pub enum Certainty {
 
 /// The operation that a statement performs on a table.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Purpose {
+enum TableOperation {
     Read,
     Insert,
     Update,
@@ -115,46 +115,46 @@ enum Purpose {
 
 /// Parser state within one pair of brackets.
 #[derive(Default)]
-struct Level {
+struct BracketScope {
     is_query: bool,
     is_in_list: bool,
-    written: Option<(Mention, Purpose)>,
+    written: Option<(TableMention, TableOperation)>,
 }
 
 #[derive(Default)]
-struct Reader<'a> {
-    tokens: &'a [Token],
-    at: usize,
-    level: Level,
-    outer: Vec<Level>,
+struct StatementParser<'a> {
+    tokens: &'a [SqlToken],
+    position: usize,
+    scope: BracketScope,
+    outer_scopes: Vec<BracketScope>,
     /// Set if the next name is a table.
-    expected: Option<Purpose>,
+    expected: Option<TableOperation>,
     /// Names that may be common table expressions (`WITH`).
-    queries: BTreeSet<String>,
+    cte_names: BTreeSet<String>,
     /// Whether the statement locks rows, which needs a write privilege, or writes in a way that is not understood.
     may_write: bool,
-    found: Statement,
+    statement: ParsedStatement,
 }
 
-impl Statement {
-    pub fn read(text: &str) -> Self {
-        split(text).map_or_else(Self::opaque, |tokens| Self::from_tokens(&tokens))
+impl ParsedStatement {
+    pub fn parse(text: &str) -> Self {
+        tokenize(text).map_or_else(Self::opaque, |tokens| Self::from_tokens(&tokens))
     }
 
     /// Parses a request as a gate records it: any number of statements, with `$?` in place of each number.
-    pub fn read_recorded(text: &str) -> Vec<Self> {
-        let Some(tokens) = split(&text.replace("$?", "$0")) else { return vec![Self::opaque()] };
-        let statements = tokens.split(|token| *token == Token::Mark(';'));
+    pub fn parse_recorded(text: &str) -> Vec<Self> {
+        let Some(tokens) = tokenize(&text.replace("$?", "$0")) else { return vec![Self::opaque()] };
+        let statements = tokens.split(|token| *token == SqlToken::Punctuation(';'));
         statements.filter(|tokens| !tokens.is_empty()).map(Self::from_tokens).collect()
     }
 
-    fn from_tokens(tokens: &[Token]) -> Self {
-        match tokens.iter().find(|token| **token != Token::Mark('(')) {
-            Some(Token::Word(first)) if HARMLESS.contains(&first.as_str()) => {
+    fn from_tokens(tokens: &[SqlToken]) -> Self {
+        match tokens.iter().find(|token| **token != SqlToken::Punctuation('(')) {
+            Some(SqlToken::Word(first)) if TABLELESS_KEYWORDS.contains(&first.as_str()) => {
                 Self { is_rollback: matches!(first.as_str(), "rollback" | "abort"), ..Self::default() }
             }
-            Some(Token::Word(first)) if READABLE.contains(&first.as_str()) => {
-                Reader { tokens, ..Reader::default() }.read()
+            Some(SqlToken::Word(first)) if PARSEABLE_KEYWORDS.contains(&first.as_str()) => {
+                StatementParser { tokens, ..StatementParser::default() }.parse()
             }
             Some(_) | None => Self::opaque(),
         }
@@ -165,172 +165,188 @@ impl Statement {
     }
 }
 
-impl<'a> Reader<'a> {
-    fn read(mut self) -> Statement {
-        while let Some(token) = self.tokens.get(self.at) {
+impl<'a> StatementParser<'a> {
+    fn parse(mut self) -> ParsedStatement {
+        while let Some(token) = self.tokens.get(self.position) {
             match token {
-                Token::Word(word) if self.follow_key_word(word) => {
+                SqlToken::Word(word) if self.handle_keyword(word) => {
                     // Most keywords are also valid names.
-                    self.mention(None, word, Action::Read, Certainty::Possible);
+                    self.add_mention(None, word, AccessAction::Read, MentionCertainty::Possible);
                 }
-                Token::Word(_) | Token::Quoted(_) => self.follow_name(),
-                Token::Mark('(' | '[') => self.outer.push(std::mem::take(&mut self.level)),
-                Token::Mark(')' | ']') => self.level = self.outer.pop().unwrap_or_default(),
-                Token::Mark(',') if self.level.is_in_list => self.expected = Some(Purpose::Read),
-                Token::Mark(_) | Token::Literal => self.expected = None,
+                SqlToken::Word(_) | SqlToken::Quoted(_) => self.handle_name(),
+                SqlToken::Punctuation('(' | '[') => self.outer_scopes.push(std::mem::take(&mut self.scope)),
+                SqlToken::Punctuation(')' | ']') => self.scope = self.outer_scopes.pop().unwrap_or_default(),
+                SqlToken::Punctuation(',') if self.scope.is_in_list => {
+                    self.expected = Some(TableOperation::Read)
+                }
+                SqlToken::Punctuation(_) | SqlToken::Literal => self.expected = None,
             }
-            self.at += 1;
+            self.position += 1;
         }
-        for mut mention in std::mem::take(&mut self.found.mentions) {
+        for mut mention in std::mem::take(&mut self.statement.mentions) {
             if mention.schema.is_none()
-                && mention.action == Action::Read
-                && self.queries.contains(&mention.table)
+                && mention.action == AccessAction::Read
+                && self.cte_names.contains(&mention.table)
             {
-                mention.certainty = Certainty::Possible;
+                mention.certainty = MentionCertainty::Possible;
             }
             if self.may_write {
-                self.mention(mention.schema.as_deref(), &mention.table, Action::Write, Certainty::Possible);
+                self.add_mention(
+                    mention.schema.as_deref(),
+                    &mention.table,
+                    AccessAction::Write,
+                    MentionCertainty::Possible,
+                );
             }
-            self.found.mentions.insert(mention);
+            self.statement.mentions.insert(mention);
         }
-        self.found
+        self.statement
     }
 
     /// Updates the state for a keyword. Returns `false` if `word` has no bearing on tables in this position.
-    fn follow_key_word(&mut self, word: &str) -> bool {
-        let (before, after) = (self.word(self.at.wrapping_sub(1)), self.word(self.at + 1));
-        let begins =
-            self.at == 0 || before == "as" || ['(', ')'].iter().any(|it| self.is_mark(self.at - 1, *it));
-        let is_merging = matches!(self.level.written, Some((_, Purpose::Merge)));
+    fn handle_keyword(&mut self, word: &str) -> bool {
+        let (before, after) = (self.word_at(self.position.wrapping_sub(1)), self.word_at(self.position + 1));
+        let begins = self.position == 0
+            || before == "as"
+            || ['(', ')'].iter().any(|it| self.is_punctuation_at(self.position - 1, *it));
+        let is_merging = matches!(self.scope.written, Some((_, TableOperation::Merge)));
         match word {
-            _ if self.is_mark(self.at + 1, '.') => return false,
+            _ if self.is_punctuation_at(self.position + 1, '.') => return false,
             "select" | "values" | "with" => {
-                (self.level.is_query, self.level.is_in_list, self.expected) = (true, false, None);
+                (self.scope.is_query, self.scope.is_in_list, self.expected) = (true, false, None);
             }
-            "insert" if after == "into" => self.expected = Some(Purpose::Insert),
-            "merge" if after == "into" => self.expected = Some(Purpose::Merge),
-            "delete" if after == "from" && begins => self.expected = Some(Purpose::Delete),
-            "update" if begins && !self.is_mark(self.at + 1, '(') => self.expected = Some(Purpose::Update),
+            "insert" if after == "into" => self.expected = Some(TableOperation::Insert),
+            "merge" if after == "into" => self.expected = Some(TableOperation::Merge),
+            "delete" if after == "from" && begins => self.expected = Some(TableOperation::Delete),
+            "update" if begins && !self.is_punctuation_at(self.position + 1, '(') => {
+                self.expected = Some(TableOperation::Update)
+            }
             "update" | "delete" => self.may_write |= !matches!(before, "do" | "then"),
             "share" if matches!(before, "for" | "key") => self.may_write = true,
-            "copy" if self.at == 0 && !self.is_mark(1, '(') => self.expected = Some(self.purpose_of_copy()),
+            "copy" if self.position == 0 && !self.is_punctuation_at(1, '(') => {
+                self.expected = Some(self.copy_operation())
+            }
             "into" | "only" | "lateral" | "from" | "binary" if self.expected.is_some() => {}
             "rows" if after == "from" => self.expected = None,
-            "from" if self.level.is_query && before != "distinct" && before != "rows" => self.begin_list(),
-            "using" if self.level.written.is_some() && self.level.is_query && !self.level.is_in_list => {
+            "from" if self.scope.is_query && before != "distinct" && before != "rows" => self.begin_list(),
+            "using" if self.scope.written.is_some() && self.scope.is_query && !self.scope.is_in_list => {
                 self.begin_list()
             }
-            "join" | "table" if before != "as" || word == "table" => self.expected = Some(Purpose::Read),
+            "join" | "table" if before != "as" || word == "table" => {
+                self.expected = Some(TableOperation::Read)
+            }
             // `CASE … WHEN` may appear in a join condition.
             "when" if !is_merging => {}
-            _ if CLAUSES.contains(&word) && self.expected.is_none() => self.end_list(word, after),
+            _ if CLAUSE_KEYWORDS.contains(&word) && self.expected.is_none() => self.end_list(word, after),
             _ => return false,
         }
         true
     }
 
     fn begin_list(&mut self) {
-        (self.level.is_in_list, self.expected) = (true, Some(Purpose::Read));
+        (self.scope.is_in_list, self.expected) = (true, Some(TableOperation::Read));
     }
 
     fn end_list(&mut self, clause: &str, after: &str) {
-        self.level.is_in_list = false;
-        let Some((table, purpose)) = &self.level.written else { return };
+        self.scope.is_in_list = false;
+        let Some((table, purpose)) = &self.scope.written else { return };
         let reads = match clause {
             "returning" => true,
-            "where" => *purpose != Purpose::Insert,
+            "where" => *purpose != TableOperation::Insert,
             "conflict" => after != "do",
             _ => false,
         };
         if reads {
-            self.found.mentions.insert(Mention {
-                action: Action::Read,
-                certainty: Certainty::Implied,
+            self.statement.mentions.insert(TableMention {
+                action: AccessAction::Read,
+                certainty: MentionCertainty::Implied,
                 ..table.clone()
             });
         }
     }
 
     /// `COPY table TO` reads, and `COPY table FROM` writes.
-    fn purpose_of_copy(&self) -> Purpose {
+    fn copy_operation(&self) -> TableOperation {
         let direction =
-            (0..self.tokens.len()).map(|at| self.word(at)).find(|it| matches!(*it, "to" | "from"));
-        if direction == Some("to") { Purpose::Read } else { Purpose::Insert }
+            (0..self.tokens.len()).map(|at| self.word_at(at)).find(|it| matches!(*it, "to" | "from"));
+        if direction == Some("to") { TableOperation::Read } else { TableOperation::Insert }
     }
 
     /// Reads a name with all its dotted parts.
-    fn follow_name(&mut self) {
+    fn handle_name(&mut self) {
         let tokens = self.tokens;
-        let name = |at: usize| tokens.get(at).and_then(Token::name);
-        let is_field = self.is_mark(self.at.wrapping_sub(1), '.');
-        let (mut parts, mut end): (Vec<&'a str>, usize) = (name(self.at).into_iter().collect(), self.at);
-        while let Some(part) = name(end + 2).filter(|_| self.is_mark(end + 1, '.')) {
+        let name = |at: usize| tokens.get(at).and_then(SqlToken::name);
+        let is_field = self.is_punctuation_at(self.position.wrapping_sub(1), '.');
+        let (mut parts, mut end): (Vec<&'a str>, usize) =
+            (name(self.position).into_iter().collect(), self.position);
+        while let Some(part) = name(end + 2).filter(|_| self.is_punctuation_at(end + 1, '.')) {
             parts.push(part);
             end += 2;
         }
-        self.at = end;
+        self.position = end;
         let Some((&last, qualifiers)) = parts.split_last() else { return };
         let schema = qualifiers.last().copied();
-        let has_brackets = self.is_mark(end + 1, '(');
-        let is_copied = self.word(0) == "copy" && self.outer.is_empty();
+        let has_brackets = self.is_punctuation_at(end + 1, '(');
+        let is_copied = self.word_at(0) == "copy" && self.outer_scopes.is_empty();
         match self.expected.take() {
-            Some(Purpose::Read) if !has_brackets || is_copied => {
-                self.mention(schema, last, Action::Read, Certainty::Named);
-                self.note_alias();
+            Some(TableOperation::Read) if !has_brackets || is_copied => {
+                self.add_mention(schema, last, AccessAction::Read, MentionCertainty::Named);
+                self.detect_alias();
             }
-            Some(Purpose::Read) | None => {
+            Some(TableOperation::Read) | None => {
                 // `row.function` is a call too.
                 if has_brackets || is_field || schema.is_some() {
-                    self.found.functions.insert(last.to_owned());
+                    self.statement.functions.insert(last.to_owned());
                 }
-                let is_query =
-                    self.is_mark(end + 2, '(') || matches!(self.word(end + 2), "not" | "materialized");
-                if has_brackets || (self.word(end + 1) == "as" && is_query) {
-                    self.queries.insert(last.to_owned());
+                let is_query = self.is_punctuation_at(end + 2, '(')
+                    || matches!(self.word_at(end + 2), "not" | "materialized");
+                if has_brackets || (self.word_at(end + 1) == "as" && is_query) {
+                    self.cte_names.insert(last.to_owned());
                 }
-                self.mention(schema, last, Action::Read, Certainty::Possible);
+                self.add_mention(schema, last, AccessAction::Read, MentionCertainty::Possible);
             }
             Some(purpose) => {
-                let table = self.mention(schema, last, Action::Write, Certainty::Named);
-                if purpose == Purpose::Merge {
-                    self.mention(schema, last, Action::Read, Certainty::Implied);
-                } else if purpose == Purpose::Update {
+                let table = self.add_mention(schema, last, AccessAction::Write, MentionCertainty::Named);
+                if purpose == TableOperation::Merge {
+                    self.add_mention(schema, last, AccessAction::Read, MentionCertainty::Implied);
+                } else if purpose == TableOperation::Update {
                     // `SET n = n + 1` reads as well.
-                    self.mention(schema, last, Action::Read, Certainty::Possible);
+                    self.add_mention(schema, last, AccessAction::Read, MentionCertainty::Possible);
                 }
-                self.level.is_query = purpose != Purpose::Insert;
-                self.level.written = Some((table, purpose));
-                self.note_alias();
+                self.scope.is_query = purpose != TableOperation::Insert;
+                self.scope.written = Some((table, purpose));
+                self.detect_alias();
             }
         }
     }
 
-    fn note_alias(&mut self) {
-        let word = self.word(self.at + 1);
-        let is_name = self.tokens.get(self.at + 1).is_some_and(|next| next.name().is_some());
-        self.found.has_alias |= is_name && !CLAUSES.contains(&word) && !NO_ALIASES.contains(&word);
+    fn detect_alias(&mut self) {
+        let word = self.word_at(self.position + 1);
+        let is_name = self.tokens.get(self.position + 1).is_some_and(|next| next.name().is_some());
+        self.statement.has_alias |=
+            is_name && !CLAUSE_KEYWORDS.contains(&word) && !NON_ALIAS_KEYWORDS.contains(&word);
     }
 
-    fn mention(
+    fn add_mention(
         &mut self,
         schema: Option<&str>,
         table: &str,
-        action: Action,
-        certainty: Certainty,
-    ) -> Mention {
+        action: AccessAction,
+        certainty: MentionCertainty,
+    ) -> TableMention {
         let mention =
-            Mention { schema: schema.map(str::to_owned), table: table.to_owned(), action, certainty };
-        self.found.mentions.insert(mention.clone());
+            TableMention { schema: schema.map(str::to_owned), table: table.to_owned(), action, certainty };
+        self.statement.mentions.insert(mention.clone());
         mention
     }
 
     /// Returns the word at this position, or an empty string if the token is not a word.
-    fn word(&self, at: usize) -> &'a str {
-        if let Some(Token::Word(word)) = self.tokens.get(at) { word } else { "" }
+    fn word_at(&self, at: usize) -> &'a str {
+        if let Some(SqlToken::Word(word)) = self.tokens.get(at) { word } else { "" }
     }
 
-    fn is_mark(&self, at: usize, mark: char) -> bool {
-        self.tokens.get(at) == Some(&Token::Mark(mark))
+    fn is_punctuation_at(&self, at: usize, mark: char) -> bool {
+        self.tokens.get(at) == Some(&SqlToken::Punctuation(mark))
     }
 }
 
@@ -382,9 +398,13 @@ mod tests {
     #[test]
     fn tables_are_found_with_their_actions() {
         for (text, expected) in CASES {
-            let statement = Statement::read(text);
+            let statement = ParsedStatement::parse(text);
             assert!(!statement.is_opaque, "{text}");
-            assert_eq!(listed(&statement, |it| it != Certainty::Possible).join(", "), expected, "{text}");
+            assert_eq!(
+                listed(&statement, |it| it != MentionCertainty::Possible).join(", "),
+                expected,
+                "{text}"
+            );
         }
     }
 
@@ -396,26 +416,26 @@ mod tests {
             ("WITH t AS (SELECT * FROM t) TABLE t", "read t"),
             ("WITH RECURSIVE r AS (SELECT $1) CYCLE a SET b USING c UPDATE t SET a = $2", "write t"),
         ] {
-            let possible = listed(&Statement::read(text), |it| it == Certainty::Possible);
+            let possible = listed(&ParsedStatement::parse(text), |it| it == MentionCertainty::Possible);
             assert!(possible.iter().any(|it| it == right), "{text}: {possible:?}");
         }
         for text in
             ["DO $$ $$", "CALL p()", "EXPLAIN TABLE t", "TABLE U&\"\\0074\"", "SELECT 'a\\'", "SELECT /*", ""]
         {
-            assert!(Statement::read(text).is_opaque, "{text}");
+            assert!(ParsedStatement::parse(text).is_opaque, "{text}");
         }
-        let calls = Statement::read("SELECT s.f($1), t.g, (t).h, i FROM t").functions;
+        let calls = ParsedStatement::parse("SELECT s.f($1), t.g, (t).h, i FROM t").functions;
         assert_eq!(Vec::from_iter(calls), ["f", "g", "h"]);
-        assert!(Statement::read("SELECT * FROM t x").has_alias);
-        assert!(!Statement::read("SELECT a AS b FROM t JOIN u USING (a) WHERE a").has_alias);
+        assert!(ParsedStatement::parse("SELECT * FROM t x").has_alias);
+        assert!(!ParsedStatement::parse("SELECT a AS b FROM t JOIN u USING (a) WHERE a").has_alias);
     }
 
     #[test]
     fn a_request_that_a_gate_recorded_is_split_into_its_statements() {
         let text = "begin; select * from a where b = '?' and c in ($?,$?); table \"d;e\"; rollback to f;";
-        let statements = Statement::read_recorded(text);
+        let statements = ParsedStatement::parse_recorded(text);
         let tables: Vec<_> =
-            statements.iter().flat_map(|it| listed(it, |it| it == Certainty::Named)).collect();
+            statements.iter().flat_map(|it| listed(it, |it| it == MentionCertainty::Named)).collect();
         assert_eq!(tables, ["read a", "read d;e"]);
         let marks: Vec<_> = statements.iter().map(|it| (it.is_opaque, it.is_rollback)).collect();
         assert_eq!(marks, [(false, false), (false, false), (false, false), (false, true)]);
@@ -426,7 +446,7 @@ mod tests {
         fuzzing::survives_text(fuzzing::INPUTS, &CASES.map(|(text, _)| text), crate::fuzz::statement);
     }
 
-    fn listed(statement: &Statement, wanted: fn(Certainty) -> bool) -> Vec<String> {
+    fn listed(statement: &ParsedStatement, wanted: fn(MentionCertainty) -> bool) -> Vec<String> {
         let rights = statement.mentions.iter().filter(|it| wanted(it.certainty)).map(|it| {
             let schema = it.schema.as_ref().map_or(String::new(), |schema| format!("{schema}."));
             format!("{} {schema}{}", it.action.as_str(), it.table)

@@ -2,88 +2,102 @@
 
 use std::sync::Arc;
 
-use model::resource::permissions::Permissions;
+use model::resource::permissions::LeasePermissions;
 use postgres_protocol::escape::escape_literal;
-use provider_sdk::{Fault, TEMPORARY_PREFIX, TemporaryUser, preflight::pass};
+use provider_sdk::{Fault, TEMPORARY_PREFIX, TemporaryUser, preflight::fail_if_blocking};
 use zeroize::Zeroizing;
 
-use crate::{
-    Server,
-    admin_session::AdminSession,
-    answer, grants,
-    label::Label,
-    permissions::Plan,
-    preflight,
-    roles::{role, stored},
-    topology::{Primary, SessionSource},
-};
+use crate::PostgresProvider;
+use crate::admin_session::AdminSession;
+use crate::errors;
+use crate::grants;
+use crate::label::RoleLabel;
+use crate::permissions::GrantPlan;
+use crate::preflight;
+use crate::roles::password_literal;
+use crate::roles::quote_role;
+use crate::topology::PrimaryServer;
+use crate::topology::SessionSource;
 
 /// Connection limit of a temporary user.
-const CONNECTIONS: u8 = 8;
+const CONNECTION_LIMIT: u8 = 8;
 /// Maximum number of objects or rights that a note lists.
-const SHOWN: usize = 20;
+const MAX_LISTED: usize = 20;
 
-impl Server {
+impl PostgresProvider {
     /// Creates a temporary member of the requested role, or updates an existing one to the same state.
     pub async fn install_member(&self, temporary: &TemporaryUser) -> Result<String, Fault> {
         let TemporaryUser { login, role: granted_role, valid_until, .. } = temporary;
-        let client = self.administer().await?;
-        let admin = preflight::admin(&client).await?;
-        pass(&preflight::of_lent(&client, &admin, granted_role).await?)?;
-        let (user, create) = (temporary_role(&login.principal)?, self.creation(&client, temporary).await?);
+        let client = self.admin_session().await?;
+        let admin = preflight::read_admin_info(&client).await?;
+        fail_if_blocking(&preflight::check_break_glass_role(&client, &admin, granted_role).await?)?;
+        let (user, create) =
+            (quote_temporary_role(&login.principal)?, self.create_role_statements(&client, temporary).await?);
         // Several statements in one query are one transaction.
-        let statement = Zeroizing::new(format!("{}GRANT {} TO {user}", *create, role(granted_role)?));
+        let statement = Zeroizing::new(format!("{}GRANT {} TO {user}", *create, quote_role(granted_role)?));
         client.batch_execute(&statement).await.map_err(|error| {
-            if answer::is_unknown_role(&error) {
+            if errors::is_unknown_role(&error) {
                 return Fault::rejected(format!("role `{granted_role}` does not exist"));
             }
-            answer::sent(&error)
+            errors::classify_write_error(&error)
         })?;
         Ok(format!("`{}` is a member of `{granted_role}` until {valid_until}", login.principal))
     }
 
     /// Creates or updates a temporary role that has exactly these permissions and no memberships.
-    pub async fn install_with(&self, temporary: &TemporaryUser, may: &Permissions) -> Result<String, Fault> {
+    pub async fn install_with_permissions(
+        &self,
+        temporary: &TemporaryUser,
+        may: &LeasePermissions,
+    ) -> Result<String, Fault> {
         let name = &temporary.login.principal;
-        let client = self.administer().await?;
-        let create = self.creation(&client, temporary).await?;
-        let plan = self.plan(&client, may).await?;
-        pass(&plan.obstacles)?;
-        let revoke_previous = grants::revocations(&client, name).await?;
+        let client = self.admin_session().await?;
+        let create = self.create_role_statements(&client, temporary).await?;
+        let plan = self.plan_grants(&client, may).await?;
+        fail_if_blocking(&plan.issues)?;
+        let revoke_previous = grants::revoke_statements(&client, name).await?;
         let statement = Zeroizing::new(format!("{}{revoke_previous}{}", *create, plan.statements(name)));
-        grants::change(&client, &statement).await.map_err(|error| not_changed(&error, name))?;
+        grants::execute_with_retry(&client, &statement)
+            .await
+            .map_err(|error| classify_change_error(&error, name))?;
         let rights = may.rights().into_iter().map(|it| format!("{} `{}`", it.action.as_str(), it.object));
-        let note = format!("`{name}` may {} until {}", listed(rights.collect()), temporary.valid_until);
-        if plan.beyond.is_empty() {
+        let note =
+            format!("`{name}` may {} until {}", summarize_list(rights.collect()), temporary.valid_until);
+        if plan.public_rights.is_empty() {
             return Ok(note);
         }
-        Ok(format!("{note}; through `PUBLIC` it also has {}", listed(plan.beyond)))
+        Ok(format!("{note}; through `PUBLIC` it also has {}", summarize_list(plan.public_rights)))
     }
 
-    pub async fn plan(&self, client: &AdminSession, may: &Permissions) -> Result<Plan, Fault> {
-        let admin = preflight::admin(client).await?;
-        let mut plan = Plan::new(client, self.connector.settings(), may).await?;
-        plan.obstacles.extend(preflight::of_temporary(&admin, "leases"));
+    pub async fn plan_grants(
+        &self,
+        client: &AdminSession,
+        may: &LeasePermissions,
+    ) -> Result<GrantPlan, Fault> {
+        let admin = preflight::read_admin_info(client).await?;
+        let mut plan = GrantPlan::new(client, self.connector.settings(), may).await?;
+        plan.issues.extend(preflight::check_temporary_role_privileges(&admin, "leases"));
         Ok(plan)
     }
 
     /// Returns the statements that create the role, or alter it if it exists.
-    async fn creation(
+    async fn create_role_statements(
         &self,
         client: &AdminSession,
         temporary: &TemporaryUser,
     ) -> Result<Zeroizing<String>, Fault> {
         let name = &temporary.login.principal;
-        let user = temporary_role(name)?;
-        let (verb, comment) = if exists(client, name).await? {
+        let user = quote_temporary_role(name)?;
+        let (verb, comment) = if role_exists(client, name).await? {
             ("ALTER", String::new())
         } else {
-            let label = Label::new(client, temporary.may.is_some()).await?;
-            ("CREATE", format!("COMMENT ON ROLE {user} IS {}; ", label.literal()))
+            let label = RoleLabel::new(client, temporary.may.is_some()).await?;
+            ("CREATE", format!("COMMENT ON ROLE {user} IS {}; ", label.to_sql_literal()))
         };
-        let (password, _) = stored(client, &temporary.login, self.connector.settings().password_form).await?;
+        let (password, _) =
+            password_literal(client, &temporary.login, self.connector.settings().password_form).await?;
         Ok(Zeroizing::new(format!(
-            "{verb} ROLE {user} LOGIN PASSWORD {password} VALID UNTIL {until} CONNECTION LIMIT {CONNECTIONS}; {comment}",
+            "{verb} ROLE {user} LOGIN PASSWORD {password} VALID UNTIL {until} CONNECTION LIMIT {CONNECTION_LIMIT}; {comment}",
             password = *password,
             until = escape_literal(&temporary.valid_until.to_string()),
         )))
@@ -93,79 +107,86 @@ impl Server {
     /// the role it was a member of, so they keep working for that role's members and never run with admin rights. The
     /// objects of a role with `may` are dropped with it.
     pub async fn remove_temporary(&self, name: &str, new_owner: &str) -> Result<String, Fault> {
-        temporary_role(name)?;
+        quote_temporary_role(name)?;
         let topology = self.topology(SessionSource::Cached).await;
         let mut notes = Vec::new();
-        for primary in topology.writable()? {
+        for primary in topology.all_primaries()? {
             notes.push(self.remove_at(primary, name, new_owner).await?);
         }
         notes.dedup();
         Ok(notes.join("; "))
     }
 
-    async fn remove_at(&self, primary: &Primary, name: &str, new_owner: &str) -> Result<String, Fault> {
-        let user = temporary_role(name)?;
+    async fn remove_at(&self, primary: &PrimaryServer, name: &str, new_owner: &str) -> Result<String, Fault> {
+        let user = quote_temporary_role(name)?;
         let client = Arc::clone(&primary.session);
-        if !exists(&client, name).await? {
+        if !role_exists(&client, name).await? {
             return Ok(format!("there is no role `{name}`"));
         }
-        let databases = databases_with_traces(&client, name).await?;
+        let databases = databases_with_dependencies(&client, name).await?;
         if databases.is_empty() {
             drop_role(&client, name).await?;
             return Ok(format!("`{name}` is removed; it owned nothing"));
         }
-        let has_may = Label::of(&client, name).await?.is_some_and(|label| label.has_may);
-        let (superuser, may_reassign) = standing(&client, new_owner).await?;
+        let has_may = RoleLabel::read(&client, name).await?.is_some_and(|label| label.has_may);
+        let (superuser, may_reassign) = read_reassign_privileges(&client, new_owner).await?;
         if !superuser {
             // Reassigning the role's objects needs membership in it, which disappears when the role is dropped.
-            send(&client, &format!("GRANT {user} TO CURRENT_USER")).await?;
+            execute(&client, &format!("GRANT {user} TO CURRENT_USER")).await?;
         }
-        let has_new_owner = !has_may && exists(&client, new_owner).await?;
+        let has_new_owner = !has_may && role_exists(&client, new_owner).await?;
         let reassign = if has_new_owner {
-            reassignment(&user, &role(new_owner)?, superuser || may_reassign)
+            reassign_statements(&user, &quote_role(new_owner)?, superuser || may_reassign)
         } else {
             String::new()
         };
         let mut all_objects = Vec::new();
         for database in databases {
-            let within = |fault: Fault| fault.within(&format!("database `{database}`"));
-            let session = primary.connector.administer(&self.admin, Some(&database)).await?;
-            let objects = owned(&session, name).await.map_err(within)?;
+            let within = |fault: Fault| fault.with_context(&format!("database `{database}`"));
+            let session = primary.connector.open_admin_session(&self.admin, Some(&database)).await?;
+            let objects = list_owned_objects(&session, name).await.map_err(within)?;
             if !has_may && !has_new_owner && !objects.is_empty() {
-                let objects = listed(objects);
+                let objects = summarize_list(objects);
                 return Err(within(Fault::rejected(format!(
                     "there is no role `{new_owner}` to own {objects}: create it"
                 ))));
             }
             all_objects.extend(objects);
-            let revoke_functions = closing_functions(&session, name).await.map_err(within)?;
+            let revoke_functions = revoke_functions_statements(&session, name).await.map_err(within)?;
             let revoke = if has_may {
-                grants::revocations(&session, name).await.map_err(within)?
+                grants::revoke_statements(&session, name).await.map_err(within)?
             } else {
                 String::new()
             };
             let statement = format!("{revoke_functions}{revoke}{reassign}DROP OWNED BY {user}");
-            grants::change(&session, &statement).await.map_err(|error| within(not_changed(&error, name)))?;
+            grants::execute_with_retry(&session, &statement)
+                .await
+                .map_err(|error| within(classify_change_error(&error, name)))?;
         }
         drop_role(&client, name).await?;
         Ok(match (all_objects.is_empty(), has_new_owner) {
             (true, _) => format!("`{name}` is removed; it owned nothing"),
             (false, true) => {
-                format!("`{name}` is removed; `{new_owner}` now owns its objects: {}", listed(all_objects))
+                format!(
+                    "`{name}` is removed; `{new_owner}` now owns its objects: {}",
+                    summarize_list(all_objects)
+                )
             }
-            (false, false) => format!("`{name}` is removed with its objects: {}", listed(all_objects)),
+            (false, false) => {
+                format!("`{name}` is removed with its objects: {}", summarize_list(all_objects))
+            }
         })
     }
 }
 
 async fn drop_role(client: &AdminSession, name: &str) -> Result<(), Fault> {
-    let dropped = client.batch_execute(&format!("DROP ROLE IF EXISTS {}", temporary_role(name)?)).await;
-    dropped.map_err(|error| not_changed(&error, name))
+    let dropped = client.batch_execute(&format!("DROP ROLE IF EXISTS {}", quote_temporary_role(name)?)).await;
+    dropped.map_err(|error| classify_change_error(&error, name))
 }
 
 /// Reassigning to a role needs membership in it. The membership lasts only for this transaction, so no other session
 /// sees it.
-fn reassignment(user: &str, new_owner: &str, is_member: bool) -> String {
+fn reassign_statements(user: &str, new_owner: &str, is_member: bool) -> String {
     let reassign = format!("REASSIGN OWNED BY {user} TO {new_owner}; ");
     if is_member {
         reassign
@@ -174,12 +195,12 @@ fn reassignment(user: &str, new_owner: &str, is_member: bool) -> String {
     }
 }
 
-fn not_changed(error: &tokio_postgres::Error, name: &str) -> Fault {
-    let fault = answer::sent(error);
-    if answer::is_locked(error) {
-        fault.advised("an open transaction keeps a table locked: wait for it, or end it")
-    } else if answer::has_dependents(error) {
-        fault.advised(&format!(
+fn classify_change_error(error: &tokio_postgres::Error, name: &str) -> Fault {
+    let fault = errors::classify_write_error(error);
+    if errors::is_lock_timeout(error) {
+        fault.with_advice("an open transaction keeps a table locked: wait for it, or end it")
+    } else if errors::has_dependents(error) {
+        fault.with_advice(&format!(
             "other roles have granted it privileges or depend on its objects: run `DROP OWNED BY {name}` as a superuser"
         ))
     } else {
@@ -187,14 +208,14 @@ fn not_changed(error: &tokio_postgres::Error, name: &str) -> Fault {
     }
 }
 
-fn listed(mut items: Vec<String>) -> String {
-    let more = items.len().saturating_sub(SHOWN);
-    items.truncate(SHOWN);
+fn summarize_list(mut items: Vec<String>) -> String {
+    let more = items.len().saturating_sub(MAX_LISTED);
+    items.truncate(MAX_LISTED);
     if more > 0 { format!("{} and {more} more", items.join(", ")) } else { items.join(", ") }
 }
 
 /// Describes the objects that a role owns in this database.
-async fn owned(client: &AdminSession, username: &str) -> Result<Vec<String>, Fault> {
+async fn list_owned_objects(client: &AdminSession, username: &str) -> Result<Vec<String>, Fault> {
     const QUERY: &str = "SELECT pg_describe_object(classid, objid, objsubid) \
             || CASE WHEN classid = 'pg_proc'::regclass AND (SELECT prosecdef FROM pg_proc WHERE oid = objid) \
                 THEN ' (with its owner''s rights)' ELSE '' END \
@@ -206,53 +227,57 @@ async fn owned(client: &AdminSession, username: &str) -> Result<Vec<String>, Fau
             AND classid <> 'pg_default_acl'::regclass \
             AND refobjid = (SELECT oid FROM pg_roles WHERE rolname = $1) \
             AND dbid = (SELECT oid FROM pg_database WHERE datname = current_database()) ORDER BY 1";
-    let rows = client.query(QUERY, &[&username]).await.map_err(|error| answer::unsent(&error))?;
+    let rows =
+        client.query(QUERY, &[&username]).await.map_err(|error| errors::classify_read_error(&error))?;
     Ok(rows.iter().filter_map(|row| row.get(0)).collect())
 }
 
 /// Returns statements that revoke the role's `SECURITY DEFINER` functions from everyone but their owner. PostgreSQL
 /// lets `PUBLIC` call a new function, and its creator may have granted it to others.
-async fn closing_functions(client: &AdminSession, username: &str) -> Result<String, Fault> {
+async fn revoke_functions_statements(client: &AdminSession, username: &str) -> Result<String, Fault> {
     const QUERY: &str = "SELECT coalesce(string_agg(DISTINCT format('REVOKE ALL ON ROUTINE %s FROM %s CASCADE; ', \
             oid::regprocedure, CASE WHEN grantee = 0 THEN 'PUBLIC' ELSE grantee::regrole::text END), ''), '') \
         FROM pg_proc, aclexplode(coalesce(proacl, acldefault('f', proowner))) \
         WHERE prosecdef AND grantee <> proowner \
             AND proowner = (SELECT oid FROM pg_roles WHERE rolname = $1)";
-    let row = client.query_one(QUERY, &[&username]).await.map_err(|error| answer::unsent(&error))?;
+    let row =
+        client.query_one(QUERY, &[&username]).await.map_err(|error| errors::classify_read_error(&error))?;
     Ok(row.get(0))
 }
 
-async fn send(client: &AdminSession, statement: &str) -> Result<(), Fault> {
-    client.batch_execute(statement).await.map_err(|error| answer::sent(&error))
+async fn execute(client: &AdminSession, statement: &str) -> Result<(), Fault> {
+    client.batch_execute(statement).await.map_err(|error| errors::classify_write_error(&error))
 }
 
-async fn exists(client: &AdminSession, username: &str) -> Result<bool, Fault> {
+async fn role_exists(client: &AdminSession, username: &str) -> Result<bool, Fault> {
     let row = client.query_opt("SELECT FROM pg_roles WHERE rolname = $1", &[&username]).await;
-    row.map(|row| row.is_some()).map_err(|error| answer::unsent(&error))
+    row.map(|row| row.is_some()).map_err(|error| errors::classify_read_error(&error))
 }
 
 /// Returns whether the admin user is a superuser, and whether it may reassign objects to `new_owner`.
-async fn standing(client: &AdminSession, new_owner: &str) -> Result<(bool, bool), Fault> {
+async fn read_reassign_privileges(client: &AdminSession, new_owner: &str) -> Result<(bool, bool), Fault> {
     const QUERY: &str = "SELECT own.rolsuper, coalesce((SELECT pg_has_role(current_user, oid, 'USAGE') \
         FROM pg_roles WHERE rolname = $1), false) FROM pg_roles AS own WHERE own.rolname = current_user";
-    let row = client.query_one(QUERY, &[&new_owner]).await.map_err(|error| answer::unsent(&error))?;
+    let row =
+        client.query_one(QUERY, &[&new_owner]).await.map_err(|error| errors::classify_read_error(&error))?;
     Ok((row.get(0), row.get(1)))
 }
 
 /// The databases in which a role owns something or was granted something.
-async fn databases_with_traces(client: &AdminSession, username: &str) -> Result<Vec<String>, Fault> {
+async fn databases_with_dependencies(client: &AdminSession, username: &str) -> Result<Vec<String>, Fault> {
     const QUERY: &str = "SELECT DISTINCT coalesce(place.datname, current_database())::text FROM pg_shdepend AS trace \
         LEFT JOIN pg_database AS place ON place.oid = trace.dbid \
         WHERE trace.refclassid = 'pg_authid'::regclass \
             AND trace.refobjid = (SELECT oid FROM pg_roles WHERE rolname = $1) ORDER BY 1";
-    let rows = client.query(QUERY, &[&username]).await.map_err(|error| answer::unsent(&error))?;
+    let rows =
+        client.query(QUERY, &[&username]).await.map_err(|error| errors::classify_read_error(&error))?;
     Ok(rows.iter().map(|row| row.get(0)).collect())
 }
 
 /// Quotes a temporary role's name. Rejects any other name.
-fn temporary_role(name: &str) -> Result<String, Fault> {
+fn quote_temporary_role(name: &str) -> Result<String, Fault> {
     if !name.starts_with(TEMPORARY_PREFIX) {
         return Err(Fault::permanent(format!("`{name}` is not a temporary user")));
     }
-    role(name)
+    quote_role(name)
 }

@@ -1,56 +1,57 @@
 //! Splits SQL into tokens (manual, "Lexical Structure"). Comments and the contents of literals are dropped.
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Token {
+pub enum SqlToken {
     /// A keyword or an unquoted identifier, in lower case.
     Word(String),
     Quoted(String),
     Literal,
-    Mark(char),
+    Punctuation(char),
 }
 
-impl Token {
+impl SqlToken {
     pub fn name(&self) -> Option<&str> {
         match self {
             Self::Word(name) | Self::Quoted(name) => Some(name),
-            Self::Literal | Self::Mark(_) => None,
+            Self::Literal | Self::Punctuation(_) => None,
         }
     }
 }
 
 /// Returns `None` if the text is truncated, has Unicode escapes, or its meaning depends on
 /// `standard_conforming_strings`.
-pub fn split(text: &str) -> Option<Vec<Token>> {
+pub fn tokenize(text: &str) -> Option<Vec<SqlToken>> {
     let (mut rest, mut tokens) = (text, Vec::new());
     while let Some(first) = rest.chars().next() {
         let after = &rest[first.len_utf8()..];
         let (token, next) = match first {
             ' ' | '\t' | '\n' | '\r' | '\x0b' | '\x0c' => (None, after),
             '-' if after.starts_with('-') => (None, after.trim_start_matches(|it| it != '\n' && it != '\r')),
-            '/' if after.starts_with('*') => (None, after_comment(&after[1..])?),
+            '/' if after.starts_with('*') => (None, skip_block_comment(&after[1..])?),
             '"' => {
-                let (name, next) = quoted(after, '"', false)?;
-                (Some(Token::Quoted(name.replace("\"\"", "\""))), next)
+                let (name, next) = split_quoted(after, '"', false)?;
+                (Some(SqlToken::Quoted(name.replace("\"\"", "\""))), next)
             }
-            '\'' => {
-                (Some(Token::Literal), quoted(after, '\'', false).filter(|(it, _)| !it.contains('\\'))?.1)
-            }
+            '\'' => (
+                Some(SqlToken::Literal),
+                split_quoted(after, '\'', false).filter(|(it, _)| !it.contains('\\'))?.1,
+            ),
             'e' | 'E' if after.starts_with('\'') => {
-                (Some(Token::Literal), quoted(&after[1..], '\'', true)?.1)
+                (Some(SqlToken::Literal), split_quoted(&after[1..], '\'', true)?.1)
             }
             'u' | 'U' if after.starts_with("&\"") => return None,
             '$' if !after.starts_with(|it: char| it.is_ascii_digit()) => {
                 let tag = rest.get(..after.find('$')? + 2)?;
-                (Some(Token::Literal), rest[tag.len()..].split_once(tag)?.1)
+                (Some(SqlToken::Literal), rest[tag.len()..].split_once(tag)?.1)
             }
             '$' | '0'..='9' => {
-                (Some(Token::Literal), after.trim_start_matches(|it: char| it.is_ascii_digit()))
+                (Some(SqlToken::Literal), after.trim_start_matches(|it: char| it.is_ascii_digit()))
             }
-            _ if is_in_word(first) => {
-                let (word, next) = rest.split_at(rest.find(|it| !is_in_word(it)).unwrap_or(rest.len()));
-                (Some(Token::Word(word.to_ascii_lowercase())), next)
+            _ if is_word_char(first) => {
+                let (word, next) = rest.split_at(rest.find(|it| !is_word_char(it)).unwrap_or(rest.len()));
+                (Some(SqlToken::Word(word.to_ascii_lowercase())), next)
             }
-            _ => (Some(Token::Mark(first)), after),
+            _ => (Some(SqlToken::Punctuation(first)), after),
         };
         tokens.extend(token);
         rest = next;
@@ -58,12 +59,12 @@ pub fn split(text: &str) -> Option<Vec<Token>> {
     Some(tokens)
 }
 
-fn is_in_word(letter: char) -> bool {
+fn is_word_char(letter: char) -> bool {
     letter.is_ascii_alphanumeric() || matches!(letter, '_' | '$') || !letter.is_ascii()
 }
 
 /// Splits `text` at the closing quote.
-fn quoted(text: &str, quote: char, has_escapes: bool) -> Option<(&str, &str)> {
+fn split_quoted(text: &str, quote: char, has_escapes: bool) -> Option<(&str, &str)> {
     let mut letters = text.char_indices().peekable();
     while let Some((at, letter)) = letters.next() {
         if has_escapes && letter == '\\' {
@@ -76,7 +77,7 @@ fn quoted(text: &str, quote: char, has_escapes: bool) -> Option<(&str, &str)> {
 }
 
 /// Returns the text after the end of a block comment. Block comments nest.
-fn after_comment(mut text: &str) -> Option<&str> {
+fn skip_block_comment(mut text: &str) -> Option<&str> {
     let mut depth = 1_usize;
     while depth > 0 {
         if let Some(rest) = text.strip_prefix("*/") {

@@ -8,7 +8,12 @@ use model::process::attempt::FailureClass;
 use provider_sdk::{Fault, network::Endpoint};
 use tokio::time::{Instant, timeout_at};
 
-use crate::{Server, admin_session::AdminSession, answer, rds, session::Connector, session_cache};
+use crate::PostgresProvider;
+use crate::admin_session::AdminSession;
+use crate::errors;
+use crate::rds;
+use crate::session::PostgresConnector;
+use crate::session_cache;
 
 /// How long to wait for the other servers once a primary has responded. One of them may claim to be primary too.
 const WAIT_FOR_OTHERS: Duration = Duration::from_secs(1);
@@ -17,18 +22,18 @@ const MAX_DISCOVERED: usize = 3;
 
 /// The current primaries and standbys of a target.
 #[derive(Debug, Default)]
-pub struct Topology {
+pub struct ServerTopology {
     /// The servers that accept writes, in the declared order. More than one is a split brain.
-    pub primaries: Vec<Primary>,
+    pub primaries: Vec<PrimaryServer>,
     /// The other servers. Without a primary, those that failed come first, with the reason.
-    pub others: Vec<(Connector, Option<Fault>)>,
+    pub others: Vec<(PostgresConnector, Option<Fault>)>,
     /// Undeclared servers that the standbys replicate from.
     upstreams: Vec<Endpoint>,
 }
 
 #[derive(Debug)]
-pub struct Primary {
-    pub connector: Connector,
+pub struct PrimaryServer {
+    pub connector: PostgresConnector,
     pub session: Arc<AdminSession>,
     /// The server's start time. Identifies a server that is declared under two names, such as a virtual address and its
     /// own.
@@ -44,29 +49,30 @@ pub enum SessionSource {
 }
 
 /// A server that has responded.
-struct Response {
+struct ServerStatus {
     session: AdminSession,
     is_writable: bool,
     started: String,
 }
 
-impl Topology {
+impl ServerTopology {
     /// Returns the primary. If there are several, returns the one that libpq would choose.
-    pub fn primary(&self) -> Result<&Primary, Fault> {
-        self.primaries.first().ok_or_else(|| self.no_primary())
+    pub fn primary(&self) -> Result<&PrimaryServer, Fault> {
+        self.primaries.first().ok_or_else(|| self.no_primary_fault())
     }
 
     /// Every primary. A change that must hold wherever applications connect is made at all of them.
-    pub fn writable(&self) -> Result<&[Primary], Fault> {
+    pub fn all_primaries(&self) -> Result<&[PrimaryServer], Fault> {
         self.primary().map(|_| self.primaries.as_slice())
     }
 
     /// Fails during a split brain, to postpone changes that are not urgent.
     pub fn require_one_primary(&self) -> Result<(), Fault> {
-        if self.writable()?.len() == 1 {
+        if self.all_primaries()?.len() == 1 {
             return Ok(());
         }
-        let places: Vec<String> = self.primaries.iter().map(|primary| primary.connector.place()).collect();
+        let places: Vec<String> =
+            self.primaries.iter().map(|primary| primary.connector.place_name()).collect();
         Err(Fault::unreachable(format!(
             "several servers claim to be the primary ({}): stop or demote all but one, or remove them from the target",
             places.join(", ")
@@ -82,13 +88,14 @@ impl Topology {
     }
 
     /// Every server, primaries first.
-    pub fn servers(&self) -> Vec<Connector> {
-        let mut servers: Vec<Connector> = self.primaries.iter().map(|it| it.connector.clone()).collect();
+    pub fn servers(&self) -> Vec<PostgresConnector> {
+        let mut servers: Vec<PostgresConnector> =
+            self.primaries.iter().map(|it| it.connector.clone()).collect();
         servers.extend(self.others.iter().map(|(connector, _)| connector.clone()));
         servers
     }
 
-    fn no_primary(&self) -> Fault {
+    fn no_primary_fault(&self) -> Fault {
         if let [(_, Some(fault))] = &self.others[..] {
             return fault.clone();
         }
@@ -96,7 +103,7 @@ impl Topology {
         for (server, fault) in &self.others {
             reasons.push(match fault {
                 Some(fault) => fault.message.clone(),
-                None => format!("{} is a standby or read-only", server.place()),
+                None => format!("{} is a standby or read-only", server.place_name()),
             });
         }
         for upstream in &self.upstreams {
@@ -108,22 +115,22 @@ impl Topology {
     }
 
     /// Whether the topology can be reused within the same step.
-    fn is_current(&self) -> bool {
+    fn is_reusable(&self) -> bool {
         let is_open = self.primaries.iter().all(|primary| !primary.session.is_closed());
         self.is_admin_refused() || (!self.primaries.is_empty() && is_open)
     }
 
-    fn has(&self, endpoint: &Endpoint) -> bool {
+    fn contains(&self, endpoint: &Endpoint) -> bool {
         self.servers().iter().any(|server| server.settings().endpoint() == *endpoint)
     }
 }
 
-impl Server {
+impl PostgresProvider {
     /// Returns the topology that this step has already discovered, or discovers it.
-    pub async fn topology(&self, sessions: SessionSource) -> Arc<Topology> {
+    pub async fn topology(&self, sessions: SessionSource) -> Arc<ServerTopology> {
         let mut cached = self.topology.lock().await;
         if let Some(topology) =
-            cached.as_ref().filter(|it| sessions == SessionSource::Cached && it.is_current())
+            cached.as_ref().filter(|it| sessions == SessionSource::Cached && it.is_reusable())
         {
             return Arc::clone(topology);
         }
@@ -132,39 +139,43 @@ impl Server {
     }
 
     /// An admin session at the primary.
-    pub async fn administer(&self) -> Result<Arc<AdminSession>, Fault> {
+    pub async fn admin_session(&self) -> Result<Arc<AdminSession>, Fault> {
         let topology = self.topology(SessionSource::Cached).await;
         topology.primary().map(|primary| Arc::clone(&primary.session))
     }
 
     /// Returns connectors for `host`, then for `standbys`.
-    pub fn declared(&self) -> Vec<Connector> {
-        let standbys = self.connector.settings().standbys.iter().map(|standby| self.connector.at(standby));
+    pub fn declared_servers(&self) -> Vec<PostgresConnector> {
+        let standbys =
+            self.connector.settings().standbys.iter().map(|standby| self.connector.for_server(standby));
         iter::once(self.connector.clone()).chain(standbys).collect()
     }
 
     pub async fn open_session(
         &self,
-        server: &Connector,
+        server: &PostgresConnector,
         sessions: SessionSource,
     ) -> Result<AdminSession, Fault> {
         if sessions == SessionSource::Cached
-            && let Some(session) = session_cache::take(server.settings(), &self.admin, &server.setup()).await
+            && let Some(session) =
+                session_cache::take(server.settings(), &self.admin, &server.setup_statements()).await
         {
             return Ok(session);
         }
-        server.administer(&self.admin, None).await
+        server.open_admin_session(&self.admin, None).await
     }
 
-    async fn find_topology(&self, sessions: SessionSource) -> Topology {
-        let declared = self.declared();
-        let responses = self.ask_all(&declared, sessions).await;
+    async fn find_topology(&self, sessions: SessionSource) -> ServerTopology {
+        let declared = self.declared_servers();
+        let responses = self.query_all_statuses(&declared, sessions).await;
         let has_primary =
-            responses.iter().any(|it| matches!(it, Some(Ok(Response { is_writable: true, .. }))));
-        let mut topology = Topology::default();
+            responses.iter().any(|it| matches!(it, Some(Ok(ServerStatus { is_writable: true, .. }))));
+        let mut topology = ServerTopology::default();
         for (server, response) in declared.into_iter().zip(responses) {
             match response {
-                Some(Ok(response)) => self.record(&mut topology, server, response, has_primary).await,
+                Some(Ok(response)) => {
+                    self.add_to_topology(&mut topology, server, response, has_primary).await
+                }
                 Some(Err(fault)) if !has_primary => topology.others.push((server, Some(fault))),
                 Some(Err(_)) | None => topology.others.push((server, None)),
             }
@@ -180,15 +191,15 @@ impl Server {
 
     /// Queries the servers concurrently. Returns `None` for those that do not respond within [`WAIT_FOR_OTHERS`] of the
     /// first primary.
-    async fn ask_all(
+    async fn query_all_statuses(
         &self,
-        servers: &[Connector],
+        servers: &[PostgresConnector],
         sessions: SessionSource,
-    ) -> Vec<Option<Result<Response, Fault>>> {
+    ) -> Vec<Option<Result<ServerStatus, Fault>>> {
         let mut pending = FuturesUnordered::new();
         let mut responses = Vec::new();
         for (index, server) in servers.iter().enumerate() {
-            pending.push(async move { (index, self.ask(server, sessions).await) });
+            pending.push(async move { (index, self.query_status(server, sessions).await) });
             responses.push(None);
         }
         let mut deadline = None;
@@ -198,87 +209,95 @@ impl Server {
                 None => pending.next().await,
             };
             let Some((index, response)) = next else { return responses };
-            if matches!(response, Ok(Response { is_writable: true, .. })) {
+            if matches!(response, Ok(ServerStatus { is_writable: true, .. })) {
                 deadline.get_or_insert(Instant::now() + WAIT_FOR_OTHERS);
             }
             responses[index] = Some(response);
         }
     }
 
-    async fn ask(&self, server: &Connector, sessions: SessionSource) -> Result<Response, Fault> {
+    async fn query_status(
+        &self,
+        server: &PostgresConnector,
+        sessions: SessionSource,
+    ) -> Result<ServerStatus, Fault> {
         const QUERY: &str = "SELECT NOT pg_is_in_recovery() AND current_setting('transaction_read_only') = 'off', \
             extract(epoch FROM pg_postmaster_start_time())::text";
         let session = self.open_session(server, sessions).await?;
         let row = session.query_one(QUERY, &[]).await;
-        let row = row.map_err(|error| answer::unsent(&error).within(&server.place()))?;
-        Ok(Response { session, is_writable: row.get(0), started: row.get(1) })
+        let row =
+            row.map_err(|error| errors::classify_read_error(&error).with_context(&server.place_name()))?;
+        Ok(ServerStatus { session, is_writable: row.get(0), started: row.get(1) })
     }
 
-    async fn record(
+    async fn add_to_topology(
         &self,
-        topology: &mut Topology,
-        server: Connector,
-        response: Response,
+        topology: &mut ServerTopology,
+        server: PostgresConnector,
+        response: ServerStatus,
         has_primary: bool,
     ) {
-        let Response { session, is_writable, started } = response;
+        let ServerStatus { session, is_writable, started } = response;
         if is_writable && !topology.primaries.iter().any(|primary| primary.started == started) {
-            topology.primaries.push(Primary { connector: server, session: Arc::new(session), started });
+            topology.primaries.push(PrimaryServer { connector: server, session: Arc::new(session), started });
             return;
         }
         if !has_primary {
-            match upstream(&session, &server).await {
+            match query_upstream(&session, &server).await {
                 Ok(Some(found)) if !topology.upstreams.contains(&found) => topology.upstreams.push(found),
                 Ok(_) => {}
                 Err(fault) => tracing::debug!(%fault, "failed to read where a standby replicates from"),
             }
         }
-        session_cache::keep(server.settings(), &self.admin, session);
+        session_cache::put(server.settings(), &self.admin, session);
         topology.others.push((server, None));
     }
 
     /// Looks for an undeclared primary. Like an undeclared standby, it must prove its host name with a certificate.
-    async fn follow_upstreams(&self, topology: &mut Topology) {
+    async fn follow_upstreams(&self, topology: &mut ServerTopology) {
         let mut upstreams = std::mem::take(&mut topology.upstreams);
-        upstreams.retain(|upstream| !topology.has(upstream));
+        upstreams.retain(|upstream| !topology.contains(upstream));
         topology.upstreams = upstreams;
         if !self.connector.settings().verifies_host() {
             return;
         }
         for _ in 0..MAX_DISCOVERED {
-            let next = topology.upstreams.iter().find(|upstream| !topology.has(upstream));
+            let next = topology.upstreams.iter().find(|upstream| !topology.contains(upstream));
             let Some(next) = next.filter(|_| topology.primaries.is_empty()) else { return };
-            let server = self.connector.at(next);
-            match self.ask(&server, SessionSource::Cached).await {
-                Ok(response) => self.record(topology, server, response, false).await,
+            let server = self.connector.for_server(next);
+            match self.query_status(&server, SessionSource::Cached).await {
+                Ok(response) => self.add_to_topology(topology, server, response, false).await,
                 Err(fault) => topology.others.push((server, Some(Fault::unreachable(fault.message)))),
             }
         }
     }
 }
 
-impl Drop for Server {
+impl Drop for PostgresProvider {
     fn drop(&mut self) {
         let Some(topology) = self.topology.get_mut().take().and_then(Arc::into_inner) else { return };
-        for Primary { connector, session, .. } in topology.primaries {
+        for PrimaryServer { connector, session, .. } in topology.primaries {
             if let Some(session) = Arc::into_inner(session) {
-                session_cache::keep(connector.settings(), &self.admin, session);
+                session_cache::put(connector.settings(), &self.admin, session);
             }
         }
     }
 }
 
 /// The server that a standby replicates from.
-async fn upstream(session: &AdminSession, standby: &Connector) -> Result<Option<Endpoint>, Fault> {
+async fn query_upstream(
+    session: &AdminSession,
+    standby: &PostgresConnector,
+) -> Result<Option<Endpoint>, Fault> {
     const SENDER: &str = "SELECT sender_host, sender_port FROM pg_stat_wal_receiver \
         WHERE sender_host !~ '^[/@]' AND sender_port IS NOT NULL";
     let settings = standby.settings();
-    if let Some(instances) = rds::aurora_instances(session).await? {
+    if let Some(instances) = rds::list_aurora_instances(session).await? {
         let host = instances
             .writer
             .and_then(|writer| provider_sdk::rds_host::instance_host(&settings.host, &writer));
         return Ok(host.map(|host| Endpoint { host, port: settings.port }));
     }
-    let row = session.query_opt(SENDER, &[]).await.map_err(|error| answer::unsent(&error))?;
+    let row = session.query_opt(SENDER, &[]).await.map_err(|error| errors::classify_read_error(&error))?;
     Ok(row.and_then(|row| Some(Endpoint { host: row.get(0), port: row.get::<_, i32>(1).try_into().ok()? })))
 }

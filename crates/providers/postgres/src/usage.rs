@@ -9,15 +9,21 @@ use model::time::Time;
 use provider_sdk::{Fault, clients::ClientCounts};
 use tokio::time::{Instant, sleep};
 
-use crate::{admin_session::AdminSession, answer, session::APPLICATION};
+use crate::admin_session::AdminSession;
+use crate::errors;
+use crate::session::APPLICATION_NAME;
 
 /// How long to sample sessions, to catch short ones.
-const WATCHED_FOR: Duration = Duration::from_secs(2);
-const LOOK_AGAIN: Duration = Duration::from_millis(50);
+const SAMPLE_DURATION: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Counts the sessions of a role that were opened or active since `since`, or are in a statement or transaction now.
 /// `since` is sent as an age, because the server's clock may differ.
-pub async fn watch(client: &AdminSession, username: &str, since: Time) -> Result<ClientCounts, Fault> {
+pub async fn sample_clients(
+    client: &AdminSession,
+    username: &str,
+    since: Time,
+) -> Result<ClientCounts, Fault> {
     const QUERY: &str = "SELECT pid, extract(epoch FROM backend_start)::text, \
             coalesce(nullif(application_name, ''), backend_type), coalesce(host(client_addr), 'its own machine') \
         FROM pg_stat_activity WHERE usename = $1 AND application_name <> $2 \
@@ -28,16 +34,16 @@ pub async fn watch(client: &AdminSession, username: &str, since: Time) -> Result
         (Instant::now(), BTreeSet::<(i32, String)>::new(), ClientCounts::default());
     loop {
         let age_ms = i64::try_from(age(since).as_millis()).unwrap_or(i64::MAX);
-        let sessions = client.query(QUERY, &[&username, &APPLICATION, &age_ms]).await;
-        for session in sessions.map_err(|error| answer::unsent(&error))? {
+        let sessions = client.query(QUERY, &[&username, &APPLICATION_NAME, &age_ms]).await;
+        for session in sessions.map_err(|error| errors::classify_read_error(&error))? {
             if seen.insert((session.get(0), session.get(1))) {
                 clients.add(session.get(2), session.get(3));
             }
         }
-        if started.elapsed() >= WATCHED_FOR {
+        if started.elapsed() >= SAMPLE_DURATION {
             return Ok(clients);
         }
-        sleep(LOOK_AGAIN).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 

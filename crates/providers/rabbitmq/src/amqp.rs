@@ -8,15 +8,16 @@ use rustls::ClientConfig;
 use tokio::time::timeout;
 use zeroize::Zeroizing;
 
-use crate::{wire, wire::Wire};
+use crate::transport;
+use crate::transport::AmqpTransport;
 
 const HEADER: &[u8] = b"AMQP\0\0\x09\x01";
 const FRAME_END: u8 = 0xCE;
 const METHOD_FRAME: u8 = 1;
 /// The class of all methods here.
-const CONNECTION: u16 = 10;
+const CONNECTION_CLASS: u16 = 10;
 /// Maximum frame size. The limit before `tune` is 4096 bytes, but servers send slightly more.
-const LONGEST_FRAME: usize = 1 << 16;
+const MAX_FRAME_BYTES: usize = 1 << 16;
 const ACCESS_REFUSED: u16 = 403;
 
 const START: u16 = 10;
@@ -29,7 +30,7 @@ const CLOSE: u16 = 50;
 const CLOSE_OK: u16 = 51;
 
 /// A method of the class `connection`, with its arguments.
-struct Method {
+struct AmqpMethod {
     number: u16,
     arguments: Vec<u8>,
 }
@@ -43,68 +44,69 @@ pub async fn probe(
     time_limit: Duration,
 ) -> Probe {
     let attempt = async {
-        let mut wire = Wire::open(server, tls).await.map_err(|error| wire::fault(&error))?;
+        let mut wire =
+            AmqpTransport::open(server, tls).await.map_err(|error| transport::classify_io_error(&error))?;
         if let Some(refused) = authenticate(&mut wire, login).await? {
             return Ok(refused);
         }
-        Ok(enter(&mut wire, vhost).await)
+        Ok(open_vhost(&mut wire, vhost).await)
     };
     let probe = match timeout(time_limit, attempt).await {
         Ok(outcome) => outcome,
         Err(_) => Err(Fault::unreachable("timed out waiting for a response")),
     };
-    probe.unwrap_or_else(|fault| Probe::Unknown(fault.within(&format!("AMQP at {server}"))))
+    probe.unwrap_or_else(|fault| Probe::Unknown(fault.with_context(&format!("AMQP at {server}"))))
 }
 
 /// Sends the password. Returns the refusal, or `None` if the password is accepted.
-async fn authenticate(wire: &mut Wire, login: &Login) -> Result<Option<Probe>, Fault> {
-    let lost = |error: io::Error| wire::fault(&error);
+async fn authenticate(wire: &mut AmqpTransport, login: &Login) -> Result<Option<Probe>, Fault> {
+    let lost = |error: io::Error| transport::classify_io_error(&error);
     wire.write(HEADER).await.map_err(lost)?;
-    let first = receive(wire).await.map_err(lost)?;
+    let first = receive_method(wire).await.map_err(lost)?;
     if first.number != START {
         return Err(Fault::unreachable(format!(
             "the server did not send `connection.start`: {}",
-            first.words()
+            first.describe()
         )));
     }
     wire.write(&start_ok(login)).await.map_err(lost)?;
     // With `authentication_failure_close` the server always reports a refusal, so a dropped connection proves nothing.
-    let response = receive(wire).await.map_err(lost)?;
-    match (response.number, response.code()) {
+    let response = receive_method(wire).await.map_err(lost)?;
+    match (response.number, response.reply_code()) {
         (TUNE, _) => {
             // The server's limits, and no heartbeats.
             let limits = response.arguments.get(..6).unwrap_or(&[0; 6]);
-            wire.write(&frame(TUNE_OK, &[limits, &[0, 0]].concat())).await.map_err(lost)?;
+            wire.write(&encode_frame(TUNE_OK, &[limits, &[0, 0]].concat())).await.map_err(lost)?;
             Ok(None)
         }
-        (CLOSE, ACCESS_REFUSED) => Ok(Some(Probe::Refused(response.words()))),
-        _ => Err(Fault::unreachable(response.words())),
+        (CLOSE, ACCESS_REFUSED) => Ok(Some(Probe::Refused(response.describe()))),
+        _ => Err(Fault::unreachable(response.describe())),
     }
 }
 
 /// Opens the virtual host. The password has been accepted, whatever happens here.
-async fn enter(wire: &mut Wire, vhost: &str) -> Probe {
-    let open = [&short(vhost)[..], &[0, 0]].concat();
+async fn open_vhost(wire: &mut AmqpTransport, vhost: &str) -> Probe {
+    let open = [&short_string(vhost)[..], &[0, 0]].concat();
     let entered = async {
-        wire.write(&frame(OPEN, &open)).await?;
-        receive(wire).await
+        wire.write(&encode_frame(OPEN, &open)).await?;
+        receive_method(wire).await
     };
     match entered.await {
         Ok(response) if response.number == OPEN_OK => {
-            leave(wire).await;
+            close_connection(wire).await;
             Probe::Live
         }
-        Ok(response) => Probe::Admitted(response.words()),
+        Ok(response) => Probe::Admitted(response.describe()),
         Err(error) => Probe::Admitted(format!("the virtual host `{vhost}` was not opened: {error}")),
     }
 }
 
 /// Closes the connection cleanly, so that the server logs no warning and stops counting it.
-async fn leave(wire: &mut Wire) {
+async fn close_connection(wire: &mut AmqpTransport) {
     let mut arguments = 200_u16.to_be_bytes().to_vec();
     arguments.extend([0; 5]);
-    if wire.write(&frame(CLOSE, &arguments)).await.is_ok() {
-        while let Ok(response) = receive(wire).await {
+    if wire.write(&encode_frame(CLOSE, &arguments)).await.is_ok() {
+        while let Ok(response) = receive_method(wire).await {
             if response.number == CLOSE_OK {
                 break;
             }
@@ -113,14 +115,14 @@ async fn leave(wire: &mut Wire) {
 }
 
 /// Reads the next `connection` method, and skips other frames.
-async fn receive(wire: &mut Wire) -> io::Result<Method> {
+async fn receive_method(wire: &mut AmqpTransport) -> io::Result<AmqpMethod> {
     let no_amqp = || io::Error::other("the server does not speak AMQP 0-9-1");
     loop {
         let mut head = [0; 7];
         wire.read_exact(&mut head).await?;
         let [kind, _, _, size @ ..] = head;
         let size = usize::try_from(u32::from_be_bytes(size)).unwrap_or(usize::MAX);
-        if kind > 8 || size > LONGEST_FRAME {
+        if kind > 8 || size > MAX_FRAME_BYTES {
             return Err(no_amqp());
         }
         let mut payload = vec![0; size + 1];
@@ -130,9 +132,10 @@ async fn receive(wire: &mut Wire) -> io::Result<Method> {
         }
         match payload[..] {
             [class_high, class_low, high, low, ..]
-                if kind == METHOD_FRAME && u16::from_be_bytes([class_high, class_low]) == CONNECTION =>
+                if kind == METHOD_FRAME
+                    && u16::from_be_bytes([class_high, class_low]) == CONNECTION_CLASS =>
             {
-                return Ok(Method {
+                return Ok(AmqpMethod {
                     number: u16::from_be_bytes([high, low]),
                     arguments: payload.split_off(4),
                 });
@@ -142,9 +145,9 @@ async fn receive(wire: &mut Wire) -> io::Result<Method> {
     }
 }
 
-impl Method {
+impl AmqpMethod {
     /// Returns the reply code of a `close`, or 0 for other methods.
-    fn code(&self) -> u16 {
+    fn reply_code(&self) -> u16 {
         match self.arguments[..] {
             [high, low, ..] if self.number == CLOSE => u16::from_be_bytes([high, low]),
             _ => 0,
@@ -152,14 +155,14 @@ impl Method {
     }
 
     /// Returns the reply text of a `close`, or a description of another method.
-    fn words(&self) -> String {
+    fn describe(&self) -> String {
         let text = match &self.arguments[..] {
             [_, _, length, rest @ ..] if self.number == CLOSE => rest.get(..usize::from(*length)),
             _ => None,
         };
         match text {
             Some(text) => String::from_utf8_lossy(text).into_owned(),
-            None => format!("an unexpected response ({CONNECTION}, {})", self.number),
+            None => format!("an unexpected response ({CONNECTION_CLASS}, {})", self.number),
         }
     }
 }
@@ -167,22 +170,22 @@ impl Method {
 /// Builds the response to `start`, which carries the password with the PLAIN mechanism (RFC 4616).
 fn start_ok(login: &Login) -> Zeroizing<Vec<u8>> {
     const CAPABILITY: &[u8] = b"\x1cauthentication_failure_closet\x01";
-    let capabilities = [&short("capabilities")[..], b"F", &long(CAPABILITY)].concat();
-    let name = [&short("connection_name")[..], b"S", &long(b"revolve")].concat();
+    let capabilities = [&short_string("capabilities")[..], b"F", &long_string(CAPABILITY)].concat();
+    let name = [&short_string("connection_name")[..], b"S", &long_string(b"revolve")].concat();
     let response =
         Zeroizing::new([b"\0", login.principal.as_bytes(), b"\0", login.password().as_bytes()].concat());
-    let response = Zeroizing::new(long(&response));
-    let properties = long(&[capabilities, name].concat());
-    let arguments = [&properties[..], &short("PLAIN"), &response, &short("en_US")].concat();
-    Zeroizing::new(frame(START_OK, &Zeroizing::new(arguments)))
+    let response = Zeroizing::new(long_string(&response));
+    let properties = long_string(&[capabilities, name].concat());
+    let arguments = [&properties[..], &short_string("PLAIN"), &response, &short_string("en_US")].concat();
+    Zeroizing::new(encode_frame(START_OK, &Zeroizing::new(arguments)))
 }
 
-fn frame(method: u16, arguments: &[u8]) -> Vec<u8> {
+fn encode_frame(method: u16, arguments: &[u8]) -> Vec<u8> {
     let size = u32::try_from(arguments.len() + 4).unwrap_or(u32::MAX);
     let mut frame = Vec::with_capacity(arguments.len() + 12);
     frame.extend([METHOD_FRAME, 0, 0]);
     frame.extend(size.to_be_bytes());
-    frame.extend(CONNECTION.to_be_bytes());
+    frame.extend(CONNECTION_CLASS.to_be_bytes());
     frame.extend(method.to_be_bytes());
     frame.extend(arguments);
     frame.push(FRAME_END);
@@ -190,12 +193,12 @@ fn frame(method: u16, arguments: &[u8]) -> Vec<u8> {
 }
 
 /// Encodes a short string: a length byte, then at most 255 bytes.
-fn short(text: &str) -> Vec<u8> {
+fn short_string(text: &str) -> Vec<u8> {
     let length = u8::try_from(text.len()).unwrap_or(u8::MAX);
     [&[length], &text.as_bytes()[..usize::from(length)]].concat()
 }
 
-fn long(bytes: &[u8]) -> Vec<u8> {
+fn long_string(bytes: &[u8]) -> Vec<u8> {
     [&u32::try_from(bytes.len()).unwrap_or(u32::MAX).to_be_bytes()[..], bytes].concat()
 }
 
@@ -231,12 +234,12 @@ mod tests {
     }
 
     fn closed(code: u16, text: &str) -> Vec<u8> {
-        frame(CLOSE, &[&code.to_be_bytes()[..], &short(text), &[0; 4]].concat())
+        encode_frame(CLOSE, &[&code.to_be_bytes()[..], &short_string(text), &[0; 4]].concat())
     }
 
     #[tokio::test]
     async fn only_an_explicit_refusal_counts_as_refused() {
-        let greeting = || frame(START, &[0, 9]);
+        let greeting = || encode_frame(START, &[0, 9]);
         let refused = probe_mock(vec![greeting(), closed(403, "ACCESS_REFUSED")]).await;
         assert_eq!(refused, Probe::Refused("ACCESS_REFUSED".into()));
         for unclear in [vec![], vec![greeting()], vec![greeting(), closed(320, "CONNECTION_FORCED")]] {
@@ -247,9 +250,9 @@ mod tests {
 
     #[tokio::test]
     async fn a_password_counts_as_accepted_even_if_the_virtual_host_is_denied() {
-        let tune = frame(TUNE, &[7, 255, 0, 2, 0, 0, 0, 60]);
+        let tune = encode_frame(TUNE, &[7, 255, 0, 2, 0, 0, 0, 60]);
         let refused = closed(530, "NOT_ALLOWED");
-        let admitted = probe_mock(vec![frame(START, &[0, 9]), tune, refused]).await;
+        let admitted = probe_mock(vec![encode_frame(START, &[0, 9]), tune, refused]).await;
         assert_eq!(admitted, Probe::Admitted("NOT_ALLOWED".into()));
     }
 }

@@ -8,8 +8,8 @@ use std::{
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use provider_sdk::{
     Effect, Fault, Login,
-    http::{Http, Reply},
-    shell::quoted,
+    http::{OutboundHttpClient, ParsedResponse},
+    shell::shell_quote,
     tls::with_certificate_advice,
 };
 use reqwest::Method;
@@ -19,22 +19,22 @@ use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 use zeroize::Zeroizing;
 
-use crate::settings::Settings;
+use crate::settings::RabbitMqSettings;
 
 const SALT_BYTES: usize = 4;
 /// The tag of users that the management API of RabbitMQ 4 refuses to change or delete.
-pub const PROTECTED: &str = "protected";
+pub const PROTECTED_TAG: &str = "protected";
 
-pub struct Api {
-    http: Http,
-    root: String,
+pub struct ManagementApi {
+    http: OutboundHttpClient,
+    base_url: String,
     place: String,
     admin: Login,
 }
 
 /// A user as the server knows it. Its hash is not read.
 #[derive(Clone, Debug, Deserialize)]
-pub struct User {
+pub struct BrokerUser {
     pub name: String,
     /// A list, or a comma-separated string before version 3.9. It is sent back in the same form.
     tags: Value,
@@ -45,7 +45,7 @@ pub struct User {
 
 /// A user's permissions in one virtual host, as patterns of resource names.
 #[derive(Clone, Debug, Deserialize, Serialize, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Permission {
+pub struct VhostPermission {
     pub vhost: String,
     pub configure: String,
     pub write: String,
@@ -63,7 +63,7 @@ pub struct TopicPermission {
 
 /// A connection, as statistics show it.
 #[derive(Clone, Debug, Deserialize)]
-pub struct Connection {
+pub struct ConnectionStats {
     pub name: String,
     #[serde(default)]
     pub user: String,
@@ -78,7 +78,7 @@ pub struct Connection {
 
 /// An open channel, as statistics show it.
 #[derive(Clone, Debug, Deserialize)]
-pub struct Channel {
+pub struct ChannelStats {
     #[serde(default)]
     pub user: String,
     #[serde(default)]
@@ -90,7 +90,7 @@ pub struct Channel {
 
 /// A node of the cluster.
 #[derive(Clone, Debug, Deserialize)]
-pub struct Node {
+pub struct ClusterNode {
     pub name: String,
     /// Whether the node that was queried can see it.
     #[serde(default)]
@@ -103,23 +103,23 @@ struct NamedItem {
 }
 
 #[derive(Deserialize)]
-struct Overview {
+struct OverviewResponse {
     #[serde(default)]
     rabbitmq_version: String,
 }
 
 #[derive(Deserialize)]
-struct Page {
+struct ConnectionPage {
     items: Vec<NamedItem>,
 }
 
 #[derive(Deserialize)]
-struct Refusal {
+struct ErrorResponse {
     #[serde(default)]
     reason: Value,
 }
 
-impl User {
+impl BrokerUser {
     pub fn tags(&self) -> Vec<&str> {
         match &self.tags {
             Value::String(text) => text.split(',').filter(|tag| !tag.is_empty()).collect(),
@@ -128,58 +128,58 @@ impl User {
         }
     }
 
-    /// The same user without the tag [`PROTECTED`].
+    /// The same user without the tag [`PROTECTED_TAG`].
     pub fn unprotected(&self) -> Self {
-        let tags: Vec<&str> = self.tags().into_iter().filter(|tag| *tag != PROTECTED).collect();
+        let tags: Vec<&str> = self.tags().into_iter().filter(|tag| *tag != PROTECTED_TAG).collect();
         Self { tags: if self.tags.is_string() { json!(tags.join(",")) } else { json!(tags) }, ..self.clone() }
     }
 }
 
-impl Connection {
+impl ConnectionStats {
     /// Returns the name that the client reports.
-    pub fn client(&self) -> &str {
+    pub fn client_name(&self) -> &str {
         let property = |name| self.client_properties.get(name).and_then(Value::as_str);
         property("connection_name").or_else(|| property("product")).unwrap_or("a client without a name")
     }
 }
 
-impl Api {
-    pub fn new(settings: &Settings, tls: Option<ClientConfig>, admin: Login) -> Result<Self, Fault> {
+impl ManagementApi {
+    pub fn new(settings: &RabbitMqSettings, tls: Option<ClientConfig>, admin: Login) -> Result<Self, Fault> {
         let network = &settings.network;
         let place = network.servers[0].to_string();
         let (scheme, http) = match tls {
-            Some(config) => ("https", Http::over(config, network.statement_timeout)?),
-            None => ("http", Http::new(None, network.statement_timeout)?),
+            Some(config) => ("https", OutboundHttpClient::with_tls(config, network.statement_timeout)?),
+            None => ("http", OutboundHttpClient::new(None, network.statement_timeout)?),
         };
         let root = format!("{scheme}://{place}{}/api", settings.path_prefix);
-        Ok(Self { http, root, place, admin })
+        Ok(Self { http, base_url: root, place, admin })
     }
 
     /// Lists the nodes of the cluster, as the queried node sees them.
-    pub async fn nodes(&self) -> Result<Vec<Node>, Fault> {
+    pub async fn nodes(&self) -> Result<Vec<ClusterNode>, Fault> {
         let url = self.url(&["nodes"]) + "?columns=name,running";
-        self.read_at(&url).await.map(Option::unwrap_or_default)
+        self.get_url(&url).await.map(Option::unwrap_or_default)
     }
 
-    /// Whether the broker is too old to honour the tag [`PROTECTED`].
+    /// Whether the broker is too old to honour the tag [`PROTECTED_TAG`].
     pub async fn ignores_protection(&self) -> Result<bool, Fault> {
-        let overview: Option<Overview> = self.read(&["overview"]).await?;
+        let overview: Option<OverviewResponse> = self.get_path(&["overview"]).await?;
         Ok(overview.is_some_and(|overview| overview.rabbitmq_version.starts_with("3.")))
     }
 
-    pub async fn user(&self, name: &str) -> Result<Option<User>, Fault> {
-        self.read(&["users", name]).await
+    pub async fn user(&self, name: &str) -> Result<Option<BrokerUser>, Fault> {
+        self.get_path(&["users", name]).await
     }
 
     pub async fn users(&self) -> Result<Vec<String>, Fault> {
-        let users: Option<Vec<NamedItem>> = self.read(&["users"]).await?;
+        let users: Option<Vec<NamedItem>> = self.get_path(&["users"]).await?;
         Ok(users.unwrap_or_default().into_iter().map(|user| user.name).collect())
     }
 
     /// Creates or updates a user with a password, or with none that works. The API replaces the tags, so those of
     /// `like` are sent again.
-    pub async fn put_user(&self, name: &str, password: Option<&str>, like: &User) -> Result<(), Fault> {
-        let hash = password.map(hashed).unwrap_or_default();
+    pub async fn put_user(&self, name: &str, password: Option<&str>, like: &BrokerUser) -> Result<(), Fault> {
+        let hash = password.map(hash_password).unwrap_or_default();
         let algorithm = "rabbit_password_hashing_sha256";
         let body = json!({ "password_hash": *hash, "hashing_algorithm": algorithm, "tags": like.tags });
         self.change(Method::PUT, &["users", name], Some(&body)).await
@@ -189,74 +189,74 @@ impl Api {
         self.change(Method::DELETE, &["users", name], None).await
     }
 
-    pub async fn permissions(&self, user: &str) -> Result<Vec<Permission>, Fault> {
-        self.read(&["users", user, "permissions"]).await.map(Option::unwrap_or_default)
+    pub async fn permissions(&self, user: &str) -> Result<Vec<VhostPermission>, Fault> {
+        self.get_path(&["users", user, "permissions"]).await.map(Option::unwrap_or_default)
     }
 
     pub async fn topic_permissions(&self, user: &str) -> Result<Vec<TopicPermission>, Fault> {
-        self.read(&["users", user, "topic-permissions"]).await.map(Option::unwrap_or_default)
+        self.get_path(&["users", user, "topic-permissions"]).await.map(Option::unwrap_or_default)
     }
 
-    pub async fn permit(&self, user: &str, permission: &Permission) -> Result<(), Fault> {
+    pub async fn put_permission(&self, user: &str, permission: &VhostPermission) -> Result<(), Fault> {
         let body = json!(permission);
         self.change(Method::PUT, &["permissions", &permission.vhost, user], Some(&body)).await
     }
 
-    pub async fn permit_topics(&self, user: &str, permission: &TopicPermission) -> Result<(), Fault> {
+    pub async fn put_topic_permission(&self, user: &str, permission: &TopicPermission) -> Result<(), Fault> {
         let body = json!(permission);
         self.change(Method::PUT, &["topic-permissions", &permission.vhost, user], Some(&body)).await
     }
 
     /// Returns the names of a user's open connections from the broker's own list, which is always current. Returns
     /// `None` before version 3.10.8, which has no such list.
-    pub async fn connections(&self, user: &str) -> Result<Option<Vec<String>>, Fault> {
+    pub async fn connection_names(&self, user: &str) -> Result<Option<Vec<String>>, Fault> {
         // For a user without connections, the response is an empty list.
-        let found: Option<Vec<NamedItem>> = self.read(&["connections", "username", user]).await?;
+        let found: Option<Vec<NamedItem>> = self.get_path(&["connections", "username", user]).await?;
         Ok(found.map(|found| found.into_iter().map(|one| one.name).collect()))
     }
 
     /// Returns a user's open connections from the statistics, which lag by seconds, and the server's clock skew in
     /// milliseconds.
-    pub async fn shown_connections(&self, user: &str) -> Result<(Vec<Connection>, i64), Fault> {
-        let (mut connections, skew_ms) = self.all_connections().await?;
+    pub async fn connection_stats(&self, user: &str) -> Result<(Vec<ConnectionStats>, i64), Fault> {
+        let (mut connections, skew_ms) = self.all_connection_stats().await?;
         connections.retain(|one| one.user == user);
         Ok((connections, skew_ms))
     }
 
-    /// Like [`Self::shown_connections`], but for all users.
-    pub async fn all_connections(&self) -> Result<(Vec<Connection>, i64), Fault> {
+    /// Like [`Self::connection_stats`], but for all users.
+    pub async fn all_connection_stats(&self) -> Result<(Vec<ConnectionStats>, i64), Fault> {
         const COLUMNS: &str = "?columns=name,user,connected_at,peer_host,client_properties.connection_name,client_properties.product";
         let request = async {
             let reply = self.send(Method::GET, &(self.url(&["connections"]) + COLUMNS), None).await?;
             match reply.status.as_u16() {
-                200 => Ok((reply.json::<Vec<Connection>>()?, reply.date)),
-                _ => Err(self.refused(&reply)),
+                200 => Ok((reply.json::<Vec<ConnectionStats>>()?, reply.date)),
+                _ => Err(self.classify_failure(&reply)),
             }
         };
         let (connections, date) =
-            request.await.map_err(|fault| self.at(Fault { effect: Effect::None, ..fault }))?;
-        Ok((connections, date.map_or(0, ahead)))
+            request.await.map_err(|fault| self.with_location(Fault { effect: Effect::None, ..fault }))?;
+        Ok((connections, date.map_or(0, clock_skew_ms)))
     }
 
     /// Whether the statistics show a connection with this name. A connection that closes while it is being opened may
     /// stay in its user's list forever. Returns `true` if statistics are disabled, because they cannot contradict that
     /// list.
-    pub async fn is_shown(&self, connection: &str) -> Result<bool, Fault> {
-        let query = format!("?page=1&page_size=100&columns=name&name={}", escaped(connection));
+    pub async fn is_in_statistics(&self, connection: &str) -> Result<bool, Fault> {
+        let query = format!("?page=1&page_size=100&columns=name&name={}", encode_path_segment(connection));
         let reply = self.send(Method::GET, &(self.url(&["connections"]) + &query), None).await;
-        match reply.map_err(|fault| self.at(fault))? {
+        match reply.map_err(|fault| self.with_location(fault))? {
             reply if reply.status.as_u16() == 200 => {
-                let page: Page = reply.json().map_err(|fault| self.at(fault))?;
+                let page: ConnectionPage = reply.json().map_err(|fault| self.with_location(fault))?;
                 Ok(page.items.iter().any(|shown| shown.name == connection))
             }
             _ => Ok(true),
         }
     }
 
-    pub async fn channels(&self) -> Result<Vec<Channel>, Fault> {
+    pub async fn channels(&self) -> Result<Vec<ChannelStats>, Fault> {
         let url =
             self.url(&["channels"]) + "?columns=user,vhost,message_stats.publish,message_stats.deliver_get";
-        self.read_at(&url).await.map(Option::unwrap_or_default)
+        self.get_url(&url).await.map(Option::unwrap_or_default)
     }
 
     pub async fn close_connection(&self, name: &str) -> Result<(), Fault> {
@@ -268,38 +268,39 @@ impl Api {
     }
 
     /// Gets the resource at a path, or `None` if it does not exist.
-    async fn read<T: DeserializeOwned>(&self, path: &[&str]) -> Result<Option<T>, Fault> {
-        self.read_at(&self.url(path)).await
+    async fn get_path<T: DeserializeOwned>(&self, path: &[&str]) -> Result<Option<T>, Fault> {
+        self.get_url(&self.url(path)).await
     }
 
-    async fn read_at<T: DeserializeOwned>(&self, url: &str) -> Result<Option<T>, Fault> {
+    async fn get_url<T: DeserializeOwned>(&self, url: &str) -> Result<Option<T>, Fault> {
         let found = async {
             let reply = self.send(Method::GET, url, None).await?;
             match reply.status.as_u16() {
                 200 => reply.json().map(Some),
                 404 => Ok(None),
-                _ => Err(self.refused(&reply)),
+                _ => Err(self.classify_failure(&reply)),
             }
         };
-        found.await.map_err(|fault| self.at(Fault { effect: Effect::None, ..fault }))
+        found.await.map_err(|fault| self.with_location(Fault { effect: Effect::None, ..fault }))
     }
 
     /// Changes the resource at a path. Deleting one that does not exist succeeds.
     async fn change(&self, method: Method, path: &[&str], body: Option<&Value>) -> Result<(), Fault> {
         let deletes = method == Method::DELETE;
-        let reply = self.send(method, &self.url(path), body).await.map_err(|fault| self.at(fault))?;
+        let reply =
+            self.send(method, &self.url(path), body).await.map_err(|fault| self.with_location(fault))?;
         match reply.status.as_u16() {
             200..=299 => Ok(()),
             404 if deletes => Ok(()),
-            _ => Err(self.at(self.refused(&reply))),
+            _ => Err(self.with_location(self.classify_failure(&reply))),
         }
     }
 
     fn url(&self, path: &[&str]) -> String {
-        path.iter().fold(self.root.clone(), |url, part| url + "/" + &escaped(part))
+        path.iter().fold(self.base_url.clone(), |url, part| url + "/" + &encode_path_segment(part))
     }
 
-    async fn send(&self, method: Method, url: &str, body: Option<&Value>) -> Result<Reply, Fault> {
+    async fn send(&self, method: Method, url: &str, body: Option<&Value>) -> Result<ParsedResponse, Fault> {
         let mut request = self.http.request(method, url);
         request = request.basic_auth(&self.admin.principal, Some(self.admin.password()));
         if let Some(body) = body {
@@ -309,41 +310,41 @@ impl Api {
     }
 
     /// Both a wrong password and a missing tag result in 401. The reason distinguishes them ("Not administrator user").
-    fn refused(&self, reply: &Reply) -> Fault {
-        let reason = match reply.json::<Refusal>() {
-            Ok(Refusal { reason: Value::String(reason) }) => reason,
+    fn classify_failure(&self, reply: &ParsedResponse) -> Fault {
+        let reason = match reply.json::<ErrorResponse>() {
+            Ok(ErrorResponse { reason: Value::String(reason) }) => reason,
             Ok(_) | Err(_) => String::new(),
         };
         let name = &self.admin.principal;
         match reply.status.as_u16() {
             401 if reason.starts_with("Not ") => Fault::rejected(format!(
                 "`{name}` lacks the tag `administrator`; run: rabbitmqctl set_user_tags {} administrator",
-                quoted(name)
+                shell_quote(name)
             )),
             401 => Fault::wrong_credential(format!("the administrative user `{name}` is refused: {reason}")),
-            _ => reply.fault(&reason),
+            _ => reply.to_fault(&reason),
         }
     }
 
-    fn at(&self, fault: Fault) -> Fault {
-        fault.within(&format!("management API at {}", self.place))
+    fn with_location(&self, fault: Fault) -> Fault {
+        fault.with_context(&format!("management API at {}", self.place))
     }
 }
 
 /// Returns how many milliseconds the server's clock is ahead. `date` has whole seconds, so less than two count as zero.
-fn ahead(date: SystemTime) -> i64 {
+fn clock_skew_ms(date: SystemTime) -> i64 {
     let millis = |span: Duration| i64::try_from(span.as_millis()).unwrap_or(i64::MAX);
     let skew_ms =
         date.duration_since(SystemTime::now()).map_or_else(|error| -millis(error.duration()), millis);
     if skew_ms.abs() < 2_000 { 0 } else { skew_ms }
 }
 
-pub fn limits(user: &User) -> BTreeMap<&str, &Value> {
+pub fn user_limits(user: &BrokerUser) -> BTreeMap<&str, &Value> {
     user.limits.as_object().into_iter().flatten().map(|(name, value)| (name.as_str(), value)).collect()
 }
 
 /// Percent-encodes a path segment (RFC 3986). The virtual host `/` is a single segment too.
-fn escaped(part: &str) -> String {
+fn encode_path_segment(part: &str) -> String {
     let mut escaped = String::with_capacity(part.len());
     for byte in part.bytes() {
         match byte {
@@ -358,11 +359,11 @@ fn escaped(part: &str) -> String {
 
 /// Hashes a password as RabbitMQ stores it: a salt, then the SHA-256 of the salt and the password
 /// (<https://www.rabbitmq.com/docs/passwords>).
-fn hashed(password: &str) -> Zeroizing<String> {
-    salted(rand::random(), password)
+fn hash_password(password: &str) -> Zeroizing<String> {
+    hash_with_salt(rand::random(), password)
 }
 
-fn salted(salt: [u8; SALT_BYTES], password: &str) -> Zeroizing<String> {
+fn hash_with_salt(salt: [u8; SALT_BYTES], password: &str) -> Zeroizing<String> {
     let digest = Sha256::new().chain_update(salt).chain_update(password).finalize();
     Zeroizing::new(BASE64_STANDARD.encode([&salt[..], &digest[..]].concat()))
 }
@@ -373,20 +374,20 @@ mod tests {
 
     #[test]
     fn a_password_is_hashed_as_in_the_documentation_of_rabbitmq() {
-        let hash = salted([0x90, 0x8D, 0xC6, 0x0A], "test12");
+        let hash = hash_with_salt([0x90, 0x8D, 0xC6, 0x0A], "test12");
         assert_eq!(*hash, "kI3GCqW5JLMJa4iX1lo7X4D6XbYqlLgxIs30+P6tENUV2POR");
     }
 
     #[test]
     fn a_name_stays_one_path_segment() {
-        assert_eq!(escaped("/"), "%2F");
-        assert_eq!(escaped("a b/../c?d#é"), "a%20b%2F..%2Fc%3Fd%23%C3%A9");
+        assert_eq!(encode_path_segment("/"), "%2F");
+        assert_eq!(encode_path_segment("a b/../c?d#é"), "a%20b%2F..%2Fc%3Fd%23%C3%A9");
     }
 
     #[test]
     fn tags_are_read_in_both_forms() {
         for tags in [json!("management,monitoring"), json!(["management", "monitoring"])] {
-            let user = User { name: "a".into(), tags, limits: Value::Null };
+            let user = BrokerUser { name: "a".into(), tags, limits: Value::Null };
             assert_eq!(user.tags(), ["management", "monitoring"]);
         }
     }

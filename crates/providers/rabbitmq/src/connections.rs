@@ -6,26 +6,26 @@ use model::{process::attempt::FailureClass, time::Time};
 use provider_sdk::{Fault, LoginActivity, clients::ClientCounts};
 use tokio::time::{Instant, sleep};
 
-use crate::api::{Api, Connection};
+use crate::api::{ConnectionStats, ManagementApi};
 
 /// Polling interval for connections.
-const LOOK_AGAIN: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Consecutive polls that must find no connection: a new one is listed slightly after it authenticates.
-const EMPTY_LOOKS: u32 = 3;
+const REQUIRED_EMPTY_POLLS: u32 = 3;
 /// Statistics are at most five seconds old. This long after a connection was closed, it is gone if they do not show it,
 /// even if the broker still lists it. This long after a password was retired, they show every connection opened with
 /// it.
-pub const STATISTICS_AFTER: Duration = Duration::from_secs(6);
+pub const STATISTICS_DELAY: Duration = Duration::from_secs(6);
 /// How long to sample connections, to catch short ones.
-const WATCHED_FOR: Duration = Duration::from_secs(1);
+const SAMPLE_DURATION: Duration = Duration::from_secs(1);
 /// The connection name that Revolve uses.
-pub const OWN: &str = "revolve";
+pub const OWN_CONNECTION_NAME: &str = "revolve";
 
 /// Closes a user's connections and returns once they are gone. If the user `lives_on` with a newer password, later
 /// connections are left open.
-pub async fn close(api: &Api, user: &str, keeps_password: bool) -> Result<u64, Fault> {
-    let Some(open) = api.connections(user).await? else {
-        return close_shown(api, user, keeps_password).await;
+pub async fn close(api: &ManagementApi, user: &str, keeps_password: bool) -> Result<u64, Fault> {
+    let Some(open) = api.connection_names(user).await? else {
+        return close_by_name(api, user, keeps_password).await;
     };
     let mut seen = BTreeSet::from_iter(open);
     if !seen.is_empty() {
@@ -33,12 +33,12 @@ pub async fn close(api: &Api, user: &str, keeps_password: bool) -> Result<u64, F
     }
     let (started, mut gone) = (Instant::now(), BTreeSet::new());
     let mut empty_polls = 0;
-    while empty_polls < EMPTY_LOOKS {
-        sleep(LOOK_AGAIN).await;
-        let mut remaining = api.connections(user).await?.unwrap_or_default();
-        if started.elapsed() > STATISTICS_AFTER {
+    while empty_polls < REQUIRED_EMPTY_POLLS {
+        sleep(POLL_INTERVAL).await;
+        let mut remaining = api.connection_names(user).await?.unwrap_or_default();
+        if started.elapsed() > STATISTICS_DELAY {
             for name in &remaining {
-                if seen.contains(name) && !api.is_shown(name).await? {
+                if seen.contains(name) && !api.is_in_statistics(name).await? {
                     gone.insert(name.clone());
                 }
             }
@@ -58,11 +58,11 @@ pub async fn close(api: &Api, user: &str, keeps_password: bool) -> Result<u64, F
 
 /// Like [`close`], for brokers before 3.10.8, which only list all users' connections, and with a delay. Closes each
 /// connection by name.
-async fn close_shown(api: &Api, user: &str, keeps_password: bool) -> Result<u64, Fault> {
+async fn close_by_name(api: &ManagementApi, user: &str, keeps_password: bool) -> Result<u64, Fault> {
     let (mut seen, mut last_found) = (BTreeSet::new(), Instant::now());
     loop {
-        let (shown, _) = api.shown_connections(user).await?;
-        for Connection { name, .. } in &shown {
+        let (shown, _) = api.connection_stats(user).await?;
+        for ConnectionStats { name, .. } in &shown {
             let is_new = seen.insert(name.clone());
             if is_new || !keeps_password {
                 api.close_connection(name).await?;
@@ -71,10 +71,10 @@ async fn close_shown(api: &Api, user: &str, keeps_password: bool) -> Result<u64,
                 last_found = Instant::now();
             }
         }
-        if last_found.elapsed() > STATISTICS_AFTER && (keeps_password || shown.is_empty()) {
+        if last_found.elapsed() > STATISTICS_DELAY && (keeps_password || shown.is_empty()) {
             return Ok(count(&seen));
         }
-        sleep(LOOK_AGAIN * 5).await;
+        sleep(POLL_INTERVAL * 5).await;
     }
 }
 
@@ -83,17 +83,17 @@ fn count(names: &BTreeSet<String>) -> u64 {
 }
 
 /// Lists the clients that have opened connections as `user` since `since`.
-pub async fn watch(api: &Api, user: &str, since: Time) -> Result<LoginActivity, Fault> {
+pub async fn sample_activity(api: &ManagementApi, user: &str, since: Time) -> Result<LoginActivity, Fault> {
     let started = Instant::now();
-    let before = BTreeSet::from_iter(api.connections(user).await?.unwrap_or_default());
+    let before = BTreeSet::from_iter(api.connection_names(user).await?.unwrap_or_default());
     let mut new = BTreeSet::new();
-    while started.elapsed() < WATCHED_FOR {
-        sleep(LOOK_AGAIN).await;
-        let open = api.connections(user).await?.unwrap_or_default();
+    while started.elapsed() < SAMPLE_DURATION {
+        sleep(POLL_INTERVAL).await;
+        let open = api.connection_names(user).await?.unwrap_or_default();
         new.extend(open.into_iter().filter(|name| !before.contains(name)));
     }
     loop {
-        let (shown, skew_ms) = match api.shown_connections(user).await {
+        let (shown, skew_ms) = match api.connection_stats(user).await {
             Ok(shown) => shown,
             // Statistics may be switched off.
             Err(fault) if fault.class == FailureClass::RejectedByTarget => {
@@ -103,26 +103,28 @@ pub async fn watch(api: &Api, user: &str, since: Time) -> Result<LoginActivity, 
         };
         let since = since.0.saturating_add_signed(skew_ms);
         let mut clients = ClientCounts::default();
-        for one in shown.iter().filter(|one| one.connected_at > since && one.client() != OWN) {
-            clients.add(one.client(), &one.peer_host);
+        for one in
+            shown.iter().filter(|one| one.connected_at > since && one.client_name() != OWN_CONNECTION_NAME)
+        {
+            clients.add(one.client_name(), &one.peer_host);
         }
         // These connections may have closed before the statistics recorded them.
         for name in new.iter().filter(|name| !shown.iter().any(|one| one.name == **name)) {
-            clients.add("a client", peer(name));
+            clients.add("a client", peer_host(name));
         }
         // A connection that is listed but not in the statistics is either new or stale. The statistics will soon show
         // which.
-        let open = api.connections(user).await?.unwrap_or_default();
+        let open = api.connection_names(user).await?.unwrap_or_default();
         let is_unclear = open.iter().any(|name| !shown.iter().any(|one| one.name == *name));
-        if !clients.is_empty() || !is_unclear || started.elapsed() > STATISTICS_AFTER {
+        if !clients.is_empty() || !is_unclear || started.elapsed() > STATISTICS_DELAY {
             return Ok(clients.into());
         }
-        sleep(LOOK_AGAIN * 5).await;
+        sleep(POLL_INTERVAL * 5).await;
     }
 }
 
 /// The address of the client in a name such as `10.0.0.5:51404 -> 10.0.0.9:5672`.
-fn peer(connection: &str) -> &str {
+fn peer_host(connection: &str) -> &str {
     let client = connection.split(" -> ").next().unwrap_or(connection);
     client.rsplit_once(':').map_or(client, |(host, _)| host)
 }

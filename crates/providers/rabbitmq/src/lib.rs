@@ -6,15 +6,15 @@
 mod amqp;
 mod api;
 mod connections;
+mod inspection;
 mod preflight;
 mod settings;
 mod statistics;
-mod survey;
-mod wire;
+mod transport;
 
 use std::{collections::BTreeSet, iter, sync::Arc};
 
-use api::Api;
+use api::ManagementApi;
 use async_trait::async_trait;
 use model::{
     process::attempt::FailureClass,
@@ -23,33 +23,34 @@ use model::{
         target::{SecretPolicy, Target},
     },
     time::Time,
-    usage::{Right, Usage},
+    usage::{AccessRight, ObservedUsage},
 };
 use provider_sdk::{
-    AccountControl, Address, Capabilities, ClosedSessions, Fault, Inspector, InstallRequest, Login,
-    LoginActivity, Material, NodeSettings, Origin, Password, Place, PlaceKind, PreflightIssue, Probe,
-    Provider, Requirements, RetireRequest, Rights, TEMPORARY_PREFIX, TemporaryUser, TemporaryUsers, Topology,
+    AccountControl, Capabilities, ClosedSessions, Fault, Inspector, InstallRequest, Login, LoginActivity,
+    Material, NodeSettings, Password, PlaceKind, PreflightIssue, Probe, Provider, Requirements,
+    RetireRequest, RightsByName, TEMPORARY_PREFIX, TargetAddress, TargetPlace, TemporaryUser, TemporaryUsers,
+    Topology, ValueOrigin,
     certificate::ClientCertificate,
-    network::{Endpoint, is_loopback, reach},
-    params::{Description, ParamError},
-    preflight::pass,
-    provider::refuses_any_password,
-    target::{AccountNameError, StrategyError, TargetKind, protect_admin, refused},
+    network::{Endpoint, check_reachable, is_loopback},
+    params::{KindDescription, ParamError},
+    preflight::fail_if_blocking,
+    provider::check_wrong_password_refused,
+    target::{AccountNameError, StrategyError, TargetKind, invalid_target_fault, protect_admin},
 };
 use rustls::ClientConfig;
-use settings::{DESCRIPTION, Settings};
+use settings::{DESCRIPTION, RabbitMqSettings};
 
 /// Maximum length of a user name. AMQP encodes the length in one byte.
-const NAME_BYTES: usize = 255;
+const MAX_NAME_BYTES: usize = 255;
 pub struct RabbitMq;
 
 impl TargetKind for RabbitMq {
-    fn description(&self) -> &'static Description {
+    fn description(&self) -> &'static KindDescription {
         &DESCRIPTION
     }
 
     fn check(&self, target: &Target) -> Result<(), ParamError> {
-        let settings = Settings::parse(&target.params)?;
+        let settings = RabbitMqSettings::parse(&target.params)?;
         match target.break_glass_roles.contains(&settings.admin_user) {
             true => Err(ParamError::invalid(
                 "breakGlassRoles",
@@ -59,28 +60,28 @@ impl TargetKind for RabbitMq {
         }
     }
 
-    fn supports(&self, _: &Target, strategy: &Strategy) -> Result<(), StrategyError> {
-        supports(strategy)
+    fn check_strategy(&self, _: &Target, strategy: &Strategy) -> Result<(), StrategyError> {
+        check_strategy(strategy)
     }
 
-    fn shows_sessions(&self) -> bool {
+    fn can_list_sessions(&self) -> bool {
         true
     }
 
     fn capabilities(&self, _: &Target) -> Capabilities {
-        Capabilities { origin: Origin::Generated, tells_sessions_apart: false, ends_by_itself: false }
+        Capabilities { origin: ValueOrigin::Generated, distinguishes_sessions: false, expires_users: false }
     }
 
     fn sees_session_activity(&self) -> bool {
         false
     }
 
-    fn address(&self, target: &Target) -> Result<Address, ParamError> {
-        Settings::parse(&target.params).map(|settings| settings.address())
+    fn address(&self, target: &Target) -> Result<TargetAddress, ParamError> {
+        RabbitMqSettings::parse(&target.params).map(|settings| settings.consumer_address())
     }
 
-    fn server(&self, target: &Target) -> Result<Address, ParamError> {
-        Settings::parse(&target.params).map(|settings| settings.server())
+    fn server_address(&self, target: &Target) -> Result<TargetAddress, ParamError> {
+        RabbitMqSettings::parse(&target.params).map(|settings| settings.server_address())
     }
 
     fn connect(
@@ -89,15 +90,20 @@ impl TargetKind for RabbitMq {
         access: Material,
         _: &NodeSettings,
     ) -> Result<Box<dyn Provider>, Fault> {
-        let settings = Settings::parse(&target.params).map_err(|error| refused(target, &error))?;
-        let certificate = ClientCertificate::of(&access)?;
+        let settings =
+            RabbitMqSettings::parse(&target.params).map_err(|error| invalid_target_fault(target, &error))?;
+        let certificate = ClientCertificate::from_access(&access)?;
         let tls = settings.network.tls.client_config(certificate.as_ref())?;
-        let api = Api::new(&settings, tls.clone(), Login::new(settings.admin_user.clone(), access.clone()))?;
-        Ok(Box::new(Broker { settings, tls: tls.map(Arc::new), api, access }))
+        let api = ManagementApi::new(
+            &settings,
+            tls.clone(),
+            Login::new(settings.admin_user.clone(), access.clone()),
+        )?;
+        Ok(Box::new(RabbitMqProvider { settings, tls: tls.map(Arc::new), api, access }))
     }
 }
 
-fn supports(strategy: &Strategy) -> Result<(), StrategyError> {
+fn check_strategy(strategy: &Strategy) -> Result<(), StrategyError> {
     if let Strategy::Overlapping { .. } = strategy {
         return Err(StrategyError::OnePassword { account: "a RabbitMQ user" });
     }
@@ -112,43 +118,47 @@ fn supports(strategy: &Strategy) -> Result<(), StrategyError> {
 /// Checks that `name` is valid for a user or virtual host, and as a URL path segment.
 fn check_name(name: &str) -> Result<(), AccountNameError> {
     let is_path = matches!(name, "" | "." | "..");
-    if is_path || name.len() > NAME_BYTES || name.contains('\0') {
+    if is_path || name.len() > MAX_NAME_BYTES || name.contains('\0') {
         return Err(AccountNameError::invalid(
             name,
             "a name in RabbitMQ",
-            format!("use 1 to {NAME_BYTES} bytes"),
+            format!("use 1 to {MAX_NAME_BYTES} bytes"),
         ));
     }
     Ok(())
 }
 
 /// The reason given for a node that the others cannot see.
-const AWAY: &str = "the node is not running, or is unreachable from the node that was queried";
+const NODE_DOWN: &str = "the node is not running, or is unreachable from the node that was queried";
 
 /// A broker or a cluster. The nodes of a cluster share their users, and each knows the connections of all nodes that it
 /// can reach.
-struct Broker {
-    settings: Settings,
+struct RabbitMqProvider {
+    settings: RabbitMqSettings,
     tls: Option<Arc<ClientConfig>>,
-    api: Api,
+    api: ManagementApi,
     access: Material,
 }
 
-impl Broker {
+impl RabbitMqProvider {
     async fn log_in(&self, server: &Endpoint, tls: Option<Arc<ClientConfig>>, login: &Login) -> Probe {
-        let Settings { vhost, network, .. } = &self.settings;
+        let RabbitMqSettings { vhost, network, .. } = &self.settings;
         amqp::probe(server, tls, login, vhost, network.connect_timeout).await
     }
 
     /// Returns the nodes that the responding node cannot see. They may still have open connections and outdated users.
-    async fn away(&self) -> Result<Vec<String>, Fault> {
+    async fn down_nodes(&self) -> Result<Vec<String>, Fault> {
         let nodes = self.api.nodes().await?.into_iter();
         Ok(nodes.filter(|node| !node.running).map(|node| node.name).collect())
     }
 
     /// Returns the issues that affect `strategy`.
-    async fn survey(&self, strategy: &Strategy, is_own_login: bool) -> Result<Vec<PreflightIssue>, Fault> {
-        supports(strategy).map_err(Fault::permanent)?;
+    async fn run_checks(
+        &self,
+        strategy: &Strategy,
+        is_own_login: bool,
+    ) -> Result<Vec<PreflightIssue>, Fault> {
+        check_strategy(strategy).map_err(Fault::permanent)?;
         let names = strategy.usernames();
         let admin = &self.settings.admin_user;
         if !is_own_login && names.contains(&admin.as_str()) {
@@ -158,17 +168,17 @@ impl Broker {
         }
         let (mut issues, mut accounts) = (Vec::new(), Vec::new());
         for name in names {
-            let account = preflight::account(&self.api, name).await?;
-            issues.extend(preflight::of_user(name, account.as_ref(), &self.settings.vhost));
+            let account = preflight::read_account(&self.api, name).await?;
+            issues.extend(preflight::check_user(name, account.as_ref(), &self.settings.vhost));
             accounts.extend(account);
         }
         if let [first, second] = &accounts[..] {
-            issues.extend(preflight::alike(first, second));
+            issues.extend(preflight::compare_accounts(first, second));
         }
         for account in &accounts {
-            issues.extend(preflight::of_protection(&self.api, account.user()).await?);
+            issues.extend(preflight::check_protection(&self.api, account.user()).await?);
             let random_login = Login::new(&account.user().name, Password::generate(&SecretPolicy::default()));
-            match refuses_any_password(self, &random_login).await {
+            match check_wrong_password_refused(self, &random_login).await {
                 Err(fault) if fault.class == FailureClass::Permanent => {
                     issues.push(PreflightIssue { fix: None, ..PreflightIssue::missing(fault.message, "") });
                 }
@@ -180,16 +190,19 @@ impl Broker {
 }
 
 #[async_trait]
-impl Provider for Broker {
+impl Provider for RabbitMqProvider {
     async fn check(&self, requirements: Requirements<'_>) -> Result<Vec<PreflightIssue>, Fault> {
         // A user that cannot read itself cannot change others.
         self.api.user(&self.settings.admin_user).await?;
         let mut issues = match requirements.strategy {
             None => Vec::new(),
-            Some(strategy) => self.survey(strategy, requirements.is_own_login).await?,
+            Some(strategy) => self.run_checks(strategy, requirements.is_own_login).await?,
         };
         for role in requirements.break_glass_roles {
-            issues.extend(preflight::of_lent(role, preflight::account(&self.api, role).await?.as_ref()));
+            issues.extend(preflight::check_break_glass_user(
+                role,
+                preflight::read_account(&self.api, role).await?.as_ref(),
+            ));
         }
         issues.extend(self.settings.network.tls.unverified_notice());
         Ok(issues)
@@ -197,7 +210,7 @@ impl Provider for Broker {
 
     async fn preflight(&self, requirements: Requirements<'_>) -> Result<(), Fault> {
         let Some(strategy) = requirements.strategy else { return Ok(()) };
-        pass(&self.survey(strategy, requirements.is_own_login).await?)
+        fail_if_blocking(&self.run_checks(strategy, requirements.is_own_login).await?)
     }
 
     async fn probe(&self, login: &Login) -> Probe {
@@ -219,7 +232,7 @@ impl Provider for Broker {
     async fn retire(&self, request: &RetireRequest<'_>) -> Result<String, Fault> {
         protect_admin(request, |name| name == self.settings.admin_user)?;
         let name = &request.login.principal;
-        if lives_on(request) {
+        if keeps_newer_password(request) {
             return Ok(format!("`{name}` has one password, and it is a newer one"));
         }
         let Some(user) = self.api.user(name).await? else {
@@ -233,8 +246,9 @@ impl Provider for Broker {
     /// reconnect.
     async fn sever(&self, request: &RetireRequest<'_>) -> Result<ClosedSessions, Fault> {
         protect_admin(request, |name| name == self.settings.admin_user)?;
-        let count = connections::close(&self.api, &request.login.principal, lives_on(request)).await?;
-        let missed = self.away().await?.into_iter().map(|node| (node, AWAY.to_owned())).collect();
+        let count =
+            connections::close(&self.api, &request.login.principal, keeps_newer_password(request)).await?;
+        let missed = self.down_nodes().await?.into_iter().map(|node| (node, NODE_DOWN.to_owned())).collect();
         Ok(ClosedSessions { count, missed })
     }
 
@@ -256,17 +270,17 @@ impl Provider for Broker {
 }
 
 #[async_trait]
-impl Topology for Broker {
-    async fn places(&self) -> Result<Vec<Place>, Fault> {
-        let nodes = self.api.nodes().await?.into_iter().map(|node| Place {
+impl Topology for RabbitMqProvider {
+    async fn places(&self) -> Result<Vec<TargetPlace>, Fault> {
+        let nodes = self.api.nodes().await?.into_iter().map(|node| TargetPlace {
             name: node.name,
             kind: PlaceKind::Server,
-            hindrance: (!node.running).then(|| AWAY.to_owned()),
+            hindrance: (!node.running).then(|| NODE_DOWN.to_owned()),
         });
-        let mut places: Vec<Place> = nodes.collect();
-        if let Some((consumer, _)) = self.settings.for_consumers() {
-            let reached = reach(&consumer, self.settings.network.connect_timeout).await;
-            places.push(Place {
+        let mut places: Vec<TargetPlace> = nodes.collect();
+        if let Some((consumer, _)) = self.settings.consumer_endpoint() {
+            let reached = check_reachable(&consumer, self.settings.network.connect_timeout).await;
+            places.push(TargetPlace {
                 name: consumer.to_string(),
                 kind: PlaceKind::ForConsumers,
                 hindrance: reached.err().map(|error| error.to_string()),
@@ -278,7 +292,7 @@ impl Topology for Broker {
     /// A probe at one node also holds for all nodes that it can reach.
     async fn probe_everywhere(&self, login: &Login) -> Vec<(String, Probe)> {
         let probe = self.probe(login).await;
-        let down = match self.away().await {
+        let down = match self.down_nodes().await {
             Ok(nodes) => nodes,
             Err(fault) => {
                 tracing::debug!(%fault, "failed to list the nodes that are down");
@@ -286,17 +300,17 @@ impl Topology for Broker {
             }
         };
         let place = if down.is_empty() { String::new() } else { self.settings.amqp.to_string() };
-        let down = down.into_iter().map(|node| (node, Probe::Unknown(Fault::unreachable(AWAY))));
+        let down = down.into_iter().map(|node| (node, Probe::Unknown(Fault::unreachable(NODE_DOWN))));
         iter::once((place, probe)).chain(down).collect()
     }
 
     async fn probe_for_consumers(&self, login: &Login) -> Option<(String, Probe)> {
-        let (consumer, tls) = self.settings.for_consumers()?;
+        let (consumer, tls) = self.settings.consumer_endpoint()?;
         let place = consumer.to_string();
         if is_loopback(&consumer.host) && !is_loopback(&self.settings.amqp.host) {
             return Some((place, Probe::Unasked("the address is local to each consumer's host".into())));
         }
-        let tls = ClientCertificate::of(&self.access)
+        let tls = ClientCertificate::from_access(&self.access)
             .and_then(|certificate| tls.client_config(certificate.as_ref()));
         Some((
             place,
@@ -314,18 +328,18 @@ impl Topology for Broker {
         request: &RetireRequest<'_>,
         places: &[String],
     ) -> Result<ClosedSessions, Fault> {
-        let down = self.away().await?.into_iter().filter(|node| places.contains(node));
-        let missed: Vec<_> = down.map(|node| (node, AWAY.to_owned())).collect();
+        let down = self.down_nodes().await?.into_iter().filter(|node| places.contains(node));
+        let missed: Vec<_> = down.map(|node| (node, NODE_DOWN.to_owned())).collect();
         if missed.is_empty() { self.sever(request).await } else { Ok(ClosedSessions { count: 0, missed }) }
     }
 }
 
 #[async_trait]
-impl TemporaryUsers for Broker {
+impl TemporaryUsers for RabbitMqProvider {
     async fn install_user(&self, temporary: &TemporaryUser) -> Result<String, Fault> {
-        let (name, role) = (check_temporary(&temporary.login.principal)?, &temporary.role);
-        let account = preflight::account(&self.api, role).await?;
-        pass(&Vec::from_iter(preflight::of_lent(role, account.as_ref())))?;
+        let (name, role) = (check_temporary_name(&temporary.login.principal)?, &temporary.role);
+        let account = preflight::read_account(&self.api, role).await?;
+        fail_if_blocking(&Vec::from_iter(preflight::check_break_glass_user(role, account.as_ref())))?;
         let Some(account) = account else {
             return Err(Fault::rejected(format!("user `{role}` does not exist")));
         };
@@ -336,13 +350,13 @@ impl TemporaryUsers for Broker {
     }
 
     async fn remove_user(&self, principal: &str, _role: &str) -> Result<String, Fault> {
-        self.api.delete_user(check_temporary(principal)?).await?;
+        self.api.delete_user(check_temporary_name(principal)?).await?;
         Ok(format!("`{principal}` is removed; queues and exchanges that it declared stay"))
     }
 }
 
 #[async_trait]
-impl AccountControl for Broker {
+impl AccountControl for RabbitMqProvider {
     async fn close_user(&self, stand_in: &Login) -> Result<String, Fault> {
         provider_sdk::provider::close_user(self, stand_in, stand_in.principal == self.settings.admin_user)
             .await
@@ -350,21 +364,21 @@ impl AccountControl for Broker {
 }
 
 #[async_trait]
-impl Inspector for Broker {
-    async fn list_sessions(&self) -> Result<Option<Vec<model::watch::Session>>, Fault> {
-        survey::sessions(&self.api).await.map(Some)
+impl Inspector for RabbitMqProvider {
+    async fn list_sessions(&self) -> Result<Option<Vec<model::watch::TargetSession>>, Fault> {
+        inspection::list_sessions(&self.api).await.map(Some)
     }
 
-    async fn list_rights(&self, names: &BTreeSet<String>) -> Result<Rights, Fault> {
-        survey::rights(&self.api, names).await
+    async fn list_rights(&self, names: &BTreeSet<String>) -> Result<RightsByName, Fault> {
+        inspection::list_rights(&self.api, names).await
     }
 
-    async fn granted_rights(&self, principal: &str) -> Result<BTreeSet<Right>, Fault> {
-        statistics::granted(&self.api, principal).await
+    async fn granted_rights(&self, principal: &str) -> Result<BTreeSet<AccessRight>, Fault> {
+        statistics::granted_rights(&self.api, principal).await
     }
 
-    async fn access_stats(&self, principal: &str) -> Result<Usage, Fault> {
-        statistics::used(&self.api, principal).await
+    async fn access_stats(&self, principal: &str) -> Result<ObservedUsage, Fault> {
+        statistics::measure_usage(&self.api, principal).await
     }
 
     async fn list_logins(&self) -> Result<Vec<String>, Fault> {
@@ -374,16 +388,16 @@ impl Inspector for Broker {
     }
 
     async fn logins_since(&self, login: &Login, since: Time) -> Result<LoginActivity, Fault> {
-        connections::watch(&self.api, &login.principal, since).await
+        connections::sample_activity(&self.api, &login.principal, since).await
     }
 }
 
 /// Whether the user keeps a newer password.
-fn lives_on(request: &RetireRequest<'_>) -> bool {
+fn keeps_newer_password(request: &RetireRequest<'_>) -> bool {
     request.survivor.is_some_and(|survivor| survivor.principal == request.login.principal)
 }
 
-fn check_temporary(name: &str) -> Result<&str, Fault> {
+fn check_temporary_name(name: &str) -> Result<&str, Fault> {
     match name.starts_with(TEMPORARY_PREFIX) {
         true => Ok(name),
         false => Err(Fault::permanent(format!("`{name}` is not a temporary user"))),
@@ -403,7 +417,7 @@ mod tests {
         net::TcpListener,
     };
 
-    use super::{connections::STATISTICS_AFTER, *};
+    use super::{connections::STATISTICS_DELAY, *};
 
     /// Starts a mock management API that maps the start of each request to a status and a body.
     async fn broker(respond: impl Fn(&str) -> (u16, &'static str) + Send + 'static) -> SocketAddr {
@@ -440,7 +454,7 @@ mod tests {
         let server = RabbitMq.connect(&target, access, &NodeSettings::default()).unwrap();
         let login = Login::new("app", secrecy::SecretString::from("ended"));
         let request = RetireRequest { login: &login, survivor: None };
-        tokio::time::timeout(STATISTICS_AFTER + Duration::from_secs(2), server.sever(&request))
+        tokio::time::timeout(STATISTICS_DELAY + Duration::from_secs(2), server.sever(&request))
             .await
             .map(Result::unwrap)
     }
@@ -457,7 +471,7 @@ mod tests {
         let gone = listing(r#"{"items": []}"#).await;
         let open = listing(r#"{"items": [{"name": "a -> b"}]}"#).await;
         let (gone, open) = tokio::join!(sever(gone), sever(open));
-        assert_eq!(gone, Ok(ClosedSessions { count: 1, missed: vec![("b".into(), AWAY.into())] }));
+        assert_eq!(gone, Ok(ClosedSessions { count: 1, missed: vec![("b".into(), NODE_DOWN.into())] }));
         assert!(open.is_err(), "an open connection is waited for");
     }
 
@@ -481,10 +495,10 @@ mod tests {
 
     #[test]
     fn unsupported_strategies_and_invalid_user_names_are_rejected() {
-        let overlapping = supports(&Strategy::Overlapping { username: "app".into() });
+        let overlapping = check_strategy(&Strategy::Overlapping { username: "app".into() });
         assert!(overlapping.unwrap_err().to_string().contains("alternating-users"));
         let two = |second: &str| Strategy::AlternatingUsers { usernames: ["app".into(), second.into()] };
-        assert!(supports(&two("app")).is_err() && supports(&two("..")).is_err());
-        assert_eq!(supports(&two("app b")), Ok(()));
+        assert!(check_strategy(&two("app")).is_err() && check_strategy(&two("..")).is_err());
+        assert_eq!(check_strategy(&two("app b")), Ok(()));
     }
 }

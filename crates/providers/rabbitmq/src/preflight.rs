@@ -2,53 +2,57 @@
 
 use std::collections::BTreeSet;
 
-use provider_sdk::{Fault, IssueSeverity, PreflightIssue, shell::quoted};
+use provider_sdk::{Fault, IssueSeverity, PreflightIssue, shell::shell_quote};
 
-use crate::api::{Api, PROTECTED, Permission, TopicPermission, User, limits};
+use crate::api::{BrokerUser, ManagementApi, PROTECTED_TAG, TopicPermission, VhostPermission, user_limits};
 
 /// The tag that allows creating users.
-const ADMINISTRATOR: &str = "administrator";
+const ADMINISTRATOR_TAG: &str = "administrator";
 
-pub struct Account {
-    user: User,
-    permissions: Vec<Permission>,
+pub struct BrokerAccount {
+    user: BrokerUser,
+    permissions: Vec<VhostPermission>,
     topics: Vec<TopicPermission>,
 }
 
-pub async fn account(api: &Api, name: &str) -> Result<Option<Account>, Fault> {
+pub async fn read_account(api: &ManagementApi, name: &str) -> Result<Option<BrokerAccount>, Fault> {
     let Some(user) = api.user(name).await? else { return Ok(None) };
     let (permissions, topics) = (api.permissions(name).await?, api.topic_permissions(name).await?);
-    Ok(Some(Account { user, permissions, topics }))
+    Ok(Some(BrokerAccount { user, permissions, topics }))
 }
 
 /// Checks that a user exists and may open the target's virtual host.
-pub fn of_user(name: &str, account: Option<&Account>, vhost: &str) -> Option<PreflightIssue> {
+pub fn check_user(name: &str, account: Option<&BrokerAccount>, vhost: &str) -> Option<PreflightIssue> {
     let Some(account) = account else {
         let message = format!("user `{name}` does not exist: create it with its permissions first");
-        return Some(PreflightIssue::missing(message, format!("rabbitmqctl add_user {}", quoted(name))));
+        return Some(PreflightIssue::missing(message, format!("rabbitmqctl add_user {}", shell_quote(name))));
     };
     let may_enter = account.permissions.iter().any(|one| one.vhost == vhost);
     (!may_enter).then(|| {
         let message =
             format!("`{name}` may not open the virtual host `{vhost}`: give it the patterns it needs");
-        let none = Permission {
+        let none = VhostPermission {
             vhost: vhost.to_owned(),
             configure: String::new(),
             write: String::new(),
             read: String::new(),
         };
-        PreflightIssue::missing(message, none.command(name))
+        PreflightIssue::missing(message, none.set_command(name))
     })
 }
 
 /// Reports a user whose password the management API refuses to change.
-pub async fn of_protection(api: &Api, user: &User) -> Result<Option<PreflightIssue>, Fault> {
-    if !user.tags().contains(&PROTECTED) {
+pub async fn check_protection(
+    api: &ManagementApi,
+    user: &BrokerUser,
+) -> Result<Option<PreflightIssue>, Fault> {
+    if !user.tags().contains(&PROTECTED_TAG) {
         return Ok(None);
     }
     let name = &user.name;
     let unprotected = user.unprotected();
-    let arguments: Vec<String> = [name.as_str()].into_iter().chain(unprotected.tags()).map(quoted).collect();
+    let arguments: Vec<String> =
+        [name.as_str()].into_iter().chain(unprotected.tags()).map(shell_quote).collect();
     Ok(Some(PreflightIssue {
         severity: if api.ignores_protection().await? {
             IssueSeverity::Notice
@@ -56,7 +60,7 @@ pub async fn of_protection(api: &Api, user: &User) -> Result<Option<PreflightIss
             IssueSeverity::Missing
         },
         message: format!(
-            "`{name}` has the tag `{PROTECTED}`, so the management API of RabbitMQ 4 refuses to change its password"
+            "`{name}` has the tag `{PROTECTED_TAG}`, so the management API of RabbitMQ 4 refuses to change its password"
         ),
         fix: Some(format!("rabbitmqctl set_user_tags {}", arguments.join(" "))),
     }))
@@ -64,107 +68,107 @@ pub async fn of_protection(api: &Api, user: &User) -> Result<Option<PreflightIss
 
 /// Checks that two alternating users are equivalent, so that whatever works with one works with the other. If both have
 /// a setting with different values, the fix changes the second user.
-pub fn alike(first: &Account, second: &Account) -> Vec<PreflightIssue> {
-    let mut issues = lacking(first, second, false);
-    issues.extend(lacking(second, first, true));
-    let tags = |account: &Account| {
-        let tags = account.user.tags().into_iter().filter(|tag| *tag != PROTECTED).map(str::to_owned);
+pub fn compare_accounts(first: &BrokerAccount, second: &BrokerAccount) -> Vec<PreflightIssue> {
+    let mut issues = find_differences(first, second, false);
+    issues.extend(find_differences(second, first, true));
+    let tags = |account: &BrokerAccount| {
+        let tags = account.user.tags().into_iter().filter(|tag| *tag != PROTECTED_TAG).map(str::to_owned);
         tags.collect::<BTreeSet<_>>().into_iter().collect::<Vec<_>>()
     };
     let tagged = tags(first);
     if tagged != tags(second) {
         let (one, other) = (&first.user.name, &second.user.name);
         let message = format!("`{one}` has the tags ({}), `{other}` has others", tagged.join(", "));
-        let command = format!("rabbitmqctl set_user_tags {} {}", quoted(other), tagged.join(" "));
-        issues.push(differs(&message, command.trim_end().to_owned()));
+        let command = format!("rabbitmqctl set_user_tags {} {}", shell_quote(other), tagged.join(" "));
+        issues.push(difference_issue(&message, command.trim_end().to_owned()));
     }
     issues
 }
 
 /// Reports what `has` has and `lacks` does not. Unless `only_new` is set, also reports values that differ.
-fn lacking(has: &Account, lacks: &Account, only_new: bool) -> Vec<PreflightIssue> {
+fn find_differences(has: &BrokerAccount, lacks: &BrokerAccount, only_new: bool) -> Vec<PreflightIssue> {
     let (one, other) = (&has.user.name, &lacks.user.name);
     let mut issues = Vec::new();
     let mut lacking = |description: String, command: String| {
-        issues.push(differs(&format!("`{one}` has {description}, `{other}` does not"), command));
+        issues.push(difference_issue(&format!("`{one}` has {description}, `{other}` does not"), command));
     };
     for permission in &has.permissions {
         let existing = lacks.permissions.iter().find(|it| it.vhost == permission.vhost);
         if existing.is_none() || (!only_new && existing != Some(permission)) {
-            lacking(permission.words(), permission.command(other));
+            lacking(permission.describe(), permission.set_command(other));
         }
     }
     for topic in &has.topics {
         let existing =
             lacks.topics.iter().find(|it| (&it.vhost, &it.exchange) == (&topic.vhost, &topic.exchange));
         if existing.is_none() || (!only_new && existing != Some(topic)) {
-            lacking(topic.words(), topic.command(other));
+            lacking(topic.describe(), topic.set_command(other));
         }
     }
-    let other_limits = limits(&lacks.user);
-    for (name, value) in limits(&has.user) {
+    let other_limits = user_limits(&lacks.user);
+    for (name, value) in user_limits(&has.user) {
         let existing = other_limits.get(name);
         if existing.is_none() || (!only_new && existing != Some(&value)) {
-            let limit = quoted(&format!("{{\"{name}\": {value}}}"));
-            let command = format!("rabbitmqctl set_user_limits {} {limit}", quoted(other));
+            let limit = shell_quote(&format!("{{\"{name}\": {value}}}"));
+            let command = format!("rabbitmqctl set_user_limits {} {limit}", shell_quote(other));
             lacking(format!("the limit {name} = {value}"), command);
         }
     }
     issues
 }
 
-fn differs(difference: &str, command: String) -> PreflightIssue {
+fn difference_issue(difference: &str, command: String) -> PreflightIssue {
     PreflightIssue::refused(format!("alternating users must be equivalent: {difference}")).with_fix(command)
 }
 
 /// Checks that the user to copy for break-glass exists and is not too privileged.
-pub fn of_lent(name: &str, account: Option<&Account>) -> Option<PreflightIssue> {
+pub fn check_break_glass_user(name: &str, account: Option<&BrokerAccount>) -> Option<PreflightIssue> {
     match account {
-        None => of_user(name, None, ""),
-        Some(account) if account.user.tags().contains(&ADMINISTRATOR) => Some(PreflightIssue::refused(
+        None => check_user(name, None, ""),
+        Some(account) if account.user.tags().contains(&ADMINISTRATOR_TAG) => Some(PreflightIssue::refused(
             format!("`{name}` can create logins that outlive a grant, so it is not allowed for break-glass"),
         )),
         Some(_) => None,
     }
 }
 
-impl Account {
-    pub const fn user(&self) -> &User {
+impl BrokerAccount {
+    pub const fn user(&self) -> &BrokerUser {
         &self.user
     }
 
     /// Gives another user the same permissions.
-    pub async fn copy_to(&self, api: &Api, name: &str) -> Result<(), Fault> {
+    pub async fn copy_to(&self, api: &ManagementApi, name: &str) -> Result<(), Fault> {
         for permission in &self.permissions {
-            api.permit(name, permission).await?;
+            api.put_permission(name, permission).await?;
         }
         for topic in &self.topics {
-            api.permit_topics(name, topic).await?;
+            api.put_topic_permission(name, topic).await?;
         }
         Ok(())
     }
 }
 
-impl Permission {
-    fn words(&self) -> String {
+impl VhostPermission {
+    fn describe(&self) -> String {
         let Self { vhost, configure, write, read } = self;
         format!("the permissions (`{configure}`, `{write}`, `{read}`) in `{vhost}`")
     }
 
-    fn command(&self, user: &str) -> String {
-        let arguments = [&self.vhost, user, &self.configure, &self.write, &self.read].map(quoted);
+    fn set_command(&self, user: &str) -> String {
+        let arguments = [&self.vhost, user, &self.configure, &self.write, &self.read].map(shell_quote);
         format!("rabbitmqctl set_permissions -p {}", arguments.join(" "))
     }
 }
 
 impl TopicPermission {
-    fn words(&self) -> String {
+    fn describe(&self) -> String {
         let Self { vhost, exchange, write, read } = self;
         format!("the permissions (`{write}`, `{read}`) for topics of `{exchange}` in `{vhost}`")
     }
 
-    fn command(&self, user: &str) -> String {
-        let arguments = [&self.vhost, user, &self.exchange, &self.write, &self.read].map(quoted);
+    fn set_command(&self, user: &str) -> String {
+        let arguments = [&self.vhost, user, &self.exchange, &self.write, &self.read].map(shell_quote);
         format!("rabbitmqctl set_topic_permissions -p {}", arguments.join(" "))
     }
 }

@@ -3,14 +3,14 @@
 use std::collections::BTreeMap;
 
 use provider_sdk::{
-    Address,
+    TargetAddress,
     certificate::{CLIENT_CERTIFICATE, CLIENT_KEY},
     network::{
-        ADMIN_USER, CONNECT_TIMEOUT, CONSUMER_HOST, Endpoint, HOST, Network, PASSWORD, STATEMENT_TIMEOUT,
-        is_loopback,
+        ADMIN_USER, CONNECT_TIMEOUT, CONSUMER_HOST, Endpoint, HOST, NetworkSettings, PASSWORD,
+        STATEMENT_TIMEOUT, is_loopback,
     },
-    params::{Description, Form, Param, ParamError, Params},
-    tls::{CA_CERT, CA_FILE, TLS, Tls, TlsMode},
+    params::{KindDescription, Param, ParamError, ParamType, Params},
+    tls::{CA_CERT, CA_FILE, TLS, TargetTls, TlsMode},
 };
 
 use crate::check_name;
@@ -18,34 +18,34 @@ use crate::check_name;
 /// The IANA ports for AMQP without and with TLS.
 const AMQP_PORTS: [u16; 2] = [5672, 5671];
 
-pub(super) static DESCRIPTION: Description = Description {
+pub(super) static DESCRIPTION: KindDescription = KindDescription {
     name: "rabbitmq",
     about: "RabbitMQ, with its management plugin",
     params: &[
         HOST,
         Param::default(
             "port",
-            Form::Port,
+            ParamType::Port,
             "15672",
             "port of the management API, through which users are changed; with TLS often 15671",
         ),
         ADMIN_USER,
         Param::optional(
             "amqp_port",
-            Form::Port,
+            ParamType::Port,
             "AMQP 0-9-1 port for testing logins; defaults to 5672, or 5671 with TLS",
         ),
-        Param::default("vhost", Form::Text, "/", "the virtual host that consumers open"),
+        Param::default("vhost", ParamType::Text, "/", "the virtual host that consumers open"),
         TLS,
         CA_FILE,
         CA_CERT,
         CONNECT_TIMEOUT,
         STATEMENT_TIMEOUT,
         CONSUMER_HOST,
-        Param::optional("consumer_port", Form::Port, "port for consumers; defaults to `amqp_port`"),
+        Param::optional("consumer_port", ParamType::Port, "port for consumers; defaults to `amqp_port`"),
         Param::optional(
             "path_prefix",
-            Form::Text,
+            ParamType::Text,
             "the broker's `management.path_prefix`, such as `/rabbitmq`",
         ),
     ],
@@ -54,8 +54,8 @@ pub(super) static DESCRIPTION: Description = Description {
 };
 
 #[derive(Clone, Debug)]
-pub struct Settings {
-    pub network: Network,
+pub struct RabbitMqSettings {
+    pub network: NetworkSettings,
     pub admin_user: String,
     /// The address at which logins are tested.
     pub amqp: Endpoint,
@@ -63,13 +63,13 @@ pub struct Settings {
     /// The prefix before `/api` in the paths of the management API.
     pub path_prefix: String,
     consumer_port: u16,
-    is_in_the_clear: bool,
+    is_tls_disabled: bool,
 }
 
-impl Settings {
+impl RabbitMqSettings {
     pub fn parse(given: &BTreeMap<String, String>) -> Result<Self, ParamError> {
         let params = Params::read(given, &DESCRIPTION)?;
-        let network = Network::read(params)?;
+        let network = NetworkSettings::read(params)?;
         let checked_name = |name| {
             let text = params.required(name)?;
             check_name(text).map_err(|error| ParamError::invalid(name, error))?;
@@ -87,30 +87,31 @@ impl Settings {
             amqp: Endpoint { host: network.servers[0].host.clone(), port },
             path_prefix: if path_prefix.is_empty() { String::new() } else { format!("/{path_prefix}") },
             consumer_port: params.port("consumer_port")?.unwrap_or(port),
-            is_in_the_clear: params.word("tls")? == Some("disable"),
+            is_tls_disabled: params.choice("tls")? == Some("disable"),
             network,
         })
     }
 
     /// Returns the address that consumers connect to.
-    pub fn address(&self) -> Address {
-        let address = self.network.address(DESCRIPTION.name, Some(&self.vhost));
-        Address { port: Some(self.consumer_port), ..address }
+    pub fn consumer_address(&self) -> TargetAddress {
+        let address = self.network.consumer_address(DESCRIPTION.name, Some(&self.vhost));
+        TargetAddress { port: Some(self.consumer_port), ..address }
     }
 
     /// Returns the consumers' address and its TLS settings, or `None` if consumers connect to the server itself.
-    pub fn for_consumers(&self) -> Option<(Endpoint, Tls)> {
-        let consumer = Endpoint { host: self.address().host.unwrap_or_default(), port: self.consumer_port };
+    pub fn consumer_endpoint(&self) -> Option<(Endpoint, TargetTls)> {
+        let consumer =
+            Endpoint { host: self.consumer_address().host.unwrap_or_default(), port: self.consumer_port };
         let mut tls = self.network.tls.clone();
-        if !tls.is_enabled() && !self.is_in_the_clear && !is_loopback(&consumer.host) {
+        if !tls.is_enabled() && !self.is_tls_disabled && !is_loopback(&consumer.host) {
             tls.mode = TlsMode::VerifyFull;
         }
         (consumer != self.amqp).then_some((consumer, tls))
     }
 
-    pub fn server(&self) -> Address {
-        let server = self.network.server(DESCRIPTION.name, Some(&self.vhost));
-        Address { port: Some(self.amqp.port), ..server }
+    pub fn server_address(&self) -> TargetAddress {
+        let server = self.network.server_address(DESCRIPTION.name, Some(&self.vhost));
+        TargetAddress { port: Some(self.amqp.port), ..server }
     }
 }
 
@@ -118,25 +119,30 @@ impl Settings {
 mod tests {
     use super::*;
 
-    fn parse(pairs: &[(&str, &str)]) -> Result<Settings, ParamError> {
+    fn parse(pairs: &[(&str, &str)]) -> Result<RabbitMqSettings, ParamError> {
         let given = [("host", "localhost"), ("admin_user", "revolve")].iter().chain(pairs);
-        Settings::parse(&given.map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect())
+        RabbitMqSettings::parse(
+            &given.map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect(),
+        )
     }
 
     #[test]
     fn consumers_are_sent_to_the_port_for_amqp() {
-        let port = |pairs: &[_]| parse(pairs).unwrap().address().port;
+        let port = |pairs: &[_]| parse(pairs).unwrap().consumer_address().port;
         assert_eq!(port(&[]), Some(5672));
         assert_eq!(port(&[("tls", "verify")]), Some(5671));
         assert_eq!(port(&[("amqp_port", "7000")]), Some(7000));
         assert_eq!(port(&[("amqp_port", "7000"), ("consumer_port", "8000")]), Some(8000));
-        assert_eq!(parse(&[("amqp_port", "7000")]).unwrap().server().port, Some(7000));
+        assert_eq!(parse(&[("amqp_port", "7000")]).unwrap().server_address().port, Some(7000));
     }
 
     #[test]
     fn a_password_is_sent_to_consumers_address_as_safely_as_to_the_server() {
         let tried = |pairs: &[_]| {
-            parse(pairs).unwrap().for_consumers().map(|(there, tls)| (there.to_string(), tls.is_enabled()))
+            parse(pairs)
+                .unwrap()
+                .consumer_endpoint()
+                .map(|(there, tls)| (there.to_string(), tls.is_enabled()))
         };
         assert_eq!(tried(&[]), None);
         assert_eq!(tried(&[("consumer_port", "7000")]), Some(("localhost:7000".into(), false)));
@@ -155,7 +161,7 @@ mod tests {
 
     #[test]
     fn a_virtual_host_that_is_not_a_valid_path_segment_is_refused() {
-        assert_eq!(parse(&[]).unwrap().address().database.as_deref(), Some("/"));
+        assert_eq!(parse(&[]).unwrap().consumer_address().database.as_deref(), Some("/"));
         assert!(parse(&[("vhost", "..")]).is_err());
     }
 }

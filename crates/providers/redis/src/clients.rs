@@ -10,16 +10,17 @@ use model::time::{Span, Time};
 use provider_sdk::{Fault, LoginActivity};
 use tokio::time::{Instant, sleep};
 
-use crate::{answer, session::Session};
+use crate::errors;
+use crate::session::RedisSession;
 
 /// How long and how often to sample connections.
-const WATCHED_FOR: Duration = Duration::from_secs(1);
-const PAUSE: Duration = Duration::from_millis(80);
+const SAMPLE_DURATION: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_millis(80);
 /// Maximum number of clients to name in a message.
-const NAMED: usize = 5;
+const MAX_CLIENTS_NAMED: usize = 5;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Client {
+pub struct ClientInfo {
     /// Never reused by the same server.
     id: u64,
     /// The client's address, without the port.
@@ -33,8 +34,8 @@ pub struct Client {
     pub is_replica: bool,
 }
 
-impl Client {
-    fn read(line: &str) -> Self {
+impl ClientInfo {
+    fn parse(line: &str) -> Self {
         let mut client = Self::default();
         for (name, value) in line.split(' ').filter_map(|word| word.split_once('=')) {
             match name {
@@ -51,7 +52,7 @@ impl Client {
     }
 
     /// Describes the connection if it comes from a replica or a Sentinel.
-    pub fn duty(&self) -> Option<String> {
+    pub fn internal_purpose(&self) -> Option<String> {
         if self.is_replica {
             return Some(format!("the replica at {} replicates from", self.host));
         }
@@ -66,17 +67,21 @@ impl Client {
 }
 
 /// The connections at a server; `None` if the administrative user may not list them.
-pub async fn list(session: &Session) -> Result<Option<Vec<Client>>, Fault> {
-    match session.try_ask::<String>(&["CLIENT", "LIST"]).await {
-        Ok(text) => Ok(Some(text.lines().map(Client::read).collect())),
-        Err(error) if error.code() == Some(answer::DENIED) => Ok(None),
-        Err(error) => Err(answer::unsent(&error).within(&session.place)),
+pub async fn list(session: &RedisSession) -> Result<Option<Vec<ClientInfo>>, Fault> {
+    match session.query_raw::<String>(&["CLIENT", "LIST"]).await {
+        Ok(text) => Ok(Some(text.lines().map(ClientInfo::parse).collect())),
+        Err(error) if error.code() == Some(errors::NO_PERMISSION) => Ok(None),
+        Err(error) => Err(errors::classify_read_error(&error).with_context(&session.place)),
     }
 }
 
 /// The clients that connected as `user` since an instant, including short connections seen while sampling.
-pub async fn usage(sessions: &[&Session], user: &str, since: Time) -> Result<LoginActivity, Fault> {
-    let until = Instant::now() + WATCHED_FOR;
+pub async fn sample_activity(
+    sessions: &[&RedisSession],
+    user: &str,
+    since: Time,
+) -> Result<LoginActivity, Fault> {
+    let until = Instant::now() + SAMPLE_DURATION;
     let mut seen = BTreeMap::new();
     let mut is_listed = false;
     loop {
@@ -92,31 +97,31 @@ pub async fn usage(sessions: &[&Session], user: &str, since: Time) -> Result<Log
         if !is_listed || Instant::now() >= until {
             break;
         }
-        sleep(PAUSE).await;
+        sleep(POLL_INTERVAL).await;
     }
     Ok(match (is_listed, seen.is_empty()) {
         (false, _) => LoginActivity::Unsupported,
         (true, true) => LoginActivity::Idle,
-        (true, false) => LoginActivity::Active(describe(seen.values())),
+        (true, false) => LoginActivity::Active(describe_clients(seen.values())),
     })
 }
 
 /// Such as ``10.0.0.7 (`billing`): 3 connections``.
-fn describe<'a>(clients: impl Iterator<Item = &'a Client>) -> String {
+fn describe_clients<'a>(clients: impl Iterator<Item = &'a ClientInfo>) -> String {
     let mut counts = BTreeMap::<(&str, &str), usize>::new();
     for client in clients {
         *counts.entry((&client.host, &client.name)).or_default() += 1;
     }
     let mut names: Vec<String> = counts
         .iter()
-        .take(NAMED)
+        .take(MAX_CLIENTS_NAMED)
         .map(|((host, name), count)| {
             let name = if name.is_empty() { String::new() } else { format!(" (`{name}`)") };
             format!("{host}{name}: {count} {}", if *count == 1 { "connection" } else { "connections" })
         })
         .collect();
-    if counts.len() > NAMED {
-        names.push(format!("{} others", counts.len() - NAMED));
+    if counts.len() > MAX_CLIENTS_NAMED {
+        names.push(format!("{} others", counts.len() - MAX_CLIENTS_NAMED));
     }
     names.join(", ")
 }
@@ -133,23 +138,33 @@ mod tests {
     #[test]
     fn connections_are_read_with_their_user_idle_time_and_duty() {
         let line = "id=7 addr=10.0.0.7:35856 laddr=10.0.0.1:6379 fd=9 name=billing age=60 idle=3 flags=N db=0 user=app redir=-1";
-        let client = Client::read(line);
-        assert_eq!((client.host.as_str(), client.user.as_str(), client.duty()), ("10.0.0.7", "app", None));
+        let client = ClientInfo::parse(line);
+        assert_eq!(
+            (client.host.as_str(), client.user.as_str(), client.internal_purpose()),
+            ("10.0.0.7", "app", None)
+        );
         // Idle for three seconds is anything up to four.
         assert!(client.is_active_after(Time(5_999), Time(10_000)));
         assert!(!client.is_active_after(Time(6_000), Time(10_000)));
-        let replica = Client::read("id=8 addr=[::1]:1 name= age=9 flags=S user=default");
-        assert!(replica.duty().unwrap().contains("[::1]"));
-        assert!(Client::read("id=9 addr=h:1 name=sentinel-ab12-cmd flags=N user=default").duty().is_some());
+        let replica = ClientInfo::parse("id=8 addr=[::1]:1 name= age=9 flags=S user=default");
+        assert!(replica.internal_purpose().unwrap().contains("[::1]"));
+        assert!(
+            ClientInfo::parse("id=9 addr=h:1 name=sentinel-ab12-cmd flags=N user=default")
+                .internal_purpose()
+                .is_some()
+        );
     }
 
     #[test]
     fn who_uses_a_login_is_counted_by_address_and_name() {
-        let client =
-            |host: &str, name: &str| Client { host: host.into(), name: name.into(), ..Client::default() };
+        let client = |host: &str, name: &str| ClientInfo {
+            host: host.into(),
+            name: name.into(),
+            ..ClientInfo::default()
+        };
         let seen = [client("a", ""), client("a", "job"), client("a", "")];
-        assert_eq!(describe(seen.iter()), "a: 2 connections, a (`job`): 1 connection");
+        assert_eq!(describe_clients(seen.iter()), "a: 2 connections, a (`job`): 1 connection");
         let many: Vec<_> = (0..7).map(|it| client(&it.to_string(), "")).collect();
-        assert!(describe(many.iter()).ends_with("2 others"));
+        assert!(describe_clients(many.iter()).ends_with("2 others"));
     }
 }

@@ -1,46 +1,48 @@
 //! Redis (tested with 7.0) and Valkey. A user can have several passwords. Revolve sends hashes, and the password itself
 //! only to log in. Users are not replicated, so every change goes to each declared server, cluster member and replica.
 
-mod answer;
 mod change;
 mod clients;
-mod neighbours;
+mod errors;
+mod inspection;
 mod permissions;
 mod preflight;
 mod servers;
 mod session;
 mod settings;
 mod statistics;
-mod survey;
+mod topology;
 mod user;
 
 use std::collections::BTreeSet;
 
 use async_trait::async_trait;
-use change::{Change, Tally};
+use change::{ChangeResults, PasswordChange};
 use futures::future::join_all;
 use model::resource::target::ProviderProfile;
 use model::{
     resource::{
         credential::Strategy,
-        permissions::Permissions,
+        permissions::LeasePermissions,
         target::{SecretPolicy, Target},
     },
     time::Time,
-    usage::{Right, Usage},
+    usage::{AccessRight, ObservedUsage},
 };
 use provider_sdk::{
-    AccountControl, Address, Capabilities, ClosedSessions, Fault, Inspector, InstallRequest, IssueSeverity,
-    Login, LoginActivity, Material, NodeSettings, Origin, Password, Place, PlaceKind, PreflightIssue, Probe,
-    Provider, Requirements, RetireRequest, Rights, TEMPORARY_PREFIX, TemporaryUser, TemporaryUsers, Topology,
-    Verification,
-    params::{Description, ParamError},
-    preflight::pass,
-    target::{AccountNameError, OwnLoginError, StrategyError, TargetKind, protect_admin, refused},
+    AccountControl, Capabilities, ClosedSessions, Fault, Inspector, InstallRequest, IssueSeverity, Login,
+    LoginActivity, Material, NodeSettings, Password, PlaceKind, PreflightIssue, Probe, Provider,
+    Requirements, RetireRequest, RightsByName, TEMPORARY_PREFIX, TargetAddress, TargetPlace, TemporaryUser,
+    TemporaryUsers, Topology, ValueOrigin, Verification,
+    params::{KindDescription, ParamError},
+    preflight::fail_if_blocking,
+    target::{
+        AccountNameError, OwnLoginError, StrategyError, TargetKind, invalid_target_fault, protect_admin,
+    },
 };
-use servers::Server;
-use session::Connector;
-use settings::{DESCRIPTION, Settings};
+use servers::RedisServer;
+use session::RedisConnector;
+use settings::{DESCRIPTION, RedisSettings};
 
 /// Fresh logins in a row that must succeed before a version counts as verified.
 const VERIFICATIONS: u32 = 2;
@@ -48,24 +50,24 @@ const VERIFICATIONS: u32 = 2;
 pub struct Redis;
 
 impl TargetKind for Redis {
-    fn description(&self) -> &'static Description {
+    fn description(&self) -> &'static KindDescription {
         &DESCRIPTION
     }
 
     fn check(&self, target: &Target) -> Result<(), ParamError> {
-        let settings = Settings::parse(&target.params)?;
+        let settings = RedisSettings::parse(&target.params)?;
         let mut roles = target.break_glass_roles.iter();
         let refused = roles.find_map(|role| match *role == settings.admin_user {
             true => {
                 Some(format!("`{role}` is the administrative user, so it is not allowed for break-glass"))
             }
-            false => check_user(role).err().map(|error| error.to_string()),
+            false => check_user_name(role).err().map(|error| error.to_string()),
         });
         refused.map_or(Ok(()), |reason| Err(ParamError::invalid("breakGlassRoles", reason)))
     }
 
-    fn supports(&self, _: &Target, strategy: &Strategy) -> Result<(), StrategyError> {
-        supports(strategy)
+    fn check_strategy(&self, _: &Target, strategy: &Strategy) -> Result<(), StrategyError> {
+        check_strategy(strategy)
     }
 
     /// Servers are changed one by one, so a failure in between would leave them with different passwords.
@@ -77,27 +79,29 @@ impl TargetKind for Redis {
         }
     }
 
-    fn shows_sessions(&self) -> bool {
+    fn can_list_sessions(&self) -> bool {
         true
     }
 
     fn profile(&self) -> ProviderProfile {
         ProviderProfile {
-            naming: model::resource::permissions::Naming::KeyPatterns,
+            naming: model::resource::permissions::ObjectNaming::KeyPatterns,
             ..ProviderProfile::default()
         }
     }
 
     fn capabilities(&self, _: &Target) -> Capabilities {
-        Capabilities { origin: Origin::Generated, tells_sessions_apart: false, ends_by_itself: false }
+        Capabilities { origin: ValueOrigin::Generated, distinguishes_sessions: false, expires_users: false }
     }
 
-    fn address(&self, target: &Target) -> Result<Address, ParamError> {
-        Settings::parse(&target.params).map(|settings| settings.network.address(DESCRIPTION.name, None))
+    fn address(&self, target: &Target) -> Result<TargetAddress, ParamError> {
+        RedisSettings::parse(&target.params)
+            .map(|settings| settings.network.consumer_address(DESCRIPTION.name, None))
     }
 
-    fn server(&self, target: &Target) -> Result<Address, ParamError> {
-        Settings::parse(&target.params).map(|settings| settings.network.server(DESCRIPTION.name, None))
+    fn server_address(&self, target: &Target) -> Result<TargetAddress, ParamError> {
+        RedisSettings::parse(&target.params)
+            .map(|settings| settings.network.server_address(DESCRIPTION.name, None))
     }
 
     fn connect(
@@ -106,23 +110,24 @@ impl TargetKind for Redis {
         access: Material,
         _: &NodeSettings,
     ) -> Result<Box<dyn Provider>, Fault> {
-        let settings = Settings::parse(&target.params).map_err(|error| refused(target, &error))?;
-        let connector = Connector::new(settings, &access)?;
+        let settings =
+            RedisSettings::parse(&target.params).map_err(|error| invalid_target_fault(target, &error))?;
+        let connector = RedisConnector::new(settings, &access)?;
         let admin = Login::new(connector.admin_user(), access);
-        Ok(Box::new(Redises { connector, admin }))
+        Ok(Box::new(RedisProvider { connector, admin }))
     }
 }
 
-fn supports(strategy: &Strategy) -> Result<(), StrategyError> {
+fn check_strategy(strategy: &Strategy) -> Result<(), StrategyError> {
     if let Strategy::AlternatingUsers { usernames: [first, second] } = strategy
         && first == second
     {
         return Err(StrategyError::SameUserTwice { noun: "users", name: first.clone() });
     }
-    Ok(strategy.usernames().into_iter().try_for_each(check_user)?)
+    Ok(strategy.usernames().into_iter().try_for_each(check_user_name)?)
 }
 
-fn check_user(name: &str) -> Result<(), AccountNameError> {
+fn check_user_name(name: &str) -> Result<(), AccountNameError> {
     if name.is_empty() || name.contains(|c: char| c.is_whitespace() || c.is_control()) {
         return Err(AccountNameError::invalid(name, "a user", "it must be a name without spaces"));
     }
@@ -131,22 +136,22 @@ fn check_user(name: &str) -> Result<(), AccountNameError> {
 
 /// All servers of one target.
 #[derive(Debug)]
-struct Redises {
-    connector: Connector,
+struct RedisProvider {
+    connector: RedisConnector,
     admin: Login,
 }
 
-struct Survey {
-    found: Vec<PreflightIssue>,
+struct PreflightReport {
+    issues: Vec<PreflightIssue>,
     /// The users that can log in with a password now, each with its server's index.
-    live: Vec<(usize, String)>,
+    live_users: Vec<(usize, String)>,
     /// The repairs that `manage_second_user` has to make, each with its server's index.
     repairs: Vec<(usize, preflight::UserRepair)>,
 }
 
-impl Redises {
-    async fn find(&self) -> Vec<Server> {
-        self.connector.find(&self.admin).await
+impl RedisProvider {
+    async fn discover_servers(&self) -> Vec<RedisServer> {
+        self.connector.discover_servers(&self.admin).await
     }
 
     fn protect_admin(&self, request: &RetireRequest<'_>) -> Result<(), Fault> {
@@ -154,15 +159,15 @@ impl Redises {
     }
 
     /// Runs the read-only checks. If `is_urgent`, one usable server is enough, and issues at the others become notices.
-    async fn survey(
+    async fn run_checks(
         &self,
-        servers: &[Server],
+        servers: &[RedisServer],
         requirements: &Requirements<'_>,
         is_urgent: bool,
-    ) -> Result<Survey, Fault> {
+    ) -> Result<PreflightReport, Fault> {
         let name = &self.admin.principal;
         if let Some(strategy) = requirements.strategy {
-            supports(strategy).map_err(Fault::permanent)?;
+            check_strategy(strategy).map_err(Fault::permanent)?;
             if !requirements.is_own_login && strategy.usernames().contains(&name.as_str()) {
                 return Err(Fault::permanent(format!(
                     "`{name}` is the administrative user and cannot revoke its own login"
@@ -172,13 +177,13 @@ impl Redises {
         let mut repairs = Vec::new();
         let (mut found, mut live, mut faults) = (Vec::new(), Vec::new(), Vec::new());
         for (index, server) in servers.iter().enumerate() {
-            match preflight::at(server, self.connector.settings(), requirements).await {
+            match preflight::run_checks(server, self.connector.settings(), requirements).await {
                 Ok(result) => {
-                    found.push(result.obstacles);
+                    found.push(result.issues);
                     repairs.extend(result.repair.map(|repair| (index, repair)));
-                    live.extend(result.live.into_iter().map(|name| (index, name)));
+                    live.extend(result.live_users.into_iter().map(|name| (index, name)));
                 }
-                Err(fault) if server.is_needed && !is_urgent => return Err(fault),
+                Err(fault) if server.is_required && !is_urgent => return Err(fault),
                 Err(fault) => faults.push(fault),
             }
         }
@@ -187,35 +192,35 @@ impl Redises {
         {
             return Err(fault.clone());
         }
-        if is_urgent && found.iter().any(|result| pass(result).is_ok()) {
+        if is_urgent && found.iter().any(|result| fail_if_blocking(result).is_ok()) {
             let missing = found.iter_mut().flatten().filter(|one| one.severity == IssueSeverity::Missing);
             missing.for_each(|one| one.severity = IssueSeverity::Notice);
         }
         let mut found: Vec<PreflightIssue> = found.into_iter().flatten().collect();
         found.extend(faults.into_iter().map(|fault| PreflightIssue::notice(fault.message)));
-        found.extend(preflight::of_replicas(servers));
+        found.extend(preflight::check_undeclared_replicas(servers));
         // In an emergency no login works, including that of the replicas, so there is nothing to protect.
         if let Some(strategy) = requirements.strategy.filter(|_| !is_urgent) {
-            found.extend(preflight::of_followers(servers, strategy).await?);
+            found.extend(preflight::check_replication_logins(servers, strategy).await?);
         }
-        Ok(Survey { found, live, repairs })
+        Ok(PreflightReport { issues: found, live_users: live, repairs })
     }
 
     /// Runs `change` at every server concurrently, and returns the results in the order of the servers.
-    async fn at_each<'a, T, F: Future<Output = Result<T, Fault>>>(
-        servers: &'a [Server],
-        change: impl Fn(&'a Server) -> F,
+    async fn run_at_each<'a, T, F: Future<Output = Result<T, Fault>>>(
+        servers: &'a [RedisServer],
+        change: impl Fn(&'a RedisServer) -> F,
     ) -> Vec<Result<T, Fault>> {
         join_all(servers.iter().map(change)).await
     }
 
     /// Logs in twice, then tries a wrong password: a server that accepts any password proves nothing.
-    async fn verify_at(&self, server: &Server, login: &Login) -> Result<Probe, Fault> {
-        if !server.concerns(&login.principal).await {
-            return Ok(self.connector.try_at(server, login).await);
+    async fn verify_at(&self, server: &RedisServer, login: &Login) -> Result<Probe, Fault> {
+        if !server.is_relevant_for(&login.principal).await {
+            return Ok(self.connector.probe_server(server, login).await);
         }
         for _ in 0..VERIFICATIONS {
-            match self.connector.try_at(server, login).await {
+            match self.connector.probe_server(server, login).await {
                 Probe::Live => {}
                 Probe::Refused(reason) => {
                     let message =
@@ -225,12 +230,12 @@ impl Redises {
                 other @ (Probe::Admitted(_) | Probe::Unknown(_) | Probe::Unasked(_)) => return Ok(other),
             }
         }
-        self.refuse_any_password(server, login).await.map(|()| Probe::Live)
+        self.check_wrong_password_refused(server, login).await.map(|()| Probe::Live)
     }
 
-    async fn refuse_any_password(&self, server: &Server, login: &Login) -> Result<(), Fault> {
-        let wrong = login.material.altered(&Password::generate(&SecretPolicy::default()));
-        match self.connector.try_at(server, &Login::new(login.principal.clone(), wrong)).await {
+    async fn check_wrong_password_refused(&self, server: &RedisServer, login: &Login) -> Result<(), Fault> {
+        let wrong = login.material.with_all_replaced(&Password::generate(&SecretPolicy::default()));
+        match self.connector.probe_server(server, &Login::new(login.principal.clone(), wrong)).await {
             Probe::Live | Probe::Admitted(_) => Err(Fault::permanent(format!(
                 "{} accepts any password for `{}`: rotating it would prove nothing",
                 server.endpoint, login.principal
@@ -242,36 +247,37 @@ impl Redises {
 }
 
 #[async_trait]
-impl Provider for Redises {
+impl Provider for RedisProvider {
     async fn check(&self, requirements: Requirements<'_>) -> Result<Vec<PreflightIssue>, Fault> {
-        let mut issues = self.survey(&self.find().await, &requirements, false).await?.found;
+        let mut issues = self.run_checks(&self.discover_servers().await, &requirements, false).await?.issues;
         issues.extend(self.connector.settings().network.tls.unverified_notice());
         Ok(issues)
     }
 
     async fn preflight(&self, requirements: Requirements<'_>) -> Result<(), Fault> {
         let is_urgent = requirements.current.is_none();
-        let servers = self.find().await;
-        let Survey { found, live, repairs } = self.survey(&servers, &requirements, is_urgent).await?;
-        pass(&found)?;
+        let servers = self.discover_servers().await;
+        let PreflightReport { issues: found, live_users: live, repairs } =
+            self.run_checks(&servers, &requirements, is_urgent).await?;
+        fail_if_blocking(&found)?;
         for (index, name) in live {
             let random_login = Login::new(name, Password::generate(&SecretPolicy::default()));
-            self.refuse_any_password(&servers[index], &random_login).await?;
+            self.check_wrong_password_refused(&servers[index], &random_login).await?;
         }
         for (index, repair) in repairs {
             let session = servers[index].session()?;
-            session.set(&repair.user, &repair.rules).await?;
-            session.save().await?;
+            session.set_user(&repair.user, &repair.rules).await?;
+            session.save_users().await?;
         }
         Ok(())
     }
 
     /// A login is live only if every server accepts it, so that a partial install is repeated.
     async fn probe(&self, login: &Login) -> Probe {
-        let servers = self.find().await;
+        let servers = self.discover_servers().await;
         let probes = servers.iter().map(|server| async move {
-            match server.concerns(&login.principal).await {
-                true => self.connector.try_at(server, login).await,
+            match server.is_relevant_for(&login.principal).await {
+                true => self.connector.probe_server(server, login).await,
                 false => Probe::Live,
             }
         });
@@ -283,32 +289,32 @@ impl Provider for Redises {
 
     async fn install(&self, request: &InstallRequest<'_>) -> Result<String, Fault> {
         let name = &request.login.principal;
-        let servers = self.find().await;
-        let (mut changes, mut tally) = (Vec::new(), Tally::default());
+        let servers = self.discover_servers().await;
+        let (mut changes, mut tally) = (Vec::new(), ChangeResults::default());
         for server in &servers {
-            match Change::prepare(server, request).await {
+            match PasswordChange::prepare(server, request).await {
                 Ok(change) => changes.extend(change),
-                Err(fault) if server.is_needed && !request.is_urgent => return Err(fault),
+                Err(fault) if server.is_required && !request.is_urgent => return Err(fault),
                 Err(fault) => tally.add(Err(fault)),
             }
         }
         for change in changes {
-            let result = change.make(name).await;
+            let result = change.apply(name).await;
             if !request.is_urgent {
                 result.clone()?;
             }
             tally.add(result);
         }
-        tally.tell(&format!("`{name}` has a new password"))
+        tally.summarize(&format!("`{name}` has a new password"))
     }
 
     /// Verifies the login at each server that responds. One that does not either has the login, or was already down
     /// when it was installed.
     async fn verify(&self, login: &Login) -> Result<Verification, Fault> {
-        let servers = self.find().await;
+        let servers = self.discover_servers().await;
         let mut places = Vec::new();
         for (server, result) in
-            servers.iter().zip(Self::at_each(&servers, |server| self.verify_at(server, login)).await)
+            servers.iter().zip(Self::run_at_each(&servers, |server| self.verify_at(server, login)).await)
         {
             places.push((server.endpoint.to_string(), result?));
         }
@@ -325,7 +331,7 @@ impl Provider for Redises {
         let note = format!(
             "`{}` logged in at {}; a wrong password was refused",
             login.principal,
-            change::count(live)
+            change::format_server_count(live)
         );
         Ok(Verification { note, places: if places.len() == 1 { Vec::new() } else { places } })
     }
@@ -333,8 +339,13 @@ impl Provider for Redises {
     async fn retire(&self, request: &RetireRequest<'_>) -> Result<String, Fault> {
         self.protect_admin(request)?;
         let name = &request.login.principal;
-        let results = Self::at_each(&self.find().await, |server| change::end(server, request)).await;
-        Tally::of(results).tell(&match request.survivor.is_some_and(|survivor| survivor.principal == *name) {
+        let results =
+            Self::run_at_each(&self.discover_servers().await, |server| change::retire_login(server, request))
+                .await;
+        ChangeResults::from_results(results).summarize(&match request
+            .survivor
+            .is_some_and(|survivor| survivor.principal == *name)
+        {
             true => format!("`{name}` no longer has the old password"),
             false => format!("`{name}` is off and has no password"),
         })
@@ -342,8 +353,10 @@ impl Provider for Redises {
 
     async fn sever(&self, request: &RetireRequest<'_>) -> Result<ClosedSessions, Fault> {
         self.protect_admin(request)?;
-        let servers = self.find().await;
-        let results = Self::at_each(&servers, |server| change::cut(server, &request.login.principal)).await;
+        let servers = self.discover_servers().await;
+        let results =
+            Self::run_at_each(&servers, |server| change::kill_sessions(server, &request.login.principal))
+                .await;
         if results.iter().all(Result::is_err) {
             return results.into_iter().collect::<Result<Vec<u64>, _>>().map(|_| ClosedSessions::default());
         }
@@ -371,10 +384,10 @@ impl Provider for Redises {
 }
 
 #[async_trait]
-impl Topology for Redises {
-    async fn places(&self) -> Result<Vec<Place>, Fault> {
-        let servers = self.find().await;
-        let place = |server: &Server| Place {
+impl Topology for RedisProvider {
+    async fn places(&self) -> Result<Vec<TargetPlace>, Fault> {
+        let servers = self.discover_servers().await;
+        let place = |server: &RedisServer| TargetPlace {
             name: server.endpoint.to_string(),
             kind: PlaceKind::Server,
             hindrance: server.session().err().map(|fault| fault.message),
@@ -383,15 +396,15 @@ impl Topology for Redises {
     }
 
     async fn probe_everywhere(&self, login: &Login) -> Vec<(String, Probe)> {
-        let servers = self.find().await;
+        let servers = self.discover_servers().await;
         let probes = servers.iter().map(|server| async move {
-            (server.endpoint.to_string(), self.connector.try_at(server, login).await)
+            (server.endpoint.to_string(), self.connector.probe_server(server, login).await)
         });
         join_all(probes).await
     }
 
     async fn probe_for_consumers(&self, login: &Login) -> Option<(String, Probe)> {
-        self.connector.try_for_consumers(login).await
+        self.connector.probe_for_consumers(login).await
     }
 
     async fn sever_at(
@@ -400,23 +413,25 @@ impl Topology for Redises {
         places: &[String],
     ) -> Result<ClosedSessions, Fault> {
         self.protect_admin(request)?;
-        let all = self.find().await;
-        let servers: Vec<Server> =
+        let all = self.discover_servers().await;
+        let servers: Vec<RedisServer> =
             all.into_iter().filter(|server| places.contains(&server.endpoint.to_string())).collect();
-        let results = Self::at_each(&servers, |server| change::cut(server, &request.login.principal)).await;
+        let results =
+            Self::run_at_each(&servers, |server| change::kill_sessions(server, &request.login.principal))
+                .await;
         Ok(servers.iter().map(|server| server.endpoint.to_string()).zip(results).collect())
     }
 }
 
 #[async_trait]
-impl TemporaryUsers for Redises {
-    async fn check_permissions(&self, may: &Permissions) -> Result<Vec<PreflightIssue>, Fault> {
-        let mut issues = permissions::obstacles(may);
+impl TemporaryUsers for RedisProvider {
+    async fn check_permissions(&self, may: &LeasePermissions) -> Result<Vec<PreflightIssue>, Fault> {
+        let mut issues = permissions::validate(may);
         if issues.is_empty() {
-            let servers = self.find().await;
-            issues = self.survey(&servers, &Requirements::default(), true).await?.found;
-            if pass(&issues).is_ok() {
-                issues.extend(preflight::of_default_user(&servers).await?);
+            let servers = self.discover_servers().await;
+            issues = self.run_checks(&servers, &Requirements::default(), true).await?.issues;
+            if fail_if_blocking(&issues).is_ok() {
+                issues.extend(preflight::check_default_user(&servers).await?);
             }
         }
         Ok(issues)
@@ -432,27 +447,30 @@ impl TemporaryUsers for Redises {
     }
 
     async fn install_user(&self, temporary: &TemporaryUser) -> Result<String, Fault> {
-        let name = temporary_user(&temporary.login.principal)?;
+        let name = check_temporary_name(&temporary.login.principal)?;
         let role = &temporary.role;
         let (roles, source) = match &temporary.may {
             Some(may) => {
-                pass(&permissions::obstacles(may))?;
+                fail_if_blocking(&permissions::validate(may))?;
                 (&[][..], "may")
             }
             None => (std::slice::from_ref(role), role.as_str()),
         };
         let requirements = Requirements { break_glass_roles: roles, ..Requirements::default() };
-        let servers = self.find().await;
-        pass(&self.survey(&servers, &requirements, true).await?.found)?;
-        let results = Self::at_each(&servers, |server| change::lend(server, name, temporary)).await;
-        Tally::of(results).tell(&format!("`{name}` has the rules of `{source}` until Revolve removes it,"))
+        let servers = self.discover_servers().await;
+        fail_if_blocking(&self.run_checks(&servers, &requirements, true).await?.issues)?;
+        let results =
+            Self::run_at_each(&servers, |server| change::create_temporary_user(server, name, temporary))
+                .await;
+        ChangeResults::from_results(results)
+            .summarize(&format!("`{name}` has the rules of `{source}` until Revolve removes it,"))
     }
 
     async fn remove_user(&self, principal: &str, _role: &str) -> Result<String, Fault> {
-        let name = temporary_user(principal)?;
-        let servers = self.find().await;
+        let name = check_temporary_name(principal)?;
+        let servers = self.discover_servers().await;
         for (server, deleted) in
-            servers.iter().zip(Self::at_each(&servers, |server| change::delete(server, name)).await)
+            servers.iter().zip(Self::run_at_each(&servers, |server| change::delete_user(server, name)).await)
         {
             if server.is_awaited() {
                 deleted?;
@@ -463,50 +481,50 @@ impl TemporaryUsers for Redises {
 }
 
 #[async_trait]
-impl AccountControl for Redises {
+impl AccountControl for RedisProvider {
     async fn close_user(&self, stand_in: &Login) -> Result<String, Fault> {
         provider_sdk::provider::close_user(self, stand_in, stand_in.principal == self.admin.principal).await
     }
 }
 
 #[async_trait]
-impl Inspector for Redises {
-    async fn list_sessions(&self) -> Result<Option<Vec<model::watch::Session>>, Fault> {
-        survey::sessions(&self.find().await).await.map(Some)
+impl Inspector for RedisProvider {
+    async fn list_sessions(&self) -> Result<Option<Vec<model::watch::TargetSession>>, Fault> {
+        inspection::list_sessions(&self.discover_servers().await).await.map(Some)
     }
 
-    async fn list_rights(&self, names: &BTreeSet<String>) -> Result<Rights, Fault> {
-        survey::rights(&self.find().await, names).await
+    async fn list_rights(&self, names: &BTreeSet<String>) -> Result<RightsByName, Fault> {
+        inspection::list_rights(&self.discover_servers().await, names).await
     }
 
-    async fn granted_rights(&self, principal: &str) -> Result<BTreeSet<Right>, Fault> {
-        survey::granted(&self.find().await, principal).await
+    async fn granted_rights(&self, principal: &str) -> Result<BTreeSet<AccessRight>, Fault> {
+        inspection::granted_rights(&self.discover_servers().await, principal).await
     }
 
-    async fn access_stats(&self, principal: &str) -> Result<Usage, Fault> {
-        Ok(statistics::used(&self.find().await, &self.admin.principal, principal).await)
+    async fn access_stats(&self, principal: &str) -> Result<ObservedUsage, Fault> {
+        Ok(statistics::measure_usage(&self.discover_servers().await, &self.admin.principal, principal).await)
     }
 
     async fn list_logins(&self) -> Result<Vec<String>, Fault> {
-        let servers = self.find().await;
+        let servers = self.discover_servers().await;
         let reachable = servers.iter().find(|server| server.session().is_ok()).unwrap_or(&servers[0]);
         // Each line is `user NAME` and the rules.
-        let lines: Vec<String> = reachable.session()?.ask(&["ACL", "LIST"]).await?;
+        let lines: Vec<String> = reachable.session()?.query(&["ACL", "LIST"]).await?;
         let names = lines.iter().filter_map(|line| line.split(' ').nth(1));
         Ok(names.filter(|name| *name != self.admin.principal).map(str::to_owned).collect())
     }
 
     async fn logins_since(&self, login: &Login, since: Time) -> Result<LoginActivity, Fault> {
-        let servers = self.find().await;
+        let servers = self.discover_servers().await;
         let sessions: Vec<_> = servers.iter().filter_map(|server| server.session().ok()).collect();
         match sessions.is_empty() {
             true => servers[0].session().map(|_| LoginActivity::Unsupported),
-            false => clients::usage(&sessions, &login.principal, since).await,
+            false => clients::sample_activity(&sessions, &login.principal, since).await,
         }
     }
 
     async fn hidden_sessions(&self) -> Result<Option<String>, Fault> {
-        let servers = self.find().await;
+        let servers = self.discover_servers().await;
         let hidden = servers.iter().filter(|server| !server.is_awaited());
         let hidden: Vec<String> =
             hidden.filter_map(|it| it.session().err()).map(|fault| fault.message).collect();
@@ -515,7 +533,7 @@ impl Inspector for Redises {
 }
 
 /// Rejects any name that is not a temporary user's.
-fn temporary_user(name: &str) -> Result<&str, Fault> {
+fn check_temporary_name(name: &str) -> Result<&str, Fault> {
     match name.starts_with(TEMPORARY_PREFIX) {
         true => Ok(name),
         false => Err(Fault::permanent(format!("`{name}` is not a temporary user"))),

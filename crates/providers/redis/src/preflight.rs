@@ -6,16 +6,16 @@ use ::redis::RedisError;
 use model::resource::credential::Strategy;
 use provider_sdk::{Fault, IssueSeverity, PreflightIssue, Requirements, network::MANAGE_SECOND_USER_HINT};
 
-use crate::{
-    answer, clients,
-    servers::Server,
-    session::{Keeps, Session},
-    settings::Settings,
-    user::User,
-};
+use crate::clients;
+use crate::errors;
+use crate::servers::RedisServer;
+use crate::session::RedisSession;
+use crate::session::UserPersistence;
+use crate::settings::RedisSettings;
+use crate::user::AclUser;
 
 /// Commands that every change needs, each with the ACL rule that allows it.
-const NEEDED: [(&[&str], &str); 6] = [
+const REQUIRED_COMMANDS: [(&[&str], &str); 6] = [
     (&["acl", "list"], "+acl|list"),
     (&["acl", "setuser", "x"], "+acl|setuser"),
     (&["acl", "deluser", "x"], "+acl|deluser"),
@@ -24,22 +24,23 @@ const NEEDED: [(&[&str], &str); 6] = [
     (&["info", "server"], "+info"),
 ];
 /// Commands that are needed only if the server has them.
-const NEEDED_IF_THERE: [(&[&str], &str); 2] =
+const REQUIRED_IF_AVAILABLE: [(&[&str], &str); 2] =
     [(&["config", "get", "aclfile"], "+config|get"), (&["config", "rewrite"], "+config|rewrite")];
 /// Commands that can create logins.
-const POWERS: [&[&str]; 2] = [&["acl", "setuser", "x"], &["config", "set", "requirepass", "x"]];
+const LOGIN_CREATING_COMMANDS: [&[&str]; 2] =
+    [&["acl", "setuser", "x"], &["config", "set", "requirepass", "x"]];
 /// The command that lists a cluster's members.
-const CLUSTER: (&[&str], &str) = (&["cluster", "nodes"], "+cluster|nodes");
+const CLUSTER_NODES_COMMAND: (&[&str], &str) = (&["cluster", "nodes"], "+cluster|nodes");
 /// The command that lists connections.
-const CLIENTS: (&[&str], &str) = (&["client", "list"], "+client|list");
+const CLIENT_LIST_COMMAND: (&[&str], &str) = (&["client", "list"], "+client|list");
 
-const IN_USE: &str = "`manage_second_user` does not change a user that may be in use";
+const IN_USE_BLOCKER: &str = "`manage_second_user` does not change a user that may be in use";
 
 #[derive(Default)]
 pub struct PreflightResult {
-    pub obstacles: Vec<PreflightIssue>,
+    pub issues: Vec<PreflightIssue>,
     /// The users that can currently log in with a password.
-    pub live: Vec<String>,
+    pub live_users: Vec<String>,
     /// The repair that `manage_second_user` has to make at this server.
     pub repair: Option<UserRepair>,
 }
@@ -51,47 +52,49 @@ pub struct UserRepair {
 }
 
 /// Runs the checks at one server. Its issues are only notices if the server is not required.
-pub async fn at(
-    server: &Server,
-    settings: &Settings,
+pub async fn run_checks(
+    server: &RedisServer,
+    settings: &RedisSettings,
     requirements: &Requirements<'_>,
 ) -> Result<PreflightResult, Fault> {
     let (admin, is_only_declared) = (settings.admin_user.as_str(), settings.network.servers.len() == 1);
     let session = server.session()?;
     let mut result =
-        PreflightResult { obstacles: of_admin(session, admin).await?, ..PreflightResult::default() };
-    let has_admin_rights = result.obstacles.is_empty();
+        PreflightResult { issues: check_admin(session, admin).await?, ..PreflightResult::default() };
+    let has_admin_rights = result.issues.is_empty();
     if has_admin_rights {
-        result.obstacles.extend(of_server(session, admin, is_only_declared).await?);
+        result.issues.extend(check_server(session, admin, is_only_declared).await?);
         if let Some(strategy) = requirements.strategy {
-            let users = of_users(session, strategy, requirements, settings.manages_second_user).await?;
-            result.obstacles.extend(users.obstacles);
-            (result.live, result.repair) = (users.live, users.repair);
+            let users = check_users(session, strategy, requirements, settings.manages_second_user).await?;
+            result.issues.extend(users.issues);
+            (result.live_users, result.repair) = (users.live_users, users.repair);
         }
     }
-    if !server.is_needed {
-        result.obstacles.iter_mut().for_each(|one| one.severity = IssueSeverity::Notice);
+    if !server.is_required {
+        result.issues.iter_mut().for_each(|one| one.severity = IssueSeverity::Notice);
     }
     // Overly broad rules are refused at every server.
     for role in requirements.break_glass_roles.iter().filter(|_| has_admin_rights) {
-        let role_issues = of_lent(session, role).await?;
-        result.obstacles.extend(
-            role_issues.into_iter().filter(|one| server.is_needed || one.severity == IssueSeverity::Refused),
+        let role_issues = check_break_glass_user(session, role).await?;
+        result.issues.extend(
+            role_issues
+                .into_iter()
+                .filter(|one| server.is_required || one.severity == IssueSeverity::Refused),
         );
     }
     Ok(result)
 }
 
 /// Reports the commands that the admin user may not run. If it may not even run `ACL DRYRUN`, reports all of them.
-async fn of_admin(session: &Session, admin: &str) -> Result<Vec<PreflightIssue>, Fault> {
+async fn check_admin(session: &RedisSession, admin: &str) -> Result<Vec<PreflightIssue>, Fault> {
     let mut lacking = Vec::new();
     let place = &session.place;
-    for (index, (command, rule)) in NEEDED.into_iter().chain(NEEDED_IF_THERE).enumerate() {
-        match may(session, admin, command).await {
+    for (index, (command, rule)) in REQUIRED_COMMANDS.into_iter().chain(REQUIRED_IF_AVAILABLE).enumerate() {
+        match may_run(session, admin, command).await {
             Ok(true) => {}
             Ok(false) => lacking.push(rule),
-            Err(error) if error.code() == Some(answer::NO_SUCH) => {
-                if index < NEEDED.len() {
+            Err(error) if error.code() == Some(errors::GENERIC_ERROR) => {
+                if index < REQUIRED_COMMANDS.len() {
                     let message = format!(
                         "{place} has no command `{}`: its users are changed by other means",
                         command.join(" ")
@@ -99,12 +102,13 @@ async fn of_admin(session: &Session, admin: &str) -> Result<Vec<PreflightIssue>,
                     return Ok(vec![PreflightIssue::refused(message)]);
                 }
             }
-            Err(error) if error.code() == Some(answer::DENIED) => {
+            Err(error) if error.code() == Some(errors::NO_PERMISSION) => {
                 lacking = vec!["+acl|dryrun"];
-                lacking.extend(NEEDED.into_iter().chain(NEEDED_IF_THERE).map(|(_, rule)| rule));
+                lacking
+                    .extend(REQUIRED_COMMANDS.into_iter().chain(REQUIRED_IF_AVAILABLE).map(|(_, rule)| rule));
                 break;
             }
-            Err(error) => return Err(answer::unsent(&error).within(place)),
+            Err(error) => return Err(errors::classify_read_error(&error).with_context(place)),
         }
     }
     if lacking.is_empty() {
@@ -115,41 +119,42 @@ async fn of_admin(session: &Session, admin: &str) -> Result<Vec<PreflightIssue>,
     Ok(vec![PreflightIssue::missing(message, format!("ACL SETUSER {admin} {rules}"))])
 }
 
-async fn may(session: &Session, user: &str, command: &[&str]) -> Result<bool, RedisError> {
+async fn may_run(session: &RedisSession, user: &str, command: &[&str]) -> Result<bool, RedisError> {
     let dry_run = [&["ACL", "DRYRUN", user], command].concat();
-    session.try_ask::<String>(&dry_run).await.map(|reply| reply == "OK")
+    session.query_raw::<String>(&dry_run).await.map(|reply| reply == "OK")
 }
 
 /// Returns the fix that allows a user to run a command, or `None` if it already may.
-async fn lacks(
-    session: &Session,
+async fn fix_if_denied(
+    session: &RedisSession,
     user: &str,
     (command, rule): (&[&str], &str),
 ) -> Result<Option<String>, Fault> {
-    let result = may(session, user, command).await;
-    let is_allowed = result.map_err(|error| answer::unsent(&error).within(&session.place))?;
+    let result = may_run(session, user, command).await;
+    let is_allowed =
+        result.map_err(|error| errors::classify_read_error(&error).with_context(&session.place))?;
     Ok((!is_allowed).then(|| format!("ACL SETUSER {user} {rule}")))
 }
 
 /// Checks that a server persists its users, and that the admin user may list cluster members and connections.
-async fn of_server(
-    session: &Session,
+async fn check_server(
+    session: &RedisSession,
     admin: &str,
     is_only_declared: bool,
 ) -> Result<Vec<PreflightIssue>, Fault> {
     let mut issues = Vec::new();
     let place = &session.place;
-    match session.keeps().await? {
-        Keeps::InAclFile | Keeps::InConfigFile => {}
-        Keeps::Nowhere => issues.push(PreflightIssue::notice(format!(
+    match session.user_persistence().await? {
+        UserPersistence::AclFile | UserPersistence::ConfigFile => {}
+        UserPersistence::MemoryOnly => issues.push(PreflightIssue::notice(format!(
             "{place} has neither an ACL file nor a configuration file: changes to its users are lost when it restarts"
         ))),
-        Keeps::Untold => issues.push(PreflightIssue::notice(format!(
+        UserPersistence::Unknown => issues.push(PreflightIssue::notice(format!(
             "{place} has no command `CONFIG`: without an ACL file, changes to its users are lost when it restarts"
         ))),
     }
-    if session.about.is_clustered
-        && let Some(fix) = lacks(session, admin, CLUSTER).await?
+    if session.info.is_clustered
+        && let Some(fix) = fix_if_denied(session, admin, CLUSTER_NODES_COMMAND).await?
     {
         let message = format!(
             "`{admin}` may not list the cluster members at {place}, and each member keeps its own users"
@@ -161,7 +166,7 @@ async fn of_server(
             PreflightIssue::notice(message).with_fix(fix)
         });
     }
-    if let Some(fix) = lacks(session, admin, CLIENTS).await? {
+    if let Some(fix) = fix_if_denied(session, admin, CLIENT_LIST_COMMAND).await? {
         let message = format!(
             "`{admin}` may not list the connections at {place}, so clients that still use an old login cannot be found"
         );
@@ -171,19 +176,19 @@ async fn of_server(
 }
 
 /// Checks that the users can be rotated, and lists those that can currently log in with a password.
-async fn of_users(
-    session: &Session,
+async fn check_users(
+    session: &RedisSession,
     strategy: &Strategy,
     requirements: &Requirements<'_>,
     is_managed: bool,
 ) -> Result<PreflightResult, Fault> {
-    let (mut obstacles, mut users, mut repair) = (Vec::new(), Vec::<User>::new(), None);
+    let (mut obstacles, mut users, mut repair) = (Vec::new(), Vec::<AclUser>::new(), None);
     for name in strategy.usernames() {
-        let user = session.user(name).await?;
+        let user = session.read_user(name).await?;
         if let Some(first) = users.first() {
-            if let Some((issue, user_repair)) = difference(first, name, user.as_ref(), &session.place) {
+            if let Some((issue, user_repair)) = compare_users(first, name, user.as_ref(), &session.place) {
                 // New rules replace the old ones, which could take rights away from a running application.
-                let is_idle = user.as_ref().is_none_or(|second| !second.is_on)
+                let is_idle = user.as_ref().is_none_or(|second| !second.is_enabled)
                     || requirements.current.is_some_and(|current| current.principal == first.name);
                 let PreflightIssue { message, fix, .. } = &issue;
                 obstacles.push(match (is_managed, is_idle) {
@@ -194,37 +199,43 @@ async fn of_users(
                             fix.as_deref().unwrap_or_default()
                         ))
                     }
-                    (true, false) => PreflightIssue { message: format!("{message} ({IN_USE})"), ..issue },
+                    (true, false) => {
+                        PreflightIssue { message: format!("{message} ({IN_USE_BLOCKER})"), ..issue }
+                    }
                     (false, _) => {
                         PreflightIssue { message: format!("{message} ({MANAGE_SECOND_USER_HINT})"), ..issue }
                     }
                 });
             }
         } else if user.is_none() {
-            obstacles.push(missing(name, &session.place));
+            obstacles.push(missing_user_issue(name, &session.place));
         }
         users.extend(user);
     }
-    for user in users.iter().filter(|user| user.is_on && user.takes_any) {
+    for user in users.iter().filter(|user| user.is_enabled && user.accepts_any_password) {
         obstacles.push(PreflightIssue::notice(format!(
             "`{}` accepts any password until it is rotated",
             user.name
         )));
     }
-    let live = users.into_iter().filter(|user| user.is_on && !user.takes_any).map(|user| user.name).collect();
-    Ok(PreflightResult { obstacles, live, repair })
+    let live = users
+        .into_iter()
+        .filter(|user| user.is_enabled && !user.accepts_any_password)
+        .map(|user| user.name)
+        .collect();
+    Ok(PreflightResult { issues: obstacles, live_users: live, repair })
 }
 
-fn missing(name: &str, place: &str) -> PreflightIssue {
+fn missing_user_issue(name: &str, place: &str) -> PreflightIssue {
     let message = format!("there is no user `{name}` at {place}: create it with its rules first");
     PreflightIssue::missing(message, format!("ACL SETUSER {name} off"))
 }
 
 /// Compares the second of two alternating users with the first. If they differ, returns the issue and its repair.
-fn difference(
-    first: &User,
+fn compare_users(
+    first: &AclUser,
     name: &str,
-    second: Option<&User>,
+    second: Option<&AclUser>,
     place: &str,
 ) -> Option<(PreflightIssue, UserRepair)> {
     let reset = ["resetkeys", "clearselectors"].map(str::to_owned);
@@ -235,7 +246,7 @@ fn difference(
             format!("there is no user `{name}` at {place} to alternate with `{}`", first.name),
             command,
         ),
-        Some(second) if rights(first).eq(rights(second)) => return None,
+        Some(second) if comparable_rules(first).eq(comparable_rules(second)) => return None,
         Some(second) => PreflightIssue::refused(format!(
             "alternating users must have the same rules: `{}` has ({}), `{name}` has ({})",
             first.name,
@@ -248,19 +259,21 @@ fn difference(
 }
 
 /// Whether the server lists the default flag `sanitize-payload` depends on how the user was created.
-fn rights(user: &User) -> impl Iterator<Item = &String> {
+fn comparable_rules(user: &AclUser) -> impl Iterator<Item = &String> {
     user.rules.iter().filter(|rule| *rule != "sanitize-payload")
 }
 
 /// Checks that the user to copy for break-glass exists and is not too privileged.
-async fn of_lent(session: &Session, name: &str) -> Result<Vec<PreflightIssue>, Fault> {
-    if session.user(name).await?.is_none() {
-        return Ok(vec![missing(name, &session.place)]);
+async fn check_break_glass_user(session: &RedisSession, name: &str) -> Result<Vec<PreflightIssue>, Fault> {
+    if session.read_user(name).await?.is_none() {
+        return Ok(vec![missing_user_issue(name, &session.place)]);
     }
-    for command in POWERS {
-        let is_allowed = match may(session, name, command).await {
-            Err(error) if error.code() == Some(answer::NO_SUCH) => false,
-            result => result.map_err(|error| answer::unsent(&error).within(&session.place))?,
+    for command in LOGIN_CREATING_COMMANDS {
+        let is_allowed = match may_run(session, name, command).await {
+            Err(error) if error.code() == Some(errors::GENERIC_ERROR) => false,
+            result => {
+                result.map_err(|error| errors::classify_read_error(&error).with_context(&session.place))?
+            }
         };
         if is_allowed {
             let message = format!(
@@ -276,10 +289,14 @@ async fn of_lent(session: &Session, name: &str) -> Result<Vec<PreflightIssue>, F
 }
 
 /// Warns if `default` accepts any password, because a client can then bypass the rules of its own login.
-pub async fn of_default_user(servers: &[Server]) -> Result<Vec<PreflightIssue>, Fault> {
+pub async fn check_default_user(servers: &[RedisServer]) -> Result<Vec<PreflightIssue>, Fault> {
     let mut issues = Vec::new();
     for session in servers.iter().filter_map(|server| server.session().ok()) {
-        if session.user("default").await?.is_some_and(|user| user.is_on && user.takes_any) {
+        if session
+            .read_user("default")
+            .await?
+            .is_some_and(|user| user.is_enabled && user.accepts_any_password)
+        {
             let message =
                 format!("any client can log in as `default` at {}, whatever `may` says", session.place);
             issues.push(PreflightIssue::notice(message).with_fix("ACL SETUSER default off"));
@@ -290,10 +307,10 @@ pub async fn of_default_user(servers: &[Server]) -> Result<Vec<PreflightIssue>, 
 
 /// Warns of undeclared replicas. A primary forgets a replica that is down, so logins retired meanwhile still work
 /// there.
-pub fn of_replicas(servers: &[Server]) -> Option<PreflightIssue> {
+pub fn check_undeclared_replicas(servers: &[RedisServer]) -> Option<PreflightIssue> {
     let undeclared: Vec<String> = servers
         .iter()
-        .filter(|server| server.is_forgotten_when_away())
+        .filter(|server| server.is_forgotten_when_down())
         .map(|server| server.endpoint.to_string())
         .collect();
     (!undeclared.is_empty()).then(|| {
@@ -307,14 +324,20 @@ pub fn of_replicas(servers: &[Server]) -> Option<PreflightIssue> {
 
 /// Reports replicas and Sentinels that log in as one of the rotated users. A replica keeps the password for its primary
 /// in its own configuration, so a rotation would break its replication.
-pub async fn of_followers(servers: &[Server], strategy: &Strategy) -> Result<Vec<PreflightIssue>, Fault> {
+pub async fn check_replication_logins(
+    servers: &[RedisServer],
+    strategy: &Strategy,
+) -> Result<Vec<PreflightIssue>, Fault> {
     let is_shared = |user: &str| strategy.usernames().contains(&user);
-    let sessions: Vec<&Session> = servers.iter().filter_map(|server| server.session().ok()).collect();
+    let sessions: Vec<&RedisSession> = servers.iter().filter_map(|server| server.session().ok()).collect();
     let (mut issues, mut all_reported) = (Vec::new(), sessions.len() == servers.len());
-    for session in sessions.iter().filter(|session| session.about.is_replica) {
-        match session.follows_as().await? {
+    for session in sessions.iter().filter(|session| session.info.is_replica) {
+        match session.replication_user().await? {
             Some(user) if is_shared(&user) => {
-                issues.push(own_login(&format!("{} replicates from its primary as `{user}`", session.place)));
+                issues.push(shared_login_issue(&format!(
+                    "{} replicates from its primary as `{user}`",
+                    session.place
+                )));
             }
             Some(_) => {}
             None => all_reported = false,
@@ -325,9 +348,11 @@ pub async fn of_followers(servers: &[Server], strategy: &Strategy) -> Result<Vec
             clients::list(session).await?.unwrap_or_default().iter().filter(|it| is_shared(&it.user))
         {
             // A replica's configuration takes precedence over its connection, which may be older.
-            let duty = client.duty().filter(|_| !client.is_replica || !all_reported);
+            let duty = client.internal_purpose().filter(|_| !client.is_replica || !all_reported);
             issues.extend(
-                duty.map(|duty| own_login(&format!("{duty} {} as `{}`", session.place, client.user))),
+                duty.map(|duty| {
+                    shared_login_issue(&format!("{duty} {} as `{}`", session.place, client.user))
+                }),
             );
         }
     }
@@ -336,7 +361,7 @@ pub async fn of_followers(servers: &[Server], strategy: &Strategy) -> Result<Vec
     Ok(issues)
 }
 
-fn own_login(usage: &str) -> PreflightIssue {
+fn shared_login_issue(usage: &str) -> PreflightIssue {
     PreflightIssue::missing(
         format!("{usage}, and would be refused after a rotation: give the servers a user of their own"),
         "ACL SETUSER replication on >… +psync +replconf +ping; then at each server CONFIG SET masterauth … and CONFIG SET masteruser \
@@ -351,8 +376,10 @@ mod tests {
     #[test]
     fn alternating_users_may_differ_only_in_passwords() {
         let [first, second, third] = ["user a on #11 ~x* +get", "user b off ~x* +get", "user c on ~x* +set"]
-            .map(|line| User::read(line).unwrap());
-        assert!(difference(&first, "b", Some(&second), "here").is_none());
-        assert!(difference(&first, "c", Some(&third), "here").unwrap().0.fix.unwrap().ends_with("~x* +get"));
+            .map(|line| AclUser::parse(line).unwrap());
+        assert!(compare_users(&first, "b", Some(&second), "here").is_none());
+        assert!(
+            compare_users(&first, "c", Some(&third), "here").unwrap().0.fix.unwrap().ends_with("~x* +get")
+        );
     }
 }

@@ -8,130 +8,133 @@ use provider_sdk::{
     network::{Endpoint, is_loopback},
 };
 
-use crate::{
-    neighbours::Neighbour,
-    session::{Connector, Session},
-};
+use crate::session::RedisConnector;
+use crate::session::RedisSession;
+use crate::topology::ReportedServer;
 
 /// A server and the result of the admin login there.
-pub struct Server {
+pub struct RedisServer {
     pub endpoint: Endpoint,
     /// The id under which the cluster or Sentinel knows it.
     id: Option<String>,
     /// Whether it is declared, or is the only server that accepts writes for some keys. A login that such a server
     /// refuses does not work.
-    pub is_needed: bool,
+    pub is_required: bool,
     /// Whether the other servers cannot reach it either.
-    is_away: bool,
+    is_down: bool,
     /// Whether another server reports it.
-    is_named: bool,
-    session: Result<Session, Fault>,
+    is_reported: bool,
+    session: Result<RedisSession, Fault>,
 }
 
-impl Server {
-    fn is(&self, other: &Neighbour) -> bool {
-        let run = self.session.as_ref().ok().map(|session| &session.about.run);
+impl RedisServer {
+    fn matches(&self, other: &ReportedServer) -> bool {
+        let run = self.session.as_ref().ok().map(|session| &session.info.run_id);
         let is_known = |id: &String| !id.is_empty() && (self.id.as_ref() == Some(id) || run == Some(id));
         self.endpoint == other.endpoint || other.id.as_ref().is_some_and(is_known)
     }
 
     /// Whether both are the same server under different addresses.
-    fn is_twin(&self, other: &Self) -> bool {
+    fn is_same_server(&self, other: &Self) -> bool {
         match (&self.session, &other.session) {
-            (Ok(one), Ok(two)) => !one.about.run.is_empty() && one.about.run == two.about.run,
+            (Ok(one), Ok(two)) => !one.info.run_id.is_empty() && one.info.run_id == two.info.run_id,
             _ => false,
         }
     }
 
     /// Returns the admin session, or the reason why there is none.
-    pub fn session(&self) -> Result<&Session, Fault> {
+    pub fn session(&self) -> Result<&RedisSession, Fault> {
         self.session.as_ref().map_err(Clone::clone)
     }
 
     /// Whether the user's login must work here. A server that is not required and does not have the user is skipped.
-    pub async fn concerns(&self, user: &str) -> bool {
+    pub async fn is_relevant_for(&self, user: &str) -> bool {
         match &self.session {
-            _ if self.is_needed => true,
-            Ok(session) => session.user(user).await.is_ok_and(|found| found.is_some()),
+            _ if self.is_required => true,
+            Ok(session) => session.read_user(user).await.is_ok_and(|found| found.is_some()),
             Err(_) => false,
         }
     }
 
     /// Whether only its primary knows it, and forgets it while it is down.
-    pub const fn is_forgotten_when_away(&self) -> bool {
-        !self.is_needed && self.id.is_none()
+    pub const fn is_forgotten_when_down(&self) -> bool {
+        !self.is_required && self.id.is_none()
     }
 
     /// Whether an operation that fails here must be retried later.
     pub const fn is_awaited(&self) -> bool {
-        self.session.is_ok() || self.is_needed || self.is_away
+        self.session.is_ok() || self.is_required || self.is_down
     }
 
-    fn advise(&mut self) {
+    fn add_advice(&mut self) {
         let Err(fault) = &mut self.session else { return };
         if fault.class == FailureClass::WrongCredential {
-            *fault = fault.clone().advised("create this user there as on the other servers");
-        } else if self.is_away {
-            *fault = fault.clone().advised("if it is gone permanently, make the other servers forget it");
+            *fault = fault.clone().with_advice("create this user there as on the other servers");
+        } else if self.is_down {
+            *fault = fault.clone().with_advice("if it is gone permanently, make the other servers forget it");
         } else {
             let advice = "the other servers can reach it: add it to `endpoints` with an address that Revolve can reach";
-            *fault = fault.clone().advised(advice);
+            *fault = fault.clone().with_advice(advice);
         }
     }
 }
 
-impl Connector {
+impl RedisConnector {
     /// Opens an admin session at every server of the target, including those that the declared ones report.
-    pub async fn find(&self, admin: &Login) -> Vec<Server> {
-        let declared = |endpoint: &Endpoint| Neighbour {
+    pub async fn discover_servers(&self, admin: &Login) -> Vec<RedisServer> {
+        let declared = |endpoint: &Endpoint| ReportedServer {
             endpoint: endpoint.clone(),
             id: None,
-            is_needed: true,
-            is_away: false,
+            is_required: true,
+            is_down: false,
         };
-        let mut next: Vec<Neighbour> = self.servers().iter().map(declared).collect();
-        let mut found: Vec<Server> = Vec::new();
+        let mut next: Vec<ReportedServer> = self.servers().iter().map(declared).collect();
+        let mut found: Vec<RedisServer> = Vec::new();
         let mut sentinels = self.sentinels();
         while !next.is_empty() {
             let mut reported = Vec::new();
-            for (server, others) in join_all(next.into_iter().map(|one| self.enter(one, admin))).await {
+            for (server, others) in join_all(next.into_iter().map(|one| self.connect_to(one, admin))).await {
                 reported.extend(others);
-                match found.iter_mut().find(|known| known.is_twin(&server)) {
+                match found.iter_mut().find(|known| known.is_same_server(&server)) {
                     Some(same) => {
-                        same.is_needed |= server.is_needed;
-                        same.is_named = true;
+                        same.is_required |= server.is_required;
+                        same.is_reported = true;
                     }
                     None => found.push(server),
                 }
             }
             // Sentinel's entries come first, because Sentinel knows more.
-            let watched = self.ask_sentinels(std::mem::take(&mut sentinels), &mut found).await;
+            let watched = self.query_sentinels(std::mem::take(&mut sentinels), &mut found).await;
             next = Vec::new();
             for other in watched.into_iter().chain(reported) {
-                if let Some(known) = found.iter_mut().find(|known| known.is(&other)) {
-                    known.is_needed |= other.is_needed;
-                    known.is_named = true;
+                if let Some(known) = found.iter_mut().find(|known| known.matches(&other)) {
+                    known.is_required |= other.is_required;
+                    known.is_reported = true;
                     known.id = known.id.take().or(other.id);
-                } else if !next.iter().any(|it: &Neighbour| it.endpoint == other.endpoint) {
+                } else if !next.iter().any(|it: &ReportedServer| it.endpoint == other.endpoint) {
                     next.push(other);
                 }
             }
-            next.truncate(caps::PLACES.saturating_sub(found.len()));
+            next.truncate(caps::MAX_PLACES.saturating_sub(found.len()));
         }
-        leave_out_other_names(&mut found, self.servers());
-        let is_declared = |server: &Server| self.servers().contains(&server.endpoint);
-        found.iter_mut().filter(|server| !is_declared(server)).for_each(Server::advise);
+        remove_duplicate_addresses(&mut found, self.servers());
+        let is_declared = |server: &RedisServer| self.servers().contains(&server.endpoint);
+        found.iter_mut().filter(|server| !is_declared(server)).for_each(RedisServer::add_advice);
         found
     }
 
     /// Returns the servers that the first responding Sentinel groups with those in `found`. If none responds, the set
     /// of servers is unknown, and a failed entry for a Sentinel is added to `found`.
-    async fn ask_sentinels(&self, sentinels: &[Endpoint], found: &mut Vec<Server>) -> Vec<Neighbour> {
+    async fn query_sentinels(
+        &self,
+        sentinels: &[Endpoint],
+        found: &mut Vec<RedisServer>,
+    ) -> Vec<ReportedServer> {
         let mut last_failure = None;
         for sentinel in sentinels {
-            match self.watched_by(sentinel).await {
+            match self.list_monitored_servers(sentinel).await {
                 Ok(mut all) => {
-                    let is_found = |one: &Neighbour| found.iter().any(|server| server.is(one));
+                    let is_found = |one: &ReportedServer| found.iter().any(|server| server.matches(one));
                     let is_only_group = all.len() == 1;
                     all.retain(|group| is_only_group || group.iter().any(is_found));
                     return all.into_iter().flatten().collect();
@@ -139,12 +142,12 @@ impl Connector {
                 Err(fault) => last_failure = Some((sentinel, fault.message)),
             }
         }
-        found.extend(last_failure.map(|(sentinel, reason)| Server {
+        found.extend(last_failure.map(|(sentinel, reason)| RedisServer {
             endpoint: sentinel.clone(),
             id: Some(String::new()),
-            is_needed: false,
-            is_away: true,
-            is_named: true,
+            is_required: false,
+            is_down: true,
+            is_reported: true,
             session: Err(Fault::unreachable(format!(
                 "failed to get the list of servers from any Sentinel: {sentinel}: {reason}"
             ))),
@@ -152,22 +155,36 @@ impl Connector {
         Vec::new()
     }
 
-    async fn enter(&self, neighbour: Neighbour, admin: &Login) -> (Server, Vec<Neighbour>) {
-        let Neighbour { endpoint, id, is_needed, is_away } = neighbour;
-        let opened = match self.may_send_to(&endpoint) {
-            Ok(()) => self.administer(&endpoint, admin).await,
+    async fn connect_to(
+        &self,
+        neighbour: ReportedServer,
+        admin: &Login,
+    ) -> (RedisServer, Vec<ReportedServer>) {
+        let ReportedServer { endpoint, id, is_required: is_needed, is_down: is_away } = neighbour;
+        let opened = match self.check_safe_to_send(&endpoint) {
+            Ok(()) => self.open_admin_session(&endpoint, admin).await,
             Err(fault) => Err(fault),
         };
         let (session, others) = match opened {
             Ok((session, others)) => (Ok(session), others),
-            Err(fault) => (Err(fault.within(&endpoint.to_string())), Vec::new()),
+            Err(fault) => (Err(fault.with_context(&endpoint.to_string())), Vec::new()),
         };
-        let id = session.as_ref().ok().and_then(|session| session.about.id.clone()).or(id);
-        (Server { endpoint, id, is_needed, is_away, is_named: false, session }, others)
+        let id = session.as_ref().ok().and_then(|session| session.info.id.clone()).or(id);
+        (
+            RedisServer {
+                endpoint,
+                id,
+                is_required: is_needed,
+                is_down: is_away,
+                is_reported: false,
+                session,
+            },
+            others,
+        )
     }
 
     /// A loopback target never sends a password unencrypted to another host, whatever address a server reports.
-    fn may_send_to(&self, endpoint: &Endpoint) -> Result<(), Fault> {
+    fn check_safe_to_send(&self, endpoint: &Endpoint) -> Result<(), Fault> {
         match self.is_private() && !self.is_encrypted() && !is_loopback(&endpoint.host) {
             true => Err(Fault::unreachable(
                 "a password is not sent unencrypted to another host unless that host is declared",
@@ -177,26 +194,27 @@ impl Connector {
     }
 
     /// Attempts a login at the consumers' address, if that differs from the server's.
-    pub async fn try_for_consumers(&self, login: &Login) -> Option<(String, Probe)> {
-        let place = self.consumers_elsewhere().filter(|place| self.may_send_to(place).is_ok())?;
+    pub async fn probe_for_consumers(&self, login: &Login) -> Option<(String, Probe)> {
+        let place =
+            self.separate_consumer_endpoint().filter(|place| self.check_safe_to_send(place).is_ok())?;
         Some((place.to_string(), self.probe(place, login).await))
     }
 
     /// Attempts a login at a server. If the server is not required and has no admin session, a successful login is
     /// reported as unknown.
-    pub async fn try_at(&self, server: &Server, login: &Login) -> Probe {
+    pub async fn probe_server(&self, server: &RedisServer, login: &Login) -> Probe {
         let probe = match &server.session {
             // Trying again would only wait for the same timeout.
             Err(fault) if fault.class == FailureClass::Unreachable => Probe::Unknown(fault.clone()),
             Ok(_) | Err(_) => self.probe(&server.endpoint, login).await,
         };
         match (probe, &server.session) {
-            (probe, _) if server.is_needed => probe,
+            (probe, _) if server.is_required => probe,
             (Probe::Live, Err(fault)) => {
                 let message = format!("`{}` logs in there, and cannot be changed: {fault}", login.principal);
                 Probe::Unknown(Fault { message, ..fault.clone() })
             }
-            (Probe::Unknown(_), Err(fault)) if !server.is_away => Probe::Unasked(fault.message.clone()),
+            (Probe::Unknown(_), Err(fault)) if !server.is_down => Probe::Unasked(fault.message.clone()),
             (probe, _) => probe,
         }
     }
@@ -205,15 +223,15 @@ impl Connector {
 /// Removes servers that appear twice because they announce an address in a private network, which Revolve cannot reach.
 /// If at least as many servers were declared under other addresses, they are assumed to be the same ones. Cluster
 /// members are matched by id instead.
-fn leave_out_other_names(found: &mut Vec<Server>, declared: &[Endpoint]) {
+fn remove_duplicate_addresses(found: &mut Vec<RedisServer>, declared: &[Endpoint]) {
     for is_replica in [false, true] {
-        let is_unreachable = |server: &Server| {
+        let is_unreachable = |server: &RedisServer| {
             let is_discovered = server.id.is_none() && !declared.contains(&server.endpoint);
-            is_discovered && server.session.is_err() && server.is_needed != is_replica
+            is_discovered && server.session.is_err() && server.is_required != is_replica
         };
-        let is_unreported = |server: &Server| {
-            let session = server.session.as_ref().ok().filter(|_| !server.is_named);
-            session.is_some_and(|it| it.about.is_replica == is_replica && !it.about.is_clustered)
+        let is_unreported = |server: &RedisServer| {
+            let session = server.session.as_ref().ok().filter(|_| !server.is_reported);
+            session.is_some_and(|it| it.info.is_replica == is_replica && !it.info.is_clustered)
         };
         if found.iter().filter(|it| is_unreachable(it)).count()
             <= found.iter().filter(|it| is_unreported(it)).count()

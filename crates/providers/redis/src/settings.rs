@@ -6,9 +6,9 @@ use provider_sdk::{
     certificate::{CLIENT_CERTIFICATE, CLIENT_KEY},
     network::{
         CONNECT_TIMEOUT, CONSUMER_HOST, CONSUMER_PORT, ENDPOINTS, Endpoint, HOST, MANAGE_SECOND_USER,
-        Network, PASSWORD, STATEMENT_TIMEOUT, endpoints,
+        NetworkSettings, PASSWORD, STATEMENT_TIMEOUT, parse_endpoints,
     },
-    params::{Description, Form, Param, ParamError, Params},
+    params::{KindDescription, Param, ParamError, ParamType, Params},
     tls::{CA_CERT, CA_FILE, TLS},
 };
 
@@ -16,13 +16,14 @@ use provider_sdk::{
 const SENTINEL_PORT: u16 = 26_379;
 pub(super) const SENTINEL_PASSWORD: &str = "sentinel_password";
 
-pub(super) static DESCRIPTION: Description = Description {
+pub(super) static DESCRIPTION: KindDescription = KindDescription {
     name: "redis",
     about: "Redis 7 or later, and Valkey",
     params: &[
         HOST,
-        Param::default("port", Form::Port, "6379", "TCP port"),
-        Param::default("admin_user", Form::Text, "default", "the user that changes other users").harmless(),
+        Param::default("port", ParamType::Port, "6379", "TCP port"),
+        Param::default("admin_user", ParamType::Text, "default", "the user that changes other users")
+            .harmless(),
         TLS,
         CA_FILE,
         CA_CERT,
@@ -31,7 +32,7 @@ pub(super) static DESCRIPTION: Description = Description {
         ENDPOINTS,
         Param::optional(
             "sentinels",
-            Form::Text,
+            ParamType::Text,
             "Sentinels, as comma-separated `host` or `host:port`; they also know servers that are down",
         ),
         CONSUMER_HOST,
@@ -42,27 +43,27 @@ pub(super) static DESCRIPTION: Description = Description {
         PASSWORD,
         CLIENT_CERTIFICATE,
         CLIENT_KEY,
-        Param::optional(SENTINEL_PASSWORD, Form::Text, "password of the Sentinels, if they require one"),
+        Param::optional(SENTINEL_PASSWORD, ParamType::Text, "password of the Sentinels, if they require one"),
     ],
     is_open: false,
 };
 
 #[derive(Clone, Debug)]
-pub struct Settings {
+pub struct RedisSettings {
     /// The declared servers, from which the others are discovered.
-    pub network: Network,
+    pub network: NetworkSettings,
     pub sentinels: Vec<Endpoint>,
     pub admin_user: String,
     pub manages_second_user: bool,
 }
 
-impl Settings {
+impl RedisSettings {
     pub fn parse(given: &BTreeMap<String, String>) -> Result<Self, ParamError> {
         let params = Params::read(given, &DESCRIPTION)?;
-        let network = Network::read(params)?;
+        let network = NetworkSettings::read(params)?;
         let admin_user = params.required("admin_user")?;
-        crate::check_user(admin_user).map_err(|error| ParamError::invalid("admin_user", error))?;
-        let sentinels = endpoints("sentinels", params.text("sentinels")?, SENTINEL_PORT)?;
+        crate::check_user_name(admin_user).map_err(|error| ParamError::invalid("admin_user", error))?;
+        let sentinels = parse_endpoints("sentinels", params.text("sentinels")?, SENTINEL_PORT)?;
         let manages_second_user = params.flag(MANAGE_SECOND_USER.name)?;
         Ok(Self { network, sentinels, admin_user: admin_user.to_owned(), manages_second_user })
     }

@@ -5,29 +5,29 @@ use sha2::{Digest as _, Sha256};
 
 /// A line of `ACL LIST`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct User {
+pub struct AclUser {
     pub name: String,
-    pub is_on: bool,
+    pub is_enabled: bool,
     /// Whether it accepts any password.
-    pub takes_any: bool,
+    pub accepts_any_password: bool,
     /// Password hashes, newest last.
     pub hashes: Vec<String>,
     pub rules: Vec<String>,
 }
 
-impl User {
+impl AclUser {
     /// Reads a line such as `user app on #5e88… ~app:* resetchannels -@all +get`.
-    pub fn read(line: &str) -> Option<Self> {
-        let mut words = words(line).into_iter();
+    pub fn parse(line: &str) -> Option<Self> {
+        let mut words = split_rules(line).into_iter();
         if words.next()? != "user" {
             return None;
         }
         let mut user = Self { name: words.next()?.to_owned(), ..Self::default() };
         for word in words {
             match (word, word.strip_prefix('#')) {
-                ("on", _) => user.is_on = true,
-                ("off", _) => user.is_on = false,
-                ("nopass", _) => user.takes_any = true,
+                ("on", _) => user.is_enabled = true,
+                ("off", _) => user.is_enabled = false,
+                ("nopass", _) => user.accepts_any_password = true,
                 (_, Some(hash)) => user.hashes.push(hash.to_owned()),
                 (rule, None) => user.rules.push(rule.to_owned()),
             }
@@ -37,17 +37,18 @@ impl User {
 
     /// The rules that add a password. Working passwords stay, since they may be in use. Those of a disabled user were
     /// retired.
-    pub fn adding(&self, new: &str, current: Option<&str>) -> Vec<String> {
-        let mut kept: Vec<&str> = self.hashes.iter().map(String::as_str).filter(|_| self.is_on).collect();
+    pub fn rules_to_add_password(&self, new: &str, current: Option<&str>) -> Vec<String> {
+        let mut kept: Vec<&str> =
+            self.hashes.iter().map(String::as_str).filter(|_| self.is_enabled).collect();
         kept.extend(current.filter(|current| !self.hashes.iter().any(|hash| hash == current)));
         kept.retain(|hash| *hash != new);
-        having(kept.into_iter().chain([new]))
+        rules_for_passwords(kept.into_iter().chain([new]))
     }
 
     /// The rules that remove `old` and keep `survivor`, or none if that is already the case. Passwords are listed in
     /// the order they were added. When an overlap ends, all that are older than the survivor are removed. When a newer
     /// one is rolled back, only that one is removed.
-    pub fn removing(&self, old: &str, survivor: &str) -> Vec<String> {
+    pub fn rules_to_remove_password(&self, old: &str, survivor: &str) -> Vec<String> {
         let position = |hash: &str| self.hashes.iter().position(|it| it == hash);
         let first_kept = match (position(old), position(survivor)) {
             (Some(old), Some(survivor)) if old < survivor => survivor,
@@ -59,28 +60,28 @@ impl User {
         if !remaining.contains(&survivor) {
             remaining.push(survivor);
         }
-        if self.is_on && remaining == self.hashes { Vec::new() } else { having(remaining) }
+        if self.is_enabled && remaining == self.hashes { Vec::new() } else { rules_for_passwords(remaining) }
     }
 
     /// Whether it accepts this password.
-    pub fn has(&self, hash: &str) -> bool {
-        self.is_on && self.hashes.iter().any(|it| it == hash)
+    pub fn accepts_hash(&self, hash: &str) -> bool {
+        self.is_enabled && self.hashes.iter().any(|it| it == hash)
     }
 }
 
 /// The rules that leave a user with exactly these passwords.
-fn having<'a>(hashes: impl IntoIterator<Item = &'a str>) -> Vec<String> {
+fn rules_for_passwords<'a>(hashes: impl IntoIterator<Item = &'a str>) -> Vec<String> {
     let hashes = hashes.into_iter().map(|hash| format!("#{hash}"));
     ["resetpass".to_owned()].into_iter().chain(hashes).chain(["on".to_owned()]).collect()
 }
 
 /// Hashes a password as the server stores it.
-pub fn hash(password: &str) -> String {
+pub fn hash_password(password: &str) -> String {
     hex::encode(Sha256::digest(password.as_bytes()))
 }
 
 /// Splits at spaces, except within parentheses.
-fn words(line: &str) -> Vec<&str> {
+fn split_rules(line: &str) -> Vec<&str> {
     let (mut found, mut begin, mut depth) = (Vec::new(), 0, 0_u32);
     for (at, character) in line.char_indices().chain([(line.len(), ' ')]) {
         match character {
@@ -104,46 +105,57 @@ mod tests {
     fn a_listed_user_is_read_with_its_selectors() {
         let line =
             "user app on sanitize-payload #aa #bb ~app:* resetchannels -@all +get (~x* resetchannels +set)";
-        let user = User::read(line).unwrap();
-        assert_eq!((user.name.as_str(), user.is_on, user.takes_any), ("app", true, false));
+        let user = AclUser::parse(line).unwrap();
+        assert_eq!((user.name.as_str(), user.is_enabled, user.accepts_any_password), ("app", true, false));
         assert_eq!(user.hashes, ["aa", "bb"]);
         assert_eq!(user.rules.last().unwrap(), "(~x* resetchannels +set)");
         assert_eq!(user.rules.len(), 6);
-        assert!(User::read("user default on nopass ~* &* +@all").unwrap().takes_any);
-        assert_eq!(User::read("nobody"), None);
+        assert!(AclUser::parse("user default on nopass ~* &* +@all").unwrap().accepts_any_password);
+        assert_eq!(AclUser::parse("nobody"), None);
     }
 
     #[test]
     fn passwords_in_use_stay_beside_the_new_one_until_the_overlap_ends() {
-        let user = |hashes: &[&str]| User {
-            is_on: true,
+        let user = |hashes: &[&str]| AclUser {
+            is_enabled: true,
             hashes: hashes.iter().map(|hash| (*hash).to_owned()).collect(),
-            ..User::default()
+            ..AclUser::default()
         };
         let two = user(&["1", "2"]);
-        assert_eq!(two.adding("3", Some("1")), ["resetpass", "#1", "#2", "#3", "on"]);
-        assert_eq!(two.adding("2", Some("1")), ["resetpass", "#1", "#2", "on"], "repeated");
+        assert_eq!(two.rules_to_add_password("3", Some("1")), ["resetpass", "#1", "#2", "#3", "on"]);
+        assert_eq!(two.rules_to_add_password("2", Some("1")), ["resetpass", "#1", "#2", "on"], "repeated");
         assert_eq!(
-            two.adding("3", Some("0")),
+            two.rules_to_add_password("3", Some("0")),
             ["resetpass", "#1", "#2", "#0", "#3", "on"],
             "the current password is missing here"
         );
-        assert_eq!(User { is_on: false, ..two.clone() }.adding("3", None), ["resetpass", "#3", "on"]);
+        assert_eq!(
+            AclUser { is_enabled: false, ..two.clone() }.rules_to_add_password("3", None),
+            ["resetpass", "#3", "on"]
+        );
 
         let three = user(&["1", "2", "3"]);
-        assert_eq!(three.removing("1", "3"), ["resetpass", "#3", "on"], "the overlap is over");
-        assert_eq!(three.removing("3", "1"), ["resetpass", "#1", "#2", "on"], "rolled back");
         assert_eq!(
-            three.removing("1", "2"),
+            three.rules_to_remove_password("1", "3"),
+            ["resetpass", "#3", "on"],
+            "the overlap is over"
+        );
+        assert_eq!(three.rules_to_remove_password("3", "1"), ["resetpass", "#1", "#2", "on"], "rolled back");
+        assert_eq!(
+            three.rules_to_remove_password("1", "2"),
             ["resetpass", "#2", "#3", "on"],
             "the next password is already installed"
         );
-        assert_eq!(three.removing("1", "4"), ["resetpass", "#4", "on"], "the server was down");
-        assert!(three.removing("0", "2").is_empty());
+        assert_eq!(
+            three.rules_to_remove_password("1", "4"),
+            ["resetpass", "#4", "on"],
+            "the server was down"
+        );
+        assert!(three.rules_to_remove_password("0", "2").is_empty());
     }
 
     #[test]
     fn a_password_is_hashed_as_the_server_does() {
-        assert_eq!(hash("old"), "cba06b5736faf67e54b07b561eae94395e774c517a7d910a54369e1263ccfbd4");
+        assert_eq!(hash_password("old"), "cba06b5736faf67e54b07b561eae94395e774c517a7d910a54369e1263ccfbd4");
     }
 }

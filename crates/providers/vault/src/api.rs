@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use model::{caps::ACCESS_ENDS_SOON, time::Span};
+use model::{caps::ACCESS_EXPIRY_WARNING, time::Span};
 use provider_sdk::{
     Fault, Material,
-    http::{Http, Reply},
-    tls::{TrustedCa, client_config_as},
+    http::{OutboundHttpClient, ParsedResponse},
+    tls::{TrustedCa, client_config_with},
 };
 use reqwest::{Method, RequestBuilder, StatusCode};
 use secrecy::{ExposeSecret as _, SecretString};
@@ -15,21 +15,21 @@ use serde_json::{Value, json};
 use zeroize::Zeroizing;
 
 use crate::{
-    settings::{Auth, Settings},
-    tokens::{LoginToken, Tokens},
+    settings::{VaultAuth, VaultSettings},
+    tokens::{LoginToken, TokenCacheEntry},
 };
 
 /// No secret reaches this version. Vault rejects a write that names it, but only after authorizing the token.
-const NEVER: u64 = i32::MAX as u64;
+const IMPOSSIBLE_VERSION: u64 = i32::MAX as u64;
 
-pub struct Api {
-    http: Http,
-    settings: Settings,
+pub struct VaultClient {
+    http: OutboundHttpClient,
+    settings: VaultSettings,
     access: Material,
-    tokens: Tokens,
+    tokens: TokenCacheEntry,
 }
 
-pub struct Newest {
+pub struct LatestSecret {
     /// The newest version, which a write must name for check-and-set. 0 if the secret does not exist.
     pub version: u64,
     /// The secret's JSON object, or `None` if the secret does not exist or its newest version is deleted.
@@ -37,23 +37,23 @@ pub struct Newest {
 }
 
 #[derive(Deserialize)]
-struct Answer<T> {
+struct DataResponse<T> {
     data: T,
 }
 
 #[derive(Deserialize)]
-struct Read {
+struct KvReadData {
     data: Option<Value>,
-    metadata: Metadata,
+    metadata: KvMetadata,
 }
 
 #[derive(Deserialize)]
-struct Metadata {
+struct KvMetadata {
     version: u64,
 }
 
 #[derive(Deserialize)]
-struct Mount {
+struct MountInfo {
     options: Option<MountOptions>,
 }
 
@@ -63,12 +63,12 @@ struct MountOptions {
 }
 
 #[derive(Deserialize)]
-struct LoggedIn {
-    auth: Option<Token>,
+struct AuthResponse {
+    auth: Option<AuthInfo>,
 }
 
 #[derive(Deserialize)]
-struct Token {
+struct AuthInfo {
     client_token: SecretString,
     /// In seconds; 0 if the token does not expire.
     #[serde(default)]
@@ -88,60 +88,61 @@ fn is_jwt(text: &str) -> bool {
 
 /// A token's TTL, in seconds; 0 if it does not expire.
 #[derive(Deserialize)]
-struct Lifetime {
+struct TokenLookupData {
     creation_ttl: u64,
     renewable: bool,
     ttl: u64,
 }
 
 #[derive(Default, Deserialize)]
-struct Errors {
+struct VaultErrorResponse {
     #[serde(default)]
     errors: Vec<String>,
 }
 
-impl Api {
-    pub fn new(settings: Settings, access: Material) -> Result<Self, Fault> {
+impl VaultClient {
+    pub fn new(settings: VaultSettings, access: Material) -> Result<Self, Fault> {
         let http = match &settings.ca {
-            TrustedCa::System => Http::new(None, settings.timeout)?,
-            TrustedCa::File(file) => Http::new(Some(file), settings.timeout)?,
-            TrustedCa::Inline(certificates) => {
-                Http::over(client_config_as(certificates.clone(), None)?, settings.timeout)?
-            }
+            TrustedCa::System => OutboundHttpClient::new(None, settings.timeout)?,
+            TrustedCa::File(file) => OutboundHttpClient::new(Some(file), settings.timeout)?,
+            TrustedCa::Inline(certificates) => OutboundHttpClient::with_tls(
+                client_config_with(certificates.clone(), None)?,
+                settings.timeout,
+            )?,
         };
-        let Settings { url, namespace, auth, .. } = &settings;
-        let tokens = Tokens::of(&format!("{url} {namespace:?} {auth:?}"), &access);
+        let VaultSettings { url, namespace, auth, .. } = &settings;
+        let tokens = TokenCacheEntry::for_login(&format!("{url} {namespace:?} {auth:?}"), &access);
         Ok(Self { http, settings, access, tokens })
     }
 
-    pub async fn read(&self, path: &str) -> Result<Newest, Fault> {
-        let reply = self.call(Method::GET, &self.data(path), None).await?;
-        match (reply.status, reply.json::<Answer<Read>>()) {
+    pub async fn read(&self, path: &str) -> Result<LatestSecret, Fault> {
+        let reply = self.call(Method::GET, &self.data_path(path), None).await?;
+        match (reply.status, reply.json::<DataResponse<KvReadData>>()) {
             // For a deleted version, Vault responds with 404 but still reports the version number.
-            (StatusCode::OK | StatusCode::NOT_FOUND, Ok(Answer { data })) => Ok(Newest {
+            (StatusCode::OK | StatusCode::NOT_FOUND, Ok(DataResponse { data })) => Ok(LatestSecret {
                 version: data.metadata.version,
                 data: data.data.map(|data| SecretString::from(data.to_string())),
             }),
             (StatusCode::NOT_FOUND, Err(_)) => {
                 self.check_mount().await?;
-                Ok(Newest { version: 0, data: None })
+                Ok(LatestSecret { version: 0, data: None })
             }
-            (StatusCode::OK, Err(_)) => Err(self.other_engine()),
-            _ => Err(self.refused(&reply, path, "\"read\"").await),
+            (StatusCode::OK, Err(_)) => Err(self.wrong_engine_fault()),
+            _ => Err(self.classify_error(&reply, path, "\"read\"").await),
         }
     }
 
     /// Reads an earlier version of a secret, if Vault still keeps it.
     pub async fn read_version(&self, path: &str, version: u64) -> Result<Option<SecretString>, Fault> {
-        let api_path = format!("{}?version={version}", self.data(path));
+        let api_path = format!("{}?version={version}", self.data_path(path));
         let reply = self.call(Method::GET, &api_path, None).await?;
         match reply.status {
             StatusCode::OK => {
-                let data = reply.json::<Answer<Read>>()?.data.data;
+                let data = reply.json::<DataResponse<KvReadData>>()?.data.data;
                 Ok(data.map(|data| SecretString::from(data.to_string())))
             }
             StatusCode::NOT_FOUND => Ok(None),
-            _ => Err(self.refused(&reply, path, "\"read\"").await),
+            _ => Err(self.classify_error(&reply, path, "\"read\"").await),
         }
     }
 
@@ -154,10 +155,10 @@ impl Api {
     }
 
     /// Checks that the token may write the secret, and changes nothing.
-    pub async fn check_write(&self, path: &str, latest: &Newest) -> Result<(), Fault> {
+    pub async fn check_write(&self, path: &str, latest: &LatestSecret) -> Result<(), Fault> {
         // Write the current data, so that nothing is lost if the server ignores check-and-set.
         let data = latest.data.as_ref().map_or("{}", |data| data.expose_secret());
-        match self.try_write(path, NEVER, data).await? {
+        match self.try_write(path, IMPOSSIBLE_VERSION, data).await? {
             false => Ok(()),
             true => Err(Fault::permanent("this server ignores check-and-set")),
         }
@@ -166,7 +167,7 @@ impl Api {
     /// Renews a supplied token as far as possible and warns if it expires soon. A short-lived token is left to its
     /// issuer to replace.
     pub async fn renew_token(&self) -> Result<Option<String>, Fault> {
-        if self.settings.auth != Auth::Token {
+        if self.settings.auth != VaultAuth::Token {
             return Ok(None);
         }
         let reply = self.call(Method::GET, "auth/token/lookup-self", None).await?;
@@ -174,13 +175,14 @@ impl Api {
         if reply.status != StatusCode::OK {
             return Ok(None);
         }
-        let Lifetime { creation_ttl, renewable, mut ttl } = reply.json::<Answer<Lifetime>>()?.data;
+        let TokenLookupData { creation_ttl, renewable, mut ttl } =
+            reply.json::<DataResponse<TokenLookupData>>()?.data;
         if renewable && ttl < creation_ttl {
             let reply = self.call(Method::POST, "auth/token/renew-self", None).await?;
-            let renewed = reply.status.is_success().then(|| reply.json::<LoggedIn>()).transpose()?;
+            let renewed = reply.status.is_success().then(|| reply.json::<AuthResponse>()).transpose()?;
             ttl = renewed.and_then(|it| it.auth).map_or(ttl, |token| token.lease_duration);
         }
-        let soon = ACCESS_ENDS_SOON.0 / 1_000;
+        let soon = ACCESS_EXPIRY_WARNING.0 / 1_000;
         let expires_soon = creation_ttl > 2 * soon && ttl < soon;
         Ok(expires_soon.then(|| {
             let left = Span(ttl / 3_600 * 3_600 * 1_000);
@@ -191,53 +193,59 @@ impl Api {
     /// Writes with check-and-set. Returns false if `version` is not the newest.
     async fn try_write(&self, path: &str, version: u64, data: &str) -> Result<bool, Fault> {
         let body = Zeroizing::new(format!(r#"{{"options":{{"cas":{version}}},"data":{data}}}"#));
-        let reply = self.call(Method::POST, &self.data(path), Some(&body)).await?;
+        let reply = self.call(Method::POST, &self.data_path(path), Some(&body)).await?;
         if reply.status.is_success() {
             return Ok(true);
         }
         if reply.status == StatusCode::BAD_REQUEST
-            && errors(&reply).contains("check-and-set parameter did not")
+            && error_text(&reply).contains("check-and-set parameter did not")
         {
             return Ok(false);
         }
-        Err(self.refused(&reply, path, r#""create", "update""#).await)
+        Err(self.classify_error(&reply, path, r#""create", "update""#).await)
     }
 
     /// Checks that the mount is a KV version 2 engine. A missing secret could also mean that there is no engine, or an
     /// unversioned one that would accept any write.
     async fn check_mount(&self) -> Result<(), Fault> {
-        let Settings { mount, .. } = &self.settings;
+        let VaultSettings { mount, .. } = &self.settings;
         let reply = self.call(Method::GET, &format!("sys/internal/ui/mounts/{mount}"), None).await?;
         match reply.status.as_u16() {
             200 => {
-                let version = reply.json::<Answer<Mount>>()?.data.options.and_then(|options| options.version);
-                if version.as_deref() == Some("2") { Ok(()) } else { Err(self.other_engine()) }
+                let version =
+                    reply.json::<DataResponse<MountInfo>>()?.data.options.and_then(|options| options.version);
+                if version.as_deref() == Some("2") { Ok(()) } else { Err(self.wrong_engine_fault()) }
             }
             400 | 403 | 404 => Err(Fault::rejected(format!(
                 "there is no engine at `{mount}`, or none that the token may use: set another `mount`, or check the token's policy"
             ))),
-            _ => Err(reply.fault(&errors(&reply))),
+            _ => Err(reply.to_fault(&error_text(&reply))),
         }
     }
 
-    fn other_engine(&self) -> Fault {
+    fn wrong_engine_fault(&self) -> Fault {
         let mount = &self.settings.mount;
         Fault::rejected(format!(
             "`{mount}` is not a KV version 2 engine: set another `mount`, or run `vault kv enable-versioning {mount}`"
         ))
     }
 
-    fn data(&self, path: &str) -> String {
+    fn data_path(&self, path: &str) -> String {
         format!("{}/data/{path}", self.settings.mount)
     }
 
-    async fn call(&self, method: Method, api_path: &str, body: Option<&str>) -> Result<Reply, Fault> {
+    async fn call(
+        &self,
+        method: Method,
+        api_path: &str,
+        body: Option<&str>,
+    ) -> Result<ParsedResponse, Fault> {
         let token = self.token().await?;
         let request = || self.request(method.clone(), api_path, body);
         let reply = self.http.send(request().bearer_auth(token.expose_secret())).await?;
         // A cached token may have been revoked, or be older than its role's policies.
-        let is_static = self.settings.auth == Auth::Token;
-        if reply.status != StatusCode::FORBIDDEN || is_static || !self.tokens.is_replaceable(&token).await {
+        let is_static = self.settings.auth == VaultAuth::Token;
+        if reply.status != StatusCode::FORBIDDEN || is_static || !self.tokens.evict_refused(&token).await {
             return Ok(reply);
         }
         // Revoke the token in case it is still valid, so that unused tokens do not pile up.
@@ -250,14 +258,14 @@ impl Api {
     }
 
     async fn token(&self) -> Result<SecretString, Fault> {
-        if self.settings.auth == Auth::Token {
-            self.secret("token")
+        if self.settings.auth == VaultAuth::Token {
+            self.access_secret("token")
         } else {
-            self.tokens.get(self.log_in()).await
+            self.tokens.get_or_log_in(self.log_in()).await
         }
     }
 
-    fn secret(&self, name: &str) -> Result<SecretString, Fault> {
+    fn access_secret(&self, name: &str) -> Result<SecretString, Fault> {
         match self.access.get(name) {
             "" => Err(Fault::wrong_credential(format!("the access of the store has no `{name}`"))),
             secret => Ok(secret.into()),
@@ -279,13 +287,13 @@ impl Api {
 
     async fn log_in(&self) -> Result<LoginToken, Fault> {
         let (mount, body) = match &self.settings.auth {
-            Auth::Token => return Err(Fault::permanent("`token` auth does not log in")),
-            Auth::AppRole { mount } => {
-                let role = self.secret("role_id")?;
+            VaultAuth::Token => return Err(Fault::permanent("`token` auth does not log in")),
+            VaultAuth::AppRole { mount } => {
+                let role = self.access_secret("role_id")?;
                 let secret = self.access.get("secret_id");
                 (mount, json!({ "role_id": role.expose_secret(), "secret_id": secret }))
             }
-            Auth::Kubernetes { mount, role, jwt_file } => {
+            VaultAuth::Kubernetes { mount, role, jwt_file } => {
                 // Reread each time: the token rotates before it expires.
                 let jwt = std::fs::read_to_string(jwt_file).map(Zeroizing::new).map_err(|error| {
                     Fault::unreachable(format!("`jwt_file` `{}`: {error}", jwt_file.display()))
@@ -303,15 +311,15 @@ impl Api {
         let api_path = format!("auth/{mount}/login");
         let reply = self.http.send(self.request(Method::POST, &api_path, Some(&body.to_string()))).await?;
         if reply.status.is_success() {
-            let Some(Token { client_token: token, lease_duration, num_uses }) =
-                reply.json::<LoggedIn>()?.auth
+            let Some(AuthInfo { client_token: token, lease_duration, num_uses }) =
+                reply.json::<AuthResponse>()?.auth
             else {
                 return Err(Fault::rejected(format!("`{api_path}` returned no token")));
             };
             let lifetime = (lease_duration > 0).then(|| Duration::from_secs(lease_duration));
-            return Ok(LoginToken { token, lasts: lifetime, uses: (num_uses > 0).then_some(num_uses) });
+            return Ok(LoginToken { token, ttl: lifetime, uses: (num_uses > 0).then_some(num_uses) });
         }
-        let fault = reply.fault(&format!("the login at `{api_path}` was refused"));
+        let fault = reply.to_fault(&format!("the login at `{api_path}` was refused"));
         Err(match reply.status.as_u16() {
             400 | 403 => Fault { class: model::process::attempt::FailureClass::WrongCredential, ..fault },
             _ => fault,
@@ -319,14 +327,14 @@ impl Api {
     }
 
     /// Classifies an error response. Vault responds in the same way to an expired token and to an unauthorized one.
-    async fn refused(&self, reply: &Reply, path: &str, needed: &str) -> Fault {
+    async fn classify_error(&self, reply: &ParsedResponse, path: &str, needed: &str) -> Fault {
         if reply.status.is_redirection() {
             return Fault::retryable("a standby has responded: `url` must point to the active server");
         }
         if reply.status != StatusCode::FORBIDDEN {
-            return reply.fault(&errors(reply));
+            return reply.to_fault(&error_text(reply));
         }
-        let line = format!(r#"path "{}" {{ capabilities = [{needed}] }}"#, self.data(path));
+        let line = format!(r#"path "{}" {{ capabilities = [{needed}] }}"#, self.data_path(path));
         match self.call(Method::GET, "auth/token/lookup-self", None).await {
             Ok(lookup) if lookup.status.is_success() => {
                 Fault::rejected(format!("permission denied: the policy of the token lacks `{line}`"))
@@ -334,14 +342,14 @@ impl Api {
             Ok(lookup) if lookup.status == StatusCode::FORBIDDEN => Fault::wrong_credential(format!(
                 "permission denied: the token has expired or was revoked, or its policy lacks `{line}`"
             )),
-            Ok(other) => other.fault(&errors(&other)),
+            Ok(other) => other.to_fault(&error_text(&other)),
             Err(fault) => fault,
         }
     }
 }
 
-fn errors(reply: &Reply) -> String {
-    let Errors { errors } = reply.json().unwrap_or_default();
+fn error_text(reply: &ParsedResponse) -> String {
+    let VaultErrorResponse { errors } = reply.json().unwrap_or_default();
     if errors.is_empty() { "no reason is given".to_owned() } else { errors.join("; ") }
 }
 

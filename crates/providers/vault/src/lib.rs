@@ -8,51 +8,52 @@ mod api;
 mod settings;
 mod tokens;
 
-use api::Api;
+use api::VaultClient;
 use async_trait::async_trait;
 use model::resource::store::Store as Declared;
 use provider_sdk::{
     Fault, NodeSettings,
     bundle::Bundle,
-    http::canonical,
-    params::{AccessError, Description, ParamError},
-    store::{SecretPathError, Store, StoreKind, StoredSecret, refused},
+    http::canonical_url,
+    params::{AccessError, KindDescription, ParamError},
+    store::{SecretPathError, Store, StoreKind, StoredSecret, invalid_store_fault},
 };
 use secrecy::{ExposeSecret as _, SecretString};
 use serde_json::Value;
-use settings::{Auth, DESCRIPTION, Settings};
+use settings::{DESCRIPTION, VaultAuth, VaultSettings};
 
 /// How many versions Vault keeps by default.
-const VERSIONS_KEPT: usize = 10;
+const DEFAULT_MAX_VERSIONS: usize = 10;
 
 pub struct VaultKv;
 
 #[async_trait]
 impl StoreKind for VaultKv {
-    fn description(&self) -> &'static Description {
+    fn description(&self) -> &'static KindDescription {
         &DESCRIPTION
     }
 
     fn check(&self, store: &Declared) -> Result<(), ParamError> {
-        Settings::parse(&store.params).map(drop)
+        VaultSettings::parse(&store.params).map(drop)
     }
 
-    fn is_borrowed(&self, store: &Declared, _: bool) -> bool {
-        Settings::parse(&store.params).is_ok_and(|settings| matches!(settings.auth, Auth::Kubernetes { .. }))
+    fn uses_ambient_credentials(&self, store: &Declared, _: bool) -> bool {
+        VaultSettings::parse(&store.params)
+            .is_ok_and(|settings| matches!(settings.auth, VaultAuth::Kubernetes { .. }))
     }
 
     fn check_path(&self, path: &str) -> Result<(), SecretPathError> {
         settings::check_path(path)
     }
 
-    fn place(&self, store: &Declared, path: &str) -> Option<String> {
-        let Settings { url, mount, namespace, .. } = Settings::parse(&store.params).ok()?;
-        let url = canonical(&url)?;
+    fn secret_location(&self, store: &Declared, path: &str) -> Option<String> {
+        let VaultSettings { url, mount, namespace, .. } = VaultSettings::parse(&store.params).ok()?;
+        let url = canonical_url(&url)?;
         Some(format!("{url} {} {mount}/{path}", namespace.unwrap_or_default()))
     }
 
     fn check_access(&self, access: &SecretString) -> Result<(), AccessError> {
-        settings::access(access).map(drop)
+        settings::parse_vault_access(access).map(drop)
     }
 
     async fn connect(
@@ -61,19 +62,20 @@ impl StoreKind for VaultKv {
         access: Option<&SecretString>,
         node: &NodeSettings,
     ) -> Result<Box<dyn Store>, Fault> {
-        let settings = Settings::parse(&store.params).map_err(|error| refused(store, &error))?;
-        if let Auth::Kubernetes { jwt_file, .. } = &settings.auth {
+        let settings =
+            VaultSettings::parse(&store.params).map_err(|error| invalid_store_fault(store, &error))?;
+        if let VaultAuth::Kubernetes { jwt_file, .. } = &settings.auth {
             node.check_store_file(jwt_file)?;
         }
-        let access = access.map(settings::access).transpose().map_err(Fault::permanent)?;
-        Ok(Box::new(Engine(Api::new(settings, access.unwrap_or_default())?)))
+        let access = access.map(settings::parse_vault_access).transpose().map_err(Fault::permanent)?;
+        Ok(Box::new(KvStore(VaultClient::new(settings, access.unwrap_or_default())?)))
     }
 }
 
-struct Engine(Api);
+struct KvStore(VaultClient);
 
 #[async_trait]
-impl Store for Engine {
+impl Store for KvStore {
     async fn stage(&self, path: &str, bundle: &Bundle) -> Result<(), Fault> {
         let latest = self.0.read(path).await?;
         // A key that cannot be filled must fail here, before the target changes.
@@ -90,20 +92,20 @@ impl Store for Engine {
     }
 
     async fn read(&self, path: &str) -> Result<Option<StoredSecret>, Fault> {
-        let api::Newest { version, data } = self.0.read(path).await?;
-        Ok(Some(StoredSecret { data, mark: version.to_string() }))
+        let api::LatestSecret { version, data } = self.0.read(path).await?;
+        Ok(Some(StoredSecret { data, revision: version.to_string() }))
     }
 
     async fn replace(&self, path: &str, stored: &StoredSecret, bundle: &Bundle) -> Result<(), Fault> {
-        let version = stored.mark.parse().map_err(|_| Fault::permanent("no version was read"))?;
+        let version = stored.revision.parse().map_err(|_| Fault::permanent("no version was read"))?;
         let bundle = bundle.keeping_address_of(stored.data.as_ref())?;
-        self.0.write(path, version, &bundle.to_json_beside(stored.data.as_ref())).await
+        self.0.write(path, version, &bundle.to_json_merged(stored.data.as_ref())).await
     }
 
     async fn promote(&self, path: &str, bundle: &Bundle) -> Result<(), Fault> {
         let latest = self.0.read(path).await?;
-        let updated = bundle.keeping_address_of(latest.data.as_ref())?.to_json_beside(latest.data.as_ref());
-        if latest.data.is_some_and(|data| is_same(&data, &updated)) {
+        let updated = bundle.keeping_address_of(latest.data.as_ref())?.to_json_merged(latest.data.as_ref());
+        if latest.data.is_some_and(|data| is_same_json(&data, &updated)) {
             return Ok(());
         }
         self.0.write(path, latest.version, &updated).await
@@ -112,11 +114,11 @@ impl Store for Engine {
     async fn restore(&self, path: &str, candidate: &Bundle, current: Option<&Bundle>) -> Result<(), Fault> {
         let latest = self.0.read(path).await?;
         // If the secret has another login, the candidate was either never promoted or has been overwritten since.
-        let Some(data) = latest.data.filter(|data| candidate.same_login(data)) else { return Ok(()) };
+        let Some(data) = latest.data.filter(|data| candidate.has_same_login(data)) else { return Ok(()) };
         let restored = match current {
-            Some(current) => current.keeping_address_of(Some(&data))?.to_json_beside(Some(&data)),
+            Some(current) => current.keeping_address_of(Some(&data))?.to_json_merged(Some(&data)),
             None => {
-                let before = self.before(path, latest.version, candidate).await?;
+                let before = self.data_before_candidate(path, latest.version, candidate).await?;
                 candidate.keeping_address_of(Some(&data))?.to_json_without(&data, before.as_ref())
             }
         };
@@ -124,18 +126,18 @@ impl Store for Engine {
     }
 }
 
-impl Engine {
+impl KvStore {
     /// Returns the content that the secret had before the candidate was written.
-    async fn before(
+    async fn data_before_candidate(
         &self,
         path: &str,
         newest: u64,
         candidate: &Bundle,
     ) -> Result<Option<SecretString>, Fault> {
-        for version in (1..newest).rev().take(VERSIONS_KEPT) {
+        for version in (1..newest).rev().take(DEFAULT_MAX_VERSIONS) {
             match self.0.read_version(path, version).await? {
                 // Still the candidate: another writer has added a key since.
-                Some(data) if candidate.same_login(&data) => {}
+                Some(data) if candidate.has_same_login(&data) => {}
                 before => return Ok(before),
             }
         }
@@ -144,7 +146,7 @@ impl Engine {
 }
 
 /// Whether two texts are equal as JSON, regardless of key order.
-fn is_same(one: &SecretString, other: &SecretString) -> bool {
+fn is_same_json(one: &SecretString, other: &SecretString) -> bool {
     let read = |text: &SecretString| serde_json::from_str::<Value>(text.expose_secret()).ok();
     read(one) == read(other)
 }

@@ -5,82 +5,92 @@ use std::{collections::BTreeMap, path::PathBuf, time::Duration};
 use provider_sdk::{
     Material,
     http::check_url,
-    params::{AccessError, Description, Form, Param, ParamError, Params},
-    store::{SecretPathError, secrets},
+    params::{AccessError, KindDescription, Param, ParamError, ParamType, Params},
+    store::{SecretPathError, parse_access},
     tls::{CA_CERT, CA_FILE, TrustedCa},
 };
 use secrecy::SecretString;
 
-pub(super) static DESCRIPTION: Description = Description {
+pub(super) static DESCRIPTION: KindDescription = KindDescription {
     name: "vault-kv",
     about: "HashiCorp Vault or OpenBao, by the KV engine in version 2",
     params: &[
         Param::required(
             "url",
-            Form::Text,
+            ParamType::Text,
             "server URL, such as `https://vault.example.com:8200`; `http` only for a loopback host",
         ),
-        Param::default("mount", Form::Text, "secret", "where the engine is mounted"),
-        Param::optional("namespace", Form::Text, "namespace of the mount, in Vault Enterprise and OpenBao"),
+        Param::default("mount", ParamType::Text, "secret", "where the engine is mounted"),
+        Param::optional(
+            "namespace",
+            ParamType::Text,
+            "namespace of the mount, in Vault Enterprise and OpenBao",
+        ),
         Param::default(
             "auth",
-            Form::OneOf(&["token", "approle", "kubernetes"]),
+            ParamType::OneOf(&["token", "approle", "kubernetes"]),
             "token",
             "how the node logs in",
         ),
-        Param::optional("auth_mount", Form::Text, "mount path of the auth method; defaults to its name"),
-        Param::optional("role", Form::Text, "role for `kubernetes` auth"),
+        Param::optional("auth_mount", ParamType::Text, "mount path of the auth method; defaults to its name"),
+        Param::optional("role", ParamType::Text, "role for `kubernetes` auth"),
         Param::default(
             "jwt_file",
-            Form::File,
+            ParamType::File,
             "/var/run/secrets/kubernetes.io/serviceaccount/token",
             "service account token file for `kubernetes` auth",
         ),
         CA_FILE,
         CA_CERT,
-        Param::default("timeout", Form::Duration, "15s", "timeout for one request"),
+        Param::default("timeout", ParamType::Duration, "15s", "timeout for one request"),
     ],
     access: &[
-        Param::optional("token", Form::Text, "token for `token` auth"),
-        Param::optional("role_id", Form::Text, "role id for `approle` auth"),
-        Param::optional("secret_id", Form::Text, "secret id for `approle` auth, if the role requires one"),
+        Param::optional("token", ParamType::Text, "token for `token` auth"),
+        Param::optional("role_id", ParamType::Text, "role id for `approle` auth"),
+        Param::optional(
+            "secret_id",
+            ParamType::Text,
+            "secret id for `approle` auth, if the role requires one",
+        ),
     ],
     is_open: false,
 };
 
 #[derive(Clone, Debug)]
-pub struct Settings {
+pub struct VaultSettings {
     pub url: String,
     pub mount: String,
     pub namespace: Option<String>,
-    pub auth: Auth,
+    pub auth: VaultAuth,
     pub ca: TrustedCa,
     pub timeout: Duration,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Auth {
+pub enum VaultAuth {
     Token,
     AppRole { mount: String },
     Kubernetes { mount: String, role: String, jwt_file: PathBuf },
 }
 
-impl Settings {
+impl VaultSettings {
     pub fn parse(given: &BTreeMap<String, String>) -> Result<Self, ParamError> {
         let params = Params::read(given, &DESCRIPTION)?;
         let url = params.required("url")?;
         check_url(url).map_err(|reason| ParamError::invalid("url", reason))?;
-        let namespace =
-            params.text("namespace")?.map(|namespace| place("namespace", namespace)).transpose()?;
-        let auth = params.word("auth")?.unwrap_or_default();
-        let mount = place("auth_mount", params.text("auth_mount")?.unwrap_or(auth))?;
+        let namespace = params
+            .text("namespace")?
+            .map(|namespace| parse_path_param("namespace", namespace))
+            .transpose()?;
+        let auth = params.choice("auth")?.unwrap_or_default();
+        let mount = parse_path_param("auth_mount", params.text("auth_mount")?.unwrap_or(auth))?;
         let role = params.text("role")?;
         Ok(Self {
             url: url.trim_end_matches('/').to_owned(),
-            mount: place("mount", params.required("mount")?)?,
+            mount: parse_path_param("mount", params.required("mount")?)?,
             namespace,
             auth: match auth {
-                "kubernetes" => Auth::Kubernetes {
+                "kubernetes" => VaultAuth::Kubernetes {
                     mount,
                     role: role.ok_or(ParamError::Missing("role"))?.to_owned(),
                     jwt_file: params.required("jwt_file")?.into(),
@@ -88,8 +98,8 @@ impl Settings {
                 _ if role.is_some() => {
                     return Err(ParamError::invalid("role", "it is only used with `auth: kubernetes`"));
                 }
-                "approle" => Auth::AppRole { mount },
-                _ => Auth::Token,
+                "approle" => VaultAuth::AppRole { mount },
+                _ => VaultAuth::Token,
             },
             ca: TrustedCa::read(params)?,
             timeout: params.duration("timeout")?,
@@ -98,7 +108,7 @@ impl Settings {
 }
 
 /// Validates a mount or namespace, and trims the slashes around it.
-fn place(name: &'static str, text: &str) -> Result<String, ParamError> {
+fn parse_path_param(name: &'static str, text: &str) -> Result<String, ParamError> {
     let text = text.trim_matches('/');
     check_path(text).map_err(|reason| ParamError::invalid(name, reason))?;
     Ok(text.to_owned())
@@ -121,8 +131,8 @@ pub fn check_path(path: &str) -> Result<(), SecretPathError> {
 }
 
 /// Reads the credentials of a store. Errors never quote the content.
-pub fn access(json: &SecretString) -> Result<Material, AccessError> {
-    let access = secrets(json)?;
+pub fn parse_vault_access(json: &SecretString) -> Result<Material, AccessError> {
+    let access = parse_access(json)?;
     DESCRIPTION.check_access(access.iter().map(|(name, _)| name))?;
     let is_header = |token: &str| token.bytes().all(|byte| byte.is_ascii_graphic());
     if !is_header(access.get("token")) {
@@ -138,16 +148,16 @@ pub fn access(json: &SecretString) -> Result<Material, AccessError> {
 mod tests {
     use super::*;
 
-    fn parse(pairs: &[(&str, &str)]) -> Result<Settings, ParamError> {
+    fn parse(pairs: &[(&str, &str)]) -> Result<VaultSettings, ParamError> {
         let pairs = [("url", "https://vault:8200/")].iter().chain(pairs);
-        Settings::parse(&pairs.map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect())
+        VaultSettings::parse(&pairs.map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect())
     }
 
     #[test]
     fn mounts_and_namespaces_are_trimmed_and_validated() {
         let settings = parse(&[("mount", "/apps/kv/"), ("namespace", "team-a/")]).unwrap();
         assert_eq!((settings.url.as_str(), settings.mount.as_str()), ("https://vault:8200", "apps/kv"));
-        assert_eq!((settings.namespace.as_deref(), settings.auth), (Some("team-a"), Auth::Token));
+        assert_eq!((settings.namespace.as_deref(), settings.auth), (Some("team-a"), VaultAuth::Token));
         for bad in ["a//b", "../sys", "a b", "a?b", "", "a/."] {
             assert!(parse(&[("mount", bad)]).is_err(), "{bad}");
             assert!(check_path(bad).is_err(), "{bad}");
@@ -159,9 +169,9 @@ mod tests {
         assert_eq!(parse(&[("auth", "kubernetes")]).unwrap_err(), ParamError::Missing("role"));
         assert!(parse(&[("role", "revolve")]).is_err());
         let by_pod = parse(&[("auth", "kubernetes"), ("role", "revolve")]).unwrap().auth;
-        assert!(matches!(by_pod, Auth::Kubernetes { mount, .. } if mount == "kubernetes"));
+        assert!(matches!(by_pod, VaultAuth::Kubernetes { mount, .. } if mount == "kubernetes"));
         let approle = parse(&[("auth", "approle"), ("auth_mount", "machines")]).unwrap().auth;
-        assert_eq!(approle, Auth::AppRole { mount: "machines".into() });
+        assert_eq!(approle, VaultAuth::AppRole { mount: "machines".into() });
     }
 
     #[test]
@@ -176,11 +186,11 @@ mod tests {
 
     #[test]
     fn invalid_access_is_rejected_without_being_quoted() {
-        assert!(access(&SecretString::from(r#"{"token":"s.hunter2"}"#)).is_ok());
+        assert!(parse_vault_access(&SecretString::from(r#"{"token":"s.hunter2"}"#)).is_ok());
         for bad in
             [r#"{"token":"hunter2\n"}"#, r#"{"password":"hunter2"}"#, r#"{"secret_id":"hunter2"}"#, "hunter2"]
         {
-            let error = access(&SecretString::from(bad)).unwrap_err().to_string();
+            let error = parse_vault_access(&SecretString::from(bad)).unwrap_err().to_string();
             assert!(!error.contains("hunter2"), "{error}");
         }
     }

@@ -14,87 +14,87 @@ use tokio::sync::Mutex as AsyncMutex;
 
 /// A refused token is replaced once it is this old, since its role's policies may have changed. Replacing a newer one
 /// would gain nothing.
-const REPLACED_AFTER: Duration = Duration::from_secs(60);
+const MIN_AGE_TO_REPLACE: Duration = Duration::from_secs(60);
 
-static KEPT: Mutex<BTreeMap<[u8; 32], Slot>> = Mutex::new(BTreeMap::new());
+static TOKEN_CACHE: Mutex<BTreeMap<[u8; 32], TokenSlot>> = Mutex::new(BTreeMap::new());
 
-type Slot = Arc<AsyncMutex<Option<CachedToken>>>;
+type TokenSlot = Arc<AsyncMutex<Option<CachedToken>>>;
 
 pub(super) struct LoginToken {
     pub token: SecretString,
     /// `None` if the token does not expire.
-    pub lasts: Option<Duration>,
+    pub ttl: Option<Duration>,
     /// `None` if the number of uses is unlimited.
     pub uses: Option<u64>,
 }
 
 struct CachedToken {
     token: SecretString,
-    since: Instant,
-    until: Option<Instant>,
-    uses: Option<u64>,
+    issued_at: Instant,
+    expires_at: Option<Instant>,
+    uses_left: Option<u64>,
 }
 
 impl CachedToken {
-    fn new(LoginToken { token, lasts, uses }: LoginToken) -> Self {
+    fn new(LoginToken { token, ttl: lasts, uses }: LoginToken) -> Self {
         let since = Instant::now();
         // The token must not expire in flight.
         let until = lasts.and_then(|lasts| since.checked_add(lasts - lasts / 10));
-        Self { token, since, until, uses }
+        Self { token, issued_at: since, expires_at: until, uses_left: uses }
     }
 
-    fn is_good(&self) -> bool {
-        self.uses != Some(0) && self.until.is_none_or(|until| Instant::now() < until)
+    fn is_usable(&self) -> bool {
+        self.uses_left != Some(0) && self.expires_at.is_none_or(|until| Instant::now() < until)
     }
 
-    fn take(&mut self) -> SecretString {
-        self.uses = self.uses.map(|left| left.saturating_sub(1));
+    fn consume_use(&mut self) -> SecretString {
+        self.uses_left = self.uses_left.map(|left| left.saturating_sub(1));
         self.token.clone()
     }
 }
 
 /// The cache slot for one login configuration.
 #[derive(Clone)]
-pub(super) struct Tokens(Slot);
+pub(super) struct TokenCacheEntry(TokenSlot);
 
-impl Tokens {
+impl TokenCacheEntry {
     /// `key` identifies the server and role; `access` holds the credentials.
-    pub(super) fn of(key: &str, access: &Material) -> Self {
+    pub(super) fn for_login(key: &str, access: &Material) -> Self {
         let mut hash = Sha256::new();
         let secrets = access.iter().flat_map(|(name, secret)| [name, secret.expose_secret()]);
         for part in [key].into_iter().chain(secrets) {
             hash.update(u64::try_from(part.len()).unwrap_or(u64::MAX).to_be_bytes());
             hash.update(part.as_bytes());
         }
-        let mut cache = KEPT.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut cache = TOKEN_CACHE.lock().unwrap_or_else(PoisonError::into_inner);
         // An unused slot with an expired token belongs to a removed declaration.
         cache.retain(|_, slot| {
             Arc::strong_count(slot) > 1
-                || slot.try_lock().is_ok_and(|it| it.as_ref().is_some_and(CachedToken::is_good))
+                || slot.try_lock().is_ok_and(|it| it.as_ref().is_some_and(CachedToken::is_usable))
         });
         Self(Arc::clone(cache.entry(hash.finalize().into()).or_default()))
     }
 
     /// Returns the cached token, or caches the one that `log_in` returns. Concurrent callers wait for that login.
-    pub(super) async fn get(
+    pub(super) async fn get_or_log_in(
         &self,
         log_in: impl Future<Output = Result<LoginToken, Fault>>,
     ) -> Result<SecretString, Fault> {
         let mut slot = self.0.lock().await;
-        if let Some(cached) = slot.as_mut().filter(|cached| cached.is_good()) {
-            return Ok(cached.take());
+        if let Some(cached) = slot.as_mut().filter(|cached| cached.is_usable()) {
+            return Ok(cached.consume_use());
         }
-        Ok(slot.insert(CachedToken::new(log_in.await?)).take())
+        Ok(slot.insert(CachedToken::new(log_in.await?)).consume_use())
     }
 
     /// Evicts a refused token if it is old enough. Returns whether a retry may get a different token.
-    pub(super) async fn is_replaceable(&self, refused: &SecretString) -> bool {
+    pub(super) async fn evict_refused(&self, refused: &SecretString) -> bool {
         let mut slot = self.0.lock().await;
         let Some(cached) = slot.as_ref() else { return true };
         if cached.token.expose_secret() != refused.expose_secret() {
             return true;
         }
-        let is_old = cached.since.elapsed() >= REPLACED_AFTER || !cached.is_good();
+        let is_old = cached.issued_at.elapsed() >= MIN_AGE_TO_REPLACE || !cached.is_usable();
         if is_old {
             *slot = None;
         }
@@ -107,23 +107,29 @@ mod tests {
     use super::*;
 
     fn issued(token: &str, lasts: Option<Duration>, uses: Option<u64>) -> LoginToken {
-        LoginToken { token: token.into(), lasts, uses }
+        LoginToken { token: token.into(), ttl: lasts, uses }
     }
 
-    async fn get(tokens: &Tokens, next: LoginToken) -> String {
-        tokens.get(async { Ok(next) }).await.unwrap().expose_secret().to_owned()
+    async fn get(tokens: &TokenCacheEntry, next: LoginToken) -> String {
+        tokens.get_or_log_in(async { Ok(next) }).await.unwrap().expose_secret().to_owned()
     }
 
     #[tokio::test]
     async fn a_token_is_reused_until_it_expires_or_is_used_up() {
         let access = |secret: &str| Material::new([("secret_id".to_owned(), secret.into())]);
-        let tokens = Tokens::of("a", &access("x"));
+        let tokens = TokenCacheEntry::for_login("a", &access("x"));
         assert_eq!(get(&tokens, issued("one", None, Some(2))).await, "one");
-        assert_eq!(get(&Tokens::of("a", &access("x")), issued("two", None, None)).await, "one");
+        assert_eq!(
+            get(&TokenCacheEntry::for_login("a", &access("x")), issued("two", None, None)).await,
+            "one"
+        );
         assert_eq!(get(&tokens, issued("three", Some(Duration::ZERO), None)).await, "three", "it is used up");
         assert_eq!(get(&tokens, issued("four", None, None)).await, "four", "it has expired");
-        assert_eq!(get(&Tokens::of("a", &access("y")), issued("other", None, None)).await, "other");
-        assert!(!tokens.is_replaceable(&"four".into()).await, "the next one would be refused as well");
-        assert!(tokens.is_replaceable(&"three".into()).await, "another caller has logged in since");
+        assert_eq!(
+            get(&TokenCacheEntry::for_login("a", &access("y")), issued("other", None, None)).await,
+            "other"
+        );
+        assert!(!tokens.evict_refused(&"four".into()).await, "the next one would be refused as well");
+        assert!(tokens.evict_refused(&"three".into()).await, "another caller has logged in since");
     }
 }

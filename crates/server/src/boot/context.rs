@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use cluster::Cluster;
 use model::{State, name::NodeId};
-use node::{config::Config, keys::Keyring, pki::client_port::ClientPortTls};
+use node::{config::NodeConfig, keys::Keyring, pki::client_port::ClientPortTls};
 use provider_sdk::NodeSettings;
 use workers::{
-    RealTools, RootKey, Tools,
-    remote::{Networks, Relay, RemoteTools},
+    RealTools, RootKey, StepTools,
+    remote::{Relay, RemoteTools, WorkerRegistry},
 };
 use zeroize::Zeroizing;
 
@@ -19,12 +19,12 @@ const PEER_TLS: &str = "peer-tls";
 
 pub(super) struct NodeContext {
     pub(super) node: NodeId,
-    pub(super) config: Config,
+    pub(super) config: NodeConfig,
     pub(super) cluster: Cluster,
     pub(super) keys: Arc<Keyring>,
     pub(super) client_tls: ClientPortTls,
     /// The remote workers that are connected to this node.
-    pub(super) networks: Arc<Networks>,
+    pub(super) networks: Arc<WorkerRegistry>,
 }
 
 impl NodeContext {
@@ -33,7 +33,7 @@ impl NodeContext {
         self.node.to_string()
     }
 
-    pub(super) fn tools(&self) -> Arc<dyn Tools> {
+    pub(super) fn tools(&self) -> Arc<dyn StepTools> {
         let local = Arc::new(RealTools {
             node: NodeSettings {
                 exec_folder: self.config.exec_folder.clone(),
@@ -45,7 +45,7 @@ impl NodeContext {
 
     /// Makes both ports issue and accept certificates under the root keys that are not retired in `state`.
     pub(super) fn apply_root_keys(&self, state: &State) -> Result<(), ServerError> {
-        let keys = peer_keys(&self.keys.peer_root_keys(state));
+        let keys = derive_peer_keys(&self.keys.peer_root_keys(state));
         let keys: Vec<&[u8; 32]> = keys.iter().map(|key| &**key).collect();
         self.cluster.set_root_keys(&keys)?;
         Ok(self.client_tls.set_root_keys(&self.keys.root_keys(state))?)
@@ -53,6 +53,6 @@ impl NodeContext {
 }
 
 /// Derives the key of the peer port's CA from each root key.
-pub(super) fn peer_keys(roots: &[Arc<RootKey>]) -> Vec<Zeroizing<[u8; 32]>> {
+pub(super) fn derive_peer_keys(roots: &[Arc<RootKey>]) -> Vec<Zeroizing<[u8; 32]>> {
     roots.iter().map(|root| root.derive(PEER_TLS)).collect()
 }

@@ -20,7 +20,7 @@ pub enum ServerError {
     RootKey(#[from] RootKeyFileError),
     /// This node's root keys cannot decrypt the cluster's secrets.
     #[error("this node refuses to run: {0}")]
-    Unfit(String),
+    UnusableRootKeys(String),
     #[error(transparent)]
     BootstrapToken(#[from] BootstrapTokenError),
     #[error("cannot listen on {address}")]
@@ -41,14 +41,14 @@ impl ServerError {
     /// Whether the node refused to run, as opposed to failing.
     #[must_use]
     pub const fn is_refusal(&self) -> bool {
-        matches!(self, Self::Unfit(_))
+        matches!(self, Self::UnusableRootKeys(_))
     }
 }
 
 impl From<StartError> for ServerError {
     fn from(error: StartError) -> Self {
-        if let StartError::Unfit(reason) = error {
-            return Self::Unfit(reason);
+        if let StartError::StateRejected(reason) = error {
+            return Self::UnusableRootKeys(reason);
         }
         Self::Cluster(error)
     }

@@ -14,14 +14,14 @@ use std::{
 use model::{cluster::key::RootKeyId, name::TokenName};
 use node::{
     auth::bearer_token::BearerToken,
-    files::{create_new, create_whole, owner::make_for_owner},
-    join::Assignment,
+    files::{create_atomically, create_new, owner::create_for_owner},
+    join::NodeAssignment,
     pki::{IssuedFiles, PkiError, issue_files},
 };
 use secrecy::ExposeSecret as _;
 use workers::{RootKey, root_key::RootKeyError};
 
-use super::join::peers;
+use super::join::peers_setting;
 
 /// File name of the root key in the cluster directory.
 pub const ROOT_KEY_FILE: &str = "root.key";
@@ -31,25 +31,25 @@ pub const ADMIN_TOKEN_FILE: &str = "admin.token";
 const ADMIN: &str = "admin";
 const ADMIN_CERTIFICATE_LIFETIME: Duration = Duration::from_secs(365 * 24 * 3_600);
 /// The `[listen]` lines of a loopback cluster.
-const PLAIN: &str = "# Plain text, allowed on loopback only: remove this line to use mutual TLS.\n\
+const PLAINTEXT_SETTING: &str = "# Plain text, allowed on loopback only: remove this line to use mutual TLS.\n\
                      client_tls = \"off\"\n";
 
 /// The layout of a cluster on this host.
 #[derive(Clone, Debug)]
-pub struct Plan {
+pub struct InitPlan {
     /// Created if it does not exist.
     pub folder: PathBuf,
     /// Node 1 first.
-    pub nodes: Vec<Addresses>,
+    pub nodes: Vec<NodeAddresses>,
 }
 
 #[derive(Clone, Copy, Debug)]
-pub struct Addresses {
+pub struct NodeAddresses {
     pub client: SocketAddr,
     pub peer: SocketAddr,
 }
 
-impl Addresses {
+impl NodeAddresses {
     /// Assigns two consecutive loopback ports to each of `count` nodes.
     #[must_use]
     pub fn loopback(count: u16, first_port: u16) -> Vec<Self> {
@@ -72,17 +72,17 @@ pub enum InitError {
 }
 
 /// Creates the files of a cluster and returns their paths. Files created before an error are left in place.
-pub fn init(plan: &Plan) -> Result<Vec<PathBuf>, InitError> {
+pub fn init(plan: &InitPlan) -> Result<Vec<PathBuf>, InitError> {
     let folder = &plan.folder;
-    make_for_owner(folder, |error| file_error(folder)(error), || make(plan))
+    create_for_owner(folder, |error| file_error(folder)(error), || create_cluster_files(plan))
 }
 
-fn make(plan: &Plan) -> Result<Vec<PathBuf>, InitError> {
+fn create_cluster_files(plan: &InitPlan) -> Result<Vec<PathBuf>, InitError> {
     let folder = &plan.folder;
-    let (_, mut created) = make_secrets(folder)?;
+    let (_, mut created) = create_secrets(folder)?;
     for number in 1..=plan.nodes.len() {
         let path = folder.join(format!("node-{number}.toml"));
-        write(&path, &configuration(number, &plan.nodes))?;
+        write_private_file(&path, &loopback_configuration(number, &plan.nodes))?;
         created.push(path);
     }
     Ok(created)
@@ -90,7 +90,7 @@ fn make(plan: &Plan) -> Result<Vec<PathBuf>, InitError> {
 
 /// The first node of a cluster that other nodes will join.
 #[derive(Clone, Debug)]
-pub struct FirstNode {
+pub struct FirstNodeOptions {
     pub client: SocketAddr,
     pub peer: SocketAddr,
     /// The address that clients use, if it differs from the listen address.
@@ -103,25 +103,25 @@ pub struct FirstNode {
 
 /// Creates the files of the first node, including an admin certificate for its client port, and returns their paths.
 /// Files created before an error are left in place.
-pub fn init_first_node(folder: &Path, node: &FirstNode) -> Result<Vec<PathBuf>, InitError> {
-    make_for_owner(folder, |error| file_error(folder)(error), || make_first_node(folder, node))
+pub fn init_first_node(folder: &Path, node: &FirstNodeOptions) -> Result<Vec<PathBuf>, InitError> {
+    create_for_owner(folder, |error| file_error(folder)(error), || create_first_node_files(folder, node))
 }
 
-fn make_first_node(folder: &Path, node: &FirstNode) -> Result<Vec<PathBuf>, InitError> {
+fn create_first_node_files(folder: &Path, node: &FirstNodeOptions) -> Result<Vec<PathBuf>, InitError> {
     let (root, mut created) = if node.keep_root_key {
         (RootKey::read_from(&folder.join(ROOT_KEY_FILE))?, Vec::new())
     } else {
-        make_secrets(folder)?
+        create_secrets(folder)?
     };
     let IssuedFiles { ca, certificate, key, .. } =
         issue_files(&root, folder, ADMIN, ADMIN_CERTIFICATE_LIFETIME)?;
     created.extend([ca, certificate, key]);
     let path = folder.join("node-1.toml");
-    let own = Addresses { client: node.client, peer: node.peer };
+    let own = NodeAddresses { client: node.client, peer: node.peer };
     let advertise = node.advertise.as_ref();
     let advertise = advertise.map_or_else(String::new, |address| format!("advertise = \"{address}\"\n"));
     let peers = format!("1 = \"{}\"\n", node.peer_address);
-    write(&path, &configuration_text(1, own, &advertise, &peers))?;
+    write_private_file(&path, &configuration_text(1, own, &advertise, &peers))?;
     created.push(path);
     Ok(created)
 }
@@ -132,7 +132,7 @@ fn file_error(path: &Path) -> impl FnOnce(io::Error) -> InitError + use<> {
 }
 
 /// Creates the root key and the first admin token.
-fn make_secrets(folder: &Path) -> Result<(RootKey, Vec<PathBuf>), InitError> {
+fn create_secrets(folder: &Path) -> Result<(RootKey, Vec<PathBuf>), InitError> {
     fs::DirBuilder::new().recursive(true).mode(0o700).create(folder).map_err(file_error(folder))?;
 
     let root_key = folder.join(ROOT_KEY_FILE);
@@ -141,7 +141,7 @@ fn make_secrets(folder: &Path) -> Result<(RootKey, Vec<PathBuf>), InitError> {
 
     let bearer = BearerToken::generate(ADMIN.parse::<TokenName>().expect("the name is well formed"));
     let token = folder.join(ADMIN_TOKEN_FILE);
-    write(&token, bearer.to_text().expose_secret())?;
+    write_private_file(&token, bearer.to_text().expose_secret())?;
     created.push(token);
     Ok((root, created))
 }
@@ -149,20 +149,20 @@ fn make_secrets(folder: &Path) -> Result<(RootKey, Vec<PathBuf>), InitError> {
 /// Writes a new root key to a file that only its owner can read.
 pub fn generate_root_key(path: &Path) -> Result<RootKeyId, InitError> {
     let folder = path.parent().unwrap_or(path);
-    make_for_owner(folder, |error| file_error(path)(error), || Ok(RootKey::generate_to(path)?.id()))
+    create_for_owner(folder, |error| file_error(path)(error), || Ok(RootKey::generate_to(path)?.id()))
 }
 
-fn configuration(number: usize, nodes: &[Addresses]) -> String {
+fn loopback_configuration(number: usize, nodes: &[NodeAddresses]) -> String {
     let own = nodes[number - 1];
     let mut peers = String::new();
     for (peer, addresses) in (1..).zip(nodes) {
         writeln!(peers, "{peer} = \"{}\"", addresses.peer).expect("writing to a String cannot fail");
     }
-    configuration_text(number, own, PLAIN, &peers)
+    configuration_text(number, own, PLAINTEXT_SETTING, &peers)
 }
 
 /// `listen` and `peers` are extra lines for the sections with those names.
-fn configuration_text(number: usize, own: Addresses, listen: &str, peers: &str) -> String {
+fn configuration_text(number: usize, own: NodeAddresses, listen: &str, peers: &str) -> String {
     format!(
         "# Node {number}. See `revolve help configuration` for every setting.\n\
          node = {number}\n\
@@ -180,13 +180,13 @@ fn configuration_text(number: usize, own: Addresses, listen: &str, peers: &str) 
     )
 }
 
-fn write(path: &Path, text: &str) -> Result<(), InitError> {
+fn write_private_file(path: &Path, text: &str) -> Result<(), InitError> {
     create_new(path, 0o600, text).map_err(file_error(path))
 }
 
 /// The settings for the configuration file of a node that has joined a cluster.
 #[derive(Clone, Debug)]
-pub struct JoinedLayout {
+pub struct JoinedNodeLayout {
     /// The directory of the configuration file.
     pub folder: PathBuf,
     /// The data directory. A relative path is resolved against `folder`.
@@ -201,7 +201,7 @@ pub struct JoinedLayout {
 }
 
 /// Writes the configuration of a node that has joined, and returns its path.
-pub fn write_configuration(layout: &JoinedLayout, assignment: &Assignment) -> io::Result<PathBuf> {
+pub fn write_configuration(layout: &JoinedNodeLayout, assignment: &NodeAssignment) -> io::Result<PathBuf> {
     let text = |value: &dyn ToString| toml::Value::from(value.to_string());
     let mut listen = BTreeMap::from([("client", text(&layout.client)), ("peer", text(&layout.peer))]);
     listen.extend(layout.advertise.as_ref().map(|advertise| ("advertise", text(advertise))));
@@ -211,7 +211,7 @@ pub fn write_configuration(layout: &JoinedLayout, assignment: &Assignment) -> io
         ("data".to_owned(), text(&layout.data)),
         ("root_key_file".to_owned(), text(&layout.root_key_file.display())),
         ("listen".to_owned(), listen.into()),
-        ("peers".to_owned(), peers(assignment, &layout.peer_address).into()),
+        ("peers".to_owned(), peers_setting(assignment, &layout.peer_address).into()),
     ]
     .into_iter()
     .collect();
@@ -220,7 +220,7 @@ pub fn write_configuration(layout: &JoinedLayout, assignment: &Assignment) -> io
         "# {}, admitted by the cluster. See `revolve help configuration` for every setting.\n{table}",
         assignment.node
     );
-    create_whole(&path, &text)?;
+    create_atomically(&path, &text)?;
     Ok(path)
 }
 
@@ -229,12 +229,12 @@ mod tests {
     use std::os::unix::fs::PermissionsExt;
 
     use model::name::NodeId;
-    use node::config::{ClientTls, Config};
+    use node::config::{ClientTls, NodeConfig};
 
     use super::*;
 
-    fn plan(folder: &Path) -> Plan {
-        Plan { folder: folder.join("cluster"), nodes: Addresses::loopback(3, 7_800) }
+    fn plan(folder: &Path) -> InitPlan {
+        InitPlan { folder: folder.join("cluster"), nodes: NodeAddresses::loopback(3, 7_800) }
     }
 
     #[test]
@@ -245,7 +245,7 @@ mod tests {
         for path in &created {
             assert_eq!(fs::metadata(path).unwrap().permissions().mode() & 0o077, 0, "{}", path.display());
         }
-        let config = Config::load(&created[3]).unwrap();
+        let config = NodeConfig::load(&created[3]).unwrap();
         assert_eq!((config.node, config.peers.len()), (2, 3));
         assert_eq!(config.listen.client_tls, ClientTls::Off);
         RootKey::read_from(config.root_key_file.as_deref().unwrap()).unwrap();
@@ -255,7 +255,7 @@ mod tests {
     #[test]
     fn the_first_node_is_configured_with_its_advertised_addresses() {
         let folder = tempfile::tempdir().unwrap();
-        let node = FirstNode {
+        let node = FirstNodeOptions {
             keep_root_key: false,
             client: "127.0.0.1:7800".parse().unwrap(),
             peer: "0.0.0.0:7801".parse().unwrap(),
@@ -263,7 +263,7 @@ mod tests {
             peer_address: "one.example:7801".into(),
         };
         let created = init_first_node(&folder.path().join("cluster"), &node).unwrap();
-        let config = Config::load(created.last().unwrap()).unwrap();
+        let config = NodeConfig::load(created.last().unwrap()).unwrap();
         assert_eq!((config.node, config.peers.len()), (1, 1));
         assert_eq!(config.listen.client_tls, ClientTls::Mutual);
         let names =
@@ -287,7 +287,7 @@ mod tests {
     #[test]
     fn the_configuration_of_a_joined_node_loads_and_is_never_overwritten() {
         let folder = tempfile::tempdir().unwrap();
-        let layout = JoinedLayout {
+        let layout = JoinedNodeLayout {
             folder: folder.path().to_owned(),
             data: "data".into(),
             root_key_file: "/etc/revolve/root.key".into(),
@@ -296,10 +296,11 @@ mod tests {
             advertise: Some("node.example:7800".into()),
             peer_address: "node.example:7801".into(),
         };
-        let assignment = Assignment { node: NodeId(4), peers: [(NodeId(2), "two:7801".to_owned())].into() };
+        let assignment =
+            NodeAssignment { node: NodeId(4), peers: [(NodeId(2), "two:7801".to_owned())].into() };
         let path = write_configuration(&layout, &assignment).unwrap();
         assert!(path.ends_with("node-4.toml"));
-        let config = Config::load(&path).unwrap();
+        let config = NodeConfig::load(&path).unwrap();
         assert_eq!(config.node, 4);
         let addresses = config.peer_addresses().unwrap();
         assert_eq!(addresses[&NodeId(4)], "node.example:7801");

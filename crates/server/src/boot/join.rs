@@ -4,8 +4,8 @@ use std::{collections::BTreeMap, error::Error, fs, io, path::Path, time::Duratio
 
 use api::v1::join_service_client::JoinServiceClient;
 use node::{
-    config::{ClientTls, Config, JoinedNode},
-    join::{Assignment, JoinRequestError, JoinToken, SignedRequest},
+    config::{ClientTls, JoinedNode, NodeConfig},
+    join::{JoinRequestError, JoinToken, NodeAssignment, SignedJoinRequest},
     pki::{EndpointError, TemporaryCertificate, TlsOptions, client_endpoint},
 };
 use secrecy::ExposeSecret as _;
@@ -56,10 +56,10 @@ enum JoinAttemptError {
 /// Fills in the node's id and peers. A node without an id retries until the cluster assigns one or `shutdown` is
 /// cancelled.
 pub(super) async fn assign_node_id(
-    mut config: Config,
+    mut config: NodeConfig,
     root: &RootKey,
     shutdown: &CancellationToken,
-) -> Result<Config, JoinError> {
+) -> Result<NodeConfig, JoinError> {
     if config.node > 0 {
         return Ok(config);
     }
@@ -69,12 +69,12 @@ pub(super) async fn assign_node_id(
         None => {
             let address = config.listen.advertise_peer.clone();
             let address = address.unwrap_or_else(|| config.listen.peer.to_string());
-            let storage = cluster::fresh_storage(&config.data).map_err(file_error)?;
+            let storage = cluster::prepare_fresh_storage(&config.data).map_err(file_error)?;
             let token = config.join.token_file.as_deref().map(read_token).transpose()?;
-            let request = SignedRequest::new(root, token.as_ref(), storage, &address, false);
+            let request = SignedJoinRequest::new(root, token.as_ref(), storage, &address, false);
             let request = request.map_err(JoinError::new)?;
-            let assignment = ask_until_admitted(&config, root, &request, shutdown).await?;
-            let joined = JoinedNode { node: assignment.node.0, peers: peers(&assignment, &address) };
+            let assignment = join_until_admitted(&config, root, &request, shutdown).await?;
+            let joined = JoinedNode { node: assignment.node.0, peers: peers_setting(&assignment, &address) };
             joined.write(&config.data).map_err(file_error)?;
             tracing::info!(node = %assignment.node, "this node was admitted to the cluster");
             joined
@@ -86,7 +86,7 @@ pub(super) async fn assign_node_id(
 }
 
 /// Returns the members and this node, in the format of the `peers` setting.
-pub(super) fn peers(assignment: &Assignment, own_address: &str) -> BTreeMap<String, String> {
+pub(super) fn peers_setting(assignment: &NodeAssignment, own_address: &str) -> BTreeMap<String, String> {
     let own = (assignment.node, own_address.to_owned());
     let all = assignment.peers.clone().into_iter().chain([own]);
     all.map(|(node, address)| (node.0.to_string(), address)).collect()
@@ -97,16 +97,16 @@ fn read_token(path: &Path) -> Result<JoinToken, JoinError> {
     JoinToken::parse(text.trim()).map_err(|error| JoinError::file(path, error))
 }
 
-async fn ask_until_admitted(
-    config: &Config,
+async fn join_until_admitted(
+    config: &NodeConfig,
     root: &RootKey,
-    request: &SignedRequest,
+    request: &SignedJoinRequest,
     shutdown: &CancellationToken,
-) -> Result<Assignment, JoinError> {
+) -> Result<NodeAssignment, JoinError> {
     let mut logged = None;
     loop {
         for server in &config.join.servers {
-            let problem = match ask_server(config, root, server, request).await {
+            let problem = match try_join(config, root, server, request).await {
                 Ok(assignment) => return Ok(assignment),
                 Err(error) => error.to_string(),
             };
@@ -121,12 +121,12 @@ async fn ask_until_admitted(
     }
 }
 
-async fn ask_server(
-    config: &Config,
+async fn try_join(
+    config: &NodeConfig,
     root: &RootKey,
     server: &str,
-    request: &SignedRequest,
-) -> Result<Assignment, JoinAttemptError> {
+    request: &SignedJoinRequest,
+) -> Result<NodeAssignment, JoinAttemptError> {
     let channel = connect(config, root, server)?;
     let call = async { JoinServiceClient::new(channel).join(request.to_wire()).await };
     match tokio::time::timeout(RESPONSE_TIMEOUT, call).await {
@@ -150,10 +150,10 @@ fn with_causes(status: &Status) -> String {
     text
 }
 
-fn connect(config: &Config, root: &RootKey, server: &str) -> Result<Channel, JoinAttemptError> {
+fn connect(config: &NodeConfig, root: &RootKey, server: &str) -> Result<Channel, JoinAttemptError> {
     let ca = config.join.ca_file.as_deref().map(fs::read_to_string).transpose();
     let ca = ca.map_err(JoinAttemptError::CaFile)?;
-    let tls = TlsOptions { plain: config.listen.client_tls == ClientTls::Off, ca };
+    let tls = TlsOptions { allow_plaintext: config.listen.client_tls == ClientTls::Off, ca };
     let (url, certificate) = client_endpoint(root, server, &tls)?;
     let mut endpoint = Endpoint::from_shared(url)?;
     if let Some(TemporaryCertificate { ca, certificate, key }) = certificate {

@@ -3,7 +3,7 @@
 
 use std::{collections::BTreeSet, error::Error, sync::Arc, time::Duration};
 
-use cluster::Progress;
+use cluster::RaftProgress;
 use model::{
     State,
     cluster::key::{DataKey, RootKeyId},
@@ -16,7 +16,7 @@ use tokio_util::sync::CancellationToken;
 use super::context::NodeContext;
 
 /// How often the files are checked and a failed announcement is retried.
-const CHECK: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Minimum time between two reads of the state.
 const MIN_PAUSE: Duration = Duration::from_millis(20);
 
@@ -33,21 +33,21 @@ pub(super) async fn run(
     let mut next_check = Instant::now();
     loop {
         changes.borrow_and_update();
-        let state = node.cluster.local();
+        let state = node.cluster.local_state();
         let is_due = next_check <= Instant::now();
         if is_due {
-            next_check = Instant::now() + CHECK;
+            next_check = Instant::now() + CHECK_INTERVAL;
             if files.have_changed() {
-                reload(&node, &mut files, &state);
+                reload_root_keys(&node, &mut files, &state);
             }
         }
         let data_keys: Vec<DataKey> = state.data_keys().values().cloned().collect();
         if data_keys != checked {
-            if let Err(error) = node.keys.check(&state) {
-                unfit.send_replace(Some(error.with_remedy()));
+            if let Err(error) = node.keys.check_data_keys(&state) {
+                unfit.send_replace(Some(error.to_string_with_remedy()));
                 return;
             }
-            node.keys.forget_destroyed(&state);
+            node.keys.evict_destroyed(&state);
             checked = data_keys;
         }
         let ids: Vec<RootKeyId> = node.keys.root_keys(&state).iter().map(|root| root.id()).collect();
@@ -56,13 +56,13 @@ pub(super) async fn run(
             applied = ids;
         }
         if is_due {
-            announce(&node, &state).await;
+            announce_root_keys(&node, &state).await;
         }
         tokio::select! {
             biased;
             () = shutdown.cancelled() => return,
             () = tokio::time::sleep_until(next_check) => {}
-            changed = Progress::next(&mut changes, MIN_PAUSE) => if changed.is_err() { return },
+            changed = RaftProgress::wait_for_change(&mut changes, MIN_PAUSE) => if changed.is_err() { return },
         }
     }
 }
@@ -79,7 +79,7 @@ fn reissue_certificates(node: &NodeContext, state: &State, ids: &[RootKeyId]) {
 }
 
 /// Keeps the current keys if the new ones are unusable.
-fn reload(node: &NodeContext, files: &mut RootKeyFiles, state: &State) {
+fn reload_root_keys(node: &NodeContext, files: &mut RootKeyFiles, state: &State) {
     let roots = match files.read() {
         Ok(roots) => roots,
         Err(error) => {
@@ -87,7 +87,7 @@ fn reload(node: &NodeContext, files: &mut RootKeyFiles, state: &State) {
             return;
         }
     };
-    match node.keys.replace(roots, state) {
+    match node.keys.replace_root_keys(roots, state) {
         Ok(()) => {
             tracing::info!(root_keys = ?node.keys.root_key_ids(), "the root key files have changed and were reloaded")
         }
@@ -98,10 +98,12 @@ fn reload(node: &NodeContext, files: &mut RootKeyFiles, state: &State) {
 }
 
 /// Reports the root keys that this node holds, unless the cluster already has that information.
-async fn announce(node: &NodeContext, state: &State) {
+async fn announce_root_keys(node: &NodeContext, state: &State) {
     let (id, held) = (node.node, node.keys.root_key_ids());
     let announced = state.root_keys().values().filter(|row| row.holders.contains(&id)).map(|row| row.id);
-    if state.data_key().is_none() || announced.collect::<BTreeSet<_>>() == held || !can_announce(node, state)
+    if state.active_data_key().is_none()
+        || announced.collect::<BTreeSet<_>>() == held
+        || !can_announce(node, state)
     {
         return;
     }

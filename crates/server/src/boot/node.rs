@@ -7,20 +7,20 @@ use cluster::{Cluster, StateCheck};
 use futures::future::BoxFuture;
 use model::{State, command::AnnounceNode, name::NodeId};
 use node::{
-    auth::{authenticator::ANONYMOUS, bootstrap_token::BootstrapToken, refusals::Refusals},
-    config::{Config, ConfigError},
+    auth::{authenticator::ANONYMOUS, bootstrap_token::BootstrapToken, refusals::RefusalBatcher},
+    config::{ConfigError, NodeConfig},
     keys::{Keyring, root_key_files::RootKeyFiles},
     pki::client_port::ClientPortTls,
     reconcile,
     reconcile::{NodeExecutor, runtime::TokioRuntime},
     service::{
         context::{NodeInfo, ServiceContext},
-        exchange::{key_reader::NodeFiles, key_refresh},
-        limits::Limits,
+        exchange::{key_reader::KeyFetchFiles, key_refresh},
+        limits::ServiceLimits,
     },
     time_zones::NewestTimeZones,
 };
-use provider_sdk::http::guard::Reach;
+use provider_sdk::http::guard::AddressGuard;
 use tokio::{
     sync::{broadcast::error::RecvError, watch},
     task::JoinHandle,
@@ -29,24 +29,24 @@ use tokio::{
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use super::{
-    context::{NodeContext, peer_keys},
+    context::{NodeContext, derive_peer_keys},
     join::assign_node_id,
     key_watch,
 };
 pub use super::{
     error::ServerError,
-    listeners::{Listeners, reserve},
+    listeners::{NodeListeners, reserve_port},
 };
 use crate::{grpc, health};
 
 /// Maximum number of connections waiting to be accepted.
 const BACKLOG: u32 = 1_024;
 /// How long calls and steps in progress get to finish when the node stops.
-const DRAIN: Duration = Duration::from_secs(5);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 const ANNOUNCE_RETRY: Duration = Duration::from_millis(200);
 
 /// Reads the node's current root key, ignoring the next one.
-pub fn root_key(config: &Config) -> Result<workers::RootKey, ServerError> {
+pub fn read_root_key(config: &NodeConfig) -> Result<workers::RootKey, ServerError> {
     Ok(RootKeyFiles::new(config).read()?.into_iter().next().ok_or(ConfigError::NoRootKey)?)
 }
 
@@ -55,7 +55,7 @@ pub struct Server {
     shutdown: CancellationToken,
     tasks: TaskTracker,
     /// Set to the reason why the node must stop if its root keys cannot decrypt the cluster's secrets.
-    unfit: watch::Receiver<Option<String>>,
+    key_failure: watch::Receiver<Option<String>>,
     client_port: JoinHandle<Result<(), ServerError>>,
 }
 
@@ -63,20 +63,20 @@ impl Server {
     /// The node runs until [`Server::stop`] is called or `shutdown` is cancelled.
     // Boxed, so that it is compiled here and not in every binary and test that starts a node.
     pub fn start(
-        config: Config,
-        listeners: Listeners,
+        config: NodeConfig,
+        listeners: NodeListeners,
         shutdown: CancellationToken,
     ) -> BoxFuture<'static, Result<Self, ServerError>> {
         Box::pin(Self::start_unboxed(config, listeners, shutdown))
     }
 
     async fn start_unboxed(
-        config: Config,
-        listeners: Listeners,
+        config: NodeConfig,
+        listeners: NodeListeners,
         shutdown: CancellationToken,
     ) -> Result<Self, ServerError> {
         config.check()?;
-        config.outbound()?.install();
+        config.load_outbound()?.install();
         // Make new files private to this user, regardless of the inherited umask.
         rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o077));
         let mut key_files = RootKeyFiles::new(&config);
@@ -86,15 +86,15 @@ impl Server {
         let bootstrap_token = config.bootstrap_token_file.as_deref().map(BootstrapToken::read).transpose()?;
         let keys = Arc::new(Keyring::new(roots));
         let roots = keys.root_keys(&State::default());
-        let peer_keys = peer_keys(&roots);
+        let peer_keys = derive_peer_keys(&roots);
         let peer_keys: Vec<&[u8; 32]> = peer_keys.iter().map(|key| &**key).collect();
         let settings = cluster_settings(&config, &keys)?;
         // The cluster gets its own shutdown token, because services and workers still commit while they shut down.
         let cluster = Cluster::start(settings, listeners.peer, &peer_keys, CancellationToken::new()).await?;
         let time = cluster.clone();
-        let clock = tls::Clock::new(move || Duration::from_millis(time.now().0));
+        let clock = tls::CertificateClock::new(move || Duration::from_millis(time.now().0));
         let client_tls = ClientPortTls::new(&config, &roots, clock)?;
-        client_tls.apply_revocations(&cluster.local());
+        client_tls.apply_revocations(&cluster.local_state());
 
         let (id, networks) = (NodeId(config.node), Arc::default());
         let node = Arc::new(NodeContext { node: id, config, cluster, keys, client_tls, networks });
@@ -102,20 +102,20 @@ impl Server {
         spawn_reconcilers(&node, bootstrap_token.flatten(), &tasks, &shutdown);
         let (set_unfit, unfit) = watch::channel(None);
         tasks.spawn(key_watch::run(Arc::clone(&node), key_files, set_unfit, shutdown.clone()));
-        tasks.spawn(announce(Arc::clone(&node), shutdown.clone()));
+        tasks.spawn(announce_node(Arc::clone(&node), shutdown.clone()));
         let context = spawn_services(&node, &tasks, &shutdown);
 
         let (reporter, health) = tonic_health::server::health_reporter();
-        tasks.spawn(health::report(node.cluster.clone(), reporter, shutdown.clone()));
+        tasks.spawn(health::report_health(node.cluster.clone(), reporter, shutdown.clone()));
         let networks = Arc::clone(&node.networks);
         let router = grpc::router(&context, node.cluster.clone(), node.config.join.admit, networks, health);
         let address = node.config.listen.client;
         let listener =
             listeners.client.listen(BACKLOG).map_err(|source| ServerError::Listen { address, source })?;
-        let serving = grpc::serve(router, listener, context, DRAIN, shutdown.clone());
+        let serving = grpc::serve(router, listener, context, DRAIN_TIMEOUT, shutdown.clone());
         let client_port = tokio::spawn(async { serving.await.map_err(ServerError::Serve) });
         tasks.close();
-        Ok(Self { node, shutdown, tasks, unfit, client_port })
+        Ok(Self { node, shutdown, tasks, key_failure: unfit, client_port })
     }
 
     #[must_use]
@@ -125,20 +125,22 @@ impl Server {
 
     /// Reloads the root keys and the certificate files. Changes nothing if any of them is unusable.
     pub fn reload(&self) -> Result<(), ServerError> {
-        let (node, state) = (&self.node, self.node.cluster.local());
+        let (node, state) = (&self.node, self.node.cluster.local_state());
         let roots = RootKeyFiles::new(&node.config).read()?;
         node.client_tls.check_files()?;
-        node.keys.replace(roots, &state).map_err(|error| ServerError::Reload(error.with_remedy()))?;
+        node.keys
+            .replace_root_keys(roots, &state)
+            .map_err(|error| ServerError::Reload(error.to_string_with_remedy()))?;
         node.client_tls.reload_files()?;
         node.apply_root_keys(&state)
     }
 
     /// Waits for shutdown, or fails when the node cannot continue.
-    pub async fn ended(&mut self) -> Result<(), ServerError> {
+    pub async fn wait_for_shutdown(&mut self) -> Result<(), ServerError> {
         tokio::select! {
             () = self.shutdown.cancelled() => Ok(()),
-            Ok(reason) = self.unfit.wait_for(Option::is_some) => Err(ServerError::Unfit(reason.clone().unwrap_or_default())),
-            reason = self.node.cluster.fatal() => Err(ServerError::Fatal(reason)),
+            Ok(reason) = self.key_failure.wait_for(Option::is_some) => Err(ServerError::UnusableRootKeys(reason.clone().unwrap_or_default())),
+            reason = self.node.cluster.wait_for_fatal_error() => Err(ServerError::Fatal(reason)),
             done = &mut self.client_port => done.unwrap_or_else(|panic| Err(ServerError::Fatal(panic.to_string()))),
         }
     }
@@ -146,7 +148,7 @@ impl Server {
     /// Drains calls and steps, transfers leadership, and then stops the cluster member.
     pub async fn stop(self) {
         self.shutdown.cancel();
-        if timeout(DRAIN, self.tasks.wait()).await.is_err() {
+        if timeout(DRAIN_TIMEOUT, self.tasks.wait()).await.is_err() {
             tracing::warn!("some work was still in progress at shutdown; a probe will determine its outcome");
         }
         self.node.cluster.step_down().await;
@@ -155,15 +157,20 @@ impl Server {
     }
 }
 
-fn cluster_settings(config: &Config, keys: &Arc<Keyring>) -> Result<cluster::Settings, ConfigError> {
+fn cluster_settings(
+    config: &NodeConfig,
+    keys: &Arc<Keyring>,
+) -> Result<cluster::ClusterSettings, ConfigError> {
     let node = NodeId(config.node);
-    let mut settings = cluster::Settings::new(node, config.peer_addresses()?, config.data.clone());
+    let mut settings = cluster::ClusterSettings::new(node, config.peer_addresses()?, config.data.clone());
     settings.timing = config.timing.into();
     settings.retention = config.limits.into();
     settings.rejoin = config.rejoin.into();
     settings.certificate_lifetime = config.certificates.lifetime();
     let keys = Arc::clone(keys);
-    settings.check = StateCheck::new(move |state| keys.check(state).map_err(|error| error.with_remedy()));
+    settings.state_check = StateCheck::new(move |state| {
+        keys.check_data_keys(state).map_err(|error| error.to_string_with_remedy())
+    });
     Ok(settings)
 }
 
@@ -179,7 +186,7 @@ fn spawn_reconcilers(
         bootstrap_token,
         zones: NewestTimeZones::default(),
     };
-    let context = reconcile::Context {
+    let context = reconcile::ReconcileContext {
         node: node.node,
         consensus: Arc::new(node.cluster.clone()),
         executor: Arc::new(executor),
@@ -203,23 +210,27 @@ fn spawn_services(
     let (cluster, tls) = (Arc::new(node.cluster.clone()), node.client_tls.clone());
     tasks.spawn(tls.clone().keep_renewed(shutdown.clone()));
     tasks.spawn(tls.clone().watch_revocations(cluster.clone(), shutdown.clone()));
-    let reach = Reach::new(node.config.webhooks.allow.clone());
+    let reach = AddressGuard::new(node.config.webhooks.allow.clone());
     let watch_every = Duration::from_millis(node.config.limits.watch_every_ms);
-    let limits =
-        Limits { period_floor: node.config.schedule_floor(), reach, watch_every, ..Limits::default() };
-    let (settings, files) = (node.config.without_secrets(), NodeFiles::new(&node.config));
+    let limits = ServiceLimits {
+        period_floor: node.config.schedule_floor(),
+        allowed_addresses: reach,
+        survey_interval: watch_every,
+        ..ServiceLimits::default()
+    };
+    let (settings, files) = (node.config.without_secrets(), KeyFetchFiles::new(&node.config));
     let info = NodeInfo { cluster: node.cluster.clone(), settings, files };
     let keys = Arc::clone(&node.keys);
     let context = ServiceContext::new(cluster, keys, node.tools(), tls, limits, Some(info), shutdown.clone());
     tasks.spawn(audit_peer_refusals(node.cluster.clone(), Arc::clone(&context.refusals), shutdown.clone()));
     tasks.spawn(key_refresh::run(Arc::clone(&context)));
     let running = Arc::clone(&context);
-    tasks.spawn(async move { running.run().await });
+    tasks.spawn(async move { running.run_background_tasks().await });
     context
 }
 
-async fn audit_peer_refusals(cluster: Cluster, refusals: Arc<Refusals>, shutdown: CancellationToken) {
-    let mut refused = cluster.refusals();
+async fn audit_peer_refusals(cluster: Cluster, refusals: Arc<RefusalBatcher>, shutdown: CancellationToken) {
+    let mut refused = cluster.subscribe_refusals();
     while let Some(refused) = shutdown.run_until_cancelled(refused.recv()).await {
         match refused {
             Ok(refused) => {
@@ -235,12 +246,12 @@ async fn audit_peer_refusals(cluster: Cluster, refusals: Arc<Refusals>, shutdown
 }
 
 /// Announces this node's address and version to the cluster, retrying until that is committed.
-async fn announce(node: Arc<NodeContext>, shutdown: CancellationToken) {
+async fn announce_node(node: Arc<NodeContext>, shutdown: CancellationToken) {
     let listen = &node.config.listen;
     let command = AnnounceNode {
         id: node.node,
         client_address: listen.advertise.clone().unwrap_or_else(|| listen.client.to_string()),
-        version: node::version::current().to_owned(),
+        version: node::version::current_version().to_owned(),
     };
     while !shutdown.is_cancelled() {
         match node.cluster.propose(node.actor(), command.clone().into()).await {

@@ -9,24 +9,24 @@ use std::{
 
 use model::{
     feed::event::{Event, EventKind, EventSubject},
-    ledger::{FeedRecord, RecordError, RecordedSnapshot, RecordedState},
+    ledger::{FeedRecord, FeedRecordError, RecordedSnapshot, RecordedState},
     time::Time,
 };
 use serde::Deserialize;
 
 /// The maximum size of a feed message. A longer line means that the file is corrupt.
-const LINE_BYTES: u64 = 16 << 20;
+const MAX_LINE_BYTES: u64 = 16 << 20;
 
 #[derive(Debug, thiserror::Error)]
 pub enum ConsumerFileError {
     #[error("it cannot be read")]
     Io(#[from] io::Error),
-    #[error("line {0} is longer than {LINE_BYTES} bytes")]
+    #[error("line {0} is longer than {MAX_LINE_BYTES} bytes")]
     LongLine(u64),
     #[error("line {line} is not one that `revolve feed watch -o json` writes")]
     Malformed { line: u64, source: serde_json::Error },
     #[error("line {line} holds an invalid value")]
-    Impossible { line: u64, source: RecordError },
+    InvalidValue { line: u64, source: FeedRecordError },
 }
 
 pub fn read(path: &Path) -> Result<FeedRecord, ConsumerFileError> {
@@ -38,21 +38,21 @@ pub fn read_from(mut source: impl BufRead) -> Result<FeedRecord, ConsumerFileErr
     let (mut record, mut text) = (FeedRecord::default(), Vec::new());
     for line in 1.. {
         text.clear();
-        let length = source.by_ref().take(LINE_BYTES + 1).read_until(b'\n', &mut text)?;
+        let length = source.by_ref().take(MAX_LINE_BYTES + 1).read_until(b'\n', &mut text)?;
         if length == 0 {
             break;
         }
         let is_complete = text.last() == Some(&b'\n');
-        if !is_complete && length as u64 > LINE_BYTES {
+        if !is_complete && length as u64 > MAX_LINE_BYTES {
             return Err(ConsumerFileError::LongLine(line));
         }
         if text.trim_ascii().is_empty() {
             continue;
         }
-        match serde_json::from_slice::<Line>(&text) {
-            Ok(parsed) => {
-                parsed.add_to(&mut record).map_err(|source| ConsumerFileError::Impossible { line, source })?
-            }
+        match serde_json::from_slice::<FeedLine>(&text) {
+            Ok(parsed) => parsed
+                .add_to(&mut record)
+                .map_err(|source| ConsumerFileError::InvalidValue { line, source })?,
             Err(source) if !is_complete && source.is_eof() => {}
             Err(source) => return Err(ConsumerFileError::Malformed { line, source }),
         }
@@ -63,20 +63,20 @@ pub fn read_from(mut source: impl BufRead) -> Result<FeedRecord, ConsumerFileErr
 /// Unknown fields are ignored.
 #[derive(Deserialize)]
 #[serde(tag = "type", rename_all = "kebab-case", rename_all_fields = "camelCase")]
-enum Line {
+enum FeedLine {
     Event {
         revision: u64,
-        kind: Kind,
-        credential: Option<Name<model::name::CredentialName>>,
+        kind: FeedLineKind,
+        credential: Option<ParsedText<model::name::CredentialName>>,
         version: Option<u32>,
-        grant: Option<Name<model::name::GrantId>>,
-        target: Name<model::name::TargetName>,
-        reason_code: Name<model::feed::event::ReasonCode>,
-        revocation: Option<Name<model::name::RevocationId>>,
+        grant: Option<ParsedText<model::name::GrantId>>,
+        target: ParsedText<model::name::TargetName>,
+        reason_code: ParsedText<model::feed::event::ReasonCode>,
+        revocation: Option<ParsedText<model::name::RevocationId>>,
         #[serde(default)]
-        at: Instant,
+        at: FeedTimestamp,
         #[serde(default)]
-        deadline: Instant,
+        deadline: FeedTimestamp,
     },
     Snapshot {
         revision: u64,
@@ -89,7 +89,7 @@ enum Line {
 
 #[derive(Clone, Copy, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-enum Kind {
+enum FeedLineKind {
     CredentialRotated,
     CredentialRevoked,
     CredentialRestored,
@@ -99,21 +99,21 @@ enum Kind {
 
 #[derive(Deserialize)]
 struct ListedVersion {
-    credential: Name<model::name::CredentialName>,
+    credential: ParsedText<model::name::CredentialName>,
     version: u32,
-    state: State,
+    state: ListedVersionState,
 }
 
 #[derive(Clone, Copy, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-enum State {
+enum ListedVersionState {
     Active,
     Tainted,
     Held,
 }
 
-impl Line {
-    fn add_to(self, record: &mut FeedRecord) -> Result<(), RecordError> {
+impl FeedLine {
+    fn add_to(self, record: &mut FeedRecord) -> Result<(), FeedRecordError> {
         match self {
             Self::Event {
                 revision,
@@ -128,11 +128,11 @@ impl Line {
                 deadline,
             } => {
                 let about = match (credential, version, grant) {
-                    (Some(Name(credential)), Some(version), None) => {
+                    (Some(ParsedText(credential)), Some(version), None) => {
                         EventSubject::Version { credential, version }
                     }
-                    (None, None, Some(Name(id))) => EventSubject::Grant(id),
-                    (_, _, _) => return Err(RecordError::Subject(revision)),
+                    (None, None, Some(ParsedText(id))) => EventSubject::Grant(id),
+                    (_, _, _) => return Err(FeedRecordError::InvalidSubject(revision)),
                 };
                 record.add_event(Event {
                     revision,
@@ -155,32 +155,32 @@ impl Line {
     }
 }
 
-impl From<Kind> for EventKind {
-    fn from(kind: Kind) -> Self {
+impl From<FeedLineKind> for EventKind {
+    fn from(kind: FeedLineKind) -> Self {
         match kind {
-            Kind::CredentialRotated => Self::CredentialRotated,
-            Kind::CredentialRevoked => Self::CredentialRevoked,
-            Kind::CredentialRestored => Self::CredentialRestored,
-            Kind::HoldLifted => Self::HoldLifted,
-            Kind::GrantEnded => Self::GrantEnded,
+            FeedLineKind::CredentialRotated => Self::CredentialRotated,
+            FeedLineKind::CredentialRevoked => Self::CredentialRevoked,
+            FeedLineKind::CredentialRestored => Self::CredentialRestored,
+            FeedLineKind::HoldLifted => Self::HoldLifted,
+            FeedLineKind::GrantEnded => Self::GrantEnded,
         }
     }
 }
 
-impl From<State> for RecordedState {
-    fn from(state: State) -> Self {
+impl From<ListedVersionState> for RecordedState {
+    fn from(state: ListedVersionState) -> Self {
         match state {
-            State::Active => Self::Active,
-            State::Tainted => Self::Tainted,
-            State::Held => Self::Held,
+            ListedVersionState::Active => Self::Active,
+            ListedVersionState::Tainted => Self::Tainted,
+            ListedVersionState::Held => Self::Held,
         }
     }
 }
 
 /// A value that is parsed from its text.
-struct Name<T>(T);
+struct ParsedText<T>(T);
 
-impl<'de, T: std::str::FromStr<Err: std::fmt::Display>> Deserialize<'de> for Name<T> {
+impl<'de, T: std::str::FromStr<Err: std::fmt::Display>> Deserialize<'de> for ParsedText<T> {
     fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let text = std::borrow::Cow::<str>::deserialize(deserializer)?;
         text.parse().map(Self).map_err(serde::de::Error::custom)
@@ -188,15 +188,15 @@ impl<'de, T: std::str::FromStr<Err: std::fmt::Display>> Deserialize<'de> for Nam
 }
 
 /// An RFC 3339 timestamp, or 0 if it is null or missing.
-struct Instant(Time);
+struct FeedTimestamp(Time);
 
-impl Default for Instant {
+impl Default for FeedTimestamp {
     fn default() -> Self {
         Self(Time(0))
     }
 }
 
-impl<'de> Deserialize<'de> for Instant {
+impl<'de> Deserialize<'de> for FeedTimestamp {
     fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let Some(text) = Option::<String>::deserialize(deserializer)? else { return Ok(Self::default()) };
         let at = humantime::parse_rfc3339_weak(&text).map_err(serde::de::Error::custom)?;
@@ -249,11 +249,12 @@ mod tests {
             ("\"grant\":null", "\"grant\":\"bg-1\""),
         ] {
             let error = read(&EVENT.replace(from, to)).unwrap_err();
-            assert!(matches!(error, ConsumerFileError::Impossible { line: 1, .. }), "{to}: {error}");
+            assert!(matches!(error, ConsumerFileError::InvalidValue { line: 1, .. }), "{to}: {error}");
         }
         let twice = format!("{EVENT}\n{}\n", EVENT.replace("orders-db", "billing-db"));
         let error = read(&twice).unwrap_err();
-        let ConsumerFileError::Impossible { line: 2, source: RecordError::Contradiction(7) } = error else {
+        let ConsumerFileError::InvalidValue { line: 2, source: FeedRecordError::Contradiction(7) } = error
+        else {
             panic!("{error}")
         };
     }

@@ -10,25 +10,25 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use cluster::FoundingNode;
+use cluster::RestoredNode;
 use model::{
-    Restore, State, Summary,
-    ledger::{BrokenLedger, FeedRecord, LedgerEntry, LedgerFact, LedgerHead, RecordError},
+    ReplaySummary, RestoreParams, State,
+    ledger::{FeedRecord, FeedRecordError, LedgerChainError, LedgerEntry, LedgerFact, LedgerHead},
     name::NodeId,
-    table::{LoadError, Record},
+    table::{LoadError, RowRecord},
     time::Time,
 };
-use node::files::owner::make_for_owner;
+use node::files::owner::create_for_owner;
 pub use node::ledger_file;
 pub use records::ConsumerRecord;
-use records::Records;
+use records::ConsumerRecordSet;
 use workers::{
     DataKey, RootKey,
-    backup::{BackupError, BackupInfo, Reader},
+    backup::{BackupError, BackupInfo, BackupReader},
 };
 
 /// Revisions that are skipped after an accepted loss, so that no revision is given to two events.
-const GAP: u64 = 1_000_000;
+const REVISION_GAP: u64 = 1_000_000;
 
 pub struct RestorePlan<'a> {
     pub backup: &'a Path,
@@ -40,7 +40,7 @@ pub struct RestorePlan<'a> {
     pub seen_revision: u64,
     /// The reason for accepting that revocations since the backup may be lost.
     pub accept_loss: Option<String>,
-    pub by: String,
+    pub actor: String,
     pub at: Time,
     /// The data directory of the first node, which must be empty.
     pub data: PathBuf,
@@ -51,9 +51,9 @@ pub struct RestorePlan<'a> {
 
 #[derive(Debug)]
 pub struct RestoreReport {
-    pub about: BackupInfo,
+    pub backup_info: BackupInfo,
     pub ledger: Option<PathBuf>,
-    pub summary: Summary,
+    pub summary: ReplaySummary,
     pub loss_accepted: bool,
     /// The last revision. New events follow it.
     pub revision: u64,
@@ -68,7 +68,7 @@ pub enum RestoreError {
     #[error("a ledger cannot be read")]
     Io(#[from] io::Error),
     #[error(transparent)]
-    Ledger(#[from] BrokenLedger),
+    Ledger(#[from] LedgerChainError),
     #[error("no ledger was found that continues from entry {head}, the last one in the backup{looked}")]
     NoLedger {
         /// The last ledger entry in the backup.
@@ -77,23 +77,23 @@ pub enum RestoreError {
     },
     /// A later revision was observed than the ledger contains.
     #[error("the newest ledger ends at revision {found}, and revision {seen} is known to have been seen")]
-    TooOld { found: u64, seen: u64 },
+    LedgerTooOld { found: u64, seen: u64 },
     /// Consumers have seen revisions whose events are neither in their records nor in the ledger.
     #[error(
         "the newest ledger ends at revision {found}, consumers have seen revision {seen}, and no record holds revision {missing}"
     )]
-    Untold {
+    MissingEvents {
         found: u64,
         seen: u64,
         /// The first revision without an event.
         missing: u64,
     },
     #[error("the record `{file}` of a consumer cannot be used")]
-    Record { file: PathBuf, source: consumer_file::ConsumerFileError },
+    InvalidRecord { file: PathBuf, source: consumer_file::ConsumerFileError },
     #[error("the records of the consumers cannot be used together")]
-    Together(#[source] RecordError),
+    IncompatibleRecords(#[source] FeedRecordError),
     #[error("`{file}` and {other} contradict each other: they differ at revision {revision}")]
-    Contradicted { revision: u64, file: PathBuf, other: String },
+    Contradiction { revision: u64, file: PathBuf, other: String },
     #[error(
         "`{0}` does not belong to this cluster, or has diverged since entry {1}: its entries contradict the others"
     )]
@@ -101,18 +101,18 @@ pub enum RestoreError {
     #[error("the root key does not open the data key in the backup")]
     DataKey,
     #[error("failed to create the data directory `{folder}`")]
-    Folder { folder: PathBuf, source: io::Error },
+    CreateDataDir { folder: PathBuf, source: io::Error },
 }
 
 /// Reads and checks a whole backup.
-pub fn load(backup: &Path, root: &RootKey) -> Result<(BackupInfo, State), RestoreError> {
-    let reader = Reader::open(backup)?;
-    let info = reader.about().clone();
+pub fn load_backup(backup: &Path, root: &RootKey) -> Result<(BackupInfo, State), RestoreError> {
+    let reader = BackupReader::open(backup)?;
+    let info = reader.info().clone();
     let mut count = 0;
     let records = reader.chunks(root)?.enumerate().flat_map(|(number, chunk)| {
         let damaged = || BackupError::Chunk(u32::try_from(number).unwrap_or(u32::MAX));
         let records =
-            chunk.and_then(|chunk| postcard::from_bytes::<Vec<Record>>(&chunk).map_err(|_| damaged()));
+            chunk.and_then(|chunk| postcard::from_bytes::<Vec<RowRecord>>(&chunk).map_err(|_| damaged()));
         match records {
             Ok(records) => records.into_iter().map(Ok).collect(),
             Err(error) => vec![Err(RestoreError::Backup(error))],
@@ -122,37 +122,40 @@ pub fn load(backup: &Path, root: &RootKey) -> Result<(BackupInfo, State), Restor
     if count != info.records || state.digest().to_bytes() != info.digest {
         return Err(BackupError::Content.into());
     }
-    if let Some(key) = state.data_key() {
+    if let Some(key) = state.active_data_key() {
         DataKey::unwrap(key.id, &key.wrapped, root).map_err(|_| RestoreError::DataKey)?;
     }
     Ok((info, state))
 }
 
-/// Nothing is written before an error, except for [`RestoreError::Folder`].
+/// Nothing is written before an error, except for [`RestoreError::CreateDataDir`].
 pub fn restore(plan: &RestorePlan<'_>) -> Result<RestoreReport, RestoreError> {
-    let (about, mut state) = load(plan.backup, plan.root)?;
+    let (about, mut state) = load_backup(plan.backup, plan.root)?;
     let head = state.ledger_head();
     let newest = newest_ledger(plan.ledgers, head)?;
     if newest.is_none() && plan.accept_loss.is_none() {
-        return Err(RestoreError::NoLedger { head: head.sequence, looked: searched(plan.ledgers) });
+        return Err(RestoreError::NoLedger {
+            head: head.sequence,
+            looked: describe_searched_paths(plan.ledgers),
+        });
     }
-    let records = Records::read(plan.consumers)?;
-    records.check(&state, newest.as_ref())?;
+    let records = ConsumerRecordSet::read(plan.consumers)?;
+    records.check_consistent(&state, newest.as_ref())?;
     let last_known = match &newest {
         Some(newest) => last_revision(newest, head)?.max(about.revision),
         None => about.revision,
     };
-    let options = check_loss(plan, &about, records.all, last_known, newest.is_some())?;
+    let options = check_loss(plan, &about, records.merged, last_known, newest.is_some())?;
     let entries: Box<dyn Iterator<Item = Result<LedgerEntry, RestoreError>>> = match &newest {
-        Some(newest) => Box::new(newest.entries_behind(head)?.map(|entry| entry.map_err(RestoreError::from))),
+        Some(newest) => Box::new(newest.entries_after(head)?.map(|entry| entry.map_err(RestoreError::from))),
         None => Box::new(std::iter::empty()),
     };
     let summary = state.restore(entries, &options)?;
-    let failed = |source| RestoreError::Folder { folder: plan.data.clone(), source };
-    make_for_owner(&plan.data, failed, || write(plan, &mut state, newest.as_ref()))?;
+    let failed = |source| RestoreError::CreateDataDir { folder: plan.data.clone(), source };
+    create_for_owner(&plan.data, failed, || write_data_dir(plan, &mut state, newest.as_ref()))?;
     let ledger = newest.map(|newest| newest.path);
     let loss_accepted = options.accepted_loss.is_some();
-    Ok(RestoreReport { about, ledger, summary, loss_accepted, revision: state.revision() })
+    Ok(RestoreReport { backup_info: about, ledger, summary, loss_accepted, revision: state.revision() })
 }
 
 /// Checks for lost events by comparing the last known revision with the last one that was seen.
@@ -162,12 +165,12 @@ fn check_loss(
     seen: FeedRecord,
     last_known: u64,
     has_ledger: bool,
-) -> Result<Restore, RestoreError> {
+) -> Result<RestoreParams, RestoreError> {
     let complete = seen.complete_up_to(last_known);
     let problem = if complete < seen.revision() {
-        Some(RestoreError::Untold { found: last_known, seen: seen.revision(), missing: complete + 1 })
+        Some(RestoreError::MissingEvents { found: last_known, seen: seen.revision(), missing: complete + 1 })
     } else if complete < plan.seen_revision {
-        Some(RestoreError::TooOld { found: complete, seen: plan.seen_revision })
+        Some(RestoreError::LedgerTooOld { found: complete, seen: plan.seen_revision })
     } else {
         None
     };
@@ -177,32 +180,36 @@ fn check_loss(
         Some(_) | None => {}
     }
     let reached = last_known.max(seen.revision());
-    Ok(Restore {
+    Ok(RestoreParams {
         at: plan.at,
-        by: plan.by.clone(),
+        by: plan.actor.clone(),
         backup_at: info.created_at,
         accepted_loss: plan.accept_loss.clone().filter(|_| is_lost),
-        gap: if is_lost { GAP.max(plan.seen_revision.saturating_sub(reached)) } else { 0 },
-        seen,
+        skipped_revisions: if is_lost {
+            REVISION_GAP.max(plan.seen_revision.saturating_sub(reached))
+        } else {
+            0
+        },
+        consumer_records: seen,
     })
 }
 
-fn write(
+fn write_data_dir(
     plan: &RestorePlan<'_>,
     state: &mut State,
     newest: Option<&LedgerSource>,
 ) -> Result<(), RestoreError> {
     state.drain_changes();
     let new_entries = state.drain_ledger().into_iter().map(Ok);
-    let first = FoundingNode { data: plan.data.clone(), node: plan.node, address: plan.address.clone() };
-    let failed = |source| RestoreError::Folder { folder: plan.data.clone(), source };
+    let first = RestoredNode { data_dir: plan.data.clone(), node: plan.node, address: plan.address.clone() };
+    let failed = |source| RestoreError::CreateDataDir { folder: plan.data.clone(), source };
     match newest {
         Some(newest) => {
             // Copy the whole ledger, so that the chain can still be verified.
-            let existing = newest.entries_behind(LedgerHead::default())?;
-            cluster::found(&first, state, existing.chain(new_entries)).map_err(failed)
+            let existing = newest.entries_after(LedgerHead::default())?;
+            cluster::create_restored_node(&first, state, existing.chain(new_entries)).map_err(failed)
         }
-        None => cluster::found(&first, state, new_entries).map_err(failed),
+        None => cluster::create_restored_node(&first, state, new_entries).map_err(failed),
     }
 }
 
@@ -214,7 +221,7 @@ struct LedgerSource {
 }
 
 impl LedgerSource {
-    fn entries_behind(
+    fn entries_after(
         &self,
         head: LedgerHead,
     ) -> io::Result<impl Iterator<Item = io::Result<LedgerEntry>> + use<>> {
@@ -239,7 +246,7 @@ fn newest_ledger(paths: &[PathBuf], head: LedgerHead) -> Result<Option<LedgerSou
     }
     sources.sort_by_key(|source| source.last.sequence);
     let Some(newest) = sources.pop() else { return Ok(None) };
-    for entry in newest.entries_behind(head)? {
+    for entry in newest.entries_after(head)? {
         let entry = entry?;
         let contradicts =
             |other: &&LedgerSource| other.last.sequence == entry.sequence && other.last.hash != entry.hash;
@@ -261,10 +268,11 @@ fn last_continuing_entry(path: &Path, head: LedgerHead) -> Result<Option<LedgerH
     }
     for entry in entries {
         // A torn or damaged entry ends this ledger; another one may be longer.
-        let Some(entry) = entry.ok().filter(|entry| entry.check().is_ok()) else { break };
-        match last.map_or(Ok(()), |last| entry.check_behind(last)) {
+        let Some(entry) = entry.ok().filter(|entry| entry.verify_hash().is_ok()) else { break };
+        match last.map_or(Ok(()), |last| entry.verify_after(last)) {
             Ok(()) => {}
-            Err(BrokenLedger::Gap { expected, found }) if found > expected && found <= head.sequence + 1 => {}
+            Err(LedgerChainError::Gap { expected, found })
+                if found > expected && found <= head.sequence + 1 => {}
             Err(_) => break,
         }
         let at_head = entry.sequence == head.sequence;
@@ -284,7 +292,7 @@ fn last_continuing_entry(path: &Path, head: LedgerHead) -> Result<Option<LedgerH
 /// The last revision in the ledger, including revisions that a former restore has skipped.
 fn last_revision(newest: &LedgerSource, head: LedgerHead) -> Result<u64, RestoreError> {
     let mut revision = 0;
-    for entry in newest.entries_behind(head)? {
+    for entry in newest.entries_after(head)? {
         match entry?.statement()?.what {
             LedgerFact::Event(event) => revision = event.revision,
             LedgerFact::Restored { next_revision, .. } => revision = next_revision.saturating_sub(1),
@@ -303,7 +311,7 @@ fn last_revision(newest: &LedgerSource, head: LedgerHead) -> Result<u64, Restore
     Ok(revision)
 }
 
-fn searched(paths: &[PathBuf]) -> String {
+fn describe_searched_paths(paths: &[PathBuf]) -> String {
     if paths.is_empty() {
         return "; none was given".to_owned();
     }

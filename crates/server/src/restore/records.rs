@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use model::{
     State,
     feed::event::Event,
-    ledger::{FeedRecord, LedgerFact, LedgerHead, RecordError},
+    ledger::{FeedRecord, FeedRecordError, LedgerFact, LedgerHead},
     name::ConsumerName,
 };
 
@@ -19,19 +19,19 @@ pub struct ConsumerRecord {
     pub path: PathBuf,
 }
 
-pub(super) struct Records<'a> {
-    each: Vec<(&'a Path, FeedRecord)>,
-    pub(super) all: FeedRecord,
+pub(super) struct ConsumerRecordSet<'a> {
+    by_path: Vec<(&'a Path, FeedRecord)>,
+    pub(super) merged: FeedRecord,
 }
 
-impl<'a> Records<'a> {
+impl<'a> ConsumerRecordSet<'a> {
     pub(super) fn read(inputs: &'a [ConsumerRecord]) -> Result<Self, RestoreError> {
-        let mut records = Self { each: Vec::new(), all: FeedRecord::default() };
+        let mut records = Self { by_path: Vec::new(), merged: FeedRecord::default() };
         for ConsumerRecord { consumer, path } in inputs {
-            let unusable = |source| RestoreError::Record { file: path.clone(), source };
+            let unusable = |source| RestoreError::InvalidRecord { file: path.clone(), source };
             let mut record = consumer_file::read(path).map_err(unusable)?;
             if let Some(consumer) = consumer {
-                record.handed_to(consumer.clone());
+                record.mark_delivered_to(consumer.clone());
             }
             records.add(path, record)?;
         }
@@ -39,56 +39,60 @@ impl<'a> Records<'a> {
     }
 
     fn add(&mut self, path: &'a Path, record: FeedRecord) -> Result<(), RestoreError> {
-        self.all.join(record.clone()).map_err(|source| match source {
-            RecordError::Contradiction(revision) => {
+        self.merged.merge(record.clone()).map_err(|source| match source {
+            FeedRecordError::Contradiction(revision) => {
                 let find_event = |source_record: &FeedRecord| {
                     source_record.events().find(|event| event.revision == revision).cloned()
                 };
                 let event = find_event(&record);
-                let other = event.and_then(|event| self.contradicting(&event)).unwrap_or(path);
-                RestoreError::Contradicted { revision, file: path.to_owned(), other: quoted(other) }
+                let other = event.and_then(|event| self.find_contradicting(&event)).unwrap_or(path);
+                RestoreError::Contradiction { revision, file: path.to_owned(), other: quote_path(other) }
             }
-            RecordError::Number { .. } | RecordError::Subject(_) | RecordError::TooMany => {
-                RestoreError::Together(source)
-            }
+            FeedRecordError::NumberOutOfRange { .. }
+            | FeedRecordError::InvalidSubject(_)
+            | FeedRecordError::TooManyEvents => RestoreError::IncompatibleRecords(source),
         })?;
-        self.each.push((path, record));
+        self.by_path.push((path, record));
         Ok(())
     }
 
     /// Fails if the backup or the ledger has a different event than the records for the same revision.
-    pub(super) fn check(&self, state: &State, newest: Option<&LedgerSource>) -> Result<(), RestoreError> {
-        if self.each.is_empty() {
+    pub(super) fn check_consistent(
+        &self,
+        state: &State,
+        newest: Option<&LedgerSource>,
+    ) -> Result<(), RestoreError> {
+        if self.by_path.is_empty() {
             return Ok(());
         }
         for event in state.events().values() {
             self.check_event(event, || "the backup".to_owned())?;
         }
         let Some(newest) = newest else { return Ok(()) };
-        for entry in newest.entries_behind(LedgerHead::default())? {
+        for entry in newest.entries_after(LedgerHead::default())? {
             if let LedgerFact::Event(event) = entry?.statement()?.what {
-                self.check_event(&event, || quoted(&newest.path))?;
+                self.check_event(&event, || quote_path(&newest.path))?;
             }
         }
         Ok(())
     }
 
     fn check_event(&self, event: &Event, other: impl FnOnce() -> String) -> Result<(), RestoreError> {
-        match self.contradicting(event) {
+        match self.find_contradicting(event) {
             Some(path) => {
                 let (revision, file) = (event.revision, path.to_owned());
-                Err(RestoreError::Contradicted { revision, file, other: other() })
+                Err(RestoreError::Contradiction { revision, file, other: other() })
             }
             None => Ok(()),
         }
     }
 
     /// Returns the path of a record that has a different event for this revision.
-    fn contradicting(&self, event: &Event) -> Option<&'a Path> {
-        self.each.iter().find(|(_, record)| record.contradicts(event)).map(|(path, _)| *path)
+    fn find_contradicting(&self, event: &Event) -> Option<&'a Path> {
+        self.by_path.iter().find(|(_, record)| record.contradicts(event)).map(|(path, _)| *path)
     }
 }
 
-fn quoted(path: &Path) -> String {
+fn quote_path(path: &Path) -> String {
     format!("`{}`", path.display())
 }

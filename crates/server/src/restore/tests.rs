@@ -1,31 +1,31 @@
 use std::{fs, sync::Arc};
 
 use model::{
-    command::Revoke,
-    feed::event::{Event, EventSubject as Of, ReasonCode, Subject},
+    command::CreateRevocation,
+    feed::event::{Event, EventSubject as Of, ReasonCode, RevocationSubject},
     ledger::LedgerEntry,
     time::Span,
 };
 use node::{
-    consensus::{Consensus as _, Operations as _},
+    consensus::{ClusterOperations as _, Consensus as _},
     keys::Keyring,
-    testing::{FakeCluster, declare},
+    testing::{FakeCluster, declare_credentials},
 };
 use serde_json::json;
-use workers::backup::Writer;
+use workers::backup::BackupWriter;
 use zeroize::Zeroizing;
 
 use super::*;
 
 /// A cluster with credentials, and a directory for backups and ledgers.
-struct Scene {
+struct RestoreFixture {
     folder: tempfile::TempDir,
     root: RootKey,
-    alone: Arc<FakeCluster>,
+    cluster: Arc<FakeCluster>,
     backup: PathBuf,
 }
 
-impl Scene {
+impl RestoreFixture {
     /// With a backup that holds the data key alone.
     fn bare() -> Self {
         let folder = tempfile::tempdir().unwrap();
@@ -35,7 +35,7 @@ impl Scene {
         let keys = Keyring::new(vec![RootKey::read_from(&key).unwrap()]);
         let added = keys.new_data_key(&alone.local(), "test".to_owned()).unwrap();
         alone.apply("node-1", added.into()).unwrap();
-        let scene = Self { backup: folder.path().join("backup"), folder, root, alone };
+        let scene = Self { backup: folder.path().join("backup"), folder, root, cluster: alone };
         scene.save();
         scene
     }
@@ -44,7 +44,7 @@ impl Scene {
     fn with_credentials() -> Self {
         let mut scene = Self::bare();
         let keys = Keyring::new(vec![RootKey::read_from(&scene.path("root.key")).unwrap()]);
-        declare(&scene.alone, &keys, ["c-1", "c-2", "c-3", "c-4"].map(str::to_owned));
+        declare_credentials(&scene.cluster, &keys, ["c-1", "c-2", "c-3", "c-4"].map(str::to_owned));
         scene.backup = scene.path("backup-of-four");
         scene.save();
         scene.revoke("c-1");
@@ -56,35 +56,35 @@ impl Scene {
     }
 
     fn revoke(&self, credential: &str) {
-        let subject = Subject::Credential(credential.parse().unwrap());
+        let subject = RevocationSubject::Credential(credential.parse().unwrap());
         let (code, reason) = (ReasonCode::KeyCompromise, "leaked".to_owned());
         let ack_within = Span::minutes(1);
-        self.alone.apply("test", Revoke { subject, code, reason, ack_within }.into()).unwrap();
+        self.cluster.apply("test", CreateRevocation { subject, code, reason, ack_within }.into()).unwrap();
     }
 
     fn save(&self) {
-        let state = self.alone.local();
-        let records: Vec<Record> = state.records().collect();
+        let state = self.cluster.local();
+        let records: Vec<RowRecord> = state.records().collect();
         let about = BackupInfo {
             cluster: "test".into(),
             created_at: state.now(),
             applied: 1,
             revision: state.revision(),
             ledger: state.ledger_head(),
-            data_key: state.data_key().map(|key| key.id),
+            data_key: state.active_data_key().map(|key| key.id),
             digest: state.digest().to_bytes(),
             records: records.len() as u64,
         };
-        let (mut writer, mut file) = Writer::begin(about, &self.root).unwrap();
+        let (mut writer, mut file) = BackupWriter::begin(about, &self.root).unwrap();
         let plain = Zeroizing::new(postcard::to_stdvec(&records).unwrap());
-        file.extend(writer.chunk(plain, true).unwrap());
+        file.extend(writer.encrypt_chunk(plain, true).unwrap());
         fs::write(&self.backup, file).unwrap();
     }
 
     async fn export(&self, name: &str) -> PathBuf {
-        let entries: Vec<LedgerEntry> = self.alone.ledger(0, usize::MAX).await.unwrap();
+        let entries: Vec<LedgerEntry> = self.cluster.read_ledger(0, usize::MAX).await.unwrap();
         let lines = entries.iter().map(|entry| {
-            let line = ledger_file::Line::from(api::document::ledger::to_wire(entry));
+            let line = ledger_file::LedgerLine::from(api::document::ledger::to_wire(entry));
             serde_json::to_string(&line).unwrap() + "\n"
         });
         let path = self.path(name);
@@ -99,7 +99,7 @@ impl Scene {
         revisions: &[u64],
         change: impl Fn(&mut serde_json::Value),
     ) -> ConsumerRecord {
-        let state = self.alone.local();
+        let state = self.cluster.local();
         let lines = revisions.iter().map(|revision| {
             let mut line = line_of(state.events().get(revision).unwrap());
             change(&mut line);
@@ -123,8 +123,8 @@ impl Scene {
             consumers,
             seen_revision: 0,
             accept_loss: accept_loss.map(str::to_owned),
-            by: "operator".into(),
-            at: self.alone.local().now(),
+            actor: "operator".into(),
+            at: self.cluster.local().now(),
             data,
             node: NodeId(1),
             address: "127.0.0.1:1".into(),
@@ -152,8 +152,8 @@ fn unchanged(_: &mut serde_json::Value) {}
 
 #[tokio::test]
 async fn an_empty_ledger_continues_a_backup_from_before_the_first_entry() {
-    let scene = Scene::bare();
-    assert_eq!(scene.alone.local().ledger_head().sequence, 0);
+    let scene = RestoreFixture::bare();
+    assert_eq!(scene.cluster.local().ledger_head().sequence, 0);
     let exported = scene.export("empty.ledger").await;
     let done = scene.restore(std::slice::from_ref(&exported), &[], None).unwrap();
     assert_eq!((done.ledger, done.summary.entries, done.loss_accepted), (Some(exported), 0, false));
@@ -172,7 +172,7 @@ async fn an_empty_ledger_continues_a_backup_from_before_the_first_entry() {
 
 #[tokio::test]
 async fn a_line_that_differs_from_its_chained_body_is_detected() {
-    let scene = Scene::with_credentials();
+    let scene = RestoreFixture::with_credentials();
     let exported = scene.export("exported.ledger").await;
     let read = |path: &Path| ledger_file::read(path).unwrap().collect::<Result<Vec<_>, _>>();
     let entries = read(&exported).unwrap();
@@ -196,7 +196,7 @@ async fn a_line_that_differs_from_its_chained_body_is_detected() {
 
 #[tokio::test]
 async fn an_empty_ledger_does_not_continue_a_backup_from_after_the_first_entry() {
-    let scene = Scene::with_credentials();
+    let scene = RestoreFixture::with_credentials();
     let empty = scene.path("empty");
     fs::write(&empty, "").unwrap();
     let refused = scene.restore(&[empty], &[], None).unwrap_err();
@@ -205,7 +205,7 @@ async fn an_empty_ledger_does_not_continue_a_backup_from_after_the_first_entry()
 
 #[tokio::test]
 async fn events_that_a_consumer_saw_after_the_ledgers_end_are_applied() {
-    let scene = Scene::with_credentials();
+    let scene = RestoreFixture::with_credentials();
     let ledger = [scene.export("early.ledger").await];
     scene.revoke("c-2");
     scene.revoke("c-3");
@@ -221,7 +221,7 @@ async fn events_that_a_consumer_saw_after_the_ledgers_end_are_applied() {
 
 #[tokio::test]
 async fn a_missing_revision_requires_accepting_the_loss() {
-    let scene = Scene::with_credentials();
+    let scene = RestoreFixture::with_credentials();
     let ledger = [scene.export("early.ledger").await];
     for credential in ["c-2", "c-3", "c-4"] {
         scene.revoke(credential);
@@ -229,7 +229,7 @@ async fn a_missing_revision_requires_accepting_the_loss() {
     let (one, other) = (scene.record("one", &[2], unchanged), scene.record("other", &[4], unchanged));
     let records = [one.clone(), other.clone()];
     let refused = scene.restore(&ledger, &records, None).unwrap_err();
-    assert!(matches!(refused, RestoreError::Untold { found: 1, seen: 4, missing: 3 }), "{refused}");
+    assert!(matches!(refused, RestoreError::MissingEvents { found: 1, seen: 4, missing: 3 }), "{refused}");
     let done = scene.restore(&ledger, &records, Some("the disks are gone")).unwrap();
     assert!(done.loss_accepted && done.revision > 4 && done.summary.from_consumers == 2, "{done:?}");
     let dead: Vec<String> = done.summary.to_retire.iter().map(|(name, _)| name.to_string()).collect();
@@ -243,12 +243,12 @@ async fn a_missing_revision_requires_accepting_the_loss() {
     let beat = scene.path("beat");
     fs::write(&beat, "{\"type\":\"heartbeat\",\"revision\":2}\n").unwrap();
     let refused = scene.restore(&ledger, &[ConsumerRecord { consumer: None, path: beat }], None).unwrap_err();
-    assert!(matches!(refused, RestoreError::Untold { found: 1, seen: 2, missing: 2 }), "{refused}");
+    assert!(matches!(refused, RestoreError::MissingEvents { found: 1, seen: 2, missing: 2 }), "{refused}");
 }
 
 #[tokio::test]
 async fn a_consumer_record_does_not_replace_the_ledger() {
-    let scene = Scene::with_credentials();
+    let scene = RestoreFixture::with_credentials();
     let record = scene.record("edge.jsonl", &[1], unchanged);
     let refused = scene.restore(&[], std::slice::from_ref(&record), None).unwrap_err();
     assert!(matches!(refused, RestoreError::NoLedger { .. }), "{refused}");
@@ -258,7 +258,7 @@ async fn a_consumer_record_does_not_replace_the_ledger() {
 
 #[tokio::test]
 async fn records_that_contradict_the_ledger_or_each_other_are_refused_with_both_names() {
-    let scene = Scene::with_credentials();
+    let scene = RestoreFixture::with_credentials();
     let ledger = [scene.export("the.ledger").await];
     scene.revoke("c-2");
     let other = |line: &mut serde_json::Value| line["credential"] = json!("c-4");
@@ -271,7 +271,7 @@ async fn records_that_contradict_the_ledger_or_each_other_are_refused_with_both_
     let refused = scene.restore(&ledger, &[one, two], Some("whatever")).unwrap_err().to_string();
     assert!(refused.contains("two` and `") && refused.contains("one` contradict"), "{refused}");
 
-    let mut later = Scene::with_credentials();
+    let mut later = RestoreFixture::with_credentials();
     later.backup = later.path("later");
     later.save();
     let forged = later.record("forged", &[1], other);
@@ -281,7 +281,7 @@ async fn records_that_contradict_the_ledger_or_each_other_are_refused_with_both_
 
 #[tokio::test]
 async fn a_record_that_cannot_be_read_is_refused_with_its_line() {
-    let scene = Scene::with_credentials();
+    let scene = RestoreFixture::with_credentials();
     let ledger = [scene.export("the.ledger").await];
     let path = scene.path("notes.txt");
     fs::write(&path, "my notes\n").unwrap();
@@ -292,16 +292,16 @@ async fn a_record_that_cannot_be_read_is_refused_with_its_line() {
 
 #[tokio::test]
 async fn a_rebuilt_chain_lacks_the_signature_of_the_cluster() {
-    let scene = Scene::with_credentials();
+    let scene = RestoreFixture::with_credentials();
     let signer = |root| Keyring::new(vec![root]).ledger_signer(&model::State::default()).unwrap();
     let (own, forger) = (signer(RootKey::generate()), signer(RootKey::generate()));
-    let entries = scene.alone.ledger(0, 0).await.unwrap();
+    let entries = scene.cluster.read_ledger(0, 0).await.unwrap();
     let export = |sign: &dyn Fn(&[u8; 32]) -> Vec<u8>| {
         let wire = |entry: &LedgerEntry| api::v1::LedgerEntry {
             signature: sign(&entry.hash),
             ..api::document::ledger::to_wire(entry)
         };
-        let lines = entries.iter().map(|entry| json!(ledger_file::Line::from(wire(entry))).to_string());
+        let lines = entries.iter().map(|entry| json!(ledger_file::LedgerLine::from(wire(entry))).to_string());
         lines.collect::<Vec<_>>().join("\r\n")
     };
     let check = |text: &str| ledger_file::check_signed(text.as_bytes(), &own.public_key().parse().unwrap());

@@ -3,21 +3,21 @@
 use model::{
     State,
     command::Command,
-    feed::event::{EventSubject, ReasonCode, Subject},
+    feed::event::{EventSubject, ReasonCode, RevocationSubject},
     level::Level,
     name::CredentialName,
-    process::rotation::Stage,
+    process::rotation::RotationStage,
     resource::{
         credential::{Strategy, VersionState},
-        schedule::OverlapEnd,
+        schedule::OverlapEndAction,
     },
 };
 
-use super::{Book, Invariant, Verdict, holds};
+use super::{CheckerHistory, Invariant, InvariantResult, ensure};
 use crate::{
     secrets::{Secret, login},
     setup::{ADMIN, ADMIN_SECRET, CONSUMERS},
-    target::{Holdings, Request},
+    target::{TargetContents, TargetRequest},
 };
 
 /// The login that the required consumer uses for a credential with two users.
@@ -28,7 +28,7 @@ pub(super) struct HeldLogin {
 }
 
 /// The required consumer reads the current value of a credential and uses it from now on, as the agent does.
-pub(super) fn switch_to_current(book: &mut Book, credential: &CredentialName) {
+pub(super) fn switch_to_current(book: &mut CheckerHistory, credential: &CredentialName) {
     let state = &book.reference;
     let row = state.credentials().get(credential);
     let version = row
@@ -43,29 +43,35 @@ pub(super) fn switch_to_current(book: &mut Book, credential: &CredentialName) {
         .insert(credential.clone(), HeldLogin { version, user, secret })
         .is_some_and(|it| it.version != version)
     {
-        book.saw("consumer-switches-user");
+        book.count_situation("consumer-switches-user");
     }
 }
 
 /// Forgets the held logins that a person or a policy has given up.
-pub(super) fn excuse(book: &mut Book, before: &State, after: &State, command: &Command) {
+pub(super) fn excuse(book: &mut CheckerHistory, before: &State, after: &State, command: &Command) {
     book.held.retain(|credential, held| {
         let version = after.versions().get(&(credential.clone(), held.version));
         let is_revoked =
-            matches!(command, Command::Revoke(_)) && version.is_none_or(|it| !it.state.is_live());
+            matches!(command, Command::CreateRevocation(_)) && version.is_none_or(|it| !it.state.is_live());
         !is_revoked && !is_waived(after, command, credential) && !is_overlap_cut(before, after, credential)
     });
 }
 
-pub(super) fn check_target(book: &mut Book, request: &Request, holdings: &Holdings) -> Verdict {
+pub(super) fn check_target(
+    book: &mut CheckerHistory,
+    request: &TargetRequest,
+    holdings: &TargetContents,
+) -> InvariantResult {
     let keeps_working = |user: &str, secret| {
-        let is_cut = matches!(request, Request::Sever { user: cut, .. } if cut == user);
-        holdings.honours(user, secret) && !is_cut
+        let is_cut = matches!(request, TargetRequest::Sever { user: cut, .. } if cut == user);
+        holdings.accepts(user, secret) && !is_cut
     };
-    holds(keeps_working(ADMIN, ADMIN_SECRET), Invariant::AdminStaysEnabled, || format!("after {request:?}"))?;
+    ensure(keeps_working(ADMIN, ADMIN_SECRET), Invariant::AdminStaysEnabled, || {
+        format!("after {request:?}")
+    })?;
     let state = &book.reference;
     for (user, secret) in &holdings.unadopted {
-        holds(
+        ensure(
             keeps_working(user, *secret) || is_user_revoked(state, user),
             Invariant::UnadoptedLoginsWork,
             || {
@@ -78,27 +84,27 @@ pub(super) fn check_target(book: &mut Book, request: &Request, holdings: &Holdin
     for (credential, held) in &book.held {
         // Before level 4, an abort ends the new version without waiting for its users.
         let is_excused = state.level() < Level::FOURTH && is_rolled_back(state, credential, held.version);
-        holds(keeps_working(&held.user, held.secret) || is_excused, Invariant::ConsumersKeepLogins, || {
+        ensure(keeps_working(&held.user, held.secret) || is_excused, Invariant::ConsumersKeepLogins, || {
             format!(
                 "the consumer uses version {} of `{credential}`, and is locked out by {request:?}",
                 held.version
             )
         })?;
     }
-    if let Request::Restore { credential, .. } = request {
+    if let TargetRequest::Restore { credential, .. } = request {
         count_rollback(book, credential, holdings);
     }
     Ok(())
 }
 
 /// Counts the rollbacks that could have broken these invariants, so that the tests can require some.
-fn count_rollback(book: &mut Book, credential: &CredentialName, holdings: &Holdings) {
+fn count_rollback(book: &mut CheckerHistory, credential: &CredentialName, holdings: &TargetContents) {
     let user =
         book.reference.versions_of(credential).next_back().map(|candidate| candidate.principal.clone());
     if user.as_deref() == Some(ADMIN) {
-        book.saw("abort-spares-the-admin");
+        book.count_situation("abort-spares-the-admin");
     } else if user.is_some_and(|user| holdings.unadopted.contains_key(&user)) {
-        book.saw("abort-spares-an-unadopted-login");
+        book.count_situation("abort-spares-an-unadopted-login");
     }
 }
 
@@ -113,10 +119,10 @@ fn is_waived(state: &State, command: &Command, credential: &CredentialName) -> b
 fn is_overlap_cut(before: &State, after: &State, credential: &CredentialName) -> bool {
     before.rotations().values().any(|old| {
         old.credential == *credential
-            && old.stage == Stage::Drain
-            && old.policy.on_overlap_end == OverlapEnd::Retire
+            && old.stage == RotationStage::Drain
+            && old.policy.on_overlap_end == OverlapEndAction::Retire
             && old.drain_until.is_some_and(|end| end <= after.now())
-            && after.rotations().get(&old.id).is_some_and(|new| new.stage == Stage::Retire)
+            && after.rotations().get(&old.id).is_some_and(|new| new.stage == RotationStage::Retire)
     })
 }
 
@@ -124,14 +130,14 @@ fn is_rolled_back(state: &State, credential: &CredentialName, version: u32) -> b
     state.rotations().values().any(|rotation| {
         rotation.credential == *credential
             && rotation.to == Some(version)
-            && rotation.passed.contains(Stage::Rollback)
+            && rotation.passed.contains(RotationStage::Rollback)
     })
 }
 
 /// Revoking a whole credential also closes the users whose password Revolve never had.
 fn is_user_revoked(state: &State, user: &str) -> bool {
     state.revocations().values().filter(|row| row.code != ReasonCode::Hold).any(|row| {
-        let Subject::Credential(name) = &row.subject else { return false };
+        let RevocationSubject::Credential(name) = &row.subject else { return false };
         state
             .credentials()
             .get(name)

@@ -4,29 +4,33 @@ use std::sync::Arc;
 
 use model::{State, audit, name::NodeId};
 
-use super::{Book, Invariant, Verdict, broken, holds, target::wanted};
-use crate::{secrets::login, setup::ADMIN, target::Holdings};
+use super::{CheckerHistory, Invariant, InvariantResult, ensure, target::usable_logins, violated};
+use crate::{secrets::login, setup::ADMIN, target::TargetContents};
 
-pub(super) fn check(book: &mut Book, states: &[(NodeId, Arc<State>)], holdings: &Holdings) -> Verdict {
+pub(super) fn check(
+    book: &mut CheckerHistory,
+    states: &[(NodeId, Arc<State>)],
+    holdings: &TargetContents,
+) -> InvariantResult {
     for (node, state) in states {
-        holds(state.digest() == book.reference.digest(), Invariant::SameDigests, || {
+        ensure(state.digest() == book.reference.digest(), Invariant::SameDigests, || {
             format!("{node} has another digest in the end")
         })?;
-        if let Err(error) = audit::verify(state.audit().values(), state.audit_head()) {
-            return broken(Invariant::AuditVerifies, format!("at {node}: {error}"));
+        if let Err(error) = audit::verify_audit_chain(state.audit().values(), state.audit_head()) {
+            return violated(Invariant::AuditVerifies, format!("at {node}: {error}"));
         }
         for (actor, sequence) in &book.acks {
             let kept = state.audit().get(*sequence).is_some_and(|record| record.actor == *actor);
-            holds(kept, Invariant::AcknowledgedSurvive, || format!("{node} does not have {actor}"))?;
+            ensure(kept, Invariant::AcknowledgedSurvive, || format!("{node} does not have {actor}"))?;
         }
     }
     target(&book.reference, holdings)
 }
 
-fn target(state: &State, holdings: &Holdings) -> Verdict {
-    let wanted = wanted(state);
+fn target(state: &State, holdings: &TargetContents) -> InvariantResult {
+    let wanted = usable_logins(state);
     for (user, secret) in &wanted {
-        holds(holdings.honours(user, *secret), Invariant::TargetAgrees, || {
+        ensure(holdings.accepts(user, *secret), Invariant::TargetAgrees, || {
             format!("the active version of `{user}` does not log in")
         })?;
     }
@@ -34,7 +38,7 @@ fn target(state: &State, holdings: &Holdings) -> Verdict {
     for (user, secret) in honoured {
         let is_unmanaged = user == ADMIN || holdings.unadopted.get(user) == Some(&secret);
         let known = is_unmanaged || wanted.iter().any(|(name, value)| name == user && *value == secret);
-        holds(known, Invariant::TargetAgrees, || format!("`{user}` still logs in with {secret}"))?;
+        ensure(known, Invariant::TargetAgrees, || format!("`{user}` still logs in with {secret}"))?;
     }
     for credential in state.credentials().values() {
         let shown = holdings.published.get(&credential.name);
@@ -43,7 +47,7 @@ fn target(state: &State, holdings: &Holdings) -> Verdict {
             login(version).map(|(_, secret)| secret)
         });
         let fine = current.is_none() || shown.is_none() || shown.copied() == current;
-        holds(fine, Invariant::TargetAgrees, || {
+        ensure(fine, Invariant::TargetAgrees, || {
             format!("consumers of `{}` read {shown:?}", credential.name)
         })?;
     }

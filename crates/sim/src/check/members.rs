@@ -1,18 +1,18 @@
 //! Invariants of the membership.
 
-use cluster::sim::Membership;
+use cluster::sim::SimMembership;
 use model::{
     command::Command,
     name::NodeId,
-    outcome::{CommandEffect, Outcome},
+    outcome::{CommandEffect, CommandOutcome},
 };
 
-use super::{Book, Invariant, Verdict, holds};
+use super::{CheckerHistory, Invariant, InvariantResult, ensure};
 
 /// A change of the membership was committed.
-pub(super) fn changed(book: &mut Book, membership: &Membership) -> Verdict {
+pub(super) fn changed(book: &mut CheckerHistory, membership: &SimMembership) -> InvariantResult {
     for node in &membership.members {
-        holds(!book.gone.contains(node), Invariant::RemovedStayOut, || {
+        ensure(!book.gone.contains(node), Invariant::RemovedStayOut, || {
             format!("{node} was turned out and is a member again")
         })?;
     }
@@ -27,19 +27,23 @@ pub(super) fn changed(book: &mut Book, membership: &Membership) -> Verdict {
 }
 
 /// A command was applied.
-pub(super) fn decided(book: &mut Book, command: &Command, outcome: &Outcome) -> Verdict {
+pub(super) fn decided(
+    book: &mut CheckerHistory,
+    command: &Command,
+    outcome: &CommandOutcome,
+) -> InvariantResult {
     let (Command::AdmitNode(admit), Ok(CommandEffect::Admitted(node))) = (command, outcome) else {
         return Ok(());
     };
     let storage = *book.admitted.entry(*node).or_insert(admit.storage);
     let is_new = storage == admit.storage && !book.founders.contains(node) && !book.gone.contains(node);
-    holds(is_new, Invariant::NumbersNeverReused, || format!("{node} was given to another before"))
+    ensure(is_new, Invariant::NumbersNeverReused, || format!("{node} was given to another before"))
 }
 
 /// Checks that the first leader seen in a term was elected by a majority of the current members. Votes count once they
 /// are on disk, whether or not they arrive.
-pub(super) fn elected(book: &Book, leader: NodeId, term: u64) -> Verdict {
-    holds(!book.gone.contains(&leader), Invariant::RemovedStayOut, || {
+pub(super) fn elected(book: &CheckerHistory, leader: NodeId, term: u64) -> InvariantResult {
+    ensure(!book.gone.contains(&leader), Invariant::RemovedStayOut, || {
         format!("{leader} was turned out and leads in term {term}")
     })?;
     let votes = book.votes.get(&term);
@@ -50,7 +54,7 @@ pub(super) fn elected(book: &Book, leader: NodeId, term: u64) -> Verdict {
     let is_chosen = configurations
         .iter()
         .any(|voters| voters.iter().filter(|voter| has_chosen(voter)).count() * 2 > voters.len());
-    holds(is_chosen || configurations.is_empty(), Invariant::MajorityChooses, || {
+    ensure(is_chosen || configurations.is_empty(), Invariant::MajorityChooses, || {
         format!("{leader} leads in term {term} with {votes:?}, which is no majority of {configurations:?}")
     })
 }
@@ -70,21 +74,21 @@ mod tests {
         ids.iter().copied().map(NodeId)
     }
 
-    fn membership(voters: &[&[u64]]) -> Membership {
-        Membership {
+    fn membership(voters: &[&[u64]]) -> SimMembership {
+        SimMembership {
             voters: voters.iter().map(|voters| ids(voters).collect()).collect(),
             members: voters.iter().flat_map(|voters| ids(voters)).collect(),
-            ..Membership::default()
+            ..SimMembership::default()
         }
     }
 
-    fn broken(verdict: Verdict) -> Option<Invariant> {
+    fn broken(verdict: InvariantResult) -> Option<Invariant> {
         verdict.err().map(|violation| violation.invariant)
     }
 
     #[test]
     fn who_was_turned_out_is_not_chosen_and_helps_nobody_to_be() {
-        let mut book = Book::default();
+        let mut book = CheckerHistory::default();
         changed(&mut book, &membership(&[&[1, 2, 3, 4]])).unwrap();
         let command = RemoveNode { node: NodeId(4), reason: "a test".into(), highest: NodeId(4) }.into();
         let remove = StampedCommand { at: Time(1), actor: "test".into(), command };
@@ -104,7 +108,7 @@ mod tests {
 
     #[test]
     fn a_number_is_given_once() {
-        let mut book = Book::default();
+        let mut book = CheckerHistory::default();
         changed(&mut book, &membership(&[&[1, 2, 3]])).unwrap();
         let mut admit = |number, storage| {
             let peer_address = "n:1".into();

@@ -15,13 +15,13 @@ use std::{
     sync::{Arc, Mutex},
 };
 
-use cluster::sim::{AppendedEntry, CommittedEntry, Membership, Observer, RaftStatus, StateChange};
+use cluster::sim::{AppendedEntry, CommittedEntry, NodeObserver, RaftStatus, SimMembership, StateChange};
 use model::{
     State,
     name::{CredentialName, NodeId, ScheduleName},
-    outcome::Outcome,
+    outcome::CommandOutcome,
     process::attempt::{Job, Step},
-    table::Digest,
+    table::StateDigest,
     time::Time,
 };
 use tokio::sync::Notify;
@@ -30,7 +30,7 @@ pub use invariant::Invariant;
 
 use crate::{
     secrets::Secret,
-    target::{Holdings, Request},
+    target::{TargetContents, TargetRequest},
     trace::{Trace, lock},
 };
 
@@ -45,7 +45,7 @@ pub struct Violation {
 pub(crate) struct Checker(Arc<CheckerState>);
 
 struct CheckerState {
-    book: Mutex<Book>,
+    book: Mutex<CheckerHistory>,
     trace: Trace,
     /// Notified when a write is acknowledged or a node's Raft status changes.
     moment: Notify,
@@ -62,18 +62,18 @@ struct NodeObservation {
 
 /// The history that the checker keeps of a run.
 #[derive(Default)]
-struct Book {
+struct CheckerHistory {
     reference: State,
     /// The index of the next entry the reference applies.
     next: u64,
     /// Term and digest after each entry.
-    passed: BTreeMap<u64, (u64, Digest)>,
+    passed: BTreeMap<u64, (u64, StateDigest)>,
     nodes: BTreeMap<NodeId, NodeObservation>,
     leaders: BTreeMap<u64, NodeId>,
     /// The votes cast, by term.
     votes: BTreeMap<u64, BTreeMap<NodeId, NodeId>>,
     /// The membership that was committed last.
-    membership: Membership,
+    membership: SimMembership,
     /// The nodes that were admitted, each with its storage.
     admitted: BTreeMap<NodeId, [u8; 16]>,
     /// The nodes that were there before any was admitted.
@@ -106,8 +106,8 @@ struct Book {
     violation: Option<Violation>,
 }
 
-impl Book {
-    fn saw(&mut self, situation: &'static str) {
+impl CheckerHistory {
+    fn count_situation(&mut self, situation: &'static str) {
         *self.situations.entry(situation).or_default() += 1;
     }
 }
@@ -122,8 +122,8 @@ impl Checker {
         }))
     }
 
-    pub(crate) fn observer(&self) -> Arc<dyn Observer> {
-        Arc::clone(&self.0) as Arc<dyn Observer>
+    pub(crate) fn observer(&self) -> Arc<dyn NodeObserver> {
+        Arc::clone(&self.0) as Arc<dyn NodeObserver>
     }
 
     /// Returns the first invariant violation.
@@ -136,8 +136,8 @@ impl Checker {
         lock(&self.0.book).commands
     }
 
-    pub(crate) fn saw(&self, situation: &'static str) {
-        lock(&self.0.book).saw(situation);
+    pub(crate) fn count_situation(&self, situation: &'static str) {
+        lock(&self.0.book).count_situation(situation);
     }
 
     pub(crate) fn situations(&self) -> BTreeMap<&'static str, u64> {
@@ -155,7 +155,7 @@ impl Checker {
     }
 
     /// Whether a node was removed; it may still be in the membership.
-    pub(crate) fn is_turned_out(&self, node: NodeId) -> bool {
+    pub(crate) fn is_removed(&self, node: NodeId) -> bool {
         lock(&self.0.book).reference.removal_of(node).is_some()
     }
 
@@ -186,17 +186,20 @@ impl Checker {
     }
 
     /// The membership that was committed last.
-    pub(crate) fn membership(&self) -> Membership {
+    pub(crate) fn membership(&self) -> SimMembership {
         lock(&self.0.book).membership.clone()
     }
 
     /// Records that a client's write was acknowledged. `actor` is unique to that write.
-    pub(crate) fn acknowledged(&self, actor: &str, outcome: &Outcome) {
+    pub(crate) fn acknowledged(&self, actor: &str, outcome: &CommandOutcome) {
         self.0.judge(|book| {
             let Some(&(sequence, refused)) = book.written.get(actor) else {
-                return broken(Invariant::AcknowledgedSurvive, format!("{actor} is nowhere in the history"));
+                return violated(
+                    Invariant::AcknowledgedSurvive,
+                    format!("{actor} is nowhere in the history"),
+                );
             };
-            holds(refused == outcome.is_err(), Invariant::AcknowledgedSurvive, || {
+            ensure(refused == outcome.is_err(), Invariant::AcknowledgedSurvive, || {
                 format!("{actor} was told {outcome:?}, which is not what was committed")
             })?;
             book.acknowledged = book.acknowledged.max(sequence);
@@ -207,7 +210,7 @@ impl Checker {
     }
 
     /// Waits until a write is acknowledged or a node's Raft status changes. Supports a single waiter.
-    pub(crate) async fn moment(&self) {
+    pub(crate) async fn wait_for_activity(&self) {
         self.0.moment.notified().await;
     }
 
@@ -228,7 +231,7 @@ impl Checker {
         self.0.judge(|book| {
             book.unproposed.insert(actor.to_owned());
             let committed = book.written.contains_key(actor);
-            holds(!committed, Invariant::RefusedStayOut, || format!("{actor} was committed"))
+            ensure(!committed, Invariant::RefusedStayOut, || format!("{actor} was committed"))
         });
     }
 
@@ -241,24 +244,24 @@ impl Checker {
     pub(crate) fn read(&self, wanted: u64, state: &State) {
         let shown = state.audit_head().sequence;
         self.0.judge(|_| {
-            holds(shown >= wanted, Invariant::ReadsAreFresh, || {
+            ensure(shown >= wanted, Invariant::ReadsAreFresh, || {
                 format!("a read showed record {shown}, but {wanted} was acknowledged before")
             })
         });
     }
 
     /// Checks the revisions delivered to a consumer after `cursor`.
-    pub(crate) fn handed(&self, consumer: &str, cursor: u64, revisions: &[u64]) {
+    pub(crate) fn check_delivery(&self, consumer: &str, cursor: u64, revisions: &[u64]) {
         self.0.judge(|_| {
             let whole = revisions.iter().copied().eq(cursor + 1..=cursor + revisions.len() as u64);
-            holds(whole, Invariant::FeedIsWhole, || {
+            ensure(whole, Invariant::FeedIsWhole, || {
                 format!("{consumer} stood at {cursor} and was handed {revisions:?}")
             })
         });
     }
 
     /// Checks a request that the target has executed, leaving it with `holdings`.
-    pub(crate) fn effect(&self, job: Job, fence: u64, request: &Request, holdings: &Holdings) {
+    pub(crate) fn effect(&self, job: Job, fence: u64, request: &TargetRequest, holdings: &TargetContents) {
         self.0.judge(|book| {
             target::check(book, job, fence, request, holdings)?;
             applications::check_target(book, request, holdings)
@@ -271,13 +274,13 @@ impl Checker {
     }
 
     /// Checks the final `states` of all nodes.
-    pub(crate) fn ended(&self, states: &[(NodeId, Arc<State>)], holdings: &Holdings) {
+    pub(crate) fn ended(&self, states: &[(NodeId, Arc<State>)], holdings: &TargetContents) {
         self.0.judge(|book| end::check(book, states, holdings));
     }
 }
 
 impl CheckerState {
-    fn judge(&self, check: impl FnOnce(&mut Book) -> Verdict) {
+    fn judge(&self, check: impl FnOnce(&mut CheckerHistory) -> InvariantResult) {
         let mut book = lock(&self.book);
         if book.violation.is_some() {
             return;
@@ -289,39 +292,44 @@ impl CheckerState {
     }
 }
 
-impl Observer for CheckerState {
-    fn appended(&self, node: NodeId, entry: AppendedEntry) {
+impl NodeObserver for CheckerState {
+    fn on_appended(&self, node: NodeId, entry: AppendedEntry) {
         self.judge(|book| raft::appended(book, node, entry));
         if entry.begins_change {
             self.change.notify_one();
         }
     }
 
-    fn applied(&self, node: NodeId, applied: StateChange, entries: &dyn Fn(u64, u64) -> Vec<CommittedEntry>) {
+    fn on_applied(
+        &self,
+        node: NodeId,
+        applied: StateChange,
+        entries: &dyn Fn(u64, u64) -> Vec<CommittedEntry>,
+    ) {
         self.judge(|book| raft::applied(book, &self.trace, node, &applied, entries));
     }
 
-    fn voted(&self, node: NodeId, term: u64, candidate: NodeId) {
+    fn on_voted(&self, node: NodeId, term: u64, candidate: NodeId) {
         lock(&self.book).votes.entry(term).or_default().insert(node, candidate);
     }
 
-    fn stands(&self, node: NodeId, standing: RaftStatus) {
-        self.trace.line(format_args!("{node} term {} leads {}", standing.term, standing.leads));
-        self.judge(|book| raft::stands(book, node, standing));
+    fn on_status_changed(&self, node: NodeId, standing: RaftStatus) {
+        self.trace.line(format_args!("{node} term {} leads {}", standing.term, standing.is_leader));
+        self.judge(|book| raft::check_status(book, node, standing));
         self.moment.notify_one();
     }
 
-    fn stopped(&self, node: NodeId, reason: &str) {
-        self.judge(|_| broken(Invariant::NodesGoOn, format!("{node} stopped: {reason}")));
+    fn on_stopped(&self, node: NodeId, reason: &str) {
+        self.judge(|_| violated(Invariant::NodesGoOn, format!("{node} stopped: {reason}")));
     }
 }
 
-type Verdict = Result<(), Violation>;
+type InvariantResult = Result<(), Violation>;
 
-fn broken(invariant: Invariant, detail: String) -> Verdict {
+fn violated(invariant: Invariant, detail: String) -> InvariantResult {
     Err(Violation { invariant, detail })
 }
 
-fn holds(promise: bool, invariant: Invariant, detail: impl FnOnce() -> String) -> Verdict {
-    if promise { Ok(()) } else { broken(invariant, detail()) }
+fn ensure(promise: bool, invariant: Invariant, detail: impl FnOnce() -> String) -> InvariantResult {
+    if promise { Ok(()) } else { violated(invariant, detail()) }
 }

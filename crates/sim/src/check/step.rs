@@ -1,28 +1,28 @@
 //! Invariants between the state before a command and the state after it.
 
 use model::{
-    Progress, State,
+    State, StepProgress,
     command::{Command, StampedCommand},
-    outcome::Outcome,
+    outcome::CommandOutcome,
     process::{
         attempt::{Attempt, Job},
         grant::GrantStage,
-        rotation::{Cause, Stage},
+        rotation::{RotationCause, RotationStage},
     },
     resource::credential::{Version, VersionState},
 };
 
-use super::{Book, Invariant, Verdict, applications, broken, holds, waiting};
+use super::{CheckerHistory, Invariant, InvariantResult, applications, ensure, violated, waiting};
 use crate::secrets::login;
 
 pub(super) fn check(
-    book: &mut Book,
+    book: &mut CheckerHistory,
     before: &State,
     after: &State,
     stamped: &StampedCommand,
-    outcome: &Outcome,
-) -> Verdict {
-    holds(before.now() <= after.now(), Invariant::TimeNeverBack, || {
+    outcome: &CommandOutcome,
+) -> InvariantResult {
+    ensure(before.now() <= after.now(), Invariant::TimeNeverBack, || {
         format!("from {} to {}", before.now(), after.now())
     })?;
     audit_grows(before, after)?;
@@ -33,9 +33,9 @@ pub(super) fn check(
     revisions(before, after)?;
     cursors(before, after)?;
     attempts(before, after)?;
-    if let Command::Finish(finish) = &stamped.command {
+    if let Command::FinishAttempt(finish) = &stamped.command {
         let fits = fences(before, finish.job).contains(&Some(finish.fence));
-        holds(fits, Invariant::StaleOutcomesRefused, || {
+        ensure(fits, Invariant::StaleOutcomesRefused, || {
             format!(
                 "{} of {} was taken in place of {:?}",
                 finish.fence,
@@ -50,38 +50,38 @@ pub(super) fn check(
     waiting::check(book, before, after, &stamped.command)?;
     let due = after.next_due().filter(|due| *due <= after.now());
     let ticked = matches!(stamped.command, Command::Tick(_));
-    holds(!ticked || due.is_none(), Invariant::TicksLeaveNothing, || format!("{due:?} is due still"))
+    ensure(!ticked || due.is_none(), Invariant::TicksLeaveNothing, || format!("{due:?} is due still"))
 }
 
 /// Checks that new audit records follow the old ones, each chained to its predecessor.
-fn audit_grows(before: &State, after: &State) -> Verdict {
+fn audit_grows(before: &State, after: &State) -> InvariantResult {
     let mut last = before.audit_head();
     for record in after.audit().range(last.sequence + 1..) {
         let bound = record.sequence == last.sequence + 1
             && record.previous == last.hash
             && record.expected_hash() == record.hash;
-        holds(bound, Invariant::AuditVerifies, || format!("record {} is not bound", record.sequence))?;
+        ensure(bound, Invariant::AuditVerifies, || format!("record {} is not bound", record.sequence))?;
         last.sequence = record.sequence;
         last.hash = record.hash;
     }
-    holds(last == after.audit_head(), Invariant::AuditVerifies, || "the head is another record".to_owned())
+    ensure(last == after.audit_head(), Invariant::AuditVerifies, || "the head is another record".to_owned())
 }
 
-fn revisions(before: &State, after: &State) -> Verdict {
+fn revisions(before: &State, after: &State) -> InvariantResult {
     let new = after.events().range(before.revision() + 1..).map(|(revision, _)| *revision);
-    holds(new.eq(before.revision() + 1..=after.revision()), Invariant::DenseRevisions, || {
+    ensure(new.eq(before.revision() + 1..=after.revision()), Invariant::DenseRevisions, || {
         format!("after {} up to {}", before.revision(), after.revision())
     })
 }
 
-fn cursors(before: &State, after: &State) -> Verdict {
+fn cursors(before: &State, after: &State) -> InvariantResult {
     for (name, old) in before.consumers().iter() {
         let Some(new) = after.consumers().get(name) else { continue };
         let forward = old.delivered <= new.delivered
             && old.received.cursor() <= new.received.cursor()
             && old.enforced.cursor() <= new.enforced.cursor();
         let within = new.delivered <= after.revision() && new.enforced.cursor() <= after.revision();
-        holds(forward && within, Invariant::CursorsNeverBack, || {
+        ensure(forward && within, Invariant::CursorsNeverBack, || {
             format!("`{name}` went from {old:?} to {new:?}")
         })?;
     }
@@ -89,11 +89,11 @@ fn cursors(before: &State, after: &State) -> Verdict {
 }
 
 /// Old and new attempts of every job that is open.
-fn attempts(before: &State, after: &State) -> Verdict {
+fn attempts(before: &State, after: &State) -> InvariantResult {
     for job in after.open_jobs() {
         let (old, new) = (attempt(before, job), attempt(after, job));
         let Some(new) = new.filter(|new| Some(*new) != old) else { continue };
-        holds(old.is_none(), Invariant::OneAttempt, || format!("{job} has {old:?} and gets {new:?}"))?;
+        ensure(old.is_none(), Invariant::OneAttempt, || format!("{job} has {old:?} and gets {new:?}"))?;
     }
     Ok(())
 }
@@ -102,7 +102,7 @@ fn attempt(state: &State, job: Job) -> Option<&Attempt> {
     progress(state, job)?.attempt.as_ref()
 }
 
-fn progress(state: &State, job: Job) -> Option<&Progress> {
+fn progress(state: &State, job: Job) -> Option<&StepProgress> {
     match job {
         Job::Rotation(id) => state.rotations().get(&id).map(|row| &row.progress),
         Job::Grant(id) => state.grants().get(&id).map(|row| &row.progress),
@@ -116,31 +116,31 @@ fn fences(state: &State, job: Job) -> [Option<u64>; 2] {
     [in_flight, called_off]
 }
 
-fn rotations(book: &mut Book, before: &State, after: &State) -> Verdict {
+fn rotations(book: &mut CheckerHistory, before: &State, after: &State) -> InvariantResult {
     for (id, old) in before.rotations().iter() {
         let new = after.rotations().get(id);
         let fine = if old.stage.is_terminal() { new.is_none_or(|new| new == old) } else { new.is_some() };
-        holds(fine, Invariant::EndsAreFinal, || format!("{old:?} became {new:?}"))?;
+        ensure(fine, Invariant::EndsAreFinal, || format!("{old:?} became {new:?}"))?;
     }
     for (id, new) in after.rotations().iter() {
         let Some(old) = before.rotations().get(id) else {
-            if let Cause::Due { schedule, at } = &new.cause {
+            if let RotationCause::Due { schedule, at } = &new.cause {
                 let first = book.fired.insert((schedule.clone(), *at));
-                holds(first, Invariant::OneEffectPerInstant, || format!("`{schedule}` at {at} again"))?;
+                ensure(first, Invariant::OneEffectPerInstant, || format!("`{schedule}` at {at} again"))?;
             }
             let others = after
                 .rotations()
                 .values()
                 .filter(|row| row.credential == new.credential && !row.stage.is_terminal());
             let count = others.count();
-            holds(count <= 1, Invariant::OneRotation, || format!("`{}` has {count}", new.credential))?;
+            ensure(count <= 1, Invariant::OneRotation, || format!("`{}` has {count}", new.credential))?;
             continue;
         };
         // An abort after publication runs the overlap in reverse, with the two versions swapped.
         let is_swapped = old.reverting.is_some() && (new.from, new.to) == (old.to, old.from);
         if let Some(was) = old.to.filter(|was| new.to != Some(*was) && !is_swapped) {
             let was = after.versions().get(&(new.credential.clone(), was));
-            holds(was.is_none_or(|was| !was.state.is_live()), Invariant::OneCandidate, || {
+            ensure(was.is_none_or(|was| !was.state.is_live()), Invariant::OneCandidate, || {
                 format!("{id} lets go of {was:?}")
             })?;
         }
@@ -148,10 +148,10 @@ fn rotations(book: &mut Book, before: &State, after: &State) -> Verdict {
     Ok(())
 }
 
-fn versions(book: &mut Book, before: &State, after: &State, command: &Command) -> Verdict {
+fn versions(book: &mut CheckerHistory, before: &State, after: &State, command: &Command) -> InvariantResult {
     for (key, old) in before.versions().iter() {
         let Some(new) = after.versions().get(key) else {
-            return broken(Invariant::RevokedStayDead, format!("{key:?} was forgotten"));
+            return violated(Invariant::RevokedStayDead, format!("{key:?} was forgotten"));
         };
         if old.state == new.state {
             continue;
@@ -162,9 +162,9 @@ fn versions(book: &mut Book, before: &State, after: &State, command: &Command) -
             VersionState::Revoked => new.state > VersionState::Revoked,
             VersionState::Destroyed => false,
         };
-        holds(legal, Invariant::RevokedStayDead, || format!("{key:?}: {:?} to {:?}", old.state, new.state))?;
+        ensure(legal, Invariant::RevokedStayDead, || format!("{key:?}: {:?} to {:?}", old.state, new.state))?;
         if old.state.is_live() && !new.state.is_live() {
-            death(before, new, command)?;
+            check_version_end(before, new, command)?;
         }
         if new.state == VersionState::Destroyed {
             book.destroyed.extend(login(old));
@@ -173,11 +173,11 @@ fn versions(book: &mut Book, before: &State, after: &State, command: &Command) -
     Ok(())
 }
 
-fn death(before: &State, version: &Version, command: &Command) -> Verdict {
-    if matches!(command, Command::Revoke(_)) {
+fn check_version_end(before: &State, version: &Version, command: &Command) -> InvariantResult {
+    if matches!(command, Command::CreateRevocation(_)) {
         return Ok(());
     }
-    let rotation = if let Command::Finish(finish) = command
+    let rotation = if let Command::FinishAttempt(finish) = command
         && let Job::Rotation(id) = finish.job
     {
         before.rotations().get(&id)
@@ -185,19 +185,19 @@ fn death(before: &State, version: &Version, command: &Command) -> Verdict {
         None
     };
     let excused = rotation.is_some_and(|rotation| {
-        if rotation.stage == Stage::Rollback {
+        if rotation.stage == RotationStage::Rollback {
             return rotation.to == Some(version.number);
         }
         let successor = rotation.to.and_then(|to| before.versions().get(&(rotation.credential.clone(), to)));
         rotation.retiring.contains(&version.number)
             && successor.is_some_and(|row| row.verified.is_some() && row.state == VersionState::Active)
     });
-    holds(excused, Invariant::RetiredAfterVerified, || {
+    ensure(excused, Invariant::RetiredAfterVerified, || {
         format!("{}@{} died by {}", version.credential, version.number, command.action())
     })
 }
 
-fn grants(before: &State, after: &State, command: &Command) -> Verdict {
+fn grants(before: &State, after: &State, command: &Command) -> InvariantResult {
     for (id, new) in after.grants().iter() {
         let over = new.expires.is_some_and(|end| end <= after.now());
         // Between its expiry and the tick that records it, a grant must permit nothing, so check the row itself.
@@ -206,8 +206,8 @@ fn grants(before: &State, after: &State, command: &Command) -> Verdict {
         let old = before.grants().get(id);
         let back = old.is_some_and(|old| old.ended.is_some()) && new.stage <= GrantStage::Active;
         let changed = old.is_some_and(|old| old.stage.is_terminal() && old != new);
-        holds(!lives && !back, Invariant::GrantsEnd, || format!("{id} is {:?} after its end", new.stage))?;
-        holds(!changed, Invariant::EndsAreFinal, || format!("{id} was over and has changed"))?;
+        ensure(!lives && !back, Invariant::GrantsEnd, || format!("{id} is {:?} after its end", new.stage))?;
+        ensure(!changed, Invariant::EndsAreFinal, || format!("{id} was over and has changed"))?;
     }
     Ok(())
 }

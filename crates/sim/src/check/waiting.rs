@@ -3,87 +3,111 @@
 
 use model::{
     State, caps,
-    command::{Command, Revoke},
-    feed::event::{ReasonCode, Subject},
+    command::{Command, CreateRevocation},
+    feed::event::{ReasonCode, RevocationSubject},
     name::CredentialName,
     process::{
         consumer_job::ConsumerJob,
-        rotation::{Cause, Order, Rotation, Stage},
+        rotation::{Rotation, RotationCause, RotationOrder, RotationStage},
     },
     resource::credential::{Strategy, Version},
     time::Span,
     timing::Timing,
 };
 
-use super::{Book, Invariant, Verdict, holds};
+use super::{CheckerHistory, Invariant, InvariantResult, ensure};
 use crate::{
-    calendar::{WINDOWS, written},
+    calendar::{WINDOWS, format_freeze_time},
     secrets::login,
-    target::{Holdings, Request},
+    target::{TargetContents, TargetRequest},
 };
 
-pub(super) fn check(book: &mut Book, before: &State, after: &State, command: &Command) -> Verdict {
+pub(super) fn check(
+    book: &mut CheckerHistory,
+    before: &State,
+    after: &State,
+    command: &Command,
+) -> InvariantResult {
     for new in after.rotations().values().filter(|row| !row.stage.is_terminal()) {
         let old = before.rotations().get(&new.id);
         rotation(book, old, new, after)?;
-        if old.is_some_and(|old| old.stage == Stage::Drain) && new.stage == Stage::Rollback {
+        if old.is_some_and(|old| old.stage == RotationStage::Drain) && new.stage == RotationStage::Rollback {
             rollback(new, after, command)?;
         }
     }
     for new in after.schedules().values() {
-        let was_deferred = before.schedules().get(&new.name).is_some_and(|old| old.deferred().is_some());
-        if new.deferred().is_some() && !was_deferred {
-            book.saw(closed_by(after, &new.credential).unwrap_or("stagger-defers"));
+        let was_deferred =
+            before.schedules().get(&new.name).is_some_and(|old| old.active_deferral().is_some());
+        if new.active_deferral().is_some() && !was_deferred {
+            book.count_situation(closed_by(after, &new.credential).unwrap_or("stagger-defers"));
         }
     }
-    if let Command::Revoke(revoke) = command {
+    if let Command::CreateRevocation(revoke) = command {
         return revocation(book, before, after, revoke);
     }
     running(before)
-        .filter(|(job, _)| !is_taken_back(before, job))
+        .filter(|(job, _)| !is_rolled_back(before, job))
         .try_for_each(|(job, _)| keeps_login(book, job, after, command))
 }
 
 /// The login of a running job works at the target, and its sessions are not cut.
-pub(super) fn check_target(state: &State, request: &Request, holdings: &Holdings) -> Verdict {
+pub(super) fn check_target(
+    state: &State,
+    request: &TargetRequest,
+    holdings: &TargetContents,
+) -> InvariantResult {
     for (job, version) in
-        running(state).filter(|(job, _)| !has_one_value(state, job) && !is_taken_back(state, job))
+        running(state).filter(|(job, _)| !has_one_value(state, job) && !is_rolled_back(state, job))
     {
         let Some((user, secret)) = login(version) else { continue };
-        let is_cut = *request == Request::Sever { user: user.clone(), secret };
-        holds(holdings.honours(&user, secret) && !is_cut, Invariant::JobsKeepLogins, || {
+        let is_cut = *request == TargetRequest::Sever { user: user.clone(), secret };
+        ensure(holdings.accepts(&user, secret) && !is_cut, Invariant::JobsKeepLogins, || {
             format!("{job} has lost its login by {request:?}")
         })?;
     }
     Ok(())
 }
 
-fn rotation(book: &mut Book, old: Option<&Rotation>, new: &Rotation, state: &State) -> Verdict {
+fn rotation(
+    book: &mut CheckerHistory,
+    old: Option<&Rotation>,
+    new: &Rotation,
+    state: &State,
+) -> InvariantResult {
     let (id, waits) = (new.id, new.job_wait_until.is_some());
-    if old.is_none() && matches!(new.cause, Cause::Due { .. }) {
+    if old.is_none() && matches!(new.cause, RotationCause::Due { .. }) {
         let closed = closed_by(state, &new.credential);
-        holds(closed.is_none(), Invariant::StartsWhenAllowed, || {
+        ensure(closed.is_none(), Invariant::StartsWhenAllowed, || {
             format!("{id} starts at {} although {closed:?}", state.now())
         })?;
     }
-    let is_revoking = new.order != Order::OverlapFirst && !new.passed.contains(Stage::ProveRefused);
-    holds(!(waits && is_revoking), Invariant::RevocationsNeverWait, || format!("{new:?} waits for a job"))?;
+    let is_revoking =
+        new.order != RotationOrder::OverlapFirst && !new.passed.contains(RotationStage::ProveRefused);
+    ensure(!(waits && is_revoking), Invariant::RevocationsNeverWait, || format!("{new:?} waits for a job"))?;
     if waits && old.is_none_or(|old| old.job_wait_until.is_none()) {
-        book.saw(if new.stage == Stage::Drain { "job-extends-overlap" } else { "job-defers" });
+        book.count_situation(if new.stage == RotationStage::Drain {
+            "job-extends-overlap"
+        } else {
+            "job-defers"
+        });
     }
     let goes_on =
-        !waits && old.is_some_and(|old| old.job_wait_until.is_some()) && new.stage == Stage::Prepare;
-    if goes_on && matches!(new.cause, Cause::Due { .. }) && closed_by(state, &new.credential).is_some() {
-        book.saw("job-wait-ends-while-closed");
+        !waits && old.is_some_and(|old| old.job_wait_until.is_some()) && new.stage == RotationStage::Prepare;
+    if goes_on
+        && matches!(new.cause, RotationCause::Due { .. })
+        && closed_by(state, &new.credential).is_some()
+    {
+        book.count_situation("job-wait-ends-while-closed");
     }
-    let begins = old.is_some_and(|old| old.stage == Stage::Prepare) && new.stage == Stage::Install;
-    if begins && new.cause != Cause::Revoked {
+    let begins =
+        old.is_some_and(|old| old.stage == RotationStage::Prepare) && new.stage == RotationStage::Install;
+    if begins && new.cause != RotationCause::Revoked {
         let declared = state.schedule_of(&new.credential).map(|row| row.job_wait);
         let wait = declared.filter(|it| *it > Span(0)).unwrap_or(caps::JOB_WAIT);
         let current = state.credentials().get(&new.credential).and_then(|row| row.current);
         let job =
             running(state).find(|(job, _)| job.credential == new.credential && Some(job.version) == current);
-        holds(job.is_none() || new.started.plus(wait) <= state.now(), Invariant::JobsKeepLogins, || {
+        ensure(job.is_none() || new.started.plus(wait) <= state.now(), Invariant::JobsKeepLogins, || {
             format!("{id} has not waited {wait} for {job:?}")
         })?;
     }
@@ -91,60 +115,74 @@ fn rotation(book: &mut Book, old: Option<&Rotation>, new: &Rotation, state: &Sta
 }
 
 /// A person's abort waits for no job. One by policy waits for those that began within the overlap.
-fn rollback(rotation: &Rotation, state: &State, command: &Command) -> Verdict {
-    let is_by_hand = matches!(command, Command::AbortRotation(_) | Command::Revoke(_));
+fn rollback(rotation: &Rotation, state: &State, command: &Command) -> InvariantResult {
+    let is_by_hand = matches!(command, Command::AbortRotation(_) | Command::CreateRevocation(_));
     let job = running(state).find(|(job, _)| {
         job.credential == rotation.credential
             && Some(job.version) == rotation.to
             && rotation.drain_until.is_none_or(|end| job.started < end)
     });
-    holds(is_by_hand || job.is_none(), Invariant::JobsKeepLogins, || {
+    ensure(is_by_hand || job.is_none(), Invariant::JobsKeepLogins, || {
         format!("{} goes back under {job:?}", rotation.id)
     })
 }
 
-fn is_taken_back(state: &State, job: &ConsumerJob) -> bool {
+fn is_rolled_back(state: &State, job: &ConsumerJob) -> bool {
     let rotation =
         state.credentials().get(&job.credential).and_then(|row| state.rotations().get(&row.rotation?));
-    rotation.is_some_and(|row| row.stage == Stage::Rollback && row.to == Some(job.version))
+    rotation.is_some_and(|row| row.stage == RotationStage::Rollback && row.to == Some(job.version))
 }
 
 /// Checks that the revoked subject has ended when the command returns, and that a rotation is pending for the target.
-fn revocation(book: &mut Book, before: &State, after: &State, revoke: &Revoke) -> Verdict {
+fn revocation(
+    book: &mut CheckerHistory,
+    before: &State,
+    after: &State,
+    revoke: &CreateRevocation,
+) -> InvariantResult {
     let (credential, number) = match &revoke.subject {
         _ if revoke.code == ReasonCode::Hold => return Ok(()),
-        Subject::Credential(name) => (name, None),
-        Subject::Version(name, number) => (name, Some(*number)),
-        Subject::Identity(_) | Subject::Grant(_) | Subject::Credentials(_) => return Ok(()),
+        RevocationSubject::Credential(name) => (name, None),
+        RevocationSubject::Version(name, number) => (name, Some(*number)),
+        RevocationSubject::Identity(_) | RevocationSubject::Grant(_) | RevocationSubject::Credentials(_) => {
+            return Ok(());
+        }
     };
     let is_named = |row: &&Version| row.state.is_live() && number.is_none_or(|it| it == row.number);
     if !before.versions_of(credential).any(|row| is_named(&row) && row.verified.is_some()) {
         return Ok(());
     }
     if closed_by(before, credential).is_some() {
-        book.saw("revocation-while-closed");
+        book.count_situation("revocation-while-closed");
     }
     if running(before).any(|(job, _)| job.credential == *credential) {
-        book.saw("revocation-during-a-job");
+        book.count_situation("revocation-during-a-job");
     }
     let rotation = after.credentials().get(credential).and_then(|row| after.rotations().get(&row.rotation?));
     let goes_on = rotation.is_some_and(|row| row.job_wait_until.is_none() && row.stage.step().is_some());
     let has_ended = !after.versions_of(credential).any(|row| is_named(&row));
-    holds(goes_on && has_ended, Invariant::RevocationsNeverWait, || format!("{revoke:?} leaves {rotation:?}"))
+    ensure(goes_on && has_ended, Invariant::RevocationsNeverWait, || {
+        format!("{revoke:?} leaves {rotation:?}")
+    })
 }
 
-fn keeps_login(book: &mut Book, job: &ConsumerJob, after: &State, command: &Command) -> Verdict {
+fn keeps_login(
+    book: &mut CheckerHistory,
+    job: &ConsumerJob,
+    after: &State,
+    command: &Command,
+) -> InvariantResult {
     let has_ended = matches!(command, Command::EndJob(end) if end.name == job.name);
     let is_kept = running(after).any(|(row, _)| row.name == job.name && row.version == job.version);
     if is_kept || has_ended {
         return Ok(());
     }
     if job.expires <= after.now() {
-        book.saw("job-expires");
+        book.count_situation("job-expires");
         return Ok(());
     }
     // One user has one value: its job is safe for `jobWait`, which is checked when the rotation begins.
-    holds(has_one_value(after, job), Invariant::JobsKeepLogins, || {
+    ensure(has_one_value(after, job), Invariant::JobsKeepLogins, || {
         format!("{job} has lost version {} by {}", job.version, command.action())
     })
 }
@@ -166,7 +204,7 @@ fn has_one_value(state: &State, job: &ConsumerJob) -> bool {
 
 /// Returns the reason, if any, why a credential's schedule must not start a rotation now.
 fn closed_by(state: &State, credential: &CredentialName) -> Option<&'static str> {
-    let (now, target) = (written(state.now()), &state.credentials().get(credential)?.target);
+    let (now, target) = (format_freeze_time(state.now()), &state.credentials().get(credential)?.target);
     let mut freezes = state
         .freezes()
         .values()

@@ -1,7 +1,7 @@
 //! Push delivery of security event tokens (RFC 8935). Each token is posted on its own, and retried until the receiver
 //! accepts or rejects it.
 
-use provider_sdk::http::Http;
+use provider_sdk::http::OutboundHttpClient;
 use reqwest::{
     Method, StatusCode,
     header::{AUTHORIZATION, HeaderValue},
@@ -9,17 +9,17 @@ use reqwest::{
 use secrecy::{ExposeSecret as _, SecretString};
 use serde::Deserialize;
 
-use super::{plain, webhook::DeliveryError};
+use super::{sanitize_text, webhook::DeliveryError};
 
 /// Error codes that clear once the credentials are fixed or the receiver reloads the key set.
 const TRANSIENT: [&str; 3] = ["authentication_failed", "access_denied", "invalid_key"];
 
 /// The receiver's verdict on a token.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Answer {
-    Taken(StatusCode),
+pub enum PushResponse {
+    Accepted(StatusCode),
     /// The receiver rejects the token for this reason. A retry would not help.
-    Refused(String),
+    Rejected(String),
 }
 
 /// Why a receiver rejects a token (RFC 8935 section 2.3, RFC 8936 section 2.6), or a proxy's problem document.
@@ -44,18 +44,18 @@ impl SetError {
     pub fn text(&self) -> String {
         let words = [Some(&self.err), self.title.as_ref(), self.description.as_ref(), self.detail.as_ref()];
         let words = words.into_iter().flatten().map(String::as_str).filter(|text| !text.is_empty());
-        plain(&words.collect::<Vec<_>>().join(": "))
+        sanitize_text(&words.collect::<Vec<_>>().join(": "))
     }
 }
 
 /// Posts a token. After an error it must be sent again.
 pub async fn post(
-    http: &Http,
+    http: &OutboundHttpClient,
     url: &str,
     authorization: Option<&SecretString>,
     token: String,
     checkpoint: String,
-) -> Result<Answer, DeliveryError> {
+) -> Result<PushResponse, DeliveryError> {
     let mut request = http
         .request(Method::POST, url)
         .header("content-type", "application/secevent+jwt")
@@ -63,24 +63,26 @@ pub async fn post(
         .header("revolve-checkpoint", checkpoint)
         .body(token);
     if let Some(text) = authorization {
-        request = request.header(AUTHORIZATION, header(text).map_err(|why| DeliveryError::new(why.into()))?);
+        request = request
+            .header(AUTHORIZATION, sensitive_header(text).map_err(|why| DeliveryError::new(why.into()))?);
     }
-    let reply = http.send(request).await.map_err(|fault| DeliveryError::new(plain(&fault.message)))?;
+    let reply =
+        http.send(request).await.map_err(|fault| DeliveryError::new(sanitize_text(&fault.message)))?;
     match reply.status {
-        status if status.is_success() => Ok(Answer::Taken(status)),
+        status if status.is_success() => Ok(PushResponse::Accepted(status)),
         StatusCode::BAD_REQUEST => {
             let error: SetError = serde_json::from_slice(&reply.body).unwrap_or_default();
-            let reason = plain(format!("HTTP 400: {}", error.text()).trim_end_matches(": "));
+            let reason = sanitize_text(format!("HTTP 400: {}", error.text()).trim_end_matches(": "));
             // Without `err`, a proxy has answered.
             let is_final = !error.err.is_empty() && !error.is_transient();
-            if is_final { Ok(Answer::Refused(reason)) } else { Err(DeliveryError::new(reason)) }
+            if is_final { Ok(PushResponse::Rejected(reason)) } else { Err(DeliveryError::new(reason)) }
         }
-        _ => Err(DeliveryError::of(&reply)),
+        _ => Err(DeliveryError::from_reply(&reply)),
     }
 }
 
 /// Makes a header value that is marked as sensitive.
-pub fn header(text: &SecretString) -> Result<HeaderValue, &'static str> {
+pub fn sensitive_header(text: &SecretString) -> Result<HeaderValue, &'static str> {
     let mut value =
         HeaderValue::from_str(text.expose_secret()).map_err(|_| "it holds characters that no header can")?;
     value.set_sensitive(true);
@@ -91,7 +93,7 @@ pub fn header(text: &SecretString) -> Result<HeaderValue, &'static str> {
 mod tests {
     use std::time::Duration;
 
-    use provider_sdk::http::guard::Reach;
+    use provider_sdk::http::guard::AddressGuard;
     use tokio::{
         io::{AsyncReadExt as _, AsyncWriteExt as _},
         net::TcpListener,
@@ -100,10 +102,10 @@ mod tests {
     use super::*;
 
     /// Posts to a receiver that answers once in these words, and returns what it was sent as well.
-    async fn answered(answer: &str) -> (String, Result<Answer, DeliveryError>) {
+    async fn answered(answer: &str) -> (String, Result<PushResponse, DeliveryError>) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}/events", listener.local_addr().unwrap());
-        let http = Http::guarded(Reach::everywhere(), Duration::from_secs(15)).unwrap();
+        let http = OutboundHttpClient::guarded(AddressGuard::allow_all(), Duration::from_secs(15)).unwrap();
         let receiver = async {
             let (mut stream, _) = listener.accept().await.unwrap();
             let mut request = Vec::new();
@@ -124,7 +126,7 @@ mod tests {
     #[tokio::test]
     async fn the_receiver_decides_what_becomes_of_a_token() {
         let (request, answer) = answered("HTTP/1.1 202 Accepted\r\nContent-Length: 0\r\n\r\n").await;
-        assert_eq!(answer, Ok(Answer::Taken(StatusCode::ACCEPTED)));
+        assert_eq!(answer, Ok(PushResponse::Accepted(StatusCode::ACCEPTED)));
         for header in [
             "authorization: bearer abc",
             "content-type: application/secevent+jwt",
@@ -132,14 +134,14 @@ mod tests {
         ] {
             assert!(request.contains(&format!("\r\n{header}\r\n")), "{request}");
         }
-        let refused = |why: &str| Ok(Answer::Refused(why.to_owned()));
+        let refused = |why: &str| Ok(PushResponse::Rejected(why.to_owned()));
         let body = r#"{"err": "invalid_issuer", "description": "who\nis that"}"#;
         assert_eq!(answered(&bad_request(body)).await.1, refused("HTTP 400: invalid_issuer: who is that"));
         for body in ["<html>nginx</html>", r#"{"title": "gateway"}"#, r#"{"err": "invalid_key"}"#] {
             assert!(answered(&bad_request(body)).await.1.is_err(), "{body}");
         }
         let denied = answered(&bad_request(r#"{"err": "access_denied"}"#)).await.1.unwrap_err();
-        assert_eq!(denied.why, "HTTP 400: access_denied");
+        assert_eq!(denied.reason, "HTTP 400: access_denied");
         let busy = "HTTP/1.1 429 Busy\r\nRetry-After: 7\r\nContent-Length: 0\r\n\r\n";
         assert_eq!(answered(busy).await.1.unwrap_err().retry_after, Some(Duration::from_secs(7)));
         let gone = "HTTP/1.1 410 Gone\r\nContent-Length: 0\r\n\r\n";

@@ -12,7 +12,7 @@ use model::{
 };
 use provider_sdk::{
     Material,
-    http::{Http, Reply},
+    http::{OutboundHttpClient, ParsedResponse},
     secret::PASSWORD,
 };
 use reqwest::{Method, StatusCode};
@@ -20,11 +20,11 @@ use secrecy::{ExposeSecret as _, SecretString};
 use serde::Deserialize;
 use zeroize::Zeroizing;
 
-use super::plain;
+use super::sanitize_text;
 
-pub const ANSWERED_WITHIN: Duration = Duration::from_secs(15);
+pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 /// The delays after the first failures. The last one repeats.
-const WAITS: [Duration; 5] = [
+const RETRY_DELAYS: [Duration; 5] = [
     Duration::from_millis(200),
     Duration::from_secs(1),
     Duration::from_secs(5),
@@ -32,19 +32,19 @@ const WAITS: [Duration; 5] = [
     Duration::from_secs(60),
 ];
 /// In a long outage, each delay is this fraction of the outage so far.
-const PART_OF_OUTAGE: f64 = 0.2;
-const LONGEST_WAIT: Duration = Duration::from_secs(24 * 3_600);
+const OUTAGE_FRACTION: f64 = 0.2;
+const MAX_DELAY: Duration = Duration::from_secs(24 * 3_600);
 /// The cap on a receiver's `Retry-After`.
-const LONGEST_ASKED_WAIT: Duration = Duration::from_secs(600);
+const MAX_RETRY_AFTER: Duration = Duration::from_secs(600);
 /// Lengthens a delay by up to this fraction, so that retries do not hit a recovering receiver together.
 const JITTER: f64 = 0.25;
 /// The optional prefix of a secret.
 const PREFIX: &str = "whsec_";
-const BYTES: std::ops::RangeInclusive<usize> = 24..=64;
+const SECRET_BYTES: std::ops::RangeInclusive<usize> = 24..=64;
 const GENERATED_BYTES: usize = 32;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Message {
+pub struct WebhookMessage {
     /// Stays the same across retries.
     pub id: String,
     /// JSON.
@@ -72,7 +72,7 @@ pub enum SigningKeyError {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DeliveryError {
     /// A human-readable reason. It omits the address, and is the same for the same cause.
-    pub why: String,
+    pub reason: String,
     /// The receiver's `Retry-After`.
     pub retry_after: Option<Duration>,
     /// The receiver responded with 410 and wants no more messages.
@@ -89,14 +89,14 @@ struct ResponseBody {
 impl DeliveryError {
     #[must_use]
     pub const fn new(why: String) -> Self {
-        Self { why, retry_after: None, is_gone: false }
+        Self { reason: why, retry_after: None, is_gone: false }
     }
 
     /// Converts a response that is not 2xx.
-    pub(super) fn of(reply: &Reply) -> Self {
+    pub(super) fn from_reply(reply: &ParsedResponse) -> Self {
         let redirects = if reply.status.is_redirection() { ", and redirects are not followed" } else { "" };
         Self {
-            why: format!("HTTP {}{redirects}", reply.status.as_u16()),
+            reason: format!("HTTP {}{redirects}", reply.status.as_u16()),
             retry_after: reply.retry_after.map(Duration::from_secs),
             is_gone: reply.status == StatusCode::GONE,
         }
@@ -109,14 +109,14 @@ impl SigningKey {
         let text = text.trim();
         let bytes = BASE64.decode(text.strip_prefix(PREFIX).unwrap_or(text));
         let bytes = Zeroizing::new(bytes.map_err(|_| SigningKeyError::Text)?);
-        if !BYTES.contains(&bytes.len()) {
+        if !SECRET_BYTES.contains(&bytes.len()) {
             return Err(SigningKeyError::Length(bytes.len()));
         }
         Ok(Self::Hmac(Box::new(hmac::Key::new(hmac::HMAC_SHA256, &bytes))))
     }
 
     /// Takes the secret from a credential version: its password, or else its first secret.
-    pub fn of(material: &Material) -> Result<Self, SigningKeyError> {
+    pub fn from_material(material: &Material) -> Result<Self, SigningKeyError> {
         let only = || material.iter().next().map_or("", |(_, secret)| secret.expose_secret());
         let password = material.get(PASSWORD);
         Self::read(if password.is_empty() { only() } else { password })
@@ -124,10 +124,10 @@ impl SigningKey {
 
     /// Whether secrets generated with `policy` are valid signing keys.
     #[must_use]
-    pub fn fits(policy: &SecretPolicy) -> bool {
+    pub fn accepts_policy(policy: &SecretPolicy) -> bool {
         // Four characters are three bytes.
         let (length, rest) = (usize::from(policy.length) / 4 * 3, policy.length % 4);
-        policy.alphabet == Alphabet::Alphanumeric && rest == 0 && BYTES.contains(&length)
+        policy.alphabet == Alphabet::Alphanumeric && rest == 0 && SECRET_BYTES.contains(&length)
     }
 
     fn sign(&self, id: &str, seconds: u64, body: &str) -> String {
@@ -160,9 +160,9 @@ pub fn generate_secret() -> SecretString {
 
 /// Posts a message, signed with each of the keys, and reads the answer.
 pub async fn post(
-    http: &Http,
+    http: &OutboundHttpClient,
     url: &str,
-    message: &Message,
+    message: &WebhookMessage,
     keys: &[SigningKey],
     now: Time,
 ) -> Result<Receipt, DeliveryError> {
@@ -182,15 +182,20 @@ pub async fn post(
     if let Some(checkpoint) = &message.checkpoint {
         request = request.header("revolve-checkpoint", checkpoint);
     }
-    let reply = http.send(request).await.map_err(|fault| DeliveryError::new(plain(&fault.message)))?;
-    if reply.status.is_success() { Ok(receipt(&reply.body)) } else { Err(DeliveryError::of(&reply)) }
+    let reply =
+        http.send(request).await.map_err(|fault| DeliveryError::new(sanitize_text(&fault.message)))?;
+    if reply.status.is_success() {
+        Ok(parse_receipt(&reply.body))
+    } else {
+        Err(DeliveryError::from_reply(&reply))
+    }
 }
 
 /// Returns the retry delay for a failure that follows `count` earlier ones. `random` is between 0 and 1.
 #[must_use]
 pub fn delay(count: usize, retry_after: Option<Duration>, random: f64) -> Duration {
-    let planned = WAITS[count.min(WAITS.len() - 1)];
-    let retry_after = retry_after.unwrap_or_default().min(LONGEST_ASKED_WAIT);
+    let planned = RETRY_DELAYS[count.min(RETRY_DELAYS.len() - 1)];
+    let retry_after = retry_after.unwrap_or_default().min(MAX_RETRY_AFTER);
     planned.max(retry_after).mul_f64(1.0 + JITTER * random.clamp(0.0, 1.0))
 }
 
@@ -198,18 +203,18 @@ pub fn delay(count: usize, retry_after: Option<Duration>, random: f64) -> Durati
 /// count.
 #[must_use]
 pub fn delay_in_outage(outage: Duration, random: f64) -> Duration {
-    outage.mul_f64(PART_OF_OUTAGE * (1.0 + JITTER * random.clamp(0.0, 1.0))).min(LONGEST_WAIT)
+    outage.mul_f64(OUTAGE_FRACTION * (1.0 + JITTER * random.clamp(0.0, 1.0))).min(MAX_DELAY)
 }
 
 /// Anything but a known stage counts as delivered.
-fn receipt(body: &[u8]) -> Receipt {
+fn parse_receipt(body: &[u8]) -> Receipt {
     let response: ResponseBody = serde_json::from_slice(body).unwrap_or_default();
     match response.stage.as_str() {
         "enforced" => Receipt::Enforced,
         "failed" if response.detail.trim().is_empty() => {
             Receipt::Failed { detail: "it does not say why".into() }
         }
-        "failed" => Receipt::Failed { detail: plain(&response.detail) },
+        "failed" => Receipt::Failed { detail: sanitize_text(&response.detail) },
         _ => Receipt::Received,
     }
 }
@@ -217,7 +222,7 @@ fn receipt(body: &[u8]) -> Receipt {
 #[cfg(test)]
 mod tests {
     use model::caps;
-    use provider_sdk::http::guard::Reach;
+    use provider_sdk::http::guard::AddressGuard;
     use tokio::{
         io::{AsyncReadExt as _, AsyncWriteExt as _},
         net::TcpListener,
@@ -228,14 +233,14 @@ mod tests {
     /// From the tests of the libraries of Standard Webhooks.
     const SECRET: &str = "whsec_MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw";
 
-    fn message() -> Message {
+    fn message() -> WebhookMessage {
         let (id, body) = ("msg_p5jXN8AQM9LWM0D4loKWxJek", r#"{"test": 2432232314}"#);
-        Message { id: id.into(), body: body.into(), checkpoint: None }
+        WebhookMessage { id: id.into(), body: body.into(), checkpoint: None }
     }
 
     #[test]
     fn the_signature_is_that_of_the_specification() {
-        let Message { id, body, .. } = message();
+        let WebhookMessage { id, body, .. } = message();
         for secret in [SECRET, SECRET.strip_prefix(PREFIX).unwrap()] {
             let signature = SigningKey::read(secret).unwrap().sign(&id, 1_614_265_330, &body);
             assert_eq!(signature, "v1,g0hM9SsE+OTPJTGt/tmIKtSyZlE3uFJELVlNIOLJ1OE=");
@@ -253,14 +258,17 @@ mod tests {
         for wrong in ["correct horse battery staple 1234", &"a1B2-".repeat(8), &"a".repeat(41)] {
             assert_eq!(read(wrong), Err(SigningKeyError::Text), "{wrong}");
         }
-        let fits = |length, alphabet| SigningKey::fits(&SecretPolicy { length, alphabet });
-        assert!(SigningKey::fits(&SecretPolicy::default()) && !fits(40, Alphabet::UrlSafe));
+        let fits = |length, alphabet| SigningKey::accepts_policy(&SecretPolicy { length, alphabet });
+        assert!(SigningKey::accepts_policy(&SecretPolicy::default()) && !fits(40, Alphabet::UrlSafe));
         assert_eq!(
             [28, 32, 42, 84, 88].map(|length| fits(length, Alphabet::Alphanumeric)),
             [false, true, false, true, false]
         );
         let named = Material::new([("secret".to_owned(), SecretString::from(SECRET))]);
-        assert!(SigningKey::of(&named).is_ok() && SigningKey::of(&Material::default()).is_err());
+        assert!(
+            SigningKey::from_material(&named).is_ok()
+                && SigningKey::from_material(&Material::default()).is_err()
+        );
     }
 
     #[test]
@@ -297,16 +305,16 @@ mod tests {
             (r#"{"stage": "failed", "detail": "cache\u0000 is\nread-only"}"#, failed("cache is read-only")),
             (r#"{"stage": "failed"}"#, failed("it does not say why")),
         ] {
-            assert_eq!(receipt(body.as_bytes()), expected, "{body}");
+            assert_eq!(parse_receipt(body.as_bytes()), expected, "{body}");
         }
-        assert_eq!(plain(&"ü".repeat(2_000)).len(), caps::TEXT_BYTES);
+        assert_eq!(sanitize_text(&"ü".repeat(2_000)).len(), caps::TEXT_BYTES);
     }
 
     /// Posts to a receiver that sends this response once. Also returns the request that it received.
     async fn answered(answer: String) -> (String, Result<Receipt, DeliveryError>) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}/hook", listener.local_addr().unwrap());
-        let http = Http::guarded(Reach::everywhere(), ANSWERED_WITHIN).unwrap();
+        let http = OutboundHttpClient::guarded(AddressGuard::allow_all(), REQUEST_TIMEOUT).unwrap();
         let keys = [SigningKey::read(SECRET).unwrap(), SigningKey::read(&"a1B2".repeat(10)).unwrap()];
         let receiver = async {
             let (mut stream, _) = listener.accept().await.unwrap();
@@ -347,6 +355,6 @@ mod tests {
         assert_eq!(answered(busy.into()).await.1, Err(expected));
         let moved = "HTTP/1.1 302 Found\r\nLocation: http://127.0.0.1:1/\r\nContent-Length: 0\r\n\r\n";
         let refused = answered(moved.into()).await.1.unwrap_err();
-        assert!(refused.why.contains("redirects are not followed"), "{refused:?}");
+        assert!(refused.reason.contains("redirects are not followed"), "{refused:?}");
     }
 }

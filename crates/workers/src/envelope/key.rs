@@ -14,9 +14,9 @@ use zeroize::Zeroizing;
 use super::{EnvelopeError, invalid};
 
 const PGP_BEGINS: &str = "-----BEGIN PGP PUBLIC KEY BLOCK-----";
-const ENCRYPT_WITHIN: Duration = Duration::from_secs(10);
+const ENCRYPT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The maximum length of an error from `age` or `gpg` that is passed on.
-const COMPLAINT_CHARS: usize = 400;
+const MAX_ERROR_CHARS: usize = 400;
 
 #[derive(Debug, PartialEq, Eq)]
 pub enum PublicKey {
@@ -69,7 +69,7 @@ impl PublicKey {
             Self::Age(recipient) => return Ok(recipient.chars().take(caps::PLACE_BYTES).collect()),
             Self::Pgp(key) => key,
         };
-        let listed = list(key).await?;
+        let listed = show_key(key).await?;
         let keys = listed.lines().filter(|line| line.starts_with("pub:")).count();
         let first =
             listed.lines().find(|line| line.starts_with("fpr:")).and_then(|line| line.split(':').nth(9));
@@ -80,7 +80,7 @@ impl PublicKey {
     /// When `gpg` stops encrypting to it; `None` if it never does. Decryption works afterwards too.
     pub async fn expiry(&self) -> Result<Option<Time>, EnvelopeError> {
         let Self::Pgp(key) = self else { return Ok(None) };
-        Ok(encryption_expiry(&list(key).await?))
+        Ok(encryption_expiry(&show_key(key).await?))
     }
 
     pub(super) async fn encrypt(&self, plain: &[u8]) -> Result<Vec<u8>, EnvelopeError> {
@@ -114,11 +114,11 @@ pub(super) fn decrypt(
         fs::write(&file, ciphertext)?;
         command.arg("--decrypt").arg(file.path()).stdin(Stdio::inherit()).stderr(Stdio::inherit()).output()
     };
-    output_of(program, run()).map(Zeroizing::new)
+    check_output(program, run()).map(Zeroizing::new)
 }
 
 /// Describes a key in the colon format of GnuPG's `doc/DETAILS`.
-async fn list(key: &str) -> Result<String, EnvelopeError> {
+async fn show_key(key: &str) -> Result<String, EnvelopeError> {
     Ok(String::from_utf8_lossy(&gpg(key, &["--with-colons", "--show-keys"], &[]).await?).into_owned())
 }
 
@@ -171,17 +171,17 @@ async fn run(
         // A subprocess that rejects the key exits without reading its input. Report its error, not the failed write.
         if output.status.success() { written.map(|()| output) } else { Ok(output) }
     };
-    let output = timeout(ENCRYPT_WITHIN, running).await.unwrap_or_else(|late| Err(late.into()));
-    output_of(program, output)
+    let output = timeout(ENCRYPT_TIMEOUT, running).await.unwrap_or_else(|late| Err(late.into()));
+    check_output(program, output)
 }
 
-fn output_of(program: &str, output: io::Result<Output>) -> Result<Vec<u8>, EnvelopeError> {
+fn check_output(program: &str, output: io::Result<Output>) -> Result<Vec<u8>, EnvelopeError> {
     let message = match output {
         Ok(output) if output.status.success() => return Ok(output.stdout),
         Ok(output) => {
             let stderr = String::from_utf8_lossy(&output.stderr);
             let stderr: String =
-                stderr.lines().next().unwrap_or("see above").chars().take(COMPLAINT_CHARS).collect();
+                stderr.lines().next().unwrap_or("see above").chars().take(MAX_ERROR_CHARS).collect();
             format!("`{program}` failed: {}", stderr.replace(char::is_control, " "))
         }
         Err(error) if error.kind() == io::ErrorKind::NotFound => {

@@ -12,7 +12,7 @@ use blahaj::Sharks;
 use model::{
     name::GrantId,
     process::{
-        envelope::{Envelope, ExpiringKey, Holder},
+        envelope::{Envelope, EnvelopeKeyHolder, ExpiringKey},
         grant::Grant,
     },
     resource::target::Target,
@@ -24,7 +24,7 @@ use sha2::{Digest as _, Sha256};
 use zeroize::Zeroizing;
 
 pub use key::PublicKey;
-pub use trace::{Opened, find_opening, open_at_target};
+pub use trace::{OpenedLogin, find_opening, open_at_target};
 
 /// The first byte of a header.
 const FORMAT: u8 = 1;
@@ -51,7 +51,7 @@ pub enum EnvelopeError {
 
 /// The unencrypted part of an envelope.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Header {
+pub struct EnvelopeHeader {
     format: u8,
     /// Identifies the printing. Shares of different printings cannot be combined.
     serial: [u8; 4],
@@ -67,19 +67,19 @@ pub struct Header {
 
 /// A parsed envelope. The parts of absent holders may be missing.
 #[derive(Debug)]
-pub struct Printing {
-    pub header: Header,
-    parts: BTreeMap<u8, Part>,
+pub struct ParsedEnvelope {
+    pub header: EnvelopeHeader,
+    parts: BTreeMap<u8, EncryptedPart>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-struct Part {
+struct EncryptedPart {
     is_pgp: bool,
     ciphertext: Vec<u8>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Purpose {
+pub enum SharePurpose {
     Opening,
     Drill,
 }
@@ -89,7 +89,7 @@ pub enum Purpose {
 pub struct Share {
     /// The digest of the header that it was sealed with, so that a tampered address never receives the password.
     header: [u8; DIGEST_BYTES],
-    purpose: Purpose,
+    purpose: SharePurpose,
     /// The holder's number, then the share itself.
     point: Vec<u8>,
 }
@@ -107,7 +107,7 @@ pub async fn print(
     target: &Target,
     password: &SecretString,
 ) -> Result<String, EnvelopeError> {
-    let header = Header {
+    let header = EnvelopeHeader {
         format: FORMAT,
         serial: rand::random(),
         id: grant.id,
@@ -116,12 +116,15 @@ pub async fn print(
         threshold: envelope.threshold,
         holders: envelope.holders.iter().map(|it| it.name.clone()).collect(),
         provider: target.provider.clone(),
-        address: trace::address(target)?,
+        address: trace::printed_params(target)?,
     };
     let (id, role, end) = (grant.id, &grant.role, header.expires);
     let mut text = [
         format!("Revolve envelope {id}: `{role}` at `{}`, until {end}", target.name),
-        format!("{} open it: revolve breakglass open FILE --holder NAME[=KEY] ...", envelope.quorum()),
+        format!(
+            "{} open it: revolve breakglass open FILE --holder NAME[=KEY] ...",
+            envelope.describe_quorum()
+        ),
         "To type it back, leave out these comments and the parts of absent holders.".to_owned(),
     ]
     .map(|line| paper::comment(&line))
@@ -134,18 +137,21 @@ pub async fn print(
     text += &paper::write(HEADER, &header);
     for ((number, holder), shares) in (1..).zip(&envelope.holders).zip(split(&header, password)) {
         let key = PublicKey::parse(&holder.key)?;
-        let ciphertext = key.encrypt(&shares).await.map_err(|error| error.of(&holder.name))?;
+        let ciphertext = key.encrypt(&shares).await.map_err(|error| error.for_holder(&holder.name))?;
         text += &format!("\n{}", paper::comment(&holder.name));
-        text += &paper::write(number, &Part { is_pgp: key.is_pgp(), ciphertext });
+        text += &paper::write(number, &EncryptedPart { is_pgp: key.is_pgp(), ciphertext });
     }
     Ok(text)
 }
 
 /// The holders' keys that expire before `end`, the earliest first.
-pub async fn expiring_keys(holders: &[Holder], end: Time) -> Result<Vec<ExpiringKey>, EnvelopeError> {
+pub async fn expiring_keys(
+    holders: &[EnvelopeKeyHolder],
+    end: Time,
+) -> Result<Vec<ExpiringKey>, EnvelopeError> {
     let mut found = Vec::new();
-    for Holder { name, key, .. } in holders {
-        let expiry = PublicKey::parse(key)?.expiry().await.map_err(|error| error.of(name))?;
+    for EnvelopeKeyHolder { name, key, .. } in holders {
+        let expiry = PublicKey::parse(key)?.expiry().await.map_err(|error| error.for_holder(name))?;
         let early = expiry.filter(|expires| *expires < end);
         found.extend(early.map(|expires| ExpiringKey { holder: name.clone(), expires }));
     }
@@ -164,7 +170,7 @@ fn proof(password: &SecretString) -> [u8; DIGEST_BYTES] {
 }
 
 /// For each holder: the header's digest, their share of the proof, and their share of the password.
-fn split(header: &Header, password: &SecretString) -> Vec<Zeroizing<Vec<u8>>> {
+fn split(header: &EnvelopeHeader, password: &SecretString) -> Vec<Zeroizing<Vec<u8>>> {
     let scheme = Sharks(header.threshold);
     let shares = scheme.dealer(&proof(password)).zip(scheme.dealer(password.expose_secret().as_bytes()));
     let joined = shares.take(header.holders.len()).map(|(drill, opening)| {
@@ -186,18 +192,18 @@ fn invalid(message: impl Into<String>) -> EnvelopeError {
 impl EnvelopeError {
     /// Prefixes the message with the holder whose key failed.
     #[must_use]
-    pub fn of(self, holder: &str) -> Self {
+    pub fn for_holder(self, holder: &str) -> Self {
         Self::Program(format!("the key of `{}`: {self}", holder.escape_debug()))
     }
 }
 
-impl Header {
+impl EnvelopeHeader {
     fn digest(&self) -> [u8; DIGEST_BYTES] {
         digest(&[&paper::encode(self)])
     }
 }
 
-impl Printing {
+impl ParsedEnvelope {
     pub fn read(text: &str) -> Result<Self, EnvelopeError> {
         let page = paper::Page::read(text)?;
         if page.part::<u8>(HEADER)? != FORMAT {
@@ -209,11 +215,11 @@ impl Printing {
     }
 
     /// Decrypts one holder's share. `secret_key` is an age identity file, or a non-default GnuPG home directory.
-    pub fn share(
+    pub fn decrypt_share(
         &self,
         holder: &str,
         secret_key: Option<&Path>,
-        purpose: Purpose,
+        purpose: SharePurpose,
     ) -> Result<Share, EnvelopeError> {
         let mut holders = (1..=u8::MAX).zip(&self.header.holders);
         let Some((number, _)) = holders.find(|(_, name)| name.eq_ignore_ascii_case(holder)) else {
@@ -224,31 +230,31 @@ impl Printing {
             )));
         };
         let part = self.parts.get(&number).ok_or_else(|| EnvelopeError::Missing(paper::label(number, 1)))?;
-        let plain =
-            key::decrypt(&part.ciphertext, part.is_pgp, secret_key).map_err(|error| error.of(holder))?;
+        let plain = key::decrypt(&part.ciphertext, part.is_pgp, secret_key)
+            .map_err(|error| error.for_holder(holder))?;
         let share =
             Share::from_plain(&plain, purpose).ok_or_else(|| invalid("the decrypted data is not a share"))?;
         self.check(&share, purpose).map(|()| share)
     }
 
-    pub fn password(&self, shares: &[Share]) -> Result<SecretString, EnvelopeError> {
-        let bytes = self.combine(shares, Purpose::Opening)?;
+    pub fn recover_password(&self, shares: &[Share]) -> Result<SecretString, EnvelopeError> {
+        let bytes = self.combine(shares, SharePurpose::Opening)?;
         let text = str::from_utf8(&bytes).map_err(|_| invalid("a share was altered: ask for each again"))?;
         Ok(text.into())
     }
 
     pub fn drill_proof(&self, shares: &[Share]) -> Result<String, EnvelopeError> {
-        self.combine(shares, Purpose::Drill).map(|proof| hex::encode(&*proof))
+        self.combine(shares, SharePurpose::Drill).map(|proof| hex::encode(&*proof))
     }
 
-    fn combine(&self, shares: &[Share], purpose: Purpose) -> Result<Zeroizing<Vec<u8>>, EnvelopeError> {
+    fn combine(&self, shares: &[Share], purpose: SharePurpose) -> Result<Zeroizing<Vec<u8>>, EnvelopeError> {
         let mut points = BTreeMap::new();
         for share in shares {
             self.check(share, purpose)?;
             let point = blahaj::Share::try_from(share.point.as_slice()).map_err(invalid)?;
             points.insert(point.x.0, point);
         }
-        let Header { id, threshold, holders, .. } = &self.header;
+        let EnvelopeHeader { id, threshold, holders, .. } = &self.header;
         if points.len() < usize::from(*threshold) {
             let (all, given) = (holders.join(", "), points.len());
             let message = format!("{id} needs {threshold} of {}, and has {given}", all.escape_debug());
@@ -257,14 +263,20 @@ impl Printing {
         Sharks(*threshold).recover(points.values()).map(Zeroizing::new).map_err(invalid)
     }
 
-    fn check(&self, share: &Share, purpose: Purpose) -> Result<(), EnvelopeError> {
+    fn check(&self, share: &Share, purpose: SharePurpose) -> Result<(), EnvelopeError> {
         if share.header != self.header.digest() {
             return Err(invalid("a share belongs to another envelope or printing, or part 0 was altered"));
         }
         match (share.purpose, purpose) {
-            (Purpose::Drill, Purpose::Opening) => Err(invalid("a share made with `--drill` opens nothing")),
-            (Purpose::Opening, Purpose::Drill) => Err(invalid("a drill takes shares made with `--drill`")),
-            (Purpose::Opening, Purpose::Opening) | (Purpose::Drill, Purpose::Drill) => Ok(()),
+            (SharePurpose::Drill, SharePurpose::Opening) => {
+                Err(invalid("a share made with `--drill` opens nothing"))
+            }
+            (SharePurpose::Opening, SharePurpose::Drill) => {
+                Err(invalid("a drill takes shares made with `--drill`"))
+            }
+            (SharePurpose::Opening, SharePurpose::Opening) | (SharePurpose::Drill, SharePurpose::Drill) => {
+                Ok(())
+            }
         }
     }
 }
@@ -280,10 +292,10 @@ impl Share {
     }
 
     /// Extracts the share for `purpose` from one holder's output of [`split`].
-    fn from_plain(plain: &[u8], purpose: Purpose) -> Option<Self> {
+    fn from_plain(plain: &[u8], purpose: SharePurpose) -> Option<Self> {
         let (header, points) = plain.split_first_chunk()?;
         let (drill, opening) = points.split_at_checked(1 + DIGEST_BYTES)?;
-        let point = if purpose == Purpose::Drill { drill } else { opening };
+        let point = if purpose == SharePurpose::Drill { drill } else { opening };
         Some(Self { header: *header, purpose, point: point.to_vec() })
     }
 }

@@ -70,7 +70,7 @@ impl Page {
                     "line {line} of the file does not begin with a number like `0.01`"
                 )));
             };
-            let bytes = checked(part, number, &Zeroizing::new(words.collect::<String>()))
+            let bytes = decode_line(part, number, &Zeroizing::new(words.collect::<String>()))
                 .ok_or_else(|| EnvelopeError::Typo { line, label: label(part, number) })?;
             if page.0.entry(part).or_default().insert(number, bytes.clone()).is_some_and(|old| old != bytes) {
                 return Err(EnvelopeError::Mixed(label(part, number)));
@@ -101,7 +101,7 @@ impl Page {
     }
 }
 
-fn checked(part: u8, number: u16, symbols: &str) -> Option<Zeroizing<Vec<u8>>> {
+fn decode_line(part: u8, number: u16, symbols: &str) -> Option<Zeroizing<Vec<u8>>> {
     let decoded = Zeroizing::new(BASE32.decode(symbols.as_bytes()).ok()?);
     let (bytes, check) = decoded.split_last_chunk()?;
     (*check == checksum(part, number, bytes)).then(|| Zeroizing::new(bytes.to_vec()))

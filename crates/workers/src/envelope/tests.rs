@@ -2,8 +2,8 @@ use super::*;
 
 const PASSWORD: &str = "Zq7-a password of some length";
 
-fn header() -> Header {
-    Header {
+fn header() -> EnvelopeHeader {
+    EnvelopeHeader {
         format: FORMAT,
         serial: [1, 2, 3, 4],
         id: GrantId(7),
@@ -17,12 +17,12 @@ fn header() -> Header {
 }
 
 fn page() -> String {
-    let part = Part { is_pgp: false, ciphertext: (0..=60).collect() };
+    let part = EncryptedPart { is_pgp: false, ciphertext: (0..=60).collect() };
     [paper::comment("an\nenvelope"), paper::write(HEADER, &header()), paper::write(2, &part)].concat()
 }
 
 /// The shares of these holders, each through its text.
-fn shares(plain: &[Zeroizing<Vec<u8>>], holders: &[usize], purpose: Purpose) -> Vec<Share> {
+fn shares(plain: &[Zeroizing<Vec<u8>>], holders: &[usize], purpose: SharePurpose) -> Vec<Share> {
     let text = |at: &usize| Share::from_plain(&plain[*at], purpose).unwrap().to_text();
     holders.iter().map(|at| Share::read(text(at).expose_secret()).unwrap()).collect()
 }
@@ -33,13 +33,13 @@ fn refusal<T>(result: Result<T, EnvelopeError>) -> String {
 
 #[test]
 fn any_threshold_of_different_holders_opens_it_and_fewer_do_not() {
-    let (printing, plain) = (Printing::read(&page()).unwrap(), split(&header(), &PASSWORD.into()));
+    let (printing, plain) = (ParsedEnvelope::read(&page()).unwrap(), split(&header(), &PASSWORD.into()));
     for holders in [&[0, 1, 2][..], &[3, 1, 0], &[1, 2, 3, 3], &[0, 1, 2, 3]] {
-        let password = printing.password(&shares(&plain, holders, Purpose::Opening)).unwrap();
+        let password = printing.recover_password(&shares(&plain, holders, SharePurpose::Opening)).unwrap();
         assert_eq!(password.expose_secret(), PASSWORD);
     }
-    let few = shares(&plain, &[0, 1, 1], Purpose::Opening);
-    assert_eq!(refusal(printing.password(&few)), "bg-7 needs 3 of ann, bob, carol, dan, and has 2");
+    let few = shares(&plain, &[0, 1, 1], SharePurpose::Opening);
+    assert_eq!(refusal(printing.recover_password(&few)), "bg-7 needs 3 of ann, bob, carol, dan, and has 2");
     // It is the shares that fall short, whatever the header says.
     let points: Vec<blahaj::Share> = few[..2].iter().map(|it| it.point[..].try_into().unwrap()).collect();
     assert_ne!(Sharks(2).recover(&points).unwrap(), PASSWORD.as_bytes());
@@ -47,20 +47,22 @@ fn any_threshold_of_different_holders_opens_it_and_fewer_do_not() {
 
 #[test]
 fn the_shares_of_a_drill_give_its_proof_and_open_nothing() {
-    let (printing, plain) = (Printing::read(&page()).unwrap(), split(&header(), &PASSWORD.into()));
-    let drill = shares(&plain, &[0, 2, 3], Purpose::Drill);
+    let (printing, plain) = (ParsedEnvelope::read(&page()).unwrap(), split(&header(), &PASSWORD.into()));
+    let drill = shares(&plain, &[0, 2, 3], SharePurpose::Drill);
     assert_eq!(printing.drill_proof(&drill).unwrap(), drill_proof(&PASSWORD.into()));
-    assert!(refusal(printing.password(&drill)).contains("opens nothing"));
-    assert!(refusal(printing.drill_proof(&shares(&plain, &[0, 2, 3], Purpose::Opening))).contains("--drill"));
+    assert!(refusal(printing.recover_password(&drill)).contains("opens nothing"));
+    assert!(
+        refusal(printing.drill_proof(&shares(&plain, &[0, 2, 3], SharePurpose::Opening))).contains("--drill")
+    );
 }
 
 #[test]
 fn shares_do_not_fit_another_printing_or_another_address() {
-    let opening = shares(&split(&header(), &PASSWORD.into()), &[0, 1, 2], Purpose::Opening);
-    let elsewhere = Header { address: [("host".into(), "other".into())].into(), ..header() };
-    for header in [elsewhere, Header { serial: [0; 4], ..header() }] {
-        let printing = Printing::read(&paper::write(HEADER, &header)).unwrap();
-        assert!(refusal(printing.password(&opening)).contains("another envelope or printing"));
+    let opening = shares(&split(&header(), &PASSWORD.into()), &[0, 1, 2], SharePurpose::Opening);
+    let elsewhere = EnvelopeHeader { address: [("host".into(), "other".into())].into(), ..header() };
+    for header in [elsewhere, EnvelopeHeader { serial: [0; 4], ..header() }] {
+        let printing = ParsedEnvelope::read(&paper::write(HEADER, &header)).unwrap();
+        assert!(refusal(printing.recover_password(&opening)).contains("another envelope or printing"));
     }
 }
 
@@ -71,7 +73,7 @@ fn a_page_is_read_however_it_was_typed_or_saved() {
     let windows = format!("\u{feff}{}", page.replace('\n', "\r\n"));
     let alike = page.replace('0', "O").replace('1', "l").replace(' ', " \t");
     for typed in [page.to_uppercase(), reversed, windows, alike, page.repeat(2)] {
-        let read = Printing::read(&typed).unwrap();
+        let read = ParsedEnvelope::read(&typed).unwrap();
         assert_eq!((read.header, read.parts[&2].ciphertext.len()), (header(), 61));
     }
 }
@@ -83,7 +85,7 @@ fn every_wrong_or_dropped_symbol_and_every_missing_line_is_named() {
         let with = |typed: String| {
             let mut lines = lines.clone();
             lines[at] = typed;
-            Printing::read(&lines.join("\n")).unwrap_err()
+            ParsedEnvelope::read(&lines.join("\n")).unwrap_err()
         };
         let label = line[..4].to_owned();
         for (place, symbol) in line.char_indices().skip(4).filter(|(_, it)| *it != ' ') {
@@ -95,8 +97,8 @@ fn every_wrong_or_dropped_symbol_and_every_missing_line_is_named() {
         assert_eq!(with(String::new()), EnvelopeError::Missing(label));
         assert!(with(line[5..].to_owned()).to_string().starts_with(&format!("line {} of", at + 1)));
     }
-    let other = paper::write(HEADER, &Header { serial: [0; 4], ..header() });
-    assert_eq!(Printing::read(&(page() + &other)).unwrap_err(), EnvelopeError::Mixed("0.01".into()));
+    let other = paper::write(HEADER, &EnvelopeHeader { serial: [0; 4], ..header() });
+    assert_eq!(ParsedEnvelope::read(&(page() + &other)).unwrap_err(), EnvelopeError::Mixed("0.01".into()));
 }
 
 /// Envelopes lie in safes for years.
@@ -118,7 +120,7 @@ fn a_key_is_one_public_key() {
 
 #[test]
 fn texts_of_any_content_are_read_or_refused() {
-    let share = shares(&split(&header(), &PASSWORD.into()), &[0], Purpose::Drill)[0].to_text();
+    let share = shares(&split(&header(), &PASSWORD.into()), &[0], SharePurpose::Drill)[0].to_text();
     fuzzing::survives_text(
         fuzzing::INPUTS,
         &[&page(), share.expose_secret(), "age1qq"],

@@ -12,35 +12,35 @@ use model::{
     time::{Span, Time},
 };
 use provider_sdk::{
-    Address, Fault, InstallRequest, Login, LoginActivity, Material, NodeSettings, Probe, Provider,
+    Fault, InstallRequest, Login, LoginActivity, Material, NodeSettings, Probe, Provider, TargetAddress,
     secret::PASSWORD, target,
 };
 use secrecy::{ExposeSecret as _, SecretString};
 
-use super::{EnvelopeError, Header, invalid};
-use crate::{deadline::timeout, steps::Tools, task::Trial, thread_pool};
+use super::{EnvelopeError, EnvelopeHeader, invalid};
+use crate::{deadline::timeout, steps::StepTools, task::LoginProbeRequest, thread_pool};
 
 const CA_FILE: &str = "ca_file";
 const CA_CERT: &str = "ca_cert";
 /// The longest `ca_cert` that is printed. It holds two certificates, and takes three pages.
 const PRINTED_CA_BYTES: usize = 4096;
 /// Appended to the password on opening. The new password can be derived from the shares, so opening is repeatable.
-const OPENED: &str = "_opened";
+const OPENED_SUFFIX: &str = "_opened";
 /// How long a target may still report the cluster's own login, including clock skew.
-const OWN_LOGIN_SHOWS: Span = Span::minutes(1);
+const OWN_LOGIN_WINDOW: Span = Span::minutes(1);
 
 #[derive(Debug)]
-pub struct Opened {
+pub struct OpenedLogin {
     pub password: SecretString,
     pub connection: BTreeMap<String, String>,
     /// The reason why the opening could not be marked at the target, if any.
-    pub unmarked: Option<String>,
+    pub unmarked_reason: Option<String>,
 }
 
 /// Returns the connection parameters to print in the envelope.
-pub(super) fn address(target: &Target) -> Result<BTreeMap<String, String>, EnvelopeError> {
+pub(super) fn printed_params(target: &Target) -> Result<BTreeMap<String, String>, EnvelopeError> {
     let Some(needed) = self_service_params(&target.provider) else {
-        return connection(target).map_err(|fault| invalid(fault.message));
+        return connection_params(target).map_err(|fault| invalid(fault.message));
     };
     let mut params = target.params.clone();
     params.retain(|name, _| needed.contains(&name.as_str()));
@@ -51,7 +51,7 @@ pub(super) fn address(target: &Target) -> Result<BTreeMap<String, String>, Envel
 }
 
 fn self_service_params(provider: &str) -> Option<&'static [&'static str]> {
-    target::kind(provider).ok()?.self_service_params()
+    target::find_target_kind(provider).ok()?.self_service_params()
 }
 
 /// Whether opening an envelope changes the password at this kind of target.
@@ -79,9 +79,9 @@ fn changed_address(
     params
 }
 
-fn connection(target: &Target) -> Result<BTreeMap<String, String>, Fault> {
-    let found = target::kind(&target.provider).and_then(|kind| kind.server(target));
-    let Address { engine, host, port, database } =
+fn connection_params(target: &Target) -> Result<BTreeMap<String, String>, Fault> {
+    let found = target::find_target_kind(&target.provider).and_then(|kind| kind.server_address(target));
+    let TargetAddress { engine, host, port, database } =
         found.map_err(|error| Fault::permanent(error.to_string()))?;
     let port = port.map(|port| port.to_string());
     let parts = [("engine", Some(engine)), ("host", host), ("port", port), ("dbname", database)];
@@ -91,15 +91,15 @@ fn connection(target: &Target) -> Result<BTreeMap<String, String>, Fault> {
 /// Marks the opening at the target, and returns the login that works from then on. `changes` override the target's
 /// parameters; an empty value removes one. `access` holds any other secrets needed, such as a client certificate.
 pub async fn open_at_target(
-    header: &Header,
+    header: &EnvelopeHeader,
     password: SecretString,
     changes: Vec<(String, String)>,
     access: &Material,
-) -> Result<Opened, Fault> {
+) -> Result<OpenedLogin, Fault> {
     let mut params = changed_address(&header.address, changes);
     if !is_marked(&header.provider) {
         let unmarked = Some(format!("a user of `{}` cannot leave one", header.provider));
-        return Ok(Opened { password, connection: params, unmarked });
+        return Ok(OpenedLogin { password, connection: params, unmarked_reason: unmarked });
     }
     let name = &header.username;
     params.insert("admin_user".to_owned(), name.clone());
@@ -116,21 +116,21 @@ pub async fn open_at_target(
     let other_secrets = access.iter().map(|(name, secret)| (name.to_owned(), secret.clone()));
     let own = Material::new(other_secrets.chain([(PASSWORD.to_owned(), password.clone())]));
     let provider = target::connect(&target, Some(&own), &NodeSettings::default())?;
-    let (password, unmarked) = mark(&*provider, name, password).await?;
+    let (password, unmarked) = mark_opened(&*provider, name, password).await?;
     // By default PostgreSQL logs only failed logins, so log in as a nonexistent user to leave a log line.
-    provider.probe(&Login::new(format!("{name}_envelope{OPENED}"), SecretString::from("none"))).await;
-    Ok(Opened { password, connection: connection(&target)?, unmarked })
+    provider.probe(&Login::new(format!("{name}_envelope{OPENED_SUFFIX}"), SecretString::from("none"))).await;
+    Ok(OpenedLogin { password, connection: connection_params(&target)?, unmarked_reason: unmarked })
 }
 
 /// Returns the password that works, and why it could not be changed, if so.
-async fn mark(
+async fn mark_opened(
     provider: &dyn Provider,
     name: &str,
     sealed: SecretString,
 ) -> Result<(SecretString, Option<String>), Fault> {
-    let opened = opened(sealed.expose_secret());
+    let opened = opened_password(sealed.expose_secret());
     let login = Login::new(name, opened.clone());
-    let Err(fault) = provider.install(&InstallRequest::first(&login)).await else {
+    let Err(fault) = provider.install(&InstallRequest::initial(&login)).await else {
         return Ok((opened, None));
     };
     if provider.probe(&login).await.liveness() == Liveness::Live {
@@ -145,30 +145,30 @@ async fn mark(
     }
 }
 
-fn opened(sealed: &str) -> SecretString {
-    [sealed, OPENED].concat().into()
+fn opened_password(sealed: &str) -> SecretString {
+    [sealed, OPENED_SUFFIX].concat().into()
 }
 
 /// Returns the target's evidence that the envelope was opened, if any. `tried` is the time of the cluster's last login.
 pub async fn find_opening(
-    trial: Trial,
+    trial: LoginProbeRequest,
     tried: Time,
     now: Time,
-    tools: Arc<dyn Tools>,
+    tools: Arc<dyn StepTools>,
     within: Duration,
 ) -> Result<Option<String>, Fault> {
     let timed_out = move |_| Fault::unreachable(format!("no answer within {} ms", within.as_millis()));
     let secrets = trial.access.iter().chain([&trial.login.material]).cloned().collect();
     let search = async move {
         let provider = tools.provider(&trial.target, trial.access.as_ref())?;
-        evidence(&*provider, &trial, tried, now).await
+        find_evidence(&*provider, &trial, tried, now).await
     };
     thread_pool::run(secrets, async move { timeout(within, search).await.map_err(timed_out)? }).await?
 }
 
-async fn evidence(
+async fn find_evidence(
     provider: &dyn Provider,
-    trial: &Trial,
+    trial: &LoginProbeRequest,
     tried: Time,
     now: Time,
 ) -> Result<Option<String>, Fault> {
@@ -176,12 +176,14 @@ async fn evidence(
     // At targets that are marked, the cluster's own logins are recognized by name. Elsewhere only their time identifies
     // them.
     let is_marked = is_marked(&trial.target.provider);
-    let since = if is_marked { tried } else { tried.plus(OWN_LOGIN_SHOWS) };
+    let since = if is_marked { tried } else { tried.plus(OWN_LOGIN_WINDOW) };
     if now < since {
         return Ok(None);
     }
     if is_marked && provider.probe(login).await.liveness() == Liveness::Refused {
-        if provider.probe(&Login::new(name, opened(login.password()))).await.liveness() == Liveness::Live {
+        if provider.probe(&Login::new(name, opened_password(login.password()))).await.liveness()
+            == Liveness::Live
+        {
             return Ok(Some(format!("`{name}` has the password that `revolve breakglass open` sets")));
         }
         // A server that also refuses the administrative user may be a different one, or partly restored.
@@ -212,15 +214,15 @@ mod tests {
             network: None,
             profile: None,
         };
-        assert_eq!(Vec::from_iter(address(&target).unwrap().into_keys()), ["host", "tls"]);
-        assert_eq!(connection(&target).unwrap()["host"], "db");
+        assert_eq!(Vec::from_iter(printed_params(&target).unwrap().into_keys()), ["host", "tls"]);
+        assert_eq!(connection_params(&target).unwrap()["host"], "db");
 
         target.params.insert(CA_CERT.into(), "x".repeat(PRINTED_CA_BYTES));
-        let printed = address(&target).unwrap();
+        let printed = printed_params(&target).unwrap();
         assert_eq!(Vec::from_iter(printed.keys()), ["ca_cert", "host", "tls"]);
         let replaced = changed_address(&printed, vec![(CA_FILE.into(), "ca.pem".into())]);
         assert_eq!(Vec::from_iter(replaced.keys()), ["ca_file", "host", "tls"]);
         target.params.insert(CA_CERT.into(), "x".repeat(PRINTED_CA_BYTES + 1));
-        assert!(omits_ca(&target) && !address(&target).unwrap().contains_key(CA_CERT));
+        assert!(omits_ca(&target) && !printed_params(&target).unwrap().contains_key(CA_CERT));
     }
 }

@@ -5,10 +5,10 @@ use provider_sdk::{Fault, Material};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use super::{Payload, operations::Operation, wire::SentMaterial};
-use crate::Tools;
+use crate::StepTools;
 
 #[derive(Serialize, Deserialize)]
-pub(super) struct Call {
+pub(super) struct ProviderCall {
     /// Without its sealed secret.
     pub(super) target: Target,
     pub(super) access: Option<SentMaterial>,
@@ -16,12 +16,12 @@ pub(super) struct Call {
 }
 
 /// Executes a call against its target, and returns the response for the node.
-pub async fn answer(call: &Payload, tools: &dyn Tools) -> Payload {
-    let result = async { Call::read(call)?.make(tools).await };
-    result.await.unwrap_or_else(failure)
+pub async fn handle_call(call: &Payload, tools: &dyn StepTools) -> Payload {
+    let result = async { ProviderCall::read(call)?.execute(tools).await };
+    result.await.unwrap_or_else(encode_failure)
 }
 
-pub(super) fn failure(fault: Fault) -> Payload {
+pub(super) fn encode_failure(fault: Fault) -> Payload {
     write(&Err::<(), _>(fault))
 }
 
@@ -30,20 +30,22 @@ pub(super) fn write(value: &impl Serialize) -> Payload {
 }
 
 /// The parser's own message is left out: it may quote a secret.
-pub(super) fn read_answer<T: DeserializeOwned>(response: &Payload) -> Result<T, Fault> {
+pub(super) fn decode_response<T: DeserializeOwned>(response: &Payload) -> Result<T, Fault> {
     serde_json::from_slice::<Result<T, Fault>>(&response.0).unwrap_or_else(|_| {
-        Err(Fault::lost("the answer of the worker is not understood: run the same version as the nodes"))
+        Err(Fault::response_lost(
+            "the answer of the worker is not understood: run the same version as the nodes",
+        ))
     })
 }
 
-impl Call {
+impl ProviderCall {
     pub(super) fn read(call: &Payload) -> Result<Self, Fault> {
         serde_json::from_slice(&call.0).map_err(|_| {
             Fault::unreachable("the worker does not understand the call: run the same version as the nodes")
         })
     }
 
-    pub(super) async fn make(self, tools: &dyn Tools) -> Result<Payload, Fault> {
+    pub(super) async fn execute(self, tools: &dyn StepTools) -> Result<Payload, Fault> {
         tracing::debug!(target = %self.target.name, "calling");
         let provider = tools.provider(&self.target, self.access.as_ref().map(|access| &access.0))?;
         Ok(self.operation.run(&*provider).await)

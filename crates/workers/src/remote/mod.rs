@@ -4,7 +4,7 @@
 //!
 //! A worker must stop acting once the node has given up on it, and its wall clock cannot be trusted. Its heartbeats
 //! therefore carry its monotonic clock, and the node expresses every deadline in that clock. A call is cancelled at the
-//! deadline of its step, or [`SILENCE`] after the last heartbeat that the node confirmed. The node waits longer than
+//! deadline of its step, or [`SILENCE_TIMEOUT`] after the last heartbeat that the node confirmed. The node waits longer than
 //! that before it reports a write as lost.
 
 mod call;
@@ -19,19 +19,19 @@ mod worker;
 use std::{fmt, time::Duration};
 
 use async_trait::async_trait;
-pub use call::answer;
+pub use call::handle_call;
 use model::name::NetworkName;
-pub use networks::Networks;
+pub use networks::WorkerRegistry;
 pub use provider::RemoteTools;
 use provider_sdk::Fault;
 pub use worker::serve_node;
 use zeroize::Zeroizing;
 
 /// How long either side continues without a message from the other.
-pub const SILENCE: Duration = Duration::from_secs(4);
+pub const SILENCE_TIMEOUT: Duration = Duration::from_secs(4);
 /// The capacity of the send queue in each direction.
-pub const QUEUE: usize = 512;
-const HEARTBEAT: Duration = Duration::from_millis(500);
+pub const QUEUE_CAPACITY: usize = 512;
+const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Carries calls to the workers of a network. The simulation has its own.
 #[async_trait]
@@ -49,7 +49,7 @@ pub struct Payload(Zeroizing<Vec<u8>>);
 #[derive(Debug)]
 pub enum ToWorker {
     /// Confirms a heartbeat.
-    Heard {
+    HeartbeatAck {
         clock_ms: u64,
     },
     Call {
@@ -62,7 +62,7 @@ pub enum ToWorker {
 #[derive(Debug)]
 pub enum ToNode {
     Heartbeat { clock_ms: u64 },
-    Answer { id: u64, payload: Payload },
+    Response { id: u64, payload: Payload },
 }
 
 impl From<Vec<u8>> for Payload {

@@ -16,25 +16,25 @@ use tokio::{
     time::{Instant, sleep_until, timeout, timeout_at},
 };
 
-use super::{HEARTBEAT, Payload, QUEUE, Relay, SILENCE, ToNode, ToWorker, millis};
+use super::{HEARTBEAT_INTERVAL, Payload, QUEUE_CAPACITY, Relay, SILENCE_TIMEOUT, ToNode, ToWorker, millis};
 use crate::deadline;
 
 /// The maximum number of pending calls from this node to one worker.
-const CALLS: usize = QUEUE / 2;
+const MAX_PENDING_CALLS: usize = QUEUE_CAPACITY / 2;
 /// Allows for clock drift, and for requests that a worker has just sent to its target.
 const MARGIN: Duration = Duration::from_millis(500);
 /// The timeout of a call whose caller has no deadline.
-const CALL_WITHIN: Duration = Duration::from_secs(30);
+const DEFAULT_CALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// A worker that has missed this many heartbeats is chosen last.
-const MISSED: u32 = 3;
+const MAX_MISSED_HEARTBEATS: u32 = 3;
 
 #[derive(Default)]
-pub struct Networks {
-    links: Mutex<Vec<Arc<Link>>>,
+pub struct WorkerRegistry {
+    links: Mutex<Vec<Arc<WorkerLink>>>,
 }
 
 /// One connection of a worker.
-struct Link {
+struct WorkerLink {
     network: NetworkName,
     worker: TokenName,
     outgoing: mpsc::Sender<ToWorker>,
@@ -45,13 +45,13 @@ struct LinkState {
     /// The worker's clock in its last heartbeat.
     clock_ms: u64,
     /// When that heartbeat arrived. This is after it was sent, so a deadline computed from both errs on the early side.
-    heard: Instant,
+    last_heartbeat_at: Instant,
     last_call: u64,
     /// `None` once the connection has ended.
-    waiting: Option<BTreeMap<u64, oneshot::Sender<Payload>>>,
+    pending: Option<BTreeMap<u64, oneshot::Sender<Payload>>>,
 }
 
-impl Networks {
+impl WorkerRegistry {
     /// Routes calls for `network` to a worker, from its first heartbeat until it disconnects or times out.
     pub async fn serve_worker(
         &self,
@@ -61,26 +61,31 @@ impl Networks {
         outgoing: mpsc::Sender<ToWorker>,
     ) {
         let mut incoming = pin!(incoming);
-        let Ok(Some(ToNode::Heartbeat { clock_ms })) = timeout(SILENCE, incoming.next()).await else {
+        let Ok(Some(ToNode::Heartbeat { clock_ms })) = timeout(SILENCE_TIMEOUT, incoming.next()).await else {
             return;
         };
         let mut heard = Instant::now();
-        let state = Mutex::new(LinkState { clock_ms, heard, last_call: 0, waiting: Some(BTreeMap::new()) });
-        let link = Arc::new(Link { network, worker, outgoing, state });
-        let _attached = Attached::new(self, &link);
-        while let Ok(Some(message)) = timeout_at(heard + SILENCE, incoming.next()).await {
+        let state = Mutex::new(LinkState {
+            clock_ms,
+            last_heartbeat_at: heard,
+            last_call: 0,
+            pending: Some(BTreeMap::new()),
+        });
+        let link = Arc::new(WorkerLink { network, worker, outgoing, state });
+        let _attached = LinkGuard::new(self, &link);
+        while let Ok(Some(message)) = timeout_at(heard + SILENCE_TIMEOUT, incoming.next()).await {
             match message {
                 ToNode::Heartbeat { clock_ms } => {
                     heard = Instant::now();
                     let mut state = link.state();
-                    (state.clock_ms, state.heard) = (clock_ms, heard);
-                    if link.outgoing.try_send(ToWorker::Heard { clock_ms }).is_err() {
+                    (state.clock_ms, state.last_heartbeat_at) = (clock_ms, heard);
+                    if link.outgoing.try_send(ToWorker::HeartbeatAck { clock_ms }).is_err() {
                         return;
                     }
                 }
-                ToNode::Answer { id, payload } => {
+                ToNode::Response { id, payload } => {
                     // The caller may have given up.
-                    drop(link.forget(id).map(|caller| caller.send(payload)));
+                    drop(link.remove_pending(id).map(|caller| caller.send(payload)));
                 }
             }
         }
@@ -97,7 +102,7 @@ impl Networks {
     }
 
     /// Chooses the worker with the fewest pending calls, round-robin among ties.
-    fn choose(&self, network: &NetworkName) -> Result<Arc<Link>, Fault> {
+    fn choose(&self, network: &NetworkName) -> Result<Arc<WorkerLink>, Fault> {
         let mut links = self.links();
         let candidates = links.iter().enumerate().filter(|(_, link)| link.network == *network);
         let Some((index, _)) = candidates.min_by_key(|(_, link)| link.load()) else {
@@ -110,31 +115,31 @@ impl Networks {
         Ok(link)
     }
 
-    fn links(&self) -> MutexGuard<'_, Vec<Arc<Link>>> {
+    fn links(&self) -> MutexGuard<'_, Vec<Arc<WorkerLink>>> {
         self.links.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 #[async_trait]
-impl Relay for Networks {
+impl Relay for WorkerRegistry {
     async fn call(&self, network: &NetworkName, call: Payload, changes: bool) -> Result<Payload, Fault> {
-        let deadline = deadline::current().unwrap_or_else(|| Instant::now() + CALL_WITHIN);
+        let deadline = deadline::current().unwrap_or_else(|| Instant::now() + DEFAULT_CALL_TIMEOUT);
         let link = self.choose(network)?;
         if let Some(answer) = link.call(call.clone(), deadline).await? {
             return Ok(answer);
         }
         if changes {
             // The worker may not have noticed yet that the connection has ended.
-            let heard = link.state().heard;
-            sleep_until(heard + SILENCE + MARGIN).await;
-            return Err(link.lost());
+            let heard = link.state().last_heartbeat_at;
+            sleep_until(heard + SILENCE_TIMEOUT + MARGIN).await;
+            return Err(link.lost_fault());
         }
         let other = self.choose(network)?;
-        other.call(call, deadline).await?.ok_or_else(|| other.lost())
+        other.call(call, deadline).await?.ok_or_else(|| other.lost_fault())
     }
 }
 
-impl Link {
+impl WorkerLink {
     /// `None` when the connection ends before the answer.
     async fn call(&self, payload: Payload, deadline: Instant) -> Result<Option<Payload>, Fault> {
         let (caller, response) = oneshot::channel();
@@ -145,28 +150,35 @@ impl Link {
         let id = {
             let mut state = self.state();
             state.last_call += 1;
-            let remaining_ms = millis(deadline.saturating_duration_since(state.heard));
+            let remaining_ms = millis(deadline.saturating_duration_since(state.last_heartbeat_at));
             let (id, deadline_ms) = (state.last_call, state.clock_ms.saturating_add(remaining_ms));
-            let waiting = state.waiting.as_mut().filter(|waiting| waiting.len() < CALLS).ok_or_else(busy)?;
+            let waiting = state
+                .pending
+                .as_mut()
+                .filter(|waiting| waiting.len() < MAX_PENDING_CALLS)
+                .ok_or_else(busy)?;
             self.outgoing.try_send(ToWorker::Call { id, deadline_ms, payload }).map_err(|_| busy())?;
             waiting.insert(id, caller);
             id
         };
-        let _waiting = Waiting { link: self, id };
+        let _waiting = PendingCallGuard { link: self, id };
         Ok(response.await.ok())
     }
 
-    fn forget(&self, id: u64) -> Option<oneshot::Sender<Payload>> {
-        self.state().waiting.as_mut()?.remove(&id)
+    fn remove_pending(&self, id: u64) -> Option<oneshot::Sender<Payload>> {
+        self.state().pending.as_mut()?.remove(&id)
     }
 
     fn load(&self) -> (bool, usize) {
         let state = self.state();
-        (state.heard.elapsed() > HEARTBEAT * MISSED, state.waiting.as_ref().map_or(0, BTreeMap::len))
+        (
+            state.last_heartbeat_at.elapsed() > HEARTBEAT_INTERVAL * MAX_MISSED_HEARTBEATS,
+            state.pending.as_ref().map_or(0, BTreeMap::len),
+        )
     }
 
-    fn lost(&self) -> Fault {
-        Fault::lost(format!(
+    fn lost_fault(&self) -> Fault {
+        Fault::response_lost(format!(
             "worker `{}` of network `{}` has gone without an answer",
             self.worker, self.network
         ))
@@ -178,35 +190,35 @@ impl Link {
 }
 
 /// Keeps a link registered. Dropping it fails the link's pending calls.
-struct Attached<'a> {
-    networks: &'a Networks,
-    link: &'a Arc<Link>,
+struct LinkGuard<'a> {
+    networks: &'a WorkerRegistry,
+    link: &'a Arc<WorkerLink>,
 }
 
-impl<'a> Attached<'a> {
-    fn new(networks: &'a Networks, link: &'a Arc<Link>) -> Self {
+impl<'a> LinkGuard<'a> {
+    fn new(networks: &'a WorkerRegistry, link: &'a Arc<WorkerLink>) -> Self {
         tracing::info!(worker = %link.worker, network = %link.network, "a worker has connected");
         networks.links().push(Arc::clone(link));
         Self { networks, link }
     }
 }
 
-impl Drop for Attached<'_> {
+impl Drop for LinkGuard<'_> {
     fn drop(&mut self) {
         tracing::info!(worker = %self.link.worker, network = %self.link.network, "a worker has disconnected");
         self.networks.links().retain(|other| !Arc::ptr_eq(other, self.link));
-        self.link.state().waiting = None;
+        self.link.state().pending = None;
     }
 }
 
 /// Removes a call from the pending calls on drop.
-struct Waiting<'a> {
-    link: &'a Link,
+struct PendingCallGuard<'a> {
+    link: &'a WorkerLink,
     id: u64,
 }
 
-impl Drop for Waiting<'_> {
+impl Drop for PendingCallGuard<'_> {
     fn drop(&mut self) {
-        self.link.forget(self.id);
+        self.link.remove_pending(self.id);
     }
 }

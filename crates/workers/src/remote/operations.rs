@@ -5,15 +5,15 @@ use std::collections::BTreeSet;
 
 use async_trait::async_trait;
 use model::{
-    resource::permissions::Permissions,
+    resource::permissions::LeasePermissions,
     time::Time,
-    usage::{GateEvidence, Right, Usage},
-    watch::Session,
+    usage::{AccessRight, GateEvidence, ObservedUsage},
+    watch::TargetSession,
 };
 use provider_sdk::{
     AccountControl, ClosedSessions, Fault, Inspector, InstallRequest, KeyIssuer, Login, LoginActivity,
-    Material, Place, PreflightIssue, Probe, Provider, Requirements, RetireRequest, Rights, TemporaryUser,
-    TemporaryUsers, Topology, Verification,
+    Material, PreflightIssue, Probe, Provider, Requirements, RetireRequest, RightsByName, TargetPlace,
+    TemporaryUser, TemporaryUsers, Topology, Verification,
 };
 use serde::{Deserialize, Serialize};
 
@@ -117,7 +117,7 @@ operations! {
     }
 
     impl Topology via std::convert::identity => {
-        Reads places: Places -> Result<Vec<Place>, Fault>;
+        Reads places: Places -> Result<Vec<TargetPlace>, Fault>;
         Reads probe_everywhere: ProbeEverywhere(login: &Login as SentLogin) -> Vec<(String, Probe)>;
         Reads probe_for_consumers: ProbeForConsumers(login: &Login as SentLogin) -> Option<(String, Probe)>;
         Changes sever_at: SeverAt { ending: &RetireRequest<'_> as SentRetire, places: &[String] as Vec<String> }
@@ -136,7 +136,7 @@ operations! {
     impl TemporaryUsers via Provider::temporary_users => {
         Changes install_user: InstallTemporary(user: &TemporaryUser as SentTemporary) -> Result<String, Fault>;
         Changes remove_user: Remove { principal: &str as String, role: &str as String } -> Result<String, Fault>;
-        Reads check_permissions: CheckPermissions(may: &Permissions as Plain<Permissions>)
+        Reads check_permissions: CheckPermissions(may: &LeasePermissions as Plain<LeasePermissions>)
             -> Result<Vec<PreflightIssue>, Fault>;
         Reads right_to_all_data: RightToAllData(role: &str as String) -> Result<Option<String>, Fault>;
     }
@@ -148,13 +148,13 @@ operations! {
 
     impl Inspector via Provider::inspector => {
         Reads list_logins: ListLogins -> Result<Vec<String>, Fault>;
-        Reads list_sessions: Sessions -> Result<Option<Vec<Session>>, Fault>;
+        Reads list_sessions: Sessions -> Result<Option<Vec<TargetSession>>, Fault>;
         Reads hidden_sessions: Unseen -> Result<Option<String>, Fault>;
-        Reads list_rights: Rights(names: &BTreeSet<String> as Plain<BTreeSet<String>>) -> Result<Rights, Fault>;
-        Reads granted_rights: Granted(principal: &str as String) -> Result<BTreeSet<Right>, Fault>;
-        Reads access_stats: Used(principal: &str as String) -> Result<Usage, Fault>;
+        Reads list_rights: Rights(names: &BTreeSet<String> as Plain<BTreeSet<String>>) -> Result<RightsByName, Fault>;
+        Reads granted_rights: Granted(principal: &str as String) -> Result<BTreeSet<AccessRight>, Fault>;
+        Reads access_stats: Used(principal: &str as String) -> Result<ObservedUsage, Fault>;
         Reads access_stats_with_gate: UsedThroughGate(principal: &str as String, gate: &GateEvidence as Plain<GateEvidence>)
-            -> Result<Usage, Fault>;
+            -> Result<ObservedUsage, Fault>;
         Reads logins_since: Usage { login: &Login as SentLogin, since: Time as Time } -> Result<LoginActivity, Fault>;
     }
 }

@@ -12,20 +12,20 @@ use serde::de::DeserializeOwned;
 
 use super::{
     Relay,
-    call::{Call, read_answer, write},
+    call::{ProviderCall, decode_response, write},
     operations::Operation,
     wire::SentMaterial,
 };
-use crate::{Tools, task::StorePlacement};
+use crate::{StepTools, task::StorePlacement};
 
 /// Calls targets that name a network through `relay`, and does everything else with `local`.
 pub struct RemoteTools {
-    pub local: Arc<dyn Tools>,
+    pub local: Arc<dyn StepTools>,
     pub relay: Arc<dyn Relay>,
 }
 
 #[async_trait]
-impl Tools for RemoteTools {
+impl StepTools for RemoteTools {
     fn provider(&self, target: &Target, access: Option<&Material>) -> Result<Box<dyn Provider>, Fault> {
         let Some(network) = &target.network else { return self.local.provider(target, access) };
         Ok(Box::new(RemoteProvider {
@@ -45,22 +45,22 @@ impl Tools for RemoteTools {
         self.local.store(placed).await
     }
 
-    fn password(&self, policy: &SecretPolicy) -> Password {
-        self.local.password(policy)
+    fn generate_password(&self, policy: &SecretPolicy) -> Password {
+        self.local.generate_password(policy)
     }
 
-    fn suffix(&self) -> String {
-        self.local.suffix()
+    fn random_suffix(&self) -> String {
+        self.local.random_suffix()
     }
 
-    fn chance(&self) -> f64 {
-        self.local.chance()
+    fn random_fraction(&self) -> f64 {
+        self.local.random_fraction()
     }
 }
 
 /// Its provider traits are implemented in [`super::operations`].
 pub(super) struct RemoteProvider {
-    local: Arc<dyn Tools>,
+    local: Arc<dyn StepTools>,
     relay: Arc<dyn Relay>,
     network: NetworkName,
     target: Target,
@@ -76,7 +76,7 @@ impl RemoteProvider {
     pub(super) async fn call<T: DeserializeOwned>(&self, operation: Operation) -> Result<T, Fault> {
         let changes = operation.changes();
         let access = self.access.clone().map(SentMaterial);
-        let call = write(&Call { target: self.target.clone(), access, operation });
-        read_answer(&self.relay.call(&self.network, call, changes).await?)
+        let call = write(&ProviderCall { target: self.target.clone(), access, operation });
+        decode_response(&self.relay.call(&self.network, call, changes).await?)
     }
 }

@@ -6,7 +6,7 @@ use futures::stream;
 use model::{
     process::attempt::FailureClass,
     resource::{
-        permissions::Permissions,
+        permissions::LeasePermissions,
         target::{SecretPolicy, Target},
     },
     time::Time,
@@ -16,11 +16,11 @@ use secrecy::SecretString;
 use tokio::{net::TcpListener, sync::mpsc, time::Instant};
 
 use super::{operations::Operation, wire::Argument as _, *};
-use crate::{RealTools, Tools, deadline};
+use crate::{RealTools, StepTools, deadline};
 
 struct Scene {
-    networks: Arc<Networks>,
-    service: provider_demo::Service,
+    networks: Arc<WorkerRegistry>,
+    service: provider_demo::DemoService,
 }
 
 /// The worker's end of a connection.
@@ -40,7 +40,7 @@ fn messages<T>(mut receiver: mpsc::Receiver<T>) -> impl futures::Stream<Item = T
 impl Scene {
     async fn new() -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let service = provider_demo::Service::start(listener, &login("admin", "of-the-admin")).unwrap();
+        let service = provider_demo::DemoService::start(listener, &login("admin", "of-the-admin")).unwrap();
         Self { networks: Arc::default(), service }
     }
 
@@ -66,7 +66,8 @@ impl Scene {
 
     /// A worker that has sent its first heartbeat, and does nothing by itself.
     async fn connect(&self, network: &str, name: &str) -> Wire {
-        let ((to_worker, calls), (answers, to_node)) = (mpsc::channel(QUEUE), mpsc::channel(QUEUE));
+        let ((to_worker, calls), (answers, to_node)) =
+            (mpsc::channel(QUEUE_CAPACITY), mpsc::channel(QUEUE_CAPACITY));
         let (networks, network, name) = (
             Arc::clone(&self.networks),
             network.parse().unwrap(),
@@ -98,7 +99,7 @@ async fn only_a_worker_of_its_own_network_reaches_a_target() {
     let (scene, app) = (Scene::new().await, login("app", "first"));
     let remote = scene.provider(Some("dmz"));
     let mut stranger = scene.connect("office", "stranger").await;
-    let fault = remote.install(&InstallRequest::first(&app)).await.unwrap_err();
+    let fault = remote.install(&InstallRequest::initial(&app)).await.unwrap_err();
     assert_eq!((fault.class, fault.effect), (FailureClass::Unreachable, Effect::None));
     assert!(fault.message.contains("no worker of network `dmz`"), "{fault}");
     assert!(!scene.works(&app).await, "the node could have reached it, and has not");
@@ -106,7 +107,7 @@ async fn only_a_worker_of_its_own_network_reaches_a_target() {
     assert_eq!(unasked, Some((String::new(), Probe::Unknown(fault))), "which is not the same as no address");
 
     scene.start_worker("dmz", "one").await;
-    remote.install(&InstallRequest::first(&app)).await.unwrap();
+    remote.install(&InstallRequest::initial(&app)).await.unwrap();
     assert_eq!(remote.verify(&app).await, scene.provider(None).verify(&app).await);
     assert_eq!(remote.probe_for_consumers(&app).await, None);
     assert_eq!(
@@ -148,12 +149,12 @@ async fn a_call_holds_its_own_secrets_and_nothing_sealed() {
 
 #[tokio::test]
 async fn permissions_and_their_use_go_through_a_worker_as_they_are() {
-    struct Reader(Permissions);
+    struct Reader(LeasePermissions);
 
     #[async_trait]
     impl Relay for Reader {
         async fn call(&self, _: &NetworkName, call: Payload, changes: bool) -> Result<Payload, Fault> {
-            let operation = call::Call::read(&call)?.operation;
+            let operation = call::ProviderCall::read(&call)?.operation;
             assert!(changes);
             assert!(
                 matches!(operation, Operation::InstallTemporary(user) if user.view().may.as_ref() == Some(&self.0))
@@ -165,10 +166,10 @@ async fn permissions_and_their_use_go_through_a_worker_as_they_are() {
     let scene = Scene::new().await;
     scene.start_worker("dmz", "one").await;
     let (local, remote) = (scene.provider(None), scene.provider(Some("dmz")));
-    let may = Permissions {
+    let may = LeasePermissions {
         read: ["shop.orders".to_owned()].into(),
         rows: [("shop.orders".to_owned(), [("region".to_owned(), "eu".to_owned())].into())].into(),
-        ..Permissions::default()
+        ..LeasePermissions::default()
     };
     assert_eq!(
         remote.temporary_users().check_permissions(&may).await.unwrap(),
@@ -202,7 +203,7 @@ async fn permissions_and_their_use_go_through_a_worker_as_they_are() {
 #[tokio::test]
 async fn another_worker_answers_at_once_what_changes_nothing() {
     let (scene, app) = (Scene::new().await, login("app", "first"));
-    scene.service.honour(&app);
+    scene.service.add_password(&app);
     let mut dying = scene.connect("dmz", "dying").await;
     scene.start_worker("dmz", "other").await;
     let remote = scene.provider(Some("dmz"));
@@ -217,16 +218,16 @@ async fn another_worker_answers_at_once_what_changes_nothing() {
 async fn a_change_is_lost_only_when_its_silent_worker_cannot_make_it_any_more() {
     let (scene, app) = (Scene::new().await, login("app", "first"));
     // The worker gets the call only after the node has given up, as if the line had held it.
-    let (late, incoming) = mpsc::channel(QUEUE);
-    let (outgoing, _unheard) = mpsc::channel(QUEUE);
+    let (late, incoming) = mpsc::channel(QUEUE_CAPACITY);
+    let (outgoing, _unheard) = mpsc::channel(QUEUE_CAPACITY);
     let worker = tokio::spawn(serve_node(Arc::new(RealTools::default()), messages(incoming), outgoing));
     tokio::task::yield_now().await;
     let begun = Instant::now();
     let mut wire = scene.connect("dmz", "frozen").await;
 
-    let fault = scene.provider(Some("dmz")).install(&InstallRequest::first(&app)).await.unwrap_err();
+    let fault = scene.provider(Some("dmz")).install(&InstallRequest::initial(&app)).await.unwrap_err();
     assert_eq!(fault.effect, Effect::Unknown);
-    assert!(begun.elapsed() > SILENCE && scene.networks.workers().is_empty());
+    assert!(begun.elapsed() > SILENCE_TIMEOUT && scene.networks.workers().is_empty());
     drop(late.send(wire.calls.recv().await.unwrap()).await);
     worker.await.unwrap();
     assert!(!scene.works(&app).await);
@@ -235,18 +236,18 @@ async fn a_change_is_lost_only_when_its_silent_worker_cannot_make_it_any_more() 
 #[tokio::test]
 async fn a_call_that_arrives_after_the_deadline_of_its_step_is_not_made() {
     let (scene, app) = (Scene::new().await, login("app", "first"));
-    let (late, incoming) = mpsc::channel(QUEUE);
-    let (outgoing, mut answers) = mpsc::channel(QUEUE);
+    let (late, incoming) = mpsc::channel(QUEUE_CAPACITY);
+    let (outgoing, mut answers) = mpsc::channel(QUEUE_CAPACITY);
     tokio::spawn(serve_node(Arc::new(RealTools::default()), messages(incoming), outgoing));
     answers.recv().await.unwrap();
     let mut wire = scene.connect("dmz", "slow").await;
 
-    let (remote, request) = (scene.provider(Some("dmz")), InstallRequest::first(&app));
+    let (remote, request) = (scene.provider(Some("dmz")), InstallRequest::initial(&app));
     deadline::timeout(Duration::from_millis(50), remote.install(&request)).await.unwrap_err();
     late.send(wire.calls.recv().await.unwrap()).await.unwrap();
     let answer = loop {
-        if let ToNode::Answer { payload, .. } = answers.recv().await.unwrap() {
-            break call::read_answer::<String>(&payload);
+        if let ToNode::Response { payload, .. } = answers.recv().await.unwrap() {
+            break call::decode_response::<String>(&payload);
         }
     };
     assert!(answer.unwrap_err().message.contains("not done in time"));

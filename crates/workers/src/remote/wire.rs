@@ -4,13 +4,13 @@
 use std::collections::BTreeSet;
 
 use model::{
-    resource::{credential::Strategy, permissions::Permissions},
+    resource::{credential::Strategy, permissions::LeasePermissions},
     time::{Span, Time},
-    usage::Usage,
+    usage::ObservedUsage,
 };
 use provider_sdk::{
     ClosedSessions, Fault, InstallRequest, Login, LoginActivity, Material, Probe, Requirements,
-    RetireRequest, Rights, TemporaryUser, Verification,
+    RetireRequest, RightsByName, TemporaryUser, Verification,
 };
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
@@ -103,7 +103,7 @@ pub(super) struct SentRetire {
 pub(super) struct SentTemporary {
     login: SentLogin,
     role: String,
-    may: Option<Permissions>,
+    may: Option<LeasePermissions>,
     valid_until: Time,
 }
 
@@ -254,8 +254,8 @@ pub(super) trait PlainResult: Serialize + DeserializeOwned {}
 impl PlainResult for () {}
 impl PlainResult for String {}
 impl PlainResult for ClosedSessions {}
-impl PlainResult for Rights {}
-impl PlainResult for Usage {}
+impl PlainResult for RightsByName {}
+impl PlainResult for ObservedUsage {}
 impl PlainResult for LoginActivity {}
 impl PlainResult for Verification {}
 impl<T: Serialize + DeserializeOwned> PlainResult for Option<T> {}

@@ -10,23 +10,23 @@ use tokio::{
 };
 
 use super::{
-    HEARTBEAT, Payload, SILENCE, ToNode, ToWorker,
-    call::{Call, failure},
+    HEARTBEAT_INTERVAL, Payload, SILENCE_TIMEOUT, ToNode, ToWorker,
+    call::{ProviderCall, encode_failure},
     millis,
 };
-use crate::{Tools, thread_pool};
+use crate::{StepTools, thread_pool};
 
 /// Executes a node's calls until it disconnects or times out. Calls still in progress are then abandoned.
 pub async fn serve_node(
-    tools: Arc<dyn Tools>,
+    tools: Arc<dyn StepTools>,
     incoming: impl Stream<Item = ToWorker>,
     outgoing: mpsc::Sender<ToNode>,
 ) {
     let (mut incoming, mut running) = (pin!(incoming), FuturesUnordered::new());
     let epoch = Instant::now();
     let at = |clock_ms| epoch.checked_add(Duration::from_millis(clock_ms)).unwrap_or(epoch);
-    let (extend, trusted_until) = watch::channel(epoch + SILENCE);
-    let mut heartbeats = interval(HEARTBEAT);
+    let (extend, trusted_until) = watch::channel(epoch + SILENCE_TIMEOUT);
+    let mut heartbeats = interval(HEARTBEAT_INTERVAL);
     heartbeats.set_missed_tick_behavior(MissedTickBehavior::Delay);
     while Instant::now() < *trusted_until.borrow() {
         tokio::select! {
@@ -37,34 +37,34 @@ pub async fn serve_node(
                 }
             }
             Some((id, payload)) = running.next() => {
-                if outgoing.try_send(ToNode::Answer { id, payload }).is_err() {
+                if outgoing.try_send(ToNode::Response { id, payload }).is_err() {
                     return;
                 }
             }
             message = incoming.next() => match message {
                 None => return,
-                Some(ToWorker::Heard { clock_ms }) => {
-                    extend.send_replace(at(clock_ms).min(Instant::now()) + SILENCE);
+                Some(ToWorker::HeartbeatAck { clock_ms }) => {
+                    extend.send_replace(at(clock_ms).min(Instant::now()) + SILENCE_TIMEOUT);
                 }
                 Some(ToWorker::Call { id, deadline_ms, payload }) => {
-                    let result = make(payload, Arc::clone(&tools), at(deadline_ms), trusted_until.clone());
-                    running.push(async move { (id, result.await.unwrap_or_else(failure)) });
+                    let result = execute_fenced(payload, Arc::clone(&tools), at(deadline_ms), trusted_until.clone());
+                    running.push(async move { (id, result.await.unwrap_or_else(encode_failure)) });
                 }
             },
         }
     }
 }
 
-async fn make(
+async fn execute_fenced(
     call: Payload,
-    tools: Arc<dyn Tools>,
+    tools: Arc<dyn StepTools>,
     deadline: Instant,
     trusted_until: watch::Receiver<Instant>,
 ) -> Result<Payload, Fault> {
-    let call = Call::read(&call)?;
-    let late = || Fault::lost("the worker was not done in time, and has given up");
+    let call = ProviderCall::read(&call)?;
+    let late = || Fault::response_lost("the worker was not done in time, and has given up");
     thread_pool::run(call.secrets(), async move {
-        let mut work = pin!(call.make(&*tools));
+        let mut work = pin!(call.execute(&*tools));
         // A suspended process resumes before its timers fire, so check the clock on every poll.
         let fenced = poll_fn(|context| {
             let is_late = Instant::now() >= deadline.min(*trusted_until.borrow());

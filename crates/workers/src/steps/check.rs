@@ -4,33 +4,35 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use model::{
     process::attempt::Liveness,
-    watch::{Accounts, Survey},
+    watch::{TargetAccounts, TargetSurvey},
 };
-use provider_sdk::{Fault, Origin, PreflightIssue, Probe, Provider, Requirements, TEMPORARY_PREFIX};
+use provider_sdk::{Fault, PreflightIssue, Probe, Provider, Requirements, TEMPORARY_PREFIX, ValueOrigin};
 
-use super::Tools;
+use super::StepTools;
 use crate::{
     deadline::timeout,
-    task::{Check, TemplateAccess, Trial},
+    task::{LoginProbeRequest, TargetCheck, TemplateAccess},
     thread_pool,
 };
 
 /// Runs every read-only preflight check, with `within` as the timeout.
 pub async fn check(
-    check: Check,
-    tools: Arc<dyn Tools>,
+    check: TargetCheck,
+    tools: Arc<dyn StepTools>,
     within: Duration,
 ) -> Result<Vec<PreflightIssue>, Fault> {
     let timed_out = move |_| Fault::unreachable(format!("no answer within {} ms", within.as_millis()));
     let secrets = check.secrets();
-    thread_pool::run(secrets, async move { timeout(within, ask(&check, &*tools)).await.map_err(timed_out)? })
-        .await?
+    thread_pool::run(secrets, async move {
+        timeout(within, run_checks(&check, &*tools)).await.map_err(timed_out)?
+    })
+    .await?
 }
 
 /// Lists the users that may log in at a target, except temporary ones. Fails if the kind cannot list them.
 pub async fn list_logins(
-    check: Check,
-    tools: Arc<dyn Tools>,
+    check: TargetCheck,
+    tools: Arc<dyn StepTools>,
     within: Duration,
 ) -> Result<Vec<String>, Fault> {
     let timed_out = move |_| Fault::unreachable(format!("no answer within {} ms", within.as_millis()));
@@ -46,9 +48,9 @@ pub async fn list_logins(
 
 /// Lists the ids of the values that a target has issued for `account`.
 pub async fn list_issued(
-    trial: Trial,
+    trial: LoginProbeRequest,
     account: String,
-    tools: Arc<dyn Tools>,
+    tools: Arc<dyn StepTools>,
     within: Duration,
 ) -> Result<Vec<String>, Fault> {
     let timed_out = move |_| Fault::unreachable(format!("no answer within {} ms", within.as_millis()));
@@ -62,12 +64,12 @@ pub async fn list_issued(
 
 /// Lists the sessions at a target. With `watched`, also lists its logins and the rights of those users and roles.
 /// Returns `None` if this kind of target does not report sessions.
-pub async fn survey(
-    check: Check,
+pub async fn survey_target(
+    check: TargetCheck,
     watched: Option<BTreeSet<String>>,
-    tools: Arc<dyn Tools>,
+    tools: Arc<dyn StepTools>,
     within: Duration,
-) -> Result<Option<Survey>, Fault> {
+) -> Result<Option<TargetSurvey>, Fault> {
     let timed_out = move |_| Fault::unreachable(format!("no answer within {} ms", within.as_millis()));
     let secrets = check.secrets();
     let collect = async move {
@@ -80,7 +82,7 @@ pub async fn survey(
             }
             Err(fault) => return Err(fault),
         };
-        let Some(watched) = watched else { return Ok(Some(Survey { sessions, accounts: None })) };
+        let Some(watched) = watched else { return Ok(Some(TargetSurvey { sessions, accounts: None })) };
         let logins = provider
             .inspector()
             .list_logins()
@@ -88,16 +90,16 @@ pub async fn survey(
             .into_iter()
             .filter(|name| !name.starts_with(TEMPORARY_PREFIX));
         let rights = provider.inspector().list_rights(&watched).await?;
-        let accounts = Accounts { logins: logins.collect(), rights, are_sessions_hidden };
-        Ok(Some(Survey { sessions, accounts: Some(accounts) }))
+        let accounts = TargetAccounts { logins: logins.collect(), rights, are_sessions_hidden };
+        Ok(Some(TargetSurvey { sessions, accounts: Some(accounts) }))
     };
     thread_pool::run(secrets, async move { timeout(within, collect).await.map_err(timed_out)? }).await?
 }
 
-async fn ask(check: &Check, tools: &dyn Tools) -> Result<Vec<PreflightIssue>, Fault> {
+async fn run_checks(check: &TargetCheck, tools: &dyn StepTools) -> Result<Vec<PreflightIssue>, Fault> {
     let provider = tools.provider(&check.target, check.access.as_ref())?;
     if let Some(template) = &check.template {
-        return ask_about_template(&*provider, template).await;
+        return check_template(&*provider, template).await;
     }
     let requirements = Requirements {
         is_own_login: check.is_own_login,
@@ -108,10 +110,10 @@ async fn ask(check: &Check, tools: &dyn Tools) -> Result<Vec<PreflightIssue>, Fa
     };
     let mut issues = provider.check(requirements).await?;
     if let (Some(recorded), Some(strategy)) = (&check.recorded, &check.strategy)
-        && tools.capabilities(&check.target)?.origin == Origin::Issued
+        && tools.capabilities(&check.target)?.origin == ValueOrigin::Issued
     {
         for account in strategy.usernames() {
-            issues.extend(super::rotation::unrecorded_obstacle(recorded, account, &*provider).await?);
+            issues.extend(super::rotation::check_unrecorded_keys(recorded, account, &*provider).await?);
         }
     }
     if let Some(login) = check.login.as_ref().filter(|_| !check.target.is_manual()) {
@@ -132,7 +134,7 @@ async fn ask(check: &Check, tools: &dyn Tools) -> Result<Vec<PreflightIssue>, Fa
     Ok(issues)
 }
 
-async fn ask_about_template(
+async fn check_template(
     provider: &dyn Provider,
     template: &TemplateAccess,
 ) -> Result<Vec<PreflightIssue>, Fault> {
@@ -144,14 +146,17 @@ async fn ask_about_template(
     let mut issues =
         provider.check(Requirements { break_glass_roles: roles, ..Requirements::default() }).await?;
     if template.is_confined {
-        issues.extend(too_wide(provider, &template.role).await?);
+        issues.extend(check_role_scope(provider, &template.role).await?);
     }
     Ok(issues)
 }
 
 /// Reports an issue if `role` can access all data, which an autonomous identity may only do with an exception. Checked
 /// for every lease, because roles change at the target.
-pub(super) async fn too_wide(provider: &dyn Provider, role: &str) -> Result<Option<PreflightIssue>, Fault> {
+pub(super) async fn check_role_scope(
+    provider: &dyn Provider,
+    role: &str,
+) -> Result<Option<PreflightIssue>, Fault> {
     Ok(provider.temporary_users().right_to_all_data(role).await?.map(|right| {
         PreflightIssue::refused(format!(
             "`{role}` reaches all data ({right}), and is for an autonomous identity: name the data in `may`, or declare an `exception` with owner, reason and end"
@@ -160,13 +165,21 @@ pub(super) async fn too_wide(provider: &dyn Provider, role: &str) -> Result<Opti
 }
 
 /// Tries one login, with `within` as the timeout. Returns the result and an explanation.
-pub async fn try_login(trial: Trial, tools: Arc<dyn Tools>, within: Duration) -> (Liveness, String) {
+pub async fn try_login(
+    trial: LoginProbeRequest,
+    tools: Arc<dyn StepTools>,
+    within: Duration,
+) -> (Liveness, String) {
     let secrets = trial.access.iter().chain([&trial.login.material]).cloned().collect();
-    let tried = thread_pool::run(secrets, async move { attempt(&trial, &*tools, within).await });
+    let tried = thread_pool::run(secrets, async move { probe_login(&trial, &*tools, within).await });
     tried.await.unwrap_or_else(|fault| (Liveness::Unknown, fault.message))
 }
 
-async fn attempt(trial: &Trial, tools: &dyn Tools, within: Duration) -> (Liveness, String) {
+async fn probe_login(
+    trial: &LoginProbeRequest,
+    tools: &dyn StepTools,
+    within: Duration,
+) -> (Liveness, String) {
     let provider = match tools.provider(&trial.target, trial.access.as_ref()) {
         Ok(provider) => provider,
         Err(fault) => return (Liveness::Unknown, fault.message),

@@ -2,23 +2,23 @@
 
 use std::time::Duration;
 
-use model::process::attempt::{AtPlace, PlaceStatus, Sight, StepOutcome};
+use model::process::attempt::{PlaceObservation, PlaceStatus, StepOutcome, VersionObservation};
 use provider_sdk::{Login, Probe, Provider};
 
 use crate::deadline::timeout;
 
 /// Kept short: ending a lease does not depend on the consumers' address, which this node may be unable to reach.
-const CONSUMERS_AWAITED: Duration = Duration::from_secs(3);
+const CONSUMER_PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 const CONSUMERS: &str = "the consumers' address";
 
 /// `probes` are those of the target's own places. The address that the lease was given is tried as well.
-pub(super) async fn seen(
+pub(super) async fn refusal_outcome(
     note: String,
     mut probes: Vec<(String, Probe)>,
     login: &Login,
     provider: &dyn Provider,
 ) -> StepOutcome {
-    match timeout(CONSUMERS_AWAITED, provider.probe_for_consumers(login)).await {
+    match timeout(CONSUMER_PROBE_TIMEOUT, provider.probe_for_consumers(login)).await {
         Ok(Some((place, probe))) if place.is_empty() => probes.push((CONSUMERS.to_owned(), probe)),
         Ok(found) => probes.extend(found),
         Err(_) => probes.push((CONSUMERS.to_owned(), Probe::Unasked("it did not answer in time".to_owned()))),
@@ -32,7 +32,7 @@ pub(super) async fn seen(
             Probe::Unknown(fault) => (PlaceStatus::CannotBeAsked, fault.message),
             Probe::Unasked(reason) => (PlaceStatus::CannotBeAsked, reason),
         };
-        Sight { version: 0, at: AtPlace { place, found, note } }
+        VersionObservation { version: 0, at: PlaceObservation { place, found, note } }
     };
     StepOutcome::Seen { note, places: probes.into_iter().map(sight).collect() }
 }

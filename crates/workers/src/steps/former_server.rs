@@ -7,14 +7,14 @@ use std::{sync::Arc, time::Duration};
 
 use provider_sdk::{Fault, Login, Probe, Provider, RetireRequest};
 
-use super::Tools;
-use crate::{deadline::timeout, task::Trial, thread_pool};
+use super::StepTools;
+use crate::{deadline::timeout, task::LoginProbeRequest, thread_pool};
 
 /// A login that must no longer work on a former server.
 #[derive(Clone, Debug)]
 pub struct FormerLogin {
     /// The login, and the target as it was declared for that server.
-    pub trial: Trial,
+    pub trial: LoginProbeRequest,
     /// False if the access in `trial` is a placeholder: then the login is only tried, not ended.
     pub can_administer: bool,
     /// The logins of the same credential that stay in use.
@@ -26,22 +26,24 @@ pub struct FormerLogin {
 /// Ends the login and proves it refused. Returns the server's refusal.
 pub async fn end_at_former_server(
     former: FormerLogin,
-    tools: Arc<dyn Tools>,
+    tools: Arc<dyn StepTools>,
     within: Duration,
 ) -> Result<String, Fault> {
     let timed_out = move |_| Fault::unreachable(format!("no answer within {} ms", within.as_millis()));
     let logins = former.survivors.iter().chain([&former.trial.login]).map(|login| &login.material);
     let secrets = former.trial.access.iter().chain(logins).cloned().collect();
-    thread_pool::run(secrets, async move { timeout(within, end(&former, &*tools)).await.map_err(timed_out)? })
-        .await?
+    thread_pool::run(secrets, async move {
+        timeout(within, retire_login(&former, &*tools)).await.map_err(timed_out)?
+    })
+    .await?
 }
 
-async fn end(former: &FormerLogin, tools: &dyn Tools) -> Result<String, Fault> {
-    let Trial { target, access, login } = &former.trial;
+async fn retire_login(former: &FormerLogin, tools: &dyn StepTools) -> Result<String, Fault> {
+    let LoginProbeRequest { target, access, login } = &former.trial;
     let provider = tools.provider(target, access.as_ref())?;
     let provider = provider.as_ref();
     let survivor = former.survivors.iter().find(|it| it.principal == login.principal);
-    let refused = refusal(provider, login).await?;
+    let refused = probe_refusal(provider, login).await?;
     let was_live = refused.is_none();
     // If the user stays in use, a server that refuses the old password has the new one, so it is not a former server.
     if let Some(refusal) = refused.filter(|_| survivor.is_some() || !former.can_administer) {
@@ -54,7 +56,7 @@ async fn end(former: &FormerLogin, tools: &dyn Tools) -> Result<String, Fault> {
         )));
     }
     let kept = match survivor {
-        Some(survivor) if refusal(provider, survivor).await?.is_none() => Some(survivor),
+        Some(survivor) if probe_refusal(provider, survivor).await?.is_none() => Some(survivor),
         Some(_) | None => None,
     };
     let request = RetireRequest { login, survivor: kept };
@@ -66,7 +68,7 @@ async fn end(former: &FormerLogin, tools: &dyn Tools) -> Result<String, Fault> {
         return Err(Fault::unreachable(format!("sessions may go on at {place}: {reason}")));
     }
     let still_live = || Fault::retryable(format!("`{}` still logs in", login.principal));
-    let refusal = refusal(provider, login).await?.ok_or_else(still_live)?;
+    let refusal = probe_refusal(provider, login).await?.ok_or_else(still_live)?;
     if let Some(role) = &former.temporary_role {
         return Ok(match provider.temporary_users().remove_user(&login.principal, role).await {
             Ok(_) => refusal,
@@ -77,7 +79,7 @@ async fn end(former: &FormerLogin, tools: &dyn Tools) -> Result<String, Fault> {
 }
 
 /// Returns the server's reason for refusing a login, or `None` if any place accepts it.
-async fn refusal(provider: &dyn Provider, login: &Login) -> Result<Option<String>, Fault> {
+async fn probe_refusal(provider: &dyn Provider, login: &Login) -> Result<Option<String>, Fault> {
     let mut refusal = Err(Fault::permanent("the login cannot be tried from here"));
     let mut unanswered = None;
     for (_, probe) in provider.probe_everywhere(login).await {

@@ -6,13 +6,17 @@ use model::{
 };
 use provider_sdk::{Effect, Fault, Login, Probe, Provider, RetireRequest, TEMPORARY_PREFIX, TemporaryUser};
 
-use super::{Tools, cut, done, joined, no_such_step, wait};
+use super::{StepTools, describe_closed_sessions, done, join_notes, no_such_step, retry_delay};
 use crate::{
     crash::crash_point,
-    task::{Grant, Task},
+    task::{GrantContext, StepTask},
 };
 
-pub(super) async fn step(task: &Task, grant: &Grant, tools: &dyn Tools) -> Result<StepOutcome, Fault> {
+pub(super) async fn step(
+    task: &StepTask,
+    grant: &GrantContext,
+    tools: &dyn StepTools,
+) -> Result<StepOutcome, Fault> {
     if task.step == Step::Prepare {
         return prepare(task, grant, tools);
     }
@@ -36,8 +40,8 @@ pub(super) async fn step(task: &Task, grant: &Grant, tools: &dyn Tools) -> Resul
     match task.step {
         Step::Install => {
             if grant.is_confined {
-                provider_sdk::preflight::pass(
-                    super::check::too_wide(provider, &grant.role).await?.as_slice(),
+                provider_sdk::preflight::fail_if_blocking(
+                    super::check::check_role_scope(provider, &grant.role).await?.as_slice(),
                 )?;
             }
             let temporary = TemporaryUser {
@@ -48,13 +52,13 @@ pub(super) async fn step(task: &Task, grant: &Grant, tools: &dyn Tools) -> Resul
             };
             let note = provider.temporary_users().install_user(&temporary).await?;
             crash_point!("grant.install.done");
-            provider.verify(login).await.map_err(lasting)?;
+            provider.verify(login).await.map_err(after_install)?;
             Ok(done(note))
         }
         Step::Probe => Ok(StepOutcome::Probed(ProbeResult {
             candidate: provider.probe(login).await.liveness(),
             current: Liveness::Absent,
-            retry_after: wait(task, tools, FailureClass::Unreachable),
+            retry_after: retry_delay(task, tools, FailureClass::Unreachable),
         })),
         Step::Verify => provider.verify(login).await.map(|verified| done(verified.note)),
         Step::Retire => provider.retire(&request).await.map(done),
@@ -68,14 +72,18 @@ pub(super) async fn step(task: &Task, grant: &Grant, tools: &dyn Tools) -> Resul
 /// Closes sessions wherever possible. Fails if a place was unreachable, so that the step is retried.
 async fn sever(request: &RetireRequest<'_>, provider: &dyn Provider) -> Result<StepOutcome, Fault> {
     let severed = provider.sever(request).await?;
-    if severed.missed.is_empty() { Ok(done(cut(&severed))) } else { Err(Fault::unreachable(cut(&severed))) }
+    if severed.missed.is_empty() {
+        Ok(done(describe_closed_sessions(&severed)))
+    } else {
+        Err(Fault::unreachable(describe_closed_sessions(&severed)))
+    }
 }
 
 /// Requires a response from every place. Nothing else waits for a grant to end, so it can keep retrying.
 async fn prove_refused(
-    task: &Task,
-    grant: &Grant,
-    tools: &dyn Tools,
+    task: &StepTask,
+    grant: &GrantContext,
+    tools: &dyn StepTools,
     login: &Login,
     provider: &dyn Provider,
 ) -> Result<StepOutcome, Fault> {
@@ -93,23 +101,24 @@ async fn prove_refused(
             Probe::Live => format!("`{name}` still logs in{at}"),
             Probe::Admitted(reason) => format!("the password of `{name}` is still accepted{at}: {reason}"),
         };
-        let retry_after = wait(task, tools, FailureClass::Retryable);
+        let retry_after = retry_delay(task, tools, FailureClass::Retryable);
         return Ok(StepOutcome::StillLive { message, retry_after });
     }
     if grant.id.is_lease() {
-        return Ok(super::ended_lease::seen(joined(notes), probes, login, provider).await);
+        return Ok(super::ended_lease::refusal_outcome(join_notes(notes), probes, login, provider).await);
     }
-    Ok(done(joined(notes)))
+    Ok(done(join_notes(notes)))
 }
 
-fn prepare(task: &Task, grant: &Grant, tools: &dyn Tools) -> Result<StepOutcome, Fault> {
-    let principal = format!("{TEMPORARY_PREFIX}{}_{}", grant.id.number(), tools.suffix());
-    let sealed = task.seal(&tools.password(&task.target.secrets).into(), &associated::grant(grant.id))?;
+fn prepare(task: &StepTask, grant: &GrantContext, tools: &dyn StepTools) -> Result<StepOutcome, Fault> {
+    let principal = format!("{TEMPORARY_PREFIX}{}_{}", grant.id.number(), tools.random_suffix());
+    let sealed =
+        task.seal(&tools.generate_password(&task.target.secrets).into(), &associated::grant(grant.id))?;
     Ok(StepOutcome::Prepared { principal, sealed })
 }
 
 /// Handles a failure after the login was installed. If a retry may help, a probe has to decide.
-fn lasting(mut fault: Fault) -> Fault {
+fn after_install(mut fault: Fault) -> Fault {
     if matches!(fault.class, FailureClass::Retryable | FailureClass::Unreachable) {
         fault.effect = Effect::Unknown;
     }

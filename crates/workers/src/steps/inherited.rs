@@ -1,22 +1,22 @@
 //! Disables users whose password Revolve never had. A user that cannot be disabled is reported and blocks nothing else.
 
 use model::process::{
-    INHERITED,
-    attempt::{AtPlace, FailureClass, PlaceStatus, Sight, Step, StepOutcome},
+    INHERITED_VERSION,
+    attempt::{FailureClass, PlaceObservation, PlaceStatus, Step, StepOutcome, VersionObservation},
 };
-use provider_sdk::{Fault, Login, Origin, PlaceKind, Provider, RetireRequest};
+use provider_sdk::{Fault, Login, PlaceKind, Provider, RetireRequest, ValueOrigin};
 
-use super::{Tools, cut, done, rotation::take_back_unrecorded};
-use crate::task::{Rotation, Task};
+use super::{StepTools, describe_closed_sessions, done, rotation::retire_unrecorded_keys};
+use crate::task::{RotationContext, StepTask};
 
 /// After this many failed attempts, a transient fault is reported instead of retried.
-const TRIES: u32 = 3;
+const MAX_ATTEMPTS: u32 = 3;
 
 /// Disables the inherited users or closes their sessions, and merges the result into the step's `outcome`.
-pub(super) async fn end(
-    task: &Task,
-    rotation: &Rotation,
-    tools: &dyn Tools,
+pub(super) async fn retire_users(
+    task: &StepTask,
+    rotation: &RotationContext,
+    tools: &dyn StepTools,
     provider: &dyn Provider,
     outcome: StepOutcome,
 ) -> Result<StepOutcome, Fault> {
@@ -32,11 +32,11 @@ pub(super) async fn end(
     {
         notes.push(note);
     }
-    let is_issued = tools.capabilities(&task.target)?.origin == Origin::Issued;
+    let is_issued = tools.capabilities(&task.target)?.origin == ValueOrigin::Issued;
     for user in &rotation.inherited {
-        let placeholder = Login::new(user, tools.password(&task.target.secrets));
+        let placeholder = Login::new(user, tools.generate_password(&task.target.secrets));
         let ended = match (task.step == Step::Retire, is_issued) {
-            (true, true) => take_back_unrecorded(rotation, user, provider)
+            (true, true) => retire_unrecorded_keys(rotation, user, provider)
                 .await
                 .map(|()| format!("`{user}` has no value any more")),
             (true, false) => close(provider, &placeholder).await,
@@ -47,14 +47,18 @@ pub(super) async fn end(
             Ok(note) => notes.push(note),
             Err(fault)
                 if fault.class == FailureClass::Unreachable
-                    || fault.class.may_pass() && task.failures < TRIES =>
+                    || fault.class.is_transient() && task.failures < MAX_ATTEMPTS =>
             {
                 return Err(fault);
             }
             Err(fault) => {
                 notes.push(format!("`{user}` may still log in: {fault}"));
-                let at = AtPlace { place: user.clone(), found: PlaceStatus::NotReached, note: fault.message };
-                places.push(Sight { version: INHERITED, at });
+                let at = PlaceObservation {
+                    place: user.clone(),
+                    found: PlaceStatus::NotReached,
+                    note: fault.message,
+                };
+                places.push(VersionObservation { version: INHERITED_VERSION, at });
             }
         }
     }
@@ -65,16 +69,19 @@ pub(super) async fn end(
 async fn close(provider: &dyn Provider, placeholder: &Login) -> Result<String, Fault> {
     let note = provider.accounts().close_user(placeholder).await?;
     let servers = provider.places().await?.into_iter().filter(|it| it.kind == PlaceKind::Server);
-    everywhere(note, servers.filter_map(|it| Some((it.name, it.hindrance?))).collect())
+    require_all_places(note, servers.filter_map(|it| Some((it.name, it.hindrance?))).collect())
 }
 
 async fn sever(provider: &dyn Provider, placeholder: &Login) -> Result<String, Fault> {
     let severed = provider.sever(&RetireRequest { login: placeholder, survivor: None }).await?;
-    everywhere(format!("`{}`: {}", placeholder.principal, cut(&severed)), severed.missed)
+    require_all_places(
+        format!("`{}`: {}", placeholder.principal, describe_closed_sessions(&severed)),
+        severed.missed,
+    )
 }
 
 /// Fails permanently if a place was missed. A later retry is unsafe: by then the user may have a new password in use.
-fn everywhere(note: String, missed: Vec<(String, String)>) -> Result<String, Fault> {
+fn require_all_places(note: String, missed: Vec<(String, String)>) -> Result<String, Fault> {
     let missed: Vec<String> =
         missed.into_iter().map(|(place, why)| format!("{place} was not reached: {why}")).collect();
     if missed.is_empty() { Ok(note) } else { Err(Fault::permanent(missed.join("; "))) }

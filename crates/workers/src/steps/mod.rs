@@ -17,10 +17,10 @@ mod usage;
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
-pub use check::{check, list_issued, list_logins, survey, try_login};
+pub use check::{check, list_issued, list_logins, survey_target, try_login};
 pub use former_server::{FormerLogin, end_at_former_server};
 use model::{
-    process::attempt::{Failure, FailureClass, Step, StepOutcome},
+    process::attempt::{FailureClass, Step, StepFailure, StepOutcome},
     resource::target::{SecretPolicy, Target},
     time::Span,
 };
@@ -33,14 +33,14 @@ use rand::{
     RngExt as _,
     distr::{Alphanumeric, SampleString},
 };
-pub use stores::{RepairMode, StoreLook, look_at_stores};
-pub use usage::measure;
+pub use stores::{RepairMode, StoreCheckReport, check_stores};
+pub use usage::measure_usage;
 
 use crate::{
     crash::crash_point,
     deadline::timeout,
     placement, retry,
-    task::{StorePlacement, Subject, Task},
+    task::{StepSubject, StepTask, StorePlacement},
     thread_pool,
 };
 
@@ -50,7 +50,7 @@ const NAME_SUFFIX: usize = 6;
 
 /// The side effects that steps need. The simulation replaces them.
 #[async_trait]
-pub trait Tools: Send + Sync {
+pub trait StepTools: Send + Sync {
     fn provider(&self, target: &Target, access: Option<&Material>) -> Result<Box<dyn Provider>, Fault>;
 
     fn capabilities(&self, target: &Target) -> Result<Capabilities, Fault>;
@@ -58,13 +58,13 @@ pub trait Tools: Send + Sync {
     async fn store(&self, placed: &StorePlacement) -> Result<Box<dyn Store>, Fault>;
 
     /// Generates a fresh password.
-    fn password(&self, policy: &SecretPolicy) -> Password;
+    fn generate_password(&self, policy: &SecretPolicy) -> Password;
 
     /// Returns random letters and digits for a user name.
-    fn suffix(&self) -> String;
+    fn random_suffix(&self) -> String;
 
     /// Returns a random number between 0 and 1.
-    fn chance(&self) -> f64;
+    fn random_fraction(&self) -> f64;
 }
 
 /// Real targets and stores, and the thread's cryptographic generator.
@@ -74,13 +74,14 @@ pub struct RealTools {
 }
 
 #[async_trait]
-impl Tools for RealTools {
+impl StepTools for RealTools {
     fn provider(&self, target: &Target, access: Option<&Material>) -> Result<Box<dyn Provider>, Fault> {
         target::connect(target, access, &self.node)
     }
 
     fn capabilities(&self, target: &Target) -> Result<Capabilities, Fault> {
-        let kind = target::kind(&target.provider).map_err(|error| Fault::permanent(error.to_string()))?;
+        let kind = target::find_target_kind(&target.provider)
+            .map_err(|error| Fault::permanent(error.to_string()))?;
         Ok(kind.capabilities(target))
     }
 
@@ -88,60 +89,60 @@ impl Tools for RealTools {
         placement::open(placed, &self.node).await
     }
 
-    fn password(&self, policy: &SecretPolicy) -> Password {
+    fn generate_password(&self, policy: &SecretPolicy) -> Password {
         Password::generate(policy)
     }
 
-    fn suffix(&self) -> String {
+    fn random_suffix(&self) -> String {
         Alphanumeric.sample_string(&mut rand::rng(), NAME_SUFFIX).to_lowercase()
     }
 
-    fn chance(&self) -> f64 {
+    fn random_fraction(&self) -> f64 {
         rand::rng().random()
     }
 }
 
 /// Runs one step on the thread pool, with `within` as the timeout.
-pub async fn perform(task: Task, tools: Arc<dyn Tools>, within: Duration) -> StepOutcome {
+pub async fn perform_step(task: StepTask, tools: Arc<dyn StepTools>, within: Duration) -> StepOutcome {
     let (task, pool_tools) = (Arc::new(task), Arc::clone(&tools));
     let pool_task = Arc::clone(&task);
     let done = thread_pool::run(task.secrets(), async move {
         let outcome = timeout(within, step(&pool_task, &*pool_tools)).await;
-        outcome.unwrap_or_else(|_| cut_off(&pool_task, &*pool_tools, within))
+        outcome.unwrap_or_else(|_| timeout_outcome(&pool_task, &*pool_tools, within))
     });
-    done.await.unwrap_or_else(|fault| failed(&task, &*tools, fault))
+    done.await.unwrap_or_else(|fault| failure_outcome(&task, &*tools, fault))
 }
 
 /// Runs one step without a timeout.
-pub async fn step(task: &Task, tools: &dyn Tools) -> StepOutcome {
+pub async fn step(task: &StepTask, tools: &dyn StepTools) -> StepOutcome {
     let outcome = match &task.subject {
-        Subject::Rotation(rotation) => {
+        StepSubject::Rotation(rotation) => {
             crash_point!("{}.before", task.step.as_str());
             let direct = proxy::bypass(task, rotation);
             let outcome = rotation::step(direct.as_ref().unwrap_or(task), rotation, tools).await;
             crash_point!("{}.after", task.step.as_str());
             outcome
         }
-        Subject::Grant(grant) => {
+        StepSubject::Grant(grant) => {
             crash_point!("grant.{}.before", task.step.as_str());
             let outcome = grant::step(task, grant, tools).await;
             crash_point!("grant.{}.after", task.step.as_str());
             outcome
         }
     };
-    outcome.unwrap_or_else(|fault| failed(task, tools, fault))
+    outcome.unwrap_or_else(|fault| failure_outcome(task, tools, fault))
 }
 
 /// The outcome of a step that timed out. An install's effect is unknown; any other step can be repeated.
 #[must_use]
-pub fn cut_off(task: &Task, tools: &dyn Tools, within: Duration) -> StepOutcome {
+pub fn timeout_outcome(task: &StepTask, tools: &dyn StepTools, within: Duration) -> StepOutcome {
     let message = format!("not done within {} ms, given up on", within.as_millis());
-    failed(task, tools, Fault { effect: Effect::Unknown, ..Fault::retryable(message) })
+    failure_outcome(task, tools, Fault { effect: Effect::Unknown, ..Fault::retryable(message) })
 }
 
 /// Caps the retry delay once the target has changed: a consumer may be locked out, or a revoked login still work. Rejected
 /// admin logins are exempt, since frequent retries could lock the account.
-const fn longest_wait(class: FailureClass) -> Span {
+const fn max_retry_delay(class: FailureClass) -> Span {
     match class {
         FailureClass::Retryable | FailureClass::Unreachable => Span::seconds(15),
         FailureClass::RejectedByTarget | FailureClass::Permanent => Span::minutes(1),
@@ -150,22 +151,22 @@ const fn longest_wait(class: FailureClass) -> Span {
 }
 
 /// Converts a fault to an outcome. Only an install can have an unknown outcome.
-fn failed(task: &Task, tools: &dyn Tools, fault: Fault) -> StepOutcome {
+fn failure_outcome(task: &StepTask, tools: &dyn StepTools, fault: Fault) -> StepOutcome {
     match (task.step, fault.effect) {
         (Step::Install, Effect::Unknown) => StepOutcome::Unknown { message: fault.message },
         _ => StepOutcome::Failed {
-            retry_after: wait(task, tools, fault.class),
-            failure: Failure { class: fault.class, message: fault.message },
+            retry_after: retry_delay(task, tools, fault.class),
+            failure: StepFailure { class: fault.class, message: fault.message },
         },
     }
 }
 
-fn wait(task: &Task, tools: &dyn Tools, class: FailureClass) -> Span {
-    let wait = retry::delay(task.failures, class, tools.chance());
-    if follows_the_change(task.step) { wait.min(longest_wait(class)) } else { wait }
+fn retry_delay(task: &StepTask, tools: &dyn StepTools, class: FailureClass) -> Span {
+    let wait = retry::delay(task.failures, class, tools.random_fraction());
+    if runs_after_install(task.step) { wait.min(max_retry_delay(class)) } else { wait }
 }
 
-const fn follows_the_change(step: Step) -> bool {
+const fn runs_after_install(step: Step) -> bool {
     match step {
         Step::Verify
         | Step::Publish
@@ -182,7 +183,7 @@ fn done(note: impl Into<String>) -> StepOutcome {
     StepOutcome::Done { note: note.into() }
 }
 
-fn cut(severed: &ClosedSessions) -> String {
+fn describe_closed_sessions(severed: &ClosedSessions) -> String {
     let mut text = match severed.count {
         1 => "1 session cut".to_owned(),
         count => format!("{count} sessions cut"),
@@ -194,7 +195,7 @@ fn cut(severed: &ClosedSessions) -> String {
 }
 
 /// Joins the notes in order, without duplicates.
-fn joined(notes: Vec<String>) -> String {
+fn join_notes(notes: Vec<String>) -> String {
     let mut seen = BTreeSet::new();
     let notes: Vec<_> = notes.into_iter().filter(|note| seen.insert(note.clone())).collect();
     notes.join("; ")

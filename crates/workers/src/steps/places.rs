@@ -3,26 +3,32 @@
 use std::{sync::Arc, time::Duration};
 
 use model::{
-    process::attempt::{AtPlace, Failure, FailureClass, Liveness, PlaceStatus, Sight, StepOutcome},
+    process::attempt::{
+        FailureClass, Liveness, PlaceObservation, PlaceStatus, StepFailure, StepOutcome, VersionObservation,
+    },
     time::Span,
 };
-use provider_sdk::{ClosedSessions, Fault, Login, Place, Probe, Provider, fault::without_place};
+use provider_sdk::{ClosedSessions, Fault, Login, Probe, Provider, TargetPlace, fault::strip_place_prefix};
 
-use super::{Tools, cut, done, joined, rotation::candidate, wait};
+use super::{StepTools, describe_closed_sessions, done, join_notes, retry_delay, rotation::candidate};
 use crate::{
     deadline::timeout,
-    task::{Check, OpenedVersion, Rotation, Task},
+    task::{OpenedVersion, RotationContext, StepTask, TargetCheck},
     thread_pool,
 };
 
 /// Login attempts at the consumers' address. A proxy there may take a moment to learn a new password.
-const TRIES_FOR_CONSUMERS: u32 = 3;
-const BETWEEN_TRIES: Duration = Duration::from_millis(400);
+const CONSUMER_PROBE_ATTEMPTS: u32 = 3;
+const CONSUMER_PROBE_INTERVAL: Duration = Duration::from_millis(400);
 /// The retry delay after a refusal there. It is short, because the application may have no working login.
-const TRIED_AGAIN_AFTER: Span = Span(500);
+const REFUSAL_RETRY_DELAY: Span = Span(500);
 
 /// Queries a target for its places, with `within` as the timeout.
-pub async fn list_places(check: Check, tools: Arc<dyn Tools>, within: Duration) -> Result<Vec<Place>, Fault> {
+pub async fn list_places(
+    check: TargetCheck,
+    tools: Arc<dyn StepTools>,
+    within: Duration,
+) -> Result<Vec<TargetPlace>, Fault> {
     let timed_out = move |_| Fault::unreachable(format!("no answer within {} ms", within.as_millis()));
     let secrets = check.secrets();
     let list = async move {
@@ -33,7 +39,10 @@ pub async fn list_places(check: Check, tools: Arc<dyn Tools>, within: Duration) 
 }
 
 /// Verifies that the target accepts the candidate, including at the consumers' address.
-pub(super) async fn verify(rotation: &Rotation, provider: &dyn Provider) -> Result<StepOutcome, Fault> {
+pub(super) async fn verify(
+    rotation: &RotationContext,
+    provider: &dyn Provider,
+) -> Result<StepOutcome, Fault> {
     let opened = candidate(rotation)?;
     let verified = provider.verify(&opened.login).await?;
     let mut notes = vec![verified.note];
@@ -42,7 +51,7 @@ pub(super) async fn verify(rotation: &Rotation, provider: &dyn Provider) -> Resu
     // Applications may read at any replica. Waiting for it costs nothing while the login in use still works.
     let has_overlap = rotation.current.is_some() && rotation.strategy.has_overlap();
     if let Some(replica) = lagging.as_ref().filter(|_| has_overlap) {
-        return Err(waiting_for(replica, opened));
+        return Err(replica_lag_fault(replica, opened));
     }
     if let Some((place, probe)) = probe_for_consumers(&opened.login, provider).await {
         match &probe {
@@ -52,14 +61,14 @@ pub(super) async fn verify(rotation: &Rotation, provider: &dyn Provider) -> Resu
             Probe::Refused(reason) => {
                 // A pooler may look passwords up at the replica.
                 return match lagging {
-                    Some(replica) => Err(waiting_for(&replica, opened)),
+                    Some(replica) => Err(replica_lag_fault(&replica, opened)),
                     None => Ok(refused_for_consumers(opened, &place, reason)),
                 };
             }
-            Probe::Unknown(_) if probe.is_lagging() => return Err(waiting_for(&place, opened)),
+            Probe::Unknown(_) if probe.is_lagging() => return Err(replica_lag_fault(&place, opened)),
             Probe::Unknown(fault) if place.is_empty() => return Err(fault.clone()),
             Probe::Unknown(fault) if rotation.has_worked_at(&place) => {
-                return Err(fault.clone().within(&format!("{place}, where consumers connect")));
+                return Err(fault.clone().with_context(&format!("{place}, where consumers connect")));
             }
             // Consumers may be able to reach an address that this node cannot.
             Probe::Unknown(fault) => {
@@ -72,11 +81,11 @@ pub(super) async fn verify(rotation: &Rotation, provider: &dyn Provider) -> Resu
         places.retain(|(known, _)| *known != place);
         places.push((place, probe));
     }
-    let sights = places.into_iter().map(|(place, probe)| sight(opened, place, probe)).collect();
-    Ok(seen(joined(notes), sights))
+    let sights = places.into_iter().map(|(place, probe)| to_observation(opened, place, probe)).collect();
+    Ok(outcome_with_places(join_notes(notes), sights))
 }
 
-fn waiting_for(replica: &str, opened: &OpenedVersion) -> Fault {
+fn replica_lag_fault(replica: &str, opened: &OpenedVersion) -> Fault {
     Fault::unreachable(format!(
         "waiting for {replica} to replay the password of `{}`",
         opened.login.principal
@@ -85,11 +94,11 @@ fn waiting_for(replica: &str, opened: &OpenedVersion) -> Fault {
 
 pub(super) async fn probe_for_consumers(login: &Login, provider: &dyn Provider) -> Option<(String, Probe)> {
     let mut last = provider.probe_for_consumers(login).await?;
-    for _ in 1..TRIES_FOR_CONSUMERS {
+    for _ in 1..CONSUMER_PROBE_ATTEMPTS {
         if !matches!(last.1, Probe::Refused(_)) {
             break;
         }
-        tokio::time::sleep(BETWEEN_TRIES).await;
+        tokio::time::sleep(CONSUMER_PROBE_INTERVAL).await;
         last = provider.probe_for_consumers(login).await?;
     }
     Some(last)
@@ -101,12 +110,12 @@ fn refused_for_consumers(opened: &OpenedVersion, place: &str, reason: &str) -> S
          list of its own",
         opened.login.principal
     );
-    let failure = Failure { class: FailureClass::RejectedByTarget, message };
-    StepOutcome::Failed { failure, retry_after: TRIED_AGAIN_AFTER }
+    let failure = StepFailure { class: FailureClass::RejectedByTarget, message };
+    StepOutcome::Failed { failure, retry_after: REFUSAL_RETRY_DELAY }
 }
 
 /// Returns a login's liveness, ignoring unreachable places as the install did. Used while there is no other login.
-pub(super) async fn liveness_where_it_answers(login: &Login, provider: &dyn Provider) -> Liveness {
+pub(super) async fn liveness_at_reachable_places(login: &Login, provider: &dyn Provider) -> Liveness {
     let seen = provider.probe_everywhere(login).await;
     let seen: Vec<Liveness> = seen.iter().map(|(_, probe)| probe.liveness()).collect();
     let first = [Liveness::Refused, Liveness::Live].into_iter().find(|one| seen.contains(one));
@@ -114,29 +123,29 @@ pub(super) async fn liveness_where_it_answers(login: &Login, provider: &dyn Prov
 }
 
 /// Reports closed sessions. Each version stays pending wherever none could be closed.
-pub(super) fn severed(
+pub(super) fn sever_outcome(
     retiring: &[OpenedVersion],
     severed: &ClosedSessions,
     unseen: Option<String>,
 ) -> StepOutcome {
-    let mut notes = vec![cut(severed)];
+    let mut notes = vec![describe_closed_sessions(severed)];
     notes.extend(unseen);
     let missed = |opened: &OpenedVersion| {
         let version = opened.number;
-        let at = |(place, reason): &(String, String)| AtPlace {
+        let at = |(place, reason): &(String, String)| PlaceObservation {
             place: place.clone(),
             found: PlaceStatus::NotReached,
-            note: format!("what was open may go on: {}", without_place(reason, place)),
+            note: format!("what was open may go on: {}", strip_place_prefix(reason, place)),
         };
-        severed.missed.iter().map(move |it| Sight { version, at: at(it) }).collect::<Vec<_>>()
+        severed.missed.iter().map(move |it| VersionObservation { version, at: at(it) }).collect::<Vec<_>>()
     };
     StepOutcome::Seen { note: notes.join("; "), places: retiring.iter().flat_map(missed).collect() }
 }
 
 /// Tries each version at each place; all must refuse it. An unreachable place stays pending, provided that others answered.
 pub(super) async fn prove_refused(
-    task: &Task,
-    tools: &dyn Tools,
+    task: &StepTask,
+    tools: &dyn StepTools,
     retiring: &[OpenedVersion],
     provider: &dyn Provider,
 ) -> Result<StepOutcome, Fault> {
@@ -161,30 +170,30 @@ pub(super) async fn prove_refused(
                 }
                 Probe::Refused(reason) => {
                     notes.push(format!("`{name}`{at}: {reason}"));
-                    sights.push(sight(opened, place, probe));
+                    sights.push(to_observation(opened, place, probe));
                     continue;
                 }
                 Probe::Unknown(_) | Probe::Unasked(_) => {
-                    let sight = sight(opened, place, probe);
+                    let sight = to_observation(opened, place, probe);
                     notes.push(format!("`{name}`{at}: {}, {}", sight.at.found.as_str(), sight.at.note));
                     sights.push(sight);
                     continue;
                 }
             };
-            let retry_after = wait(task, tools, FailureClass::Retryable);
+            let retry_after = retry_delay(task, tools, FailureClass::Retryable);
             return Ok(StepOutcome::StillLive { message: live, retry_after });
         }
     }
-    Ok(seen(joined(notes), sights))
+    Ok(outcome_with_places(join_notes(notes), sights))
 }
 
 /// Builds the outcome. A target's only place has no name, and is not recorded separately.
-fn seen(note: String, mut places: Vec<Sight>) -> StepOutcome {
+fn outcome_with_places(note: String, mut places: Vec<VersionObservation>) -> StepOutcome {
     places.retain(|sight| !sight.at.place.is_empty());
     if places.is_empty() { done(note) } else { StepOutcome::Seen { note, places } }
 }
 
-fn sight(opened: &OpenedVersion, place: String, probe: Probe) -> Sight {
+fn to_observation(opened: &OpenedVersion, place: String, probe: Probe) -> VersionObservation {
     let (found, note) = match probe {
         Probe::Live => (PlaceStatus::Works, String::new()),
         Probe::Admitted(reason) => (PlaceStatus::Works, reason),
@@ -192,6 +201,6 @@ fn sight(opened: &OpenedVersion, place: String, probe: Probe) -> Sight {
         Probe::Unknown(fault) => (PlaceStatus::NotReached, fault.message),
         Probe::Unasked(reason) => (PlaceStatus::CannotBeAsked, reason),
     };
-    let note = without_place(&note, &place).to_owned();
-    Sight { version: opened.number, at: AtPlace { place, found, note } }
+    let note = strip_place_prefix(&note, &place).to_owned();
+    VersionObservation { version: opened.number, at: PlaceObservation { place, found, note } }
 }

@@ -5,15 +5,15 @@ use model::process::attempt::{FailureClass, Step};
 use provider_sdk::{Fault, Probe, Provider, rds_host::is_rds_proxy};
 
 use super::{places::probe_for_consumers, rotation::candidate};
-use crate::task::{Rotation, Task};
+use crate::task::{RotationContext, StepTask};
 
 /// Failed attempts after which a proxy is no longer expected to accept the login. The waits between them add up to about five
 /// minutes.
-const PATIENT_ATTEMPTS: u32 = 24;
+const MAX_PROXY_ATTEMPTS: u32 = 24;
 const PROXY_PARAMS: [&str; 3] = ["consumer_host", "consumer_port", "consumer_tls"];
 
 /// Whether consumers connect to a proxy that reads one of the credential's stores.
-pub(super) fn reads_store(task: &Task, rotation: &Rotation) -> bool {
+pub(super) fn reads_store(task: &StepTask, rotation: &RotationContext) -> bool {
     let param = |name: &str| task.target.params.get(name).map(|value| value.trim());
     let declared = param("consumer_auth").map(|source| source == "store");
     !rotation.placements.is_empty()
@@ -21,7 +21,7 @@ pub(super) fn reads_store(task: &Task, rotation: &Rotation) -> bool {
 }
 
 /// The task to verify a candidate with, if it has to bypass such a proxy.
-pub(super) fn bypass(task: &Task, rotation: &Rotation) -> Option<Task> {
+pub(super) fn bypass(task: &StepTask, rotation: &RotationContext) -> Option<StepTask> {
     (task.step == Step::Verify && reads_store(task, rotation)).then(|| {
         let mut direct = task.clone();
         direct.target.params.retain(|name, _| !PROXY_PARAMS.contains(&name.as_str()));
@@ -31,8 +31,8 @@ pub(super) fn bypass(task: &Task, rotation: &Rotation) -> Option<Task> {
 
 /// Proves that the proxy accepts the published candidate. Returns a note, unless the target cannot try logins there.
 pub(super) async fn verify(
-    task: &Task,
-    rotation: &Rotation,
+    task: &StepTask,
+    rotation: &RotationContext,
     provider: &dyn Provider,
 ) -> Result<Option<String>, Fault> {
     let login = &candidate(rotation)?.login;
@@ -51,11 +51,11 @@ pub(super) async fn verify(
         }
     };
     let refused = format!("`{}` is refused at {place}, where consumers connect: {reason}", login.principal);
-    if task.failures >= PATIENT_ATTEMPTS {
+    if task.failures >= MAX_PROXY_ATTEMPTS {
         return Err(Fault::rejected(refused)
-            .advised("check that the proxy reads this credential's secret in the store"));
+            .with_advice("check that the proxy reads this credential's secret in the store"));
     }
     // `Unreachable` would delay an abort until the attempt's deadline. But `Retryable` soon quarantines a first rotation.
     let class = if rotation.current.is_some() { FailureClass::Retryable } else { FailureClass::Unreachable };
-    Err(Fault::new(class, refused).advised("waiting for the proxy to read the store"))
+    Err(Fault::new(class, refused).with_advice("waiting for the proxy to read the store"))
 }

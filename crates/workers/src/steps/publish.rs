@@ -4,23 +4,23 @@ use model::process::attempt::StepOutcome;
 use provider_sdk::{Fault, Provider};
 
 use super::{
-    Tools, done, proxy,
-    rotation::{at_store, bundle, candidate},
+    StepTools, done, proxy,
+    rotation::{bundle, candidate, with_store_context},
 };
 use crate::{
     crash::crash_point,
-    task::{Rotation, Task},
+    task::{RotationContext, StepTask},
 };
 
 pub(super) async fn publish(
-    task: &Task,
-    rotation: &Rotation,
-    tools: &dyn Tools,
+    task: &StepTask,
+    rotation: &RotationContext,
+    tools: &dyn StepTools,
     provider: &dyn Provider,
 ) -> Result<StepOutcome, Fault> {
     let bundle = bundle(task, rotation, candidate(rotation)?)?;
     for placement in &rotation.placements {
-        let with_context = |fault| at_store(fault, placement.store.name.as_str(), &placement.path);
+        let with_context = |fault| with_store_context(fault, placement.store.name.as_str(), &placement.path);
         let store = tools.store(placement).await.map_err(with_context)?;
         // Staged again: a store may have been added, or the target have moved, since the install.
         store.stage(&placement.path, &bundle).await.map_err(with_context)?;

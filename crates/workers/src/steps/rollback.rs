@@ -4,12 +4,15 @@ use model::process::attempt::StepOutcome;
 use provider_sdk::{Fault, Login, Probe, Provider, RetireRequest};
 
 use super::{
-    Tools, cut, done, joined,
-    rotation::{admin_not_disabled, at_store, bundle, disables_admin, installing, take_back_unrecorded},
+    StepTools, describe_closed_sessions, done, join_notes,
+    rotation::{
+        admin_not_disabled, bundle, disables_admin, install_request, retire_unrecorded_keys,
+        with_store_context,
+    },
 };
 use crate::{
     crash::crash_point,
-    task::{InstallProgress, OpenedVersion, Rotation, Task},
+    task::{InstallProgress, OpenedVersion, RotationContext, StepTask},
 };
 
 /// Failed attempts to remove an unused candidate from a store before the abort goes on without that.
@@ -18,9 +21,9 @@ const UNSTAGE_RETRIES: u32 = 3;
 /// Restores the target, then the stores, and then retires the candidate. The old login must work before consumers
 /// return to it.
 pub(super) async fn rollback(
-    task: &Task,
-    rotation: &Rotation,
-    tools: &dyn Tools,
+    task: &StepTask,
+    rotation: &RotationContext,
+    tools: &dyn StepTools,
     provider: Result<Box<dyn Provider>, Fault>,
 ) -> Result<StepOutcome, Fault> {
     let current = rotation.current.as_ref();
@@ -39,13 +42,13 @@ pub(super) async fn rollback(
     }
     if let Some(current) = current {
         if matches!(provider.probe(&current.login).await, Probe::Refused(_)) {
-            provider.install(&installing(rotation, &current.login)).await?;
+            provider.install(&install_request(rotation, &current.login)).await?;
         }
         provider.verify(&current.login).await?;
     }
     crash_point!("rollback.target");
     if !has_value {
-        take_back_unrecorded(rotation, &candidate.login.principal, provider).await?;
+        retire_unrecorded_keys(rotation, &candidate.login.principal, provider).await?;
         return Ok(done("the target had not issued a value"));
     }
     restore(task, rotation, tools, candidate).await?;
@@ -60,8 +63,8 @@ pub(super) async fn rollback(
         return Err(admin_not_disabled(&candidate.login.principal));
     }
     let mut notes = vec![provider.retire(&request).await?];
-    if tells_sessions_apart(task, tools, candidate, current)? {
-        notes.push(cut(&provider.sever(&request).await?));
+    if can_distinguish_sessions(task, tools, candidate, current)? {
+        notes.push(describe_closed_sessions(&provider.sever(&request).await?));
     }
     match provider.probe(&candidate.login).await {
         Probe::Refused(_) => {}
@@ -75,13 +78,13 @@ pub(super) async fn rollback(
         Some(version) => format!("version {} logs in", version.number),
         None => "there was no version before".to_owned(),
     });
-    Ok(done(joined(notes)))
+    Ok(done(join_notes(notes)))
 }
 
 async fn has_reached_target(
-    task: &Task,
-    rotation: &Rotation,
-    tools: &dyn Tools,
+    task: &StepTask,
+    rotation: &RotationContext,
+    tools: &dyn StepTools,
     provider: Result<&dyn Provider, Fault>,
     candidate: &OpenedVersion,
 ) -> Result<bool, Fault> {
@@ -103,9 +106,9 @@ async fn has_reached_target(
 
 /// Removes a candidate that never reached the target from the stores.
 async fn unstage(
-    task: &Task,
-    rotation: &Rotation,
-    tools: &dyn Tools,
+    task: &StepTask,
+    rotation: &RotationContext,
+    tools: &dyn StepTools,
     candidate: &OpenedVersion,
 ) -> Result<StepOutcome, Fault> {
     let name = &candidate.login.principal;
@@ -122,7 +125,7 @@ async fn unstage(
     match restored {
         Ok(()) => Ok(done(unchanged)),
         // The store may be the very reason why the install failed. A staged value is given to no consumer.
-        Err(fault) if !fault.class.may_pass() || task.failures >= UNSTAGE_RETRIES => {
+        Err(fault) if !fault.class.is_transient() || task.failures >= UNSTAGE_RETRIES => {
             Ok(done(format!("{unchanged}. An unused copy of it may remain staged in {fault}")))
         }
         Err(fault) => Err(fault),
@@ -131,8 +134,8 @@ async fn unstage(
 
 /// Whether any place of the target has exactly this value: it accepts the login and refuses a wrong password.
 async fn is_accepted(
-    task: &Task,
-    tools: &dyn Tools,
+    task: &StepTask,
+    tools: &dyn StepTools,
     provider: &dyn Provider,
     login: &Login,
 ) -> Result<bool, Fault> {
@@ -147,7 +150,10 @@ async fn is_accepted(
     if !is_live {
         return unanswered.map_or(Ok(false), Err);
     }
-    let wrong = Login::new(&login.principal, login.material.altered(&tools.password(&task.target.secrets)));
+    let wrong = Login::new(
+        &login.principal,
+        login.material.with_all_replaced(&tools.generate_password(&task.target.secrets)),
+    );
     match provider.probe(&wrong).await {
         Probe::Live | Probe::Admitted(_) => Ok(false),
         Probe::Refused(_) | Probe::Unasked(_) => Ok(true),
@@ -156,15 +162,15 @@ async fn is_accepted(
 }
 
 async fn restore(
-    task: &Task,
-    rotation: &Rotation,
-    tools: &dyn Tools,
+    task: &StepTask,
+    rotation: &RotationContext,
+    tools: &dyn StepTools,
     candidate: &OpenedVersion,
 ) -> Result<(), Fault> {
     let previous = rotation.current.as_ref().map(|version| bundle(task, rotation, version)).transpose()?;
     let bundle = bundle(task, rotation, candidate)?;
     for placement in &rotation.placements {
-        let with_context = |fault| at_store(fault, placement.store.name.as_str(), &placement.path);
+        let with_context = |fault| with_store_context(fault, placement.store.name.as_str(), &placement.path);
         let store = tools.store(placement).await.map_err(with_context)?;
         store.restore(&placement.path, &bundle, previous.as_ref()).await.map_err(with_context)?;
     }
@@ -172,12 +178,12 @@ async fn restore(
 }
 
 /// Whether the candidate's sessions can be closed without closing those of the version being restored.
-pub(super) fn tells_sessions_apart(
-    task: &Task,
-    tools: &dyn Tools,
+pub(super) fn can_distinguish_sessions(
+    task: &StepTask,
+    tools: &dyn StepTools,
     candidate: &OpenedVersion,
     current: Option<&OpenedVersion>,
 ) -> Result<bool, Fault> {
     let same_user = current.is_some_and(|current| current.login.principal == candidate.login.principal);
-    Ok(!same_user || tools.capabilities(&task.target)?.tells_sessions_apart)
+    Ok(!same_user || tools.capabilities(&task.target)?.distinguishes_sessions)
 }

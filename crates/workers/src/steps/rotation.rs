@@ -7,22 +7,26 @@ use model::{
     sealed::associated,
 };
 use provider_sdk::{
-    ClosedSessions, Effect, Fault, InstallRequest, IssueSeverity, Login, LoginActivity, Material, Origin,
-    PreflightIssue, Probe, Provider, Requirements, RetireRequest, bundle::Bundle, preflight::pass,
-    secret::contains_name_part,
+    ClosedSessions, Effect, Fault, InstallRequest, IssueSeverity, Login, LoginActivity, Material,
+    PreflightIssue, Probe, Provider, Requirements, RetireRequest, ValueOrigin, bundle::Bundle,
+    preflight::fail_if_blocking, secret::contains_name_part,
 };
 
-use super::{Tools, done, inherited, joined, no_such_step, places, publish, rollback, wait};
+use super::{StepTools, done, inherited, join_notes, no_such_step, places, publish, retry_delay, rollback};
 use crate::{
     crash::crash_point,
-    task::{OpenedVersion, Rotation, Task},
+    task::{OpenedVersion, RotationContext, StepTask},
 };
 
 const PASSWORD_REDRAWS: usize = 8;
 
-pub(super) async fn step(task: &Task, rotation: &Rotation, tools: &dyn Tools) -> Result<StepOutcome, Fault> {
+pub(super) async fn step(
+    task: &StepTask,
+    rotation: &RotationContext,
+    tools: &dyn StepTools,
+) -> Result<StepOutcome, Fault> {
     let origin = tools.capabilities(&task.target)?.origin;
-    if task.step == Step::Prepare && origin == Origin::Generated {
+    if task.step == Step::Prepare && origin == ValueOrigin::Generated {
         return prepare(task, rotation, tools);
     }
     let provider = tools.provider(&task.target, task.access.as_ref());
@@ -33,18 +37,18 @@ pub(super) async fn step(task: &Task, rotation: &Rotation, tools: &dyn Tools) ->
     let provider = provider.as_ref();
     match task.step {
         Step::Prepare => reserve(rotation, provider).await,
-        Step::Install if origin == Origin::Issued => issue(task, rotation, tools, provider).await,
+        Step::Install if origin == ValueOrigin::Issued => issue(task, rotation, tools, provider).await,
         Step::Install => install(task, rotation, tools, provider).await,
         Step::Probe => Ok(probe(task, rotation, tools, provider).await),
         Step::Verify => places::verify(rotation, provider).await,
         Step::Publish => publish::publish(task, rotation, tools, provider).await,
         Step::Retire => {
             let outcome = done(retire(task, rotation, provider).await?);
-            inherited::end(task, rotation, tools, provider, outcome).await
+            inherited::retire_users(task, rotation, tools, provider, outcome).await
         }
         Step::Sever => {
             let outcome = sever(task, rotation, tools, provider).await?;
-            inherited::end(task, rotation, tools, provider, outcome).await
+            inherited::retire_users(task, rotation, tools, provider, outcome).await
         }
         Step::ProveRefused => {
             let proven = places::prove_refused(task, tools, &rotation.retiring, provider).await;
@@ -61,18 +65,18 @@ pub(super) async fn step(task: &Task, rotation: &Rotation, tools: &dyn Tools) ->
 }
 
 /// Returns the user of the next version.
-fn successor(rotation: &Rotation) -> &str {
-    rotation.strategy.successor_of(rotation.former_user.as_deref())
+fn next_user(rotation: &RotationContext) -> &str {
+    rotation.strategy.next_username(rotation.former_user.as_deref())
 }
 
-fn prepare(task: &Task, rotation: &Rotation, tools: &dyn Tools) -> Result<StepOutcome, Fault> {
+fn prepare(task: &StepTask, rotation: &RotationContext, tools: &dyn StepTools) -> Result<StepOutcome, Fault> {
     let place = associated::version(&rotation.credential, rotation.next_version);
-    let user = successor(rotation);
-    let mut password = tools.password(&task.target.secrets);
+    let user = next_user(rotation);
+    let mut password = tools.generate_password(&task.target.secrets);
     // Active Directory rejects a password that contains a part of the user's name.
     for _ in 0..PASSWORD_REDRAWS {
         if contains_name_part(password.expose(), user) {
-            password = tools.password(&task.target.secrets);
+            password = tools.generate_password(&task.target.secrets);
         }
     }
     Ok(StepOutcome::Prepared { principal: user.to_owned(), sealed: task.seal(&password.into(), &place)? })
@@ -80,19 +84,21 @@ fn prepare(task: &Task, rotation: &Rotation, tools: &dyn Tools) -> Result<StepOu
 
 /// Ensures that every value at the target is recorded. An unrecorded one found later then comes from an attempt whose
 /// response was lost.
-async fn reserve(rotation: &Rotation, provider: &dyn Provider) -> Result<StepOutcome, Fault> {
-    let account = successor(rotation);
-    pass(unrecorded_obstacle(&rotation.recorded, account, provider).await?.as_slice())?;
+async fn reserve(rotation: &RotationContext, provider: &dyn Provider) -> Result<StepOutcome, Fault> {
+    let account = next_user(rotation);
+    fail_if_blocking(
+        check_unrecorded_keys(&rotation.recorded_principals, account, provider).await?.as_slice(),
+    )?;
     Ok(StepOutcome::Reserved { principal: account.to_owned() })
 }
 
 /// Reports the values of `account` that Revolve has not issued. They block a rotation, and the replacement of a revoked value.
-pub(super) async fn unrecorded_obstacle(
+pub(super) async fn check_unrecorded_keys(
     recorded: &[String],
     account: &str,
     provider: &dyn Provider,
 ) -> Result<Option<PreflightIssue>, Fault> {
-    let unknown = unrecorded(recorded, account, provider).await?;
+    let unknown = list_unrecorded_keys(recorded, account, provider).await?;
     let removals: Vec<_> =
         unknown.iter().filter_map(|one| provider.issuer().removal_command(account, one)).collect();
     Ok((!unknown.is_empty()).then(|| PreflightIssue {
@@ -105,7 +111,7 @@ pub(super) async fn unrecorded_obstacle(
     }))
 }
 
-async fn unrecorded(
+async fn list_unrecorded_keys(
     recorded: &[String],
     account: &str,
     provider: &dyn Provider,
@@ -115,12 +121,12 @@ async fn unrecorded(
     Ok(keys)
 }
 
-pub(super) async fn take_back_unrecorded(
-    rotation: &Rotation,
+pub(super) async fn retire_unrecorded_keys(
+    rotation: &RotationContext,
     account: &str,
     provider: &dyn Provider,
 ) -> Result<(), Fault> {
-    for principal in unrecorded(&rotation.recorded, account, provider).await? {
+    for principal in list_unrecorded_keys(&rotation.recorded_principals, account, provider).await? {
         let login = Login::new(principal, Material::default());
         provider.retire(&RetireRequest { login: &login, survivor: None }).await?;
     }
@@ -128,18 +134,19 @@ pub(super) async fn take_back_unrecorded(
 }
 
 async fn issue(
-    task: &Task,
-    rotation: &Rotation,
-    tools: &dyn Tools,
+    task: &StepTask,
+    rotation: &RotationContext,
+    tools: &dyn StepTools,
     provider: &dyn Provider,
 ) -> Result<StepOutcome, Fault> {
     let reserved = candidate(rotation)?;
     let account = &reserved.login.principal;
-    provider.preflight(wanted(rotation)).await.map_err(harmless)?;
-    take_back_unrecorded(rotation, account, provider).await.map_err(harmless)?;
+    provider.preflight(preflight_requirements(rotation)).await.map_err(without_effect)?;
+    retire_unrecorded_keys(rotation, account, provider).await.map_err(without_effect)?;
     let sample = bundle(task, rotation, reserved)?;
     for placement in &rotation.placements {
-        let with_context = |fault| harmless(at_store(fault, placement.store.name.as_str(), &placement.path));
+        let with_context =
+            |fault| without_effect(with_store_context(fault, placement.store.name.as_str(), &placement.path));
         let store = tools.store(placement).await.map_err(with_context)?;
         store.check(&placement.path, &sample).await.map_err(with_context)?;
     }
@@ -153,13 +160,13 @@ async fn issue(
 
 /// Stages the candidate in the stores before installing it, so that any value the target accepts can be recovered.
 async fn install(
-    task: &Task,
-    rotation: &Rotation,
-    tools: &dyn Tools,
+    task: &StepTask,
+    rotation: &RotationContext,
+    tools: &dyn StepTools,
     provider: &dyn Provider,
 ) -> Result<StepOutcome, Fault> {
     let version = candidate(rotation)?;
-    provider.preflight(wanted(rotation)).await.map_err(harmless)?;
+    provider.preflight(preflight_requirements(rotation)).await.map_err(without_effect)?;
     let bundle = bundle(task, rotation, version)?;
     for placement in &rotation.placements {
         let staged = match tools.store(placement).await {
@@ -167,43 +174,57 @@ async fn install(
             Err(fault) => Err(fault),
         };
         // A value that is staged and not installed does no harm, so the outcome is not in doubt.
-        staged.map_err(|fault| harmless(at_store(fault, placement.store.name.as_str(), &placement.path)))?;
+        staged.map_err(|fault| {
+            without_effect(with_store_context(fault, placement.store.name.as_str(), &placement.path))
+        })?;
     }
     crash_point!("install.staged");
     let overlaps = matches!(rotation.strategy, Strategy::Overlapping { .. });
-    provider.install(&InstallRequest { overlaps, ..installing(rotation, &version.login) }).await.map(done)
+    provider
+        .install(&InstallRequest { overlaps, ..install_request(rotation, &version.login) })
+        .await
+        .map(done)
 }
 
-async fn probe(task: &Task, rotation: &Rotation, tools: &dyn Tools, provider: &dyn Provider) -> StepOutcome {
+async fn probe(
+    task: &StepTask,
+    rotation: &RotationContext,
+    tools: &dyn StepTools,
+    provider: &dyn Provider,
+) -> StepOutcome {
     let mut seen = [Liveness::Absent; 2];
     for (seen, version) in seen.iter_mut().zip([&rotation.candidate, &rotation.current]) {
         // A value that was never recorded cannot be used. The next install removes it.
         if let Some(version) = version.as_ref().filter(|version| !version.login.material.is_empty()) {
             *seen = match rotation.current {
                 Some(_) => provider.probe(&version.login).await.liveness(),
-                None => places::liveness_where_it_answers(&version.login, provider).await,
+                None => places::liveness_at_reachable_places(&version.login, provider).await,
             };
         }
     }
     let [candidate, current] = seen;
-    let retry_after = wait(task, tools, FailureClass::Unreachable);
+    let retry_after = retry_delay(task, tools, FailureClass::Unreachable);
     StepOutcome::Probed(ProbeResult { candidate, current, retry_after })
 }
 
-async fn retire(task: &Task, rotation: &Rotation, provider: &dyn Provider) -> Result<String, Fault> {
+async fn retire(
+    task: &StepTask,
+    rotation: &RotationContext,
+    provider: &dyn Provider,
+) -> Result<String, Fault> {
     let mut notes = Vec::new();
     for version in &rotation.retiring {
-        let ending = ending(rotation, version);
+        let ending = retire_request(rotation, version);
         notes.push(match disables_admin(task, &ending) {
             true => spare_admin(&version.login, provider).await?,
             false => provider.retire(&ending).await?,
         });
     }
-    Ok(joined(notes))
+    Ok(join_notes(notes))
 }
 
 /// Whether ending a login would disable the user with which Revolve administers the target.
-pub(super) fn disables_admin(task: &Task, ending: &RetireRequest<'_>) -> bool {
+pub(super) fn disables_admin(task: &StepTask, ending: &RetireRequest<'_>) -> bool {
     let name = &ending.login.principal;
     task.target.params.get("admin_user").is_some_and(|admin| admin.trim() == name)
         && ending.survivor.is_none_or(|survivor| survivor.principal != *name)
@@ -229,35 +250,35 @@ pub(super) fn admin_not_disabled(name: &str) -> Fault {
 }
 
 async fn sever(
-    task: &Task,
-    rotation: &Rotation,
-    tools: &dyn Tools,
+    task: &StepTask,
+    rotation: &RotationContext,
+    tools: &dyn StepTools,
     provider: &dyn Provider,
 ) -> Result<StepOutcome, Fault> {
     let mut all = ClosedSessions::default();
     for version in &rotation.retiring {
         if rotation.is_reverting
-            && !rollback::tells_sessions_apart(task, tools, version, rotation.survivor.as_ref())?
+            && !rollback::can_distinguish_sessions(task, tools, version, rotation.survivor.as_ref())?
         {
             continue;
         }
-        let ending = ending(rotation, version);
+        let ending = retire_request(rotation, version);
         if disables_admin(task, &ending) {
             continue;
         }
-        let cut = match rotation.owed_at(version.number) {
+        let cut = match rotation.pending_places(version.number) {
             Some(places) => provider.sever_at(&ending, &places).await?,
             None => provider.sever(&ending).await?,
         };
         all.count += cut.count;
         all.missed.extend(cut.missed);
     }
-    Ok(places::severed(&rotation.retiring, &all, provider.inspector().hidden_sessions().await?))
+    Ok(places::sever_outcome(&rotation.retiring, &all, provider.inspector().hidden_sessions().await?))
 }
 
 /// Finds clients that have used old versions since they were last seen in use, or else since the new version was published.
 /// Versions of the same user are indistinguishable.
-async fn watch(rotation: &Rotation, provider: &dyn Provider) -> Result<StepOutcome, Fault> {
+async fn watch(rotation: &RotationContext, provider: &dyn Provider) -> Result<StepOutcome, Fault> {
     let newest = rotation.survivor.as_ref().map(|version| &version.login.principal);
     let mut users = Vec::new();
     let mut is_reported = false;
@@ -282,7 +303,7 @@ async fn watch(rotation: &Rotation, provider: &dyn Provider) -> Result<StepOutco
 }
 
 /// Returns the requirements that a rotation checks before it changes anything.
-fn wanted(rotation: &Rotation) -> Requirements<'_> {
+fn preflight_requirements(rotation: &RotationContext) -> Requirements<'_> {
     let current = rotation.current.as_ref().map(|version| &version.login);
     Requirements {
         current,
@@ -292,22 +313,26 @@ fn wanted(rotation: &Rotation) -> Requirements<'_> {
     }
 }
 
-pub(super) fn installing<'a>(rotation: &'a Rotation, login: &'a Login) -> InstallRequest<'a> {
+pub(super) fn install_request<'a>(rotation: &'a RotationContext, login: &'a Login) -> InstallRequest<'a> {
     let current = rotation.current.as_ref().map(|version| &version.login);
     let needed_until = rotation.needed_until;
     InstallRequest { login, current, needed_until, is_urgent: current.is_none(), overlaps: false }
 }
 
-pub(super) fn candidate(rotation: &Rotation) -> Result<&OpenedVersion, Fault> {
+pub(super) fn candidate(rotation: &RotationContext) -> Result<&OpenedVersion, Fault> {
     rotation.candidate.as_ref().ok_or_else(|| Fault::permanent("there is no candidate"))
 }
 
-pub(super) fn bundle(task: &Task, rotation: &Rotation, version: &OpenedVersion) -> Result<Bundle, Fault> {
+pub(super) fn bundle(
+    task: &StepTask,
+    rotation: &RotationContext,
+    version: &OpenedVersion,
+) -> Result<Bundle, Fault> {
     Bundle::new(&rotation.credential, version.number, &task.target, &version.login)
         .map_err(|error| Fault::permanent(format!("target `{}`: {error}", task.target.name)))
 }
 
-fn ending<'a>(rotation: &'a Rotation, version: &'a OpenedVersion) -> RetireRequest<'a> {
+fn retire_request<'a>(rotation: &'a RotationContext, version: &'a OpenedVersion) -> RetireRequest<'a> {
     RetireRequest {
         login: &version.login,
         survivor: rotation.survivor.as_ref().map(|version| &version.login),
@@ -315,11 +340,11 @@ fn ending<'a>(rotation: &'a Rotation, version: &'a OpenedVersion) -> RetireReque
 }
 
 /// Marks a fault as having happened before any lasting change at the target.
-fn harmless(mut fault: Fault) -> Fault {
+fn without_effect(mut fault: Fault) -> Fault {
     fault.effect = Effect::None;
     fault
 }
 
-pub(super) fn at_store(fault: Fault, store: &str, path: &str) -> Fault {
-    fault.within(&format!("store `{store}`, secret `{path}`"))
+pub(super) fn with_store_context(fault: Fault, store: &str, path: &str) -> Fault {
+    fault.with_context(&format!("store `{store}`, secret `{path}`"))
 }

@@ -5,13 +5,13 @@ use std::{sync::Arc, time::Duration};
 
 use provider_sdk::{
     Fault, IssueSeverity, Login, Material, PreflightIssue, Probe, Provider,
-    bundle::{Bundle, fields},
+    bundle::{Bundle, parse_json_object},
 };
 use secrecy::ExposeSecret as _;
 use serde_json::{Map, Value};
-use text::placeholder::quoted_for_url;
+use text::placeholder::percent_encode;
 
-use super::Tools;
+use super::StepTools;
 use crate::{
     deadline::timeout,
     task::{Publication, StorePlacement},
@@ -19,22 +19,22 @@ use crate::{
 };
 
 /// Shorter secrets could match as a substring by coincidence.
-const TELLING_BYTES: usize = 6;
+const MIN_SUBSTRING_BYTES: usize = 6;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct StoreLook {
+pub struct StoreCheckReport {
     /// Remaining problems and notices, each with its store and secret.
-    pub wrong: Vec<PreflightIssue>,
+    pub issues: Vec<PreflightIssue>,
     /// Problems that were repaired.
-    pub mended: Vec<String>,
+    pub repaired: Vec<String>,
 }
 
-impl StoreLook {
+impl StoreCheckReport {
     /// Returns the problems in one line, without notices.
     #[must_use]
-    pub fn in_words(&self) -> String {
+    pub fn summary(&self) -> String {
         let wrong: Vec<&str> = self
-            .wrong
+            .issues
             .iter()
             .filter(|one| one.severity != IssueSeverity::Notice)
             .map(|one| one.message.as_str())
@@ -52,53 +52,59 @@ pub enum RepairMode {
 }
 
 /// Checks each store within its share of `within`.
-pub async fn look_at_stores(
+pub async fn check_stores(
     published: Publication,
-    tools: Arc<dyn Tools>,
+    tools: Arc<dyn StepTools>,
     within: Duration,
     repair_mode: RepairMode,
-) -> StoreLook {
+) -> StoreCheckReport {
     let per_store = within / u32::try_from(published.stores.len().max(1)).unwrap_or(u32::MAX);
     let secrets = published.secrets();
     let report = thread_pool::run(secrets, async move {
-        let mut report = StoreLook::default();
+        let mut report = StoreCheckReport::default();
         for placement in &published.stores {
             let mut notices = Vec::new();
             let seen =
-                timeout(per_store, examine(&published, placement, &*tools, repair_mode, &mut notices)).await;
+                timeout(per_store, check_store(&published, placement, &*tools, repair_mode, &mut notices))
+                    .await;
             let timed_out = |_| Fault::unreachable(format!("no answer within {} ms", per_store.as_millis()));
             let place = format!("store `{}`, secret `{}`", placement.store.name, placement.path);
             match seen.map_err(timed_out).flatten() {
-                Ok(StoreStatus::Right) => {}
-                Ok(StoreStatus::Mended(what)) => report.mended.push(format!("{place}: {what}")),
-                Ok(StoreStatus::Wrong(one)) => {
-                    report.wrong.push(PreflightIssue { message: format!("{place}: {}", one.message), ..one });
+                Ok(StoreStatus::InSync) => {}
+                Ok(StoreStatus::Repaired(what)) => report.repaired.push(format!("{place}: {what}")),
+                Ok(StoreStatus::Problem(one)) => {
+                    report
+                        .issues
+                        .push(PreflightIssue { message: format!("{place}: {}", one.message), ..one });
                 }
-                Err(fault) => report.wrong.push(missing(fault.within(&place).message)),
+                Err(fault) => report.issues.push(missing(fault.with_context(&place).message)),
             }
             report
-                .wrong
+                .issues
                 .extend(notices.iter().map(|notice| PreflightIssue::notice(format!("{place}: {notice}"))));
         }
         report
     });
-    report.await.unwrap_or_else(|fault| StoreLook { wrong: vec![missing(fault.message)], mended: Vec::new() })
+    report.await.unwrap_or_else(|fault| StoreCheckReport {
+        issues: vec![missing(fault.message)],
+        repaired: Vec::new(),
+    })
 }
 
 enum StoreStatus {
-    Right,
-    Mended(String),
-    Wrong(PreflightIssue),
+    InSync,
+    Repaired(String),
+    Problem(PreflightIssue),
 }
 
 fn missing(what: impl Into<String>) -> PreflightIssue {
     PreflightIssue { severity: IssueSeverity::Missing, message: what.into(), fix: None }
 }
 
-async fn examine(
+async fn check_store(
     published: &Publication,
     placement: &StorePlacement,
-    tools: &dyn Tools,
+    tools: &dyn StepTools,
     repair_mode: RepairMode,
     notices: &mut Vec<String>,
 ) -> Result<StoreStatus, Fault> {
@@ -108,74 +114,75 @@ async fn examine(
     if let Some(stored) = &stored
         && let Err(fault) = placement.claims.check(path, stored, &bundle)
     {
-        return Ok(StoreStatus::Wrong(PreflightIssue::refused(fault.message)));
+        return Ok(StoreStatus::Problem(PreflightIssue::refused(fault.message)));
     }
     let data = stored.as_ref().and_then(|stored| stored.data.as_ref());
     notices.extend(bundle.address_notices(data));
     let expected = bundle.keeping_address_of(data)?;
     store.check(path, &bundle).await?;
     if let Some(expiry_warning) = store.renew_access().await? {
-        return Ok(StoreStatus::Wrong(missing(expiry_warning)));
+        return Ok(StoreStatus::Problem(missing(expiry_warning)));
     }
     let Some(stored) = stored.filter(|_| !bundle.login.material.is_empty()) else {
-        return Ok(StoreStatus::Right);
+        return Ok(StoreStatus::InSync);
     };
-    let stored_fields = fields(stored.data.as_ref());
-    if let Some(key) = undeclared(&bundle, &bundle.login, &stored_fields) {
-        return Ok(StoreStatus::Wrong(missing(format!(
+    let stored_fields = parse_json_object(stored.data.as_ref());
+    if let Some(key) = find_undeclared_key(&bundle, &bundle.login, &stored_fields) {
+        return Ok(StoreStatus::Problem(missing(format!(
             "`{key}` holds the password in use as well, and no rotation would write it: declare it under the store's `keys`, or remove it"
         ))));
     }
-    if let Some(key) = published.former.iter().find_map(|former| undeclared(&bundle, former, &stored_fields))
+    if let Some(key) =
+        published.former_logins.iter().find_map(|former| find_undeclared_key(&bundle, former, &stored_fields))
     {
-        return Ok(StoreStatus::Wrong(missing(format!(
+        return Ok(StoreStatus::Problem(missing(format!(
             "`{key}` still holds the password before, which ends: declare it under the store's `keys`, or remove it"
         ))));
     }
-    let Some(difference) = difference(published, &expected, &stored_fields) else {
-        return Ok(StoreStatus::Right);
+    let Some(difference) = find_drift(published, &expected, &stored_fields) else {
+        return Ok(StoreStatus::InSync);
     };
     let provider = tools.provider(&published.target, published.access.as_ref())?;
     if !difference.may_be_replaced(published, provider.as_ref()).await {
-        let what = difference.what;
-        return Ok(StoreStatus::Wrong(missing(format!(
+        let what = difference.description;
+        return Ok(StoreStatus::Problem(missing(format!(
             "consumers read {what} there, until the next rotation"
         ))));
     }
-    let (what, version) = (difference.what, published.version.number);
+    let (what, version) = (difference.description, published.version.number);
     if repair_mode == RepairMode::Never {
-        return Ok(StoreStatus::Wrong(missing(format!(
+        return Ok(StoreStatus::Problem(missing(format!(
             "consumers read {what} there; version {version} is put back within a quarter of an hour, or after a rotation that is open"
         ))));
     }
     store.replace(path, &stored, &bundle).await?;
-    Ok(StoreStatus::Mended(format!("it held {what}, and has version {version} again")))
+    Ok(StoreStatus::Repaired(format!("it held {what}, and has version {version} again")))
 }
 
 /// Finds a key that Revolve does not write, but that contains a secret of `login`.
-fn undeclared(bundle: &Bundle, login: &Login, stored_fields: &Map<String, Value>) -> Option<String> {
+fn find_undeclared_key(bundle: &Bundle, login: &Login, stored_fields: &Map<String, Value>) -> Option<String> {
     let secrets = || login.material.iter().map(|(_, secret)| secret);
     let holds = |text: &str| {
         secrets().any(|secret| {
             let secret = secret.expose_secret();
-            let coded = quoted_for_url(secret);
+            let coded = percent_encode(secret);
             text == secret
-                || (secret.len() >= TELLING_BYTES && (text.contains(secret) || text.contains(&coded)))
+                || (secret.len() >= MIN_SUBSTRING_BYTES && (text.contains(secret) || text.contains(&coded)))
         })
     };
     let found =
-        stored_fields.iter().find(|(key, value)| !bundle.is_ours(key) && value.as_str().is_some_and(holds));
+        stored_fields.iter().find(|(key, value)| !bundle.owns_key(key) && value.as_str().is_some_and(holds));
     found.map(|(key, _)| key.escape_debug().to_string())
 }
 
 /// How a stored secret differs from the published version.
-struct Difference {
+struct StoreDrift {
     /// A description that completes "consumers read …".
-    what: String,
-    is: Other,
+    description: String,
+    kind: DriftKind,
 }
 
-enum Other {
+enum DriftKind {
     /// The login is missing, or one of our declared keys has another value.
     Ours,
     Login(Login),
@@ -185,11 +192,11 @@ enum Other {
 
 /// Compares a stored secret with the published version. Returns `None` if they match, or no rotation has written it
 /// yet.
-fn difference(
+fn find_drift(
     published: &Publication,
     bundle: &Bundle,
     stored_fields: &Map<String, Value>,
-) -> Option<Difference> {
+) -> Option<StoreDrift> {
     let text = |key: &str| stored_fields.get(key).and_then(Value::as_str).unwrap_or_default();
     let names = bundle.login.material.iter().map(|(name, _)| name);
     let material = Material::new(names.map(|name| (name.to_owned(), text(name).into())));
@@ -197,43 +204,43 @@ fn difference(
     let is_whole = !user.is_empty() && material.iter().all(|(name, _)| !text(name).is_empty());
     if !is_whole {
         let what = "no login".to_owned();
-        return published.is_written.then_some(Difference { what, is: Other::Ours });
+        return published.is_written.then_some(StoreDrift { description: what, kind: DriftKind::Ours });
     }
     let login = Login::new(user, material);
-    if same(&login, &bundle.login) {
-        let other = bundle.named.iter().find(|(key, value)| text(key) != value.expose_secret());
+    if is_same_login(&login, &bundle.login) {
+        let other = bundle.extra_keys.iter().find(|(key, value)| text(key) != value.expose_secret());
         let what = |(key, _)| format!("another value under `{key}`");
         return other
             .filter(|_| published.is_written)
-            .map(|key| Difference { what: what(key), is: Other::Ours });
+            .map(|key| StoreDrift { description: what(key), kind: DriftKind::Ours });
     }
     let version = stored_fields.get("version").and_then(Value::as_u64).unwrap_or_default();
     if text("credential") == bundle.credential.as_str() && version > u64::from(bundle.version) {
-        return Some(Difference { what: format!("version {version}"), is: Other::Newer });
+        return Some(StoreDrift { description: format!("version {version}"), kind: DriftKind::Newer });
     }
     let what = format!("another login of `{}`", user.escape_debug());
-    Some(Difference { what, is: Other::Login(login) })
+    Some(StoreDrift { description: what, kind: DriftKind::Login(login) })
 }
 
-impl Difference {
+impl StoreDrift {
     /// Whether replacing is safe: the published login works, and the stored one does not or is about to be retired.
     async fn may_be_replaced(&self, published: &Publication, provider: &dyn Provider) -> bool {
-        let login = match &self.is {
-            Other::Newer => return false,
-            Other::Ours => None,
-            Other::Login(login) => Some(login),
+        let login = match &self.kind {
+            DriftKind::Newer => return false,
+            DriftKind::Ours => None,
+            DriftKind::Login(login) => Some(login),
         };
         if !published.is_written || !matches!(provider.probe(&published.version.login).await, Probe::Live) {
             return false;
         }
         let Some(login) = login else { return true };
-        published.former.iter().any(|former| same(former, login))
+        published.former_logins.iter().any(|former| is_same_login(former, login))
             || (published.users.contains(&login.principal)
                 && matches!(provider.probe(login).await, Probe::Refused(_)))
     }
 }
 
-fn same(one: &Login, other: &Login) -> bool {
+fn is_same_login(one: &Login, other: &Login) -> bool {
     let texts = |login: &Login| login.material.to_text();
     one.principal == other.principal && texts(one).expose_secret() == texts(other).expose_secret()
 }
@@ -253,7 +260,7 @@ mod tests {
     use tokio::net::TcpListener;
 
     use super::*;
-    use crate::{RealTools, placement::Claims, task::OpenedVersion};
+    use crate::{RealTools, placement::SecretOwnership, task::OpenedVersion};
 
     const WITHIN: Duration = Duration::from_secs(20);
 
@@ -288,19 +295,19 @@ mod tests {
 
         async fn read(&self, _: &str) -> Result<Option<StoredSecret>, Fault> {
             let (mark, value) = self.0.lock().unwrap().clone();
-            Ok(Some(StoredSecret { data: Some(value.to_string().into()), mark: mark.to_string() }))
+            Ok(Some(StoredSecret { data: Some(value.to_string().into()), revision: mark.to_string() }))
         }
 
         async fn replace(&self, _: &str, held: &StoredSecret, bundle: &Bundle) -> Result<(), Fault> {
-            assert_eq!(held.mark, self.0.lock().unwrap().0.to_string());
-            let text = bundle.to_json_beside(held.data.as_ref());
+            assert_eq!(held.revision, self.0.lock().unwrap().0.to_string());
+            let text = bundle.to_json_merged(held.data.as_ref());
             self.put(serde_json::from_str(text.expose_secret()).unwrap());
             Ok(())
         }
     }
 
     #[async_trait]
-    impl Tools for Memory {
+    impl StepTools for Memory {
         fn provider(&self, target: &Target, access: Option<&Material>) -> Result<Box<dyn Provider>, Fault> {
             provider_sdk::target::connect(target, access, &NodeSettings::default())
         }
@@ -313,15 +320,15 @@ mod tests {
             Ok(Box::new(self.clone()))
         }
 
-        fn password(&self, policy: &SecretPolicy) -> Password {
+        fn generate_password(&self, policy: &SecretPolicy) -> Password {
             Password::generate(policy)
         }
 
-        fn suffix(&self) -> String {
+        fn random_suffix(&self) -> String {
             unreachable!("no user is made")
         }
 
-        fn chance(&self) -> f64 {
+        fn random_fraction(&self) -> f64 {
             0.5
         }
     }
@@ -331,11 +338,11 @@ mod tests {
     }
 
     /// Version 2 of `orders-db` for `app`, published at a service that accepts it.
-    async fn published() -> (provider_demo::Service, Publication) {
+    async fn published() -> (provider_demo::DemoService, Publication) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let admin = login("admin", "administrator");
-        let service = provider_demo::Service::start(listener, &admin).unwrap();
-        service.honour(&login("app", "second-one"));
+        let service = provider_demo::DemoService::start(listener, &admin).unwrap();
+        service.add_password(&login("app", "second-one"));
         let port = service.address().port().to_string();
         let target = Target {
             name: "orders".parse().unwrap(),
@@ -358,7 +365,7 @@ mod tests {
             access: None,
             path: "prod/app".into(),
             keys: BTreeMap::new(),
-            claims: Claims::default(),
+            claims: SecretOwnership::default(),
         };
         let published = Publication {
             credential: "orders-db".parse().unwrap(),
@@ -367,14 +374,14 @@ mod tests {
             version: OpenedVersion { number: 2, login: login("app", "second-one") },
             is_written: true,
             users: vec!["app".into()],
-            former: Vec::new(),
+            former_logins: Vec::new(),
             stores: vec![placed],
         };
         (service, published)
     }
 
-    async fn look(published: &Publication, memory: &Memory, mend: RepairMode) -> StoreLook {
-        look_at_stores(published.clone(), Arc::new(memory.clone()), WITHIN, mend).await
+    async fn look(published: &Publication, memory: &Memory, mend: RepairMode) -> StoreCheckReport {
+        check_stores(published.clone(), Arc::new(memory.clone()), WITHIN, mend).await
     }
 
     #[tokio::test]
@@ -389,14 +396,14 @@ mod tests {
             memory.put(dead);
             let found = look(&published, &memory, RepairMode::Never).await;
             assert!(
-                found.in_words().contains("store `vault`, secret `prod/app`: consumers read"),
+                found.summary().contains("store `vault`, secret `prod/app`: consumers read"),
                 "{found:?}"
             );
             assert_ne!(memory.get("password"), "second-one");
             let found = look(&published, &memory, RepairMode::WhereSafe).await;
-            assert!(found.wrong.is_empty() && found.mended.len() == 1, "{found:?}");
+            assert!(found.issues.is_empty() && found.repaired.len() == 1, "{found:?}");
             assert_eq!((memory.get("password"), memory.get("sslmode")), ("second-one".into(), "on".into()));
-            assert_eq!(look(&published, &memory, RepairMode::WhereSafe).await, StoreLook::default());
+            assert_eq!(look(&published, &memory, RepairMode::WhereSafe).await, StoreCheckReport::default());
         }
     }
 
@@ -404,7 +411,7 @@ mod tests {
     async fn a_login_that_may_work_is_reported_and_not_replaced() {
         let (service, mut published) = published().await;
         let memory = Memory::default();
-        service.honour(&login("app", "by-hand-1"));
+        service.add_password(&login("app", "by-hand-1"));
         for theirs in [
             json!({ "username": "app", "password": "by-hand-1" }),
             json!({ "username": "other", "password": "unknown" }),
@@ -412,20 +419,21 @@ mod tests {
         ] {
             memory.put(theirs.clone());
             let found = look(&published, &memory, RepairMode::WhereSafe).await;
-            assert!(found.wrong.len() == 1 && found.mended.is_empty(), "{found:?}");
+            assert!(found.issues.len() == 1 && found.repaired.is_empty(), "{found:?}");
             assert_eq!(memory.get("password"), theirs["password"]);
         }
         // The one before works until its time is over, and consumers have to move.
-        published.former = vec![login("app", "by-hand-1")];
+        published.former_logins = vec![login("app", "by-hand-1")];
         memory.put(json!({ "username": "app", "password": "by-hand-1" }));
-        assert_eq!(look(&published, &memory, RepairMode::WhereSafe).await.mended.len(), 1);
+        assert_eq!(look(&published, &memory, RepairMode::WhereSafe).await.repaired.len(), 1);
         // A published login that does not work is no better than the one that is there.
         published.version.login = login("app", "refused-one");
-        assert_eq!(look(&published, &memory, RepairMode::WhereSafe).await.wrong.len(), 1);
+        assert_eq!(look(&published, &memory, RepairMode::WhereSafe).await.issues.len(), 1);
         memory.put(json!({ "username": "x", "password": "y", "credential": "another" }));
         let found = look(&published, &memory, RepairMode::WhereSafe).await;
         assert!(
-            found.wrong[0].severity == IssueSeverity::Refused && found.wrong[0].message.contains("`another`"),
+            found.issues[0].severity == IssueSeverity::Refused
+                && found.issues[0].message.contains("`another`"),
             "{found:?}"
         );
     }
@@ -440,9 +448,9 @@ mod tests {
             "credential": "orders-db", "version": 2, "revolve_keeps": "host",
         }));
         let found = look(&published, &memory, RepairMode::WhereSafe).await;
-        assert!(found.in_words().is_empty() && found.mended.is_empty(), "{found:?}");
+        assert!(found.summary().is_empty() && found.repaired.is_empty(), "{found:?}");
         assert!(
-            found.wrong[0].message.contains("keep its `host` `pool` (the target has `127.0.0.1`)"),
+            found.issues[0].message.contains("keep its `host` `pool` (the target has `127.0.0.1`)"),
             "{found:?}"
         );
     }
@@ -454,11 +462,11 @@ mod tests {
         let memory = Memory::default();
         memory.put(json!({ "URL": "x://app:second-one@db", "SSL": "on" }));
         let found = look(&published, &memory, RepairMode::Never).await;
-        assert!(found.in_words().contains("`URL` holds the password in use"), "{found:?}");
+        assert!(found.summary().contains("`URL` holds the password in use"), "{found:?}");
         published.stores[0].keys.insert("URL".into(), "x://{{username}}:{{password|url}}@db".into());
-        assert_eq!(look(&published, &memory, RepairMode::Never).await, StoreLook::default());
+        assert_eq!(look(&published, &memory, RepairMode::Never).await, StoreCheckReport::default());
         published.stores[0].keys.insert("USER".into(), "user".into());
         let found = look(&published, &memory, RepairMode::Never).await;
-        assert!(found.in_words().contains("key `USER`: there is no field `user`"), "{found:?}");
+        assert!(found.summary().contains("key `USER`: there is no field `user`"), "{found:?}");
     }
 }

@@ -2,20 +2,20 @@
 
 use std::{sync::Arc, time::Duration};
 
-use model::usage::{GateEvidence, Measurement};
+use model::usage::{GateEvidence, UsageMeasurement};
 use provider_sdk::Fault;
 
-use super::Tools;
-use crate::{deadline::timeout, task::Check, thread_pool};
+use super::StepTools;
+use crate::{deadline::timeout, task::TargetCheck, thread_pool};
 
 /// Read-only, with `within` as the timeout.
-pub async fn measure(
-    check: Check,
+pub async fn measure_usage(
+    check: TargetCheck,
     user: String,
     gate: Option<GateEvidence>,
-    tools: Arc<dyn Tools>,
+    tools: Arc<dyn StepTools>,
     within: Duration,
-) -> Result<Measurement, Fault> {
+) -> Result<UsageMeasurement, Fault> {
     let timed_out = move |_| Fault::unreachable(format!("no answer within {} ms", within.as_millis()));
     let secrets = check.secrets();
     let query = async move {
@@ -31,12 +31,15 @@ pub async fn measure(
             },
             None => provider.inspector().access_stats(&user).await?,
         };
-        let mut measured = Measurement { usage: usage.corrected(), ..Measurement::default() };
+        let mut measured =
+            UsageMeasurement { usage: usage.downgrade_legacy_coverage(), ..UsageMeasurement::default() };
         match provider.inspector().granted_rights(&user).await {
             Ok(granted) => measured.granted = granted,
-            Err(fault) => measured.usage.note_gap(&format!("its rights were not listed: {}", fault.message)),
+            Err(fault) => {
+                measured.usage.record_gap(&format!("its rights were not listed: {}", fault.message))
+            }
         }
-        Ok(measured.bounded())
+        Ok(measured.truncated())
     };
     thread_pool::run(secrets, async move { timeout(within, query).await.map_err(timed_out)? }).await?
 }

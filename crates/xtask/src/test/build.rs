@@ -9,7 +9,7 @@ use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 
 use super::suites::{SUITES, Suite};
-use crate::cargo::{cargo, plain, root, shown, test_env};
+use crate::cargo::{cargo, clean_command, command_line, test_env_dir, workspace_root};
 
 /// Takes the place of rustc, to lint each crate while it is compiled.
 const LINTING_WRAPPER: &str = "crates/xtask/rustc.sh";
@@ -63,11 +63,11 @@ pub fn build(suites: &[&Suite], lints: Lints) -> Result<BuildOutput> {
 }
 
 /// A cargo command for all packages.
-pub fn workspace(subcommand: &str, lints: Lints) -> Command {
+pub fn workspace_command(subcommand: &str, lints: Lints) -> Command {
     let mut command = cargo();
     command.args([subcommand, "--workspace", "--locked"]);
     if lints == Lints::Reported {
-        command.env("RUSTC_WORKSPACE_WRAPPER", root().join(LINTING_WRAPPER));
+        command.env("RUSTC_WORKSPACE_WRAPPER", workspace_root().join(LINTING_WRAPPER));
     }
     command
 }
@@ -76,9 +76,9 @@ impl BuildOutput {
     /// Copies the binary with crash points to where a `cargo run` during the tests does not replace it.
     pub fn copy_revolve(&self) -> Result<PathBuf> {
         let built = self.revolve.as_ref().context("cargo did not build `revolve`")?;
-        let copy = test_env().join("revolve");
+        let copy = test_env_dir().join("revolve");
         let temporary = copy.with_extension(std::process::id().to_string());
-        std::fs::create_dir_all(test_env())?;
+        std::fs::create_dir_all(test_env_dir())?;
         std::fs::copy(built, &temporary).with_context(|| format!("failed to copy `{}`", built.display()))?;
         // A rename, so that a server that still runs from the old file keeps it.
         std::fs::rename(&temporary, &copy)?;
@@ -86,14 +86,14 @@ impl BuildOutput {
     }
 
     fn run_cargo(&mut self, selection: &[&str], lints: Lints) -> Result<()> {
-        let mut command = workspace("build", lints);
+        let mut command = workspace_command("build", lints);
         command.args(selection).arg("--message-format=json").stdout(Stdio::piped());
         let mut child = command.spawn().context("failed to start `cargo`")?;
         for line in BufReader::new(child.stdout.take().expect("stdout is a pipe")).lines() {
             self.read_message(&line?);
         }
         let status = child.wait()?;
-        ensure!(status.success(), "`{}` failed with {status}", shown(&command));
+        ensure!(status.success(), "`{}` failed with {status}", command_line(&command));
         Ok(())
     }
 
@@ -132,7 +132,7 @@ impl TestBinary {
 
     /// The executable, in the directory and environment that cargo gives it.
     pub fn command(&self) -> Command {
-        let mut command = plain(&self.executable);
+        let mut command = clean_command(&self.executable);
         command.current_dir(&self.package_directory).env("CARGO_MANIFEST_DIR", &self.package_directory);
         command
     }

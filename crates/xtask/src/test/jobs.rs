@@ -6,15 +6,15 @@ use std::process::Command;
 use anyhow::{Context, Result, ensure};
 
 use super::build::{self, BuildOutput, Lints, TestBinary};
-use super::runner::Job;
+use super::runner::TestJob;
 use super::suites::{QUICK, Suite, suite_of};
-use crate::cargo::{plain, root};
-use crate::tools::Variables;
+use crate::cargo::{clean_command, workspace_root};
+use crate::tools::TestVariables;
 
 /// A suite whose tools are installed.
 pub struct PreparedSuite {
     pub suite: &'static Suite,
-    pub variables: Variables,
+    pub variables: TestVariables,
 }
 
 /// The jobs of `suites` whose name contains one of `filters`, or all if there is no filter.
@@ -23,12 +23,12 @@ pub fn collect(
     built: &BuildOutput,
     lints: Lints,
     filters: &[String],
-) -> Result<Vec<Job>> {
+) -> Result<Vec<TestJob>> {
     let revolve = built.copy_revolve()?;
     let job = |prepared: &PreparedSuite, name: String, mut command: Command| {
         command.envs(&prepared.variables).env("REVOLVE_BIN", &revolve);
         command.envs(built.volatile_layer.iter().map(|library| ("REVOLVE_TEST_VOLATILE", library)));
-        Job { suite: prepared.suite.name, name, command }
+        TestJob { suite: prepared.suite.name, name, command }
     };
     let mut jobs = Vec::new();
     for prepared in suites {
@@ -36,7 +36,7 @@ pub fn collect(
             jobs.push(job(prepared, (*script).to_owned(), script_command(script, &revolve)));
         }
         if prepared.suite.name == QUICK {
-            let mut doctests = build::workspace("test", lints);
+            let mut doctests = build::workspace_command("test", lints);
             doctests.arg("--doc");
             jobs.push(job(prepared, "doctests".to_owned(), doctests));
         }
@@ -67,7 +67,7 @@ pub fn collect(
 }
 
 fn script_command(script: &str, revolve: &Path) -> Command {
-    let mut command = plain(root().join(script));
+    let mut command = clean_command(workspace_root().join(script));
     command.arg(revolve);
     command
 }

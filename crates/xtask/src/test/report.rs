@@ -12,7 +12,7 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The results so far.
 #[derive(Default)]
-pub struct Report {
+pub struct TestReport {
     suites: BTreeMap<&'static str, SuiteTotals>,
     durations: Vec<(Duration, String)>,
     /// The summary entry of each failed test or other step.
@@ -28,7 +28,7 @@ struct SuiteTotals {
     duration: Duration,
 }
 
-impl Report {
+impl TestReport {
     /// Records one of `total_jobs` jobs, and prints its output if it failed.
     pub fn record(&mut self, result: JobResult, total_jobs: usize) {
         let totals = self.suites.entry(result.suite).or_default();
@@ -54,7 +54,7 @@ impl Report {
     }
 
     /// Records that a step other than a test failed.
-    pub fn fail(&mut self, step: &str) {
+    pub fn record_step_failure(&mut self, step: &str) {
         self.failures.push(step.to_owned());
     }
 
@@ -120,7 +120,7 @@ mod tests {
 
     #[test]
     fn a_failed_job_fails_the_run_and_the_slowest_comes_first() {
-        let mut report = Report::default();
+        let mut report = TestReport::default();
         let result = |name: &str, seconds, outcome| JobResult {
             suite: "suite",
             name: name.into(),

@@ -12,7 +12,7 @@ use anyhow::{Context, Result, bail, ensure};
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// One test, or a script that runs several.
-pub struct Job {
+pub struct TestJob {
     pub suite: &'static str,
     pub name: String,
     pub command: Command,
@@ -29,7 +29,7 @@ pub struct JobResult {
 }
 
 /// How jobs are run.
-pub struct Runner<'a> {
+pub struct JobRunner<'a> {
     pub parallel_jobs: usize,
     /// A job is killed after this time.
     pub timeout: Duration,
@@ -37,9 +37,9 @@ pub struct Runner<'a> {
     pub output_directory: &'a Path,
 }
 
-impl Runner<'_> {
+impl JobRunner<'_> {
     /// Starts the jobs in order, and passes each to `finished` when it has ended.
-    pub fn run(&self, jobs: Vec<Job>, finished: impl FnMut(JobResult)) {
+    pub fn run(&self, jobs: Vec<TestJob>, finished: impl FnMut(JobResult)) {
         let queue = Mutex::new(jobs.into_iter());
         let next = || queue.lock().unwrap_or_else(PoisonError::into_inner).next();
         let (sender, receiver) = mpsc::channel();
@@ -58,7 +58,7 @@ impl Runner<'_> {
         });
     }
 
-    fn run_one(&self, mut job: Job, log: &Path) -> JobResult {
+    fn run_one(&self, mut job: TestJob, log: &Path) -> JobResult {
         let started = Instant::now();
         let outcome = self.wait_for(&mut job.command, log);
         // The file is removed, not reused: a process that the job left behind may still write to it.
@@ -94,10 +94,10 @@ mod tests {
         let jobs = scripts.iter().map(|script| {
             let mut command = Command::new("sh");
             command.args(["-c", script]);
-            Job { suite: "suite", name: (*script).to_owned(), command }
+            TestJob { suite: "suite", name: (*script).to_owned(), command }
         });
         let (directory, mut results) = (tempfile::tempdir().unwrap(), Vec::new());
-        let runner = Runner { parallel_jobs: 2, timeout, output_directory: directory.path() };
+        let runner = JobRunner { parallel_jobs: 2, timeout, output_directory: directory.path() };
         runner.run(jobs.collect(), |result| results.push(result));
         results.sort_by(|left, right| left.name.cmp(&right.name));
         results

@@ -119,7 +119,7 @@ pub fn suite_of(target: &str, test: &str) -> Option<&'static Suite> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cargo::root;
+    use crate::cargo::workspace_root;
 
     #[test]
     fn a_test_belongs_to_the_suite_of_its_module() {
@@ -136,7 +136,7 @@ mod tests {
 
     #[test]
     fn the_testing_guide_has_a_row_for_every_suite() {
-        let guide = std::fs::read_to_string(root().join("docs/testing.md")).unwrap();
+        let guide = std::fs::read_to_string(workspace_root().join("docs/testing.md")).unwrap();
         for suite in SUITES {
             let row = format!("| `{}` | {} |", suite.name, if suite.is_core { "yes" } else { "no" });
             assert!(guide.contains(&row), "docs/testing.md lacks {row}");

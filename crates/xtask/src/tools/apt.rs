@@ -5,7 +5,7 @@ use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result};
 
-use crate::cargo::succeed;
+use crate::cargo::run_checked;
 
 /// Where Debian keeps servers that are not on an ordinary user's `PATH`.
 const SERVER_DIRECTORIES: [&str; 2] = ["/usr/sbin", "/usr/lib/rabbitmq/bin"];
@@ -26,7 +26,7 @@ impl DebianPackage {
             return matches.filter(|path| path.exists()).max();
         }
         let servers = SERVER_DIRECTORIES.iter().map(|directory| Path::new(directory).join(self.file));
-        on_path(self.file).into_iter().chain(servers).find(|path| path.exists())
+        find_on_path(self.file).into_iter().chain(servers).find(|path| path.exists())
     }
 
     /// The file, which has to be installed.
@@ -41,7 +41,7 @@ pub fn is_root() -> bool {
 }
 
 pub fn can_install() -> bool {
-    is_root() && on_path("apt-get").is_some()
+    is_root() && find_on_path("apt-get").is_some()
 }
 
 pub fn install(packages: &[&str]) -> Result<()> {
@@ -49,14 +49,14 @@ pub fn install(packages: &[&str]) -> Result<()> {
         return Ok(());
     }
     // One unreachable mirror fails the update even if the others work, so only a failed installation is an error.
-    if let Err(error) = succeed(apt_get().arg("update")) {
+    if let Err(error) = run_checked(apt_get().arg("update")) {
         eprintln!("warning: {error:#}");
     }
-    succeed(apt_get().args(["install", "--yes", "--no-install-recommends"]).args(packages))
+    run_checked(apt_get().args(["install", "--yes", "--no-install-recommends"]).args(packages))
 }
 
 /// The first program called `name` on `PATH`.
-pub fn on_path(name: &str) -> Option<PathBuf> {
+pub fn find_on_path(name: &str) -> Option<PathBuf> {
     let path = std::env::var_os("PATH")?;
     std::env::split_paths(&path).map(|dir| dir.join(name)).find(|program| program.is_file())
 }

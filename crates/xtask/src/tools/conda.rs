@@ -5,8 +5,8 @@ use std::process::Command;
 
 use anyhow::Result;
 
-use super::{CachedInstall, is_root, on_path};
-use crate::cargo::{succeed, test_env};
+use super::{CachedInstall, find_on_path, is_root};
+use crate::cargo::{run_checked, test_env_dir};
 
 const INSTALLER: &str = "micromamba";
 
@@ -34,7 +34,7 @@ impl CondaEnvironment {
         cache.prepare(|directory| {
             let mut create = Command::new(INSTALLER);
             create.args(["create", "--yes", "--quiet", "--override-channels", "--channel", "conda-forge"]);
-            succeed(create.arg("--prefix").arg(directory).arg(self.package))
+            run_checked(create.arg("--prefix").arg(directory).arg(self.package))
         })?;
         Ok(cache.directory)
     }
@@ -42,14 +42,14 @@ impl CondaEnvironment {
     fn cache(&self) -> CachedInstall<'static> {
         // Under root the servers run as another user, who may not be able to read the build directory. An environment
         // cannot be moved after its installation.
-        let parent = if is_root() { PathBuf::from("/var/cache/revolve-tests") } else { test_env() };
+        let parent = if is_root() { PathBuf::from("/var/cache/revolve-tests") } else { test_env_dir() };
         CachedInstall { directory: parent.join(format!("conda-{}", self.name)), packages: self.package }
     }
 }
 
 /// Returns instructions for the user if the installer is missing.
 pub fn missing_installer(variable: &str) -> Option<String> {
-    on_path(INSTALLER).is_none().then(|| {
+    find_on_path(INSTALLER).is_none().then(|| {
         format!(
             "`{INSTALLER}` is not on the PATH. Install it (https://mamba.readthedocs.io; with conda, run: conda install \
              -c conda-forge {INSTALLER}), or set `{variable}` as docs/testing.md describes"

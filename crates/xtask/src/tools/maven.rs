@@ -6,7 +6,7 @@ use std::process::Command;
 use anyhow::Result;
 
 use super::CachedInstall;
-use crate::cargo::{succeed, test_env};
+use crate::cargo::{run_checked, test_env_dir};
 
 const COPY_GOAL: &str = "org.apache.maven.plugins:maven-dependency-plugin:3.6.1:copy";
 
@@ -30,13 +30,16 @@ impl MavenJars {
             self.artifacts.lines().try_for_each(|artifact| {
                 let mut maven = Command::new("mvn");
                 maven.args(["--batch-mode", "--quiet", COPY_GOAL, "-DoutputDirectory=."]);
-                succeed(maven.arg(format!("-Dartifact={artifact}")).current_dir(directory))
+                run_checked(maven.arg(format!("-Dartifact={artifact}")).current_dir(directory))
             })
         })?;
         Ok(cache.directory)
     }
 
     fn cache(&self) -> CachedInstall<'static> {
-        CachedInstall { directory: test_env().join(format!("maven-{}", self.name)), packages: self.artifacts }
+        CachedInstall {
+            directory: test_env_dir().join(format!("maven-{}", self.name)),
+            packages: self.artifacts,
+        }
     }
 }

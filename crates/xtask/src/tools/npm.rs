@@ -6,7 +6,7 @@ use std::process::Command;
 use anyhow::Result;
 
 use super::CachedInstall;
-use crate::cargo::{succeed, test_env};
+use crate::cargo::{run_checked, test_env_dir};
 
 /// The content of one `node_modules`.
 pub struct NpmPackages {
@@ -34,12 +34,15 @@ impl NpmPackages {
                 "--loglevel=error",
                 "--prefix",
             ]);
-            succeed(npm.arg(directory).args(self.packages.lines()))
+            run_checked(npm.arg(directory).args(self.packages.lines()))
         })?;
         Ok(cache.directory.join("node_modules"))
     }
 
     fn cache(&self) -> CachedInstall<'static> {
-        CachedInstall { directory: test_env().join(format!("npm-{}", self.name)), packages: self.packages }
+        CachedInstall {
+            directory: test_env_dir().join(format!("npm-{}", self.name)),
+            packages: self.packages,
+        }
     }
 }

@@ -6,7 +6,7 @@ use std::process::Command;
 use anyhow::Result;
 
 use super::{CachedInstall, Venv};
-use crate::cargo::{succeed, test_env};
+use crate::cargo::{run_checked, test_env_dir};
 
 /// One version of another project.
 pub struct SourceTree {
@@ -35,7 +35,7 @@ impl SourceTree {
             SourceOrigin::PyPi(venv) => self.unpack_distribution(venv, directory),
             SourceOrigin::Git(url) => {
                 let mut git = Command::new("git");
-                succeed(
+                run_checked(
                     git.args(["clone", "--quiet", "--depth=1", "--branch", self.version, url]).arg(directory),
                 )
             }
@@ -48,13 +48,16 @@ impl SourceTree {
         std::fs::create_dir(directory)?;
         let mut pip = Command::new(venv.prepare()?.join("python"));
         pip.args(["-m", "pip", "download", "--quiet", "--disable-pip-version-check", "--no-deps"]);
-        succeed(pip.args(["--no-binary", name, &format!("{name}=={version}")]).current_dir(directory))?;
+        run_checked(pip.args(["--no-binary", name, &format!("{name}=={version}")]).current_dir(directory))?;
         let mut tar = Command::new("tar");
         tar.args(["--extract", "--strip-components=1", "--file", &format!("{name}-{version}.tar.gz")]);
-        succeed(tar.current_dir(directory))
+        run_checked(tar.current_dir(directory))
     }
 
     fn cache(&self) -> CachedInstall<'static> {
-        CachedInstall { directory: test_env().join(format!("source-{}", self.name)), packages: self.version }
+        CachedInstall {
+            directory: test_env_dir().join(format!("source-{}", self.name)),
+            packages: self.version,
+        }
     }
 }

@@ -6,7 +6,7 @@ use std::process::Command;
 use anyhow::Result;
 
 use super::CachedInstall;
-use crate::cargo::{succeed, test_env};
+use crate::cargo::{run_checked, test_env_dir};
 
 /// The content of one virtual environment.
 pub struct Venv {
@@ -27,25 +27,25 @@ impl Venv {
             cache.invalidate()?;
         }
         cache.prepare(|directory| {
-            succeed(Command::new("python3").args(["-m", "venv"]).arg(directory))?;
+            run_checked(Command::new("python3").args(["-m", "venv"]).arg(directory))?;
             let list = directory.join("requirements.txt");
             std::fs::write(&list, self.requirements)?;
             let mut pip = Command::new(directory.join("bin/python"));
             // Most modules are never imported, so compiling them all would waste time.
             pip.args(["-m", "pip", "install", "--no-deps", "--no-compile", "--quiet"]);
-            succeed(pip.args(["--disable-pip-version-check", "--requirement"]).arg(list))
+            run_checked(pip.args(["--disable-pip-version-check", "--requirement"]).arg(list))
         })?;
         Ok(cache.directory.join("bin"))
     }
 
     /// An environment breaks when the system's Python is upgraded, or when the checkout is moved.
     fn is_working(&self) -> bool {
-        runs(Command::new(self.cache().directory.join("bin/pip")).arg("--version"))
+        exits_successfully(Command::new(self.cache().directory.join("bin/pip")).arg("--version"))
     }
 
     fn cache(&self) -> CachedInstall<'static> {
         CachedInstall {
-            directory: test_env().join(format!("python-{}", self.name)),
+            directory: test_env_dir().join(format!("python-{}", self.name)),
             packages: self.requirements,
         }
     }
@@ -53,9 +53,10 @@ impl Venv {
 
 /// The Debian package to install if `python3` cannot create virtual environments.
 pub fn missing_package() -> Option<&'static str> {
-    (!runs(Command::new("python3").args(["-c", "import venv, ensurepip"]))).then_some("python3-venv")
+    (!exits_successfully(Command::new("python3").args(["-c", "import venv, ensurepip"])))
+        .then_some("python3-venv")
 }
 
-fn runs(command: &mut Command) -> bool {
+fn exits_successfully(command: &mut Command) -> bool {
     command.output().is_ok_and(|output| output.status.success())
 }

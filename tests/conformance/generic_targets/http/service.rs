@@ -9,7 +9,7 @@ use std::{
 
 use async_trait::async_trait;
 use base64::{Engine as _, prelude::BASE64_STANDARD};
-use provider_conformance::{Application, BoxError, Session};
+use provider_conformance::{ApplicationSession, BoxError, TestApplication};
 use provider_sdk::Login;
 use serde_json::{Value, json};
 use tokio::{
@@ -97,8 +97,8 @@ pub struct Open {
 }
 
 #[async_trait]
-impl Application for Service {
-    async fn open(&self, login: &Login) -> Result<Box<dyn Session>, BoxError> {
+impl TestApplication for Service {
+    async fn open(&self, login: &Login) -> Result<Box<dyn ApplicationSession>, BoxError> {
         let mut state = self.state.lock().unwrap();
         if state.users.get(&login.principal).and_then(Option::as_deref) != Some(login.password()) {
             return Err(format!("`{}` is refused", login.principal).into());
@@ -110,7 +110,7 @@ impl Application for Service {
 }
 
 #[async_trait]
-impl Session for Open {
+impl ApplicationSession for Open {
     async fn is_alive(&mut self) -> bool {
         self.state.lock().unwrap().sessions.contains_key(&self.id)
     }

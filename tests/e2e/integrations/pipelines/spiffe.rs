@@ -3,7 +3,7 @@
 use std::fs;
 
 use harness::{Cluster, eventually};
-use provider_sdk::http::Http;
+use provider_sdk::http::OutboundHttpClient;
 use serde_json::{Value, json};
 
 use super::{
@@ -134,22 +134,27 @@ fn bundle(keys: &[Value]) -> Value {
 }
 
 /// A client with an X.509-SVID.
-fn showing(cluster: &Cluster, authority: &Authority, id: &str) -> Http {
+fn showing(cluster: &Cluster, authority: &Authority, id: &str) -> OutboundHttpClient {
     let (certificate, key) = authority.issue(id);
     let own = (certificate.pem(), key.serialize_pem());
-    Http::with_certificate(Some(&cluster.folder().join("ca.pem")), Some((&own.0, &own.1)), WITHIN).unwrap()
+    OutboundHttpClient::with_certificate(
+        Some(&cluster.folder().join("ca.pem")),
+        Some((&own.0, &own.1)),
+        WITHIN,
+    )
+    .unwrap()
 }
 
-async fn gets_in(cluster: &Cluster, workload: &Http) -> bool {
+async fn gets_in(cluster: &Cluster, workload: &OutboundHttpClient) -> bool {
     post(workload, "https", cluster, CREDENTIALS).await.is_ok_and(|reply| reply.status == 200)
 }
 
-async fn until_it_gets_in(cluster: &Cluster, workload: &Http) {
+async fn until_it_gets_in(cluster: &Cluster, workload: &OutboundHttpClient) {
     eventually("an SVID to get a token", WITHIN, async || gets_in(cluster, workload).await).await;
 }
 
 /// What the metadata of RFC 8414 says.
-async fn offers_certificates(http: &Http, scheme: &str, cluster: &Cluster) -> bool {
+async fn offers_certificates(http: &OutboundHttpClient, scheme: &str, cluster: &Cluster) -> bool {
     let url = format!("{scheme}://{}/.well-known/oauth-authorization-server", cluster.client_address(1));
     let metadata: Value =
         http.send(http.request("GET".parse().unwrap(), &url)).await.unwrap().json().unwrap();

@@ -3,7 +3,7 @@
 use model::process::attempt::{FailureClass, Step};
 use provider_sdk::Login;
 use secrecy::SecretString;
-use workers::task::{OpenedVersion, Rotation};
+use workers::task::{OpenedVersion, RotationContext};
 
 use super::stage::{ADMIN_PASSWORD, Stage, alive, class, note};
 
@@ -11,7 +11,7 @@ use super::stage::{ADMIN_PASSWORD, Stage, alive, class, note};
 async fn no_step_disables_the_administrative_user() {
     let stage = Stage::new().await;
     let session = stage.postgres.client("revolve", ADMIN_PASSWORD, "postgres").await.unwrap();
-    let ending = |login: &Login| Rotation {
+    let ending = |login: &Login| RotationContext {
         retiring: vec![OpenedVersion { number: 1, login: login.clone() }],
         ..stage.single()
     };

@@ -8,7 +8,7 @@ use model::{
 };
 use provider_sdk::Login;
 use secrecy::SecretString;
-use workers::task::{Grant, OpenedVersion, Rotation};
+use workers::task::{GrantContext, OpenedVersion, RotationContext};
 
 use super::stage::{SOON, Stage, alive, class, note};
 
@@ -16,8 +16,8 @@ async fn logs_in(server: &Postgres, held: &OpenedVersion) -> bool {
     server.try_login(&held.login.principal, held.login.password()).await.is_ok()
 }
 
-fn lease() -> Grant {
-    Grant {
+fn lease() -> GrantContext {
+    GrantContext {
         id: GrantId(7),
         role: "orders".into(),
         may: None,
@@ -44,14 +44,15 @@ async fn every_step_uses_the_new_primary_while_the_old_one_is_down_and_when_it_i
     .await;
     stage.postgres.stop().await;
     let candidate = Some(stage.prepared(&run, Some(&first), 2).await);
-    let install = Rotation { candidate, current: Some(first.clone()), ..run.clone() };
+    let install = RotationContext { candidate, current: Some(first.clone()), ..run.clone() };
     assert_eq!(class(&stage.perform(Step::Install, &install).await), FailureClass::Unreachable);
 
     standby.promote().await;
     let second = stage.introduced(&run, Some(&first), 2).await;
     assert!(logs_in(&standby, &second).await);
     let session = standby.client("app_a", first.login.password(), "postgres").await.unwrap();
-    let ending = Rotation { retiring: vec![first.clone()], survivor: Some(second.clone()), ..run.clone() };
+    let ending =
+        RotationContext { retiring: vec![first.clone()], survivor: Some(second.clone()), ..run.clone() };
     note(&stage.perform(Step::Retire, &ending).await);
     note(&stage.perform(Step::Sever, &ending).await);
     assert!(!alive(&session).await && !logs_in(&standby, &first).await);
@@ -85,13 +86,17 @@ async fn with_two_primaries_a_rotation_waits_and_a_revocation_acts_at_both() {
 
     rival.promote().await;
     let candidate = Some(stage.prepared(&run, Some(&second), 3).await);
-    let install = Rotation { candidate, current: Some(second.clone()), ..run.clone() };
+    let install = RotationContext { candidate, current: Some(second.clone()), ..run.clone() };
     for waiting in [stage.perform(Step::Install, &install).await, stage.grant(Step::Install, &lease()).await]
     {
         assert_eq!(class(&waiting), FailureClass::Unreachable);
         assert!(waiting.to_string().contains("claim to be the primary"), "{waiting}");
     }
-    note(&stage.perform(Step::Retire, &Rotation { retiring: vec![second.clone()], ..run.clone() }).await);
+    note(
+        &stage
+            .perform(Step::Retire, &RotationContext { retiring: vec![second.clone()], ..run.clone() })
+            .await,
+    );
     let replacement = stage.introduced(&run, None, 4).await;
     for server in [&stage.postgres, &rival] {
         assert!(!logs_in(server, &second).await && logs_in(server, &replacement).await);
@@ -105,7 +110,7 @@ async fn an_undeclared_primary_is_used_only_if_it_proves_its_host_name() {
     let standby = stage.postgres.follow().await;
     stage.declare("port", standby.port());
     let run = stage.single();
-    let install = Rotation { candidate: Some(stage.prepared(&run, None, 1).await), ..run.clone() };
+    let install = RotationContext { candidate: Some(stage.prepared(&run, None, 1).await), ..run.clone() };
     let advice = format!("{} may be the primary: add it to `standbys`", stage.postgres.address());
     eventually("the standby to name its primary", SOON, async || {
         stage.perform(Step::Install, &install).await.to_string().contains(&advice)
@@ -127,8 +132,8 @@ async fn verification_waits_until_a_standby_has_replayed_the_password() {
     let control = standby.admin().await;
     control.batch_execute("SELECT pg_wal_replay_pause()").await.unwrap();
     let candidate = Some(stage.prepared(&stage.alternating(), Some(&first), 2).await);
-    let planned = Rotation { candidate, current: Some(first), ..stage.alternating() };
-    let urgent = Rotation { current: None, ..planned.clone() };
+    let planned = RotationContext { candidate, current: Some(first), ..stage.alternating() };
+    let urgent = RotationContext { current: None, ..planned.clone() };
     note(&stage.perform(Step::Install, &planned).await);
 
     let declared = ("standbys", standby.address().to_string());

@@ -18,7 +18,7 @@ use tokio::{
     io::copy_bidirectional,
     net::{TcpListener, TcpSocket},
 };
-use workers::task::{OpenedVersion, Rotation, Subject};
+use workers::task::{OpenedVersion, RotationContext, StepSubject};
 
 use super::stage::{ADMIN_PASSWORD, Stage, alive, class, note, perform};
 
@@ -28,7 +28,7 @@ async fn what_a_pooler_refuses_is_not_published() {
     let run = stage.alternating();
     let first = stage.introduced(&run, None, 1).await;
     let second = stage.prepared(&run, Some(&first), 2).await;
-    let run = Rotation { candidate: Some(second), current: Some(first.clone()), ..run };
+    let run = RotationContext { candidate: Some(second), current: Some(first.clone()), ..run };
     note(&stage.perform(Step::Install, &run).await);
 
     let login = (first.login.principal.as_str(), first.login.password());
@@ -75,7 +75,7 @@ async fn a_standby_that_nobody_declared_is_named_and_its_sessions_are_cut_where_
     let standby = stage.postgres.follow_at((there, stage.postgres.port()).into(), way).await;
     let (name, password) = (&held.login.principal, held.login.password());
     let session = standby.client(name, password, "postgres").await.unwrap();
-    let ending = Rotation { retiring: vec![held.clone()], ..stage.single() };
+    let ending = RotationContext { retiring: vec![held.clone()], ..stage.single() };
 
     let told = stage.perform(Step::Sever, &ending).await.to_string();
     assert!(told.contains("sessions there are not terminated: 127.0.0.2"), "{told}");
@@ -153,7 +153,7 @@ async fn what_would_go_wrong_later_is_found_before_anything_changes() {
         "{found:?}"
     );
     let candidate = OpenedVersion { number: 2, ..held.clone() };
-    let run = Rotation { candidate: Some(candidate), current: Some(held), ..stage.single() };
+    let run = RotationContext { candidate: Some(candidate), current: Some(held), ..stage.single() };
     assert_eq!(class(&stage.perform(Step::Install, &run).await), FailureClass::RejectedByTarget);
 }
 
@@ -161,7 +161,7 @@ async fn what_would_go_wrong_later_is_found_before_anything_changes() {
 async fn a_server_that_asks_for_a_certificate_is_shown_one() {
     let mut stage = Stage::new().await;
     let first = stage.introduced(&stage.single(), None, 1).await;
-    let run = Rotation { candidate: Some(first), ..stage.single() };
+    let run = RotationContext { candidate: Some(first), ..stage.single() };
     let certificate = stage.speak_tls("127.0.0.1").await;
     let own = Client::named("revolve");
     stage.trust(&own).await;
@@ -170,7 +170,7 @@ async fn a_server_that_asks_for_a_certificate_is_shown_one() {
     stage.declare("ca_file", certificate.display());
 
     let verified = async |access: Material, tls: &str| {
-        let mut task = stage.task(Step::Verify, Subject::Rotation(run.clone()));
+        let mut task = stage.task(Step::Verify, StepSubject::Rotation(run.clone()));
         task.access = Some(access);
         task.target.params.insert("tls".to_owned(), tls.to_owned());
         if tls == "require" {

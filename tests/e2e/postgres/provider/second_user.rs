@@ -6,7 +6,7 @@ use model::{
     resource::credential::Strategy,
 };
 use provider_sdk::{IssueSeverity, PreflightIssue};
-use workers::task::{OpenedVersion, Rotation};
+use workers::task::{OpenedVersion, RotationContext};
 
 use super::stage::{Stage, class, note};
 
@@ -29,13 +29,13 @@ impl Stage {
     }
 
     /// Asserts that the check and the next install stop for the same reason, and returns it.
-    async fn blocked(&self, run: &Rotation, current: &OpenedVersion, reason: &str) -> PreflightIssue {
+    async fn blocked(&self, run: &RotationContext, current: &OpenedVersion, reason: &str) -> PreflightIssue {
         let found = self.check(run, Some(current)).await;
         let blocking =
             found.iter().find(|it| it.severity > IssueSeverity::Notice && it.message.contains(reason));
         let blocking = blocking.unwrap_or_else(|| panic!("no `{reason}` in {found:#?}")).clone();
         let candidate = Some(self.prepared(run, Some(current), 9).await);
-        let install = Rotation { candidate, current: Some(current.clone()), ..run.clone() };
+        let install = RotationContext { candidate, current: Some(current.clone()), ..run.clone() };
         let outcome = self.perform(Step::Install, &install).await;
         assert_eq!(class(&outcome), FailureClass::RejectedByTarget, "{outcome}");
         assert!(outcome.to_string().contains(reason), "{outcome}");
@@ -43,7 +43,7 @@ impl Stage {
     }
 
     /// A single role `owner` with its own database and tables, and its rotation once `owner_b` is added.
-    async fn with_owner(postgres: Postgres) -> (Self, Rotation, OpenedVersion) {
+    async fn with_owner(postgres: Postgres) -> (Self, RotationContext, OpenedVersion) {
         let mut stage = Self::at(postgres).await;
         stage.sql("postgres", "CREATE ROLE owner LOGIN CREATEDB CONNECTION LIMIT 20 IN ROLE orders").await;
         stage.sql("postgres", "CREATE DATABASE shop OWNER owner").await;
@@ -54,17 +54,17 @@ impl Stage {
         stage.sql("postgres", setup).await;
         stage.declare("consumer_database", "shop");
         let single =
-            Rotation { strategy: Strategy::SingleUser { username: "owner".into() }, ..stage.single() };
+            RotationContext { strategy: Strategy::SingleUser { username: "owner".into() }, ..stage.single() };
         let first = stage.introduced(&single, None, 1).await;
         stage.run_as(&first, "CREATE SCHEMA owner; CREATE TABLE invoices (id serial)").await;
         let strategy = Strategy::AlternatingUsers { usernames: ["owner".into(), "owner_b".into()] };
-        (stage, Rotation { strategy, ..single }, first)
+        (stage, RotationContext { strategy, ..single }, first)
     }
 
     /// Rotates to the second user and back, with migrations in between.
-    async fn migrate_across_rotations(&self, run: &Rotation, first: OpenedVersion) {
+    async fn migrate_across_rotations(&self, run: &RotationContext, first: OpenedVersion) {
         let second = self.introduced(run, Some(&first), 2).await;
-        let ending = Rotation { retiring: vec![first], survivor: Some(second.clone()), ..run.clone() };
+        let ending = RotationContext { retiring: vec![first], survivor: Some(second.clone()), ..run.clone() };
         for step in [Step::Retire, Step::Sever, Step::ProveRefused] {
             note(&self.perform(step, &ending).await);
         }
@@ -173,7 +173,8 @@ async fn revolve_creates_and_repairs_a_second_owner(postgres: Postgres) {
     assert!(!stage.postgres.roles().await.contains(&"owner_b".to_owned()), "a check changes nothing");
     stage.migrate_across_rotations(&run, first).await;
 
-    let single = Rotation { strategy: Strategy::SingleUser { username: "owner".into() }, ..run.clone() };
+    let single =
+        RotationContext { strategy: Strategy::SingleUser { username: "owner".into() }, ..run.clone() };
     let first = stage.introduced(&single, None, 4).await;
     let drift = "ALTER ROLE owner_b RESET role; ALTER ROLE owner SET work_mem = '7MB'; ALTER ROLE owner SET log_statement = none";
     stage.sql("postgres", drift).await;

@@ -22,8 +22,8 @@ use provider_sdk::{Login, Material, NodeSettings, PreflightIssue, Provider, Requ
 use secrecy::SecretString;
 use tokio_postgres::Client;
 use workers::{
-    DataKey, RealTools, Task,
-    task::{Grant, OpenedVersion, Rotation, Subject},
+    DataKey, RealTools, StepTask,
+    task::{GrantContext, OpenedVersion, RotationContext, StepSubject},
 };
 
 pub const WITHIN: Duration = Duration::from_secs(60);
@@ -68,7 +68,7 @@ impl Stage {
             network: None,
             profile: None,
         };
-        target::kind("postgres").unwrap().check(&target).unwrap();
+        target::find_target_kind("postgres").unwrap().check(&target).unwrap();
         Self { postgres, proxy, target, key: Arc::new(DataKey::generate(1)) }
     }
 
@@ -82,7 +82,7 @@ impl Stage {
     }
 
     /// What `credential check` finds.
-    pub async fn check(&self, run: &Rotation, current: Option<&OpenedVersion>) -> Vec<PreflightIssue> {
+    pub async fn check(&self, run: &RotationContext, current: Option<&OpenedVersion>) -> Vec<PreflightIssue> {
         let current = current.map(|held| &held.login);
         self.provider()
             .check(Requirements { current, ..Requirements::rotation(&run.strategy) })
@@ -90,23 +90,23 @@ impl Stage {
             .unwrap()
     }
 
-    pub fn single(&self) -> Rotation {
+    pub fn single(&self) -> RotationContext {
         rotation(Strategy::SingleUser { username: "app".into() })
     }
 
-    pub fn alternating(&self) -> Rotation {
+    pub fn alternating(&self) -> RotationContext {
         rotation(Strategy::AlternatingUsers { usernames: ["app_a".into(), "app_b".into()] })
     }
 
     pub async fn prepared(
         &self,
-        run: &Rotation,
+        run: &RotationContext,
         current: Option<&OpenedVersion>,
         number: u32,
     ) -> OpenedVersion {
         let former_user = current.map(|held| held.login.principal.clone());
         let prepare =
-            Rotation { next_version: number, former_user, current: current.cloned(), ..run.clone() };
+            RotationContext { next_version: number, former_user, current: current.cloned(), ..run.clone() };
         let prepared = self.perform(Step::Prepare, &prepare).await;
         let StepOutcome::Prepared { principal, sealed } = prepared else { panic!("{prepared:?}") };
         let password = self.key.open(&sealed, &associated::version(&run.credential, number)).unwrap();
@@ -115,12 +115,12 @@ impl Stage {
 
     pub async fn introduced(
         &self,
-        run: &Rotation,
+        run: &RotationContext,
         current: Option<&OpenedVersion>,
         number: u32,
     ) -> OpenedVersion {
         let held = self.prepared(run, current, number).await;
-        let run = Rotation { candidate: Some(held.clone()), current: current.cloned(), ..run.clone() };
+        let run = RotationContext { candidate: Some(held.clone()), current: current.cloned(), ..run.clone() };
         for step in [Step::Install, Step::Verify, Step::Publish] {
             note(&self.perform(step, &run).await);
         }
@@ -176,9 +176,9 @@ impl Stage {
         admin.batch_execute("ALTER SYSTEM SET ssl_ca_file = 'clients.crt'").await.unwrap();
     }
 
-    pub fn task(&self, step: Step, subject: Subject) -> Task {
+    pub fn task(&self, step: Step, subject: StepSubject) -> StepTask {
         let access = Some(Material::from(SecretString::from(ADMIN_PASSWORD)));
-        Task {
+        StepTask {
             step,
             subject,
             target: self.target.clone(),
@@ -188,33 +188,33 @@ impl Stage {
         }
     }
 
-    pub async fn perform(&self, step: Step, rotation: &Rotation) -> StepOutcome {
-        perform(&self.task(step, Subject::Rotation(rotation.clone()))).await
+    pub async fn perform(&self, step: Step, rotation: &RotationContext) -> StepOutcome {
+        perform(&self.task(step, StepSubject::Rotation(rotation.clone()))).await
     }
 
     /// The same with further parameters of the target.
     pub async fn perform_with(
         &self,
         step: Step,
-        rotation: &Rotation,
+        rotation: &RotationContext,
         params: &[(&str, String)],
     ) -> StepOutcome {
-        let mut task = self.task(step, Subject::Rotation(rotation.clone()));
+        let mut task = self.task(step, StepSubject::Rotation(rotation.clone()));
         task.target.params.extend(params.iter().map(|(name, value)| ((*name).to_owned(), value.clone())));
         perform(&task).await
     }
 
-    pub async fn grant(&self, step: Step, grant: &Grant) -> StepOutcome {
-        perform(&self.task(step, Subject::Grant(grant.clone()))).await
+    pub async fn grant(&self, step: Step, grant: &GrantContext) -> StepOutcome {
+        perform(&self.task(step, StepSubject::Grant(grant.clone()))).await
     }
 }
 
-pub async fn perform(task: &Task) -> StepOutcome {
-    workers::perform(task.clone(), Arc::new(RealTools::default()), WITHIN).await
+pub async fn perform(task: &StepTask) -> StepOutcome {
+    workers::perform_step(task.clone(), Arc::new(RealTools::default()), WITHIN).await
 }
 
-fn rotation(strategy: Strategy) -> Rotation {
-    Rotation {
+fn rotation(strategy: Strategy) -> RotationContext {
+    RotationContext {
         credential: "orders-db".parse::<CredentialName>().unwrap(),
         strategy,
         former_user: None,
@@ -229,7 +229,7 @@ fn rotation(strategy: Strategy) -> Rotation {
         last_used: None,
         is_own_login: false,
         inherited: Vec::new(),
-        recorded: Vec::new(),
+        recorded_principals: Vec::new(),
         needed_until: Time(4_000_000_000_000),
         watched_since: Time(0),
         lifetime: None,

@@ -10,8 +10,8 @@ use model::{
 use provider_sdk::NodeSettings;
 use workers::{
     RealTools,
-    placement::Claims,
-    task::{Rotation, StorePlacement, Subject},
+    placement::SecretOwnership,
+    task::{RotationContext, StepSubject, StorePlacement},
 };
 
 use super::stage::{SOON, Stage, WITHIN, class, note};
@@ -32,7 +32,7 @@ fn store(folder: &Path) -> StorePlacement {
         access: None,
         path: "orders".into(),
         keys: BTreeMap::new(),
-        claims: Claims::default(),
+        claims: SecretOwnership::default(),
     }
 }
 
@@ -51,7 +51,7 @@ async fn a_proxy_that_reads_a_store_is_tried_after_publication_and_an_abort_goes
     stage.declare("consumer_port", pooler.port());
     stage.declare("consumer_auth", "store");
     let folder = tempfile::tempdir().unwrap();
-    let run = Rotation {
+    let run = RotationContext {
         candidate: Some(stage.prepared(&stage.single(), Some(&first), 2).await),
         current: Some(first.clone()),
         placements: vec![store(folder.path())],
@@ -59,9 +59,9 @@ async fn a_proxy_that_reads_a_store_is_tried_after_publication_and_an_abort_goes
     };
     let perform = async |step, failures| {
         let node = NodeSettings { exec_folder: Some(folder.path().to_owned()), ..NodeSettings::default() };
-        let mut task = stage.task(step, Subject::Rotation(run.clone()));
+        let mut task = stage.task(step, StepSubject::Rotation(run.clone()));
         task.failures = failures;
-        workers::perform(task, Arc::new(RealTools { node }), WITHIN).await
+        workers::perform_step(task, Arc::new(RealTools { node }), WITHIN).await
     };
     note(&perform(Step::Install, 0).await);
     note(&perform(Step::Verify, 0).await);

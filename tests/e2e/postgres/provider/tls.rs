@@ -1,14 +1,15 @@
 //! The TLS modes of libpq, with a CA that is given inline.
 
 use model::process::attempt::{FailureClass, Step};
-use workers::task::Rotation;
+use workers::task::RotationContext;
 
 use super::stage::{Stage, certificate, class, note};
 
 #[tokio::test]
 async fn verify_ca_checks_the_issuer_and_verify_full_also_the_host() {
     let stage = Stage::new().await;
-    let run = Rotation { candidate: Some(stage.prepared(&stage.single(), None, 1).await), ..stage.single() };
+    let run =
+        RotationContext { candidate: Some(stage.prepared(&stage.single(), None, 1).await), ..stage.single() };
     let own = std::fs::read_to_string(stage.speak_tls("localhost").await).unwrap();
     let foreign = certificate("localhost").0;
     stage.rule("hostnossl all revolve,app 127.0.0.1/32 reject").await;

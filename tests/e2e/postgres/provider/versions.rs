@@ -8,7 +8,7 @@ use model::{
     time::Time,
 };
 use provider_sdk::Login;
-use workers::task::{Grant, OpenedVersion, Rotation};
+use workers::task::{GrantContext, OpenedVersion, RotationContext};
 
 use super::stage::{Stage, alive, note};
 
@@ -28,7 +28,7 @@ async fn grant_what_is_asked_for(stage: &Stage, outcome: &StepOutcome, version: 
 }
 
 async fn lend(stage: &Stage, version: i32) {
-    let mut grant = Grant {
+    let mut grant = GrantContext {
         id: GrantId(7),
         role: "orders".into(),
         may: None,
@@ -70,13 +70,13 @@ mod suite_topologies {
             println!("PostgreSQL {number}");
             let run = stage.alternating();
             let candidate = stage.prepared(&run, None, 1).await;
-            let install = Rotation { candidate: Some(candidate), ..run.clone() };
+            let install = RotationContext { candidate: Some(candidate), ..run.clone() };
             grant_what_is_asked_for(&stage, &stage.perform(Step::Install, &install).await, number, 2).await;
 
             let first = stage.introduced(&run, None, 1).await;
             let session = stage.session(&first).await;
             let second = stage.introduced(&run, Some(&first), 2).await;
-            let ending = Rotation { retiring: vec![first], survivor: Some(second), ..run };
+            let ending = RotationContext { retiring: vec![first], survivor: Some(second), ..run };
             note(&stage.perform(Step::Retire, &ending).await);
             assert_eq!(note(&stage.perform(Step::Sever, &ending).await), "1 session cut");
             assert!(!alive(&session).await);

@@ -6,12 +6,16 @@ use std::{
     time::Duration,
 };
 
-use agent::{
-    Format,
-    config::{CHECK_WITHIN, Config, Credential, Receiver, Target, Tell, UnitAction},
-    host_name,
-    write::Access,
-};
+use agent::FileFormat;
+use agent::config::AgentConfig;
+use agent::config::CredentialConfig;
+use agent::config::DEFAULT_CHECK_TIMEOUT;
+use agent::config::NotifyMethod;
+use agent::config::OutputFile;
+use agent::config::SignalRecipient;
+use agent::config::UnitAction;
+use agent::host_name;
+use agent::secret_file::FileAccess;
 use api::{document::Span, placeholder};
 use nix::{
     sys::signal::Signal,
@@ -24,12 +28,12 @@ use crate::{
     exit::{APPLICATIONS_PAGE as PAGE, CommandError},
     resource::{
         blank_fields::refuse_blank_fields,
-        document::{Words, parse_one},
+        document::{ErrorHints, parse_one},
     },
-    settings::{Cluster, Flags},
+    settings::{ConnectionConfig, GlobalFlags},
 };
 
-const MODE: u32 = 0o600;
+const DEFAULT_FILE_MODE: u32 = 0o600;
 
 #[derive(Debug, thiserror::Error)]
 pub enum InvalidSettingError {
@@ -43,23 +47,23 @@ pub enum InvalidSettingError {
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
-struct ConfigFile {
+struct RawAgentConfig {
     #[serde(default)]
-    cluster: Cluster,
+    cluster: ConnectionConfig,
     instance: Option<String>,
     state: PathBuf,
-    credentials: Vec<WrittenCredential>,
+    credentials: Vec<RawCredentialConfig>,
 }
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
-pub struct WrittenCredential {
+pub struct RawCredentialConfig {
     pub name: String,
     #[serde(default)]
-    pub files: Vec<WrittenFile>,
-    pub signal: Option<WrittenSignal>,
+    pub files: Vec<RawFileConfig>,
+    pub signal: Option<RawSignalConfig>,
     pub exec: Option<Vec<String>>,
-    pub systemd: Option<WrittenUnit>,
+    pub systemd: Option<RawUnitConfig>,
     #[serde(default)]
     pub check: Vec<String>,
     pub check_within: Option<Span>,
@@ -68,9 +72,9 @@ pub struct WrittenCredential {
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
-pub struct WrittenFile {
+pub struct RawFileConfig {
     pub path: PathBuf,
-    pub format: Format,
+    pub format: FileFormat,
     pub template: Option<String>,
     pub template_file: Option<PathBuf>,
     pub owner: Option<String>,
@@ -80,7 +84,7 @@ pub struct WrittenFile {
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
-pub struct WrittenSignal {
+pub struct RawSignalConfig {
     pub pid_file: Option<PathBuf>,
     pub process: Option<String>,
     pub signal: String,
@@ -88,24 +92,25 @@ pub struct WrittenSignal {
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
-pub struct WrittenUnit {
+pub struct RawUnitConfig {
     pub unit: String,
     pub action: UnitAction,
 }
 
 /// Reads the file and fills in the connection settings that `flags` lack. Paths are relative to the file.
-pub fn load(path: &Path, flags: &mut Flags) -> Result<Config, CommandError> {
+pub fn load(path: &Path, flags: &mut GlobalFlags) -> Result<AgentConfig, CommandError> {
     let file_name = path.display().to_string();
     let text = text::read(path)
         .map_err(|error| CommandError::usage(format!("failed to read `{file_name}`: {error}"), ""))?;
-    let raw: ConfigFile = parse_one(&text, &file_name, &Words { page: PAGE, variant: "word" })?;
+    let raw: RawAgentConfig =
+        parse_one(&text, &file_name, &ErrorHints { manual_hint: PAGE, variant_noun: "word" })?;
     refuse_blank_fields(&text, &file_name)?;
     let dir = path.parent().unwrap_or(Path::new("."));
-    let ConfigFile { cluster, instance, state, credentials } = raw;
-    cluster.fill(flags, dir);
+    let RawAgentConfig { cluster, instance, state, credentials } = raw;
+    cluster.apply_defaults(flags, dir);
     check(instance, state, credentials, dir).map_err(|error| match error {
-        CommandError::Said { exit, message, next } => {
-            CommandError::Said { exit, message: format!("{file_name}: {message}"), next }
+        CommandError::Local { exit, message, next } => {
+            CommandError::Local { exit, message: format!("{file_name}: {message}"), next }
         }
         other @ (CommandError::Client(_) | CommandError::Output(_) | CommandError::Other(_)) => other,
     })
@@ -115,17 +120,17 @@ pub fn load(path: &Path, flags: &mut Flags) -> Result<Config, CommandError> {
 pub fn check(
     instance: Option<String>,
     state: PathBuf,
-    credentials: Vec<WrittenCredential>,
+    credentials: Vec<RawCredentialConfig>,
     dir: &Path,
-) -> Result<Config, CommandError> {
+) -> Result<AgentConfig, CommandError> {
     let fields = [("instance", instance.as_deref().is_some_and(is_blank)), ("state", is_empty(&state))];
-    refuse_empty(fields).map_err(|error| CommandError::usage(error.to_string(), PAGE))?;
+    ensure_not_empty(fields).map_err(|error| CommandError::usage(error.to_string(), PAGE))?;
     if credentials.is_empty() {
         return Err(CommandError::usage("no credential is configured", PAGE));
     }
-    let credentials: Vec<Credential> = credentials
+    let credentials: Vec<CredentialConfig> = credentials
         .into_iter()
-        .map(|credential| read_credential(credential, dir))
+        .map(|credential| validate_credential(credential, dir))
         .collect::<Result<_, _>>()?;
     let (mut names, mut paths) = (BTreeSet::new(), BTreeSet::new());
     for credential in &credentials {
@@ -140,13 +145,13 @@ pub fn check(
         }
     }
     let instance = instance.map_or_else(host_name, Ok)?;
-    Ok(Config { instance, state: dir.join(state), credentials })
+    Ok(AgentConfig { instance, state_dir: dir.join(state), credentials })
 }
 
-fn read_credential(raw: WrittenCredential, dir: &Path) -> Result<Credential, CommandError> {
-    let WrittenCredential { name, files, signal, exec, systemd, check, check_within, grace } = raw;
+fn validate_credential(raw: RawCredentialConfig, dir: &Path) -> Result<CredentialConfig, CommandError> {
+    let RawCredentialConfig { name, files, signal, exec, systemd, check, check_within, grace } = raw;
     let invalid = |message: String| CommandError::usage(format!("credential `{name}`: {message}"), PAGE);
-    refuse_empty([
+    ensure_not_empty([
         ("name", is_blank(&name)),
         ("path", files.iter().any(|file| is_empty(&file.path))),
         ("exec", exec.iter().flatten().next().is_some_and(|program| is_blank(program))),
@@ -157,17 +162,19 @@ fn read_credential(raw: WrittenCredential, dir: &Path) -> Result<Credential, Com
     if check_within == Some(Span(0)) {
         return Err(invalid("no check can succeed within `checkWithin: 0s`: omit it, or increase it".into()));
     }
-    let files: Vec<Target> =
-        files.into_iter().map(|file| read_target(file, dir)).collect::<Result<_, _>>()?;
+    let files: Vec<OutputFile> =
+        files.into_iter().map(|file| validate_output_file(file, dir)).collect::<Result<_, _>>()?;
     let tell = match (signal, exec, systemd) {
-        (None, None, None) => Tell::Nobody,
-        (Some(signal), None, None) => read_signal(signal, dir).map_err(|error| invalid(error.to_string()))?,
-        (None, Some(argv), None) if !argv.is_empty() => Tell::Program(argv),
+        (None, None, None) => NotifyMethod::None,
+        (Some(signal), None, None) => {
+            validate_signal(signal, dir).map_err(|error| invalid(error.to_string()))?
+        }
+        (None, Some(argv), None) if !argv.is_empty() => NotifyMethod::Hook(argv),
         (None, Some(_), None) => return Err(invalid("`exec` is empty".into())),
-        (None, None, Some(WrittenUnit { unit, action })) => Tell::Systemd { unit, action },
+        (None, None, Some(RawUnitConfig { unit, action })) => NotifyMethod::Systemd { unit, action },
         (_, _, _) => return Err(invalid("set only one of `signal`, `exec` and `systemd`".into())),
     };
-    if files.is_empty() && matches!(tell, Tell::Nobody) {
+    if files.is_empty() && matches!(tell, NotifyMethod::None) {
         return Err(invalid("add `files`, `signal`, `exec` or `systemd`".into()));
     }
     if grace.is_some() && !check.is_empty() {
@@ -175,13 +182,15 @@ fn read_credential(raw: WrittenCredential, dir: &Path) -> Result<Credential, Com
             "set only one of `check` and `grace`: there is no grace period after a successful check".into(),
         ));
     }
-    let check_within = check_within.map_or(CHECK_WITHIN, |span| Duration::from_millis(span.0));
+    let check_within = check_within.map_or(DEFAULT_CHECK_TIMEOUT, |span| Duration::from_millis(span.0));
     let grace = grace.map(|span| Duration::from_millis(span.0));
-    Ok(Credential { name, files, tell, check, check_within, grace })
+    Ok(CredentialConfig { name, files, notify: tell, check, check_timeout: check_within, grace })
 }
 
 /// Takes pairs of a field name and whether that field is empty. Fails on the first empty one.
-fn refuse_empty(fields: impl IntoIterator<Item = (&'static str, bool)>) -> Result<(), InvalidSettingError> {
+fn ensure_not_empty(
+    fields: impl IntoIterator<Item = (&'static str, bool)>,
+) -> Result<(), InvalidSettingError> {
     let empty = fields.into_iter().find(|(_, is_empty)| *is_empty);
     empty.map_or(Ok(()), |(field, _)| Err(InvalidSettingError::Empty { field }))
 }
@@ -195,49 +204,49 @@ fn is_empty(path: &Path) -> bool {
     path.as_os_str().is_empty()
 }
 
-fn read_signal(raw: WrittenSignal, dir: &Path) -> Result<Tell, InvalidSettingError> {
-    refuse_empty([
+fn validate_signal(raw: RawSignalConfig, dir: &Path) -> Result<NotifyMethod, InvalidSettingError> {
+    ensure_not_empty([
         ("pidFile", raw.pid_file.as_deref().is_some_and(is_empty)),
         ("process", raw.process.as_deref().is_some_and(is_blank)),
     ])?;
     let to = match (raw.pid_file, raw.process) {
-        (Some(path), None) => Receiver::PidFile(dir.join(path)),
-        (None, Some(name)) => Receiver::Process(name),
+        (Some(path), None) => SignalRecipient::PidFile(dir.join(path)),
+        (None, Some(name)) => SignalRecipient::Process(name),
         (_, _) => return Err(InvalidSettingError::SignalRecipient),
     };
-    Ok(Tell::Signal { to, signal: signal(&raw.signal)? })
+    Ok(NotifyMethod::Signal { to, signal: parse_signal(&raw.signal)? })
 }
 
 /// Accepts both `HUP` and `SIGHUP`.
-pub fn signal(text: &str) -> Result<Signal, InvalidSettingError> {
+pub fn parse_signal(text: &str) -> Result<Signal, InvalidSettingError> {
     let name = text.trim().to_ascii_uppercase();
     let full = if name.starts_with("SIG") { name } else { format!("SIG{name}") };
     full.parse().map_err(|_| InvalidSettingError::UnknownSignal { name: text.to_owned() })
 }
 
-fn read_target(raw: WrittenFile, dir: &Path) -> Result<Target, CommandError> {
-    let WrittenFile { path, format, template, template_file, owner, group, mode } = raw;
+fn validate_output_file(raw: RawFileConfig, dir: &Path) -> Result<OutputFile, CommandError> {
+    let RawFileConfig { path, format, template, template_file, owner, group, mode } = raw;
     let path = dir.join(path);
     let invalid = |message: &str| CommandError::usage(format!("`{}`: {message}", path.display()), PAGE);
     let template = match (format, template, template_file) {
-        (Format::Template, Some(text), None) => text,
-        (Format::Template, None, Some(file)) => {
+        (FileFormat::Template, Some(text), None) => text,
+        (FileFormat::Template, None, Some(file)) => {
             let read = text::read(&dir.join(&file));
             read.map_err(|error| invalid(&format!("failed to read `{}`: {error}", file.display())))?
         }
-        (Format::Template, _, _) => return Err(invalid("set either `template` or `templateFile`")),
+        (FileFormat::Template, _, _) => return Err(invalid("set either `template` or `templateFile`")),
         (_, None, None) => String::new(),
         (_, _, _) => return Err(invalid("a template needs `format: template`")),
     };
     placeholder::check_syntax(&template).map_err(|error| invalid(&error.to_string()))?;
-    let mode = mode.map_or(Some(MODE), |mode| u32::from_str_radix(&mode, 8).ok());
+    let mode = mode.map_or(Some(DEFAULT_FILE_MODE), |mode| u32::from_str_radix(&mode, 8).ok());
     let mode = mode
         .filter(|mode| mode & !0o777 == 0)
         .ok_or_else(|| invalid("`mode` must be octal, such as 0640"))?;
     if mode & 0o007 != 0 {
         return Err(invalid("the file would be accessible to all users: the last digit of `mode` must be 0"));
     }
-    if format == Format::Pgpass && mode & 0o077 != 0 {
+    if format == FileFormat::Pgpass && mode & 0o077 != 0 {
         return Err(invalid("PostgreSQL ignores a group-readable password file: omit `mode`"));
     }
     let user_id = |name: &String| match name.parse() {
@@ -258,7 +267,7 @@ fn read_target(raw: WrittenFile, dir: &Path) -> Result<Target, CommandError> {
     let group = group.as_ref().map(group_id).transpose()?;
     // Normalize Windows line endings.
     let template = template.replace("\r\n", "\n");
-    Ok(Target { path, format, template, access: Access { mode, owner, group } })
+    Ok(OutputFile { path, format, template, access: FileAccess { mode, owner, group } })
 }
 
 #[cfg(test)]
@@ -286,17 +295,17 @@ credentials:
     checkWithin: 5s
 ";
 
-    fn load_text(text: &str) -> Result<(Config, Flags), CommandError> {
+    fn load_text(text: &str) -> Result<(AgentConfig, GlobalFlags), CommandError> {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("agent.yaml");
         fs::write(&path, text).unwrap();
-        let mut flags = Flags::default();
+        let mut flags = GlobalFlags::default();
         let config = load(&path, &mut flags)?;
         Ok((config, flags))
     }
 
     fn error_text(text: &str) -> String {
-        let CommandError::Said { message, next, .. } = load_text(text).unwrap_err() else {
+        let CommandError::Local { message, next, .. } = load_text(text).unwrap_err() else {
             panic!("unexpected error variant")
         };
         let (_, message) = message.split_once("agent.yaml").unwrap();
@@ -309,12 +318,12 @@ credentials:
             let (config, flags) = load_text(&text).unwrap();
             assert_eq!(flags.addr, ["https://node-1:7800"]);
             assert!(flags.token_file.unwrap().ends_with("orders.token"));
-            assert!(config.state.is_absolute(), "the path is relative to the configuration file");
+            assert!(config.state_dir.is_absolute(), "the path is relative to the configuration file");
             let [credential] = config.credentials.as_slice() else { panic!("{config:?}") };
             assert_eq!(credential.files[0].access.mode, 0o640);
             assert_eq!(credential.files[1].template, "user={{username}}\n");
-            assert_eq!(credential.check_within, Duration::from_secs(5));
-            assert!(matches!(&credential.tell, Tell::Signal { signal: Signal::SIGHUP, .. }));
+            assert_eq!(credential.check_timeout, Duration::from_secs(5));
+            assert!(matches!(&credential.notify, NotifyMethod::Signal { signal: Signal::SIGHUP, .. }));
         }
     }
 
@@ -323,7 +332,7 @@ credentials:
         let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
         for platform in ["systemd", "compose", "kubernetes"] {
             let path = root.join("deploy/agent").join(platform).join("agent.yaml");
-            assert_eq!(load(&path, &mut Flags::default()).unwrap().credentials[0].name, "orders-db");
+            assert_eq!(load(&path, &mut GlobalFlags::default()).unwrap().credentials[0].name, "orders-db");
         }
         let page = fs::read_to_string(root.join("docs/guides/applications.md")).unwrap();
         let example = page.split("```yaml\n").nth(1).and_then(|rest| rest.split("```").next()).unwrap();

@@ -3,16 +3,16 @@
 use std::path::{Path, PathBuf};
 
 use agent::{
-    Format,
-    config::{Config, UnitAction},
+    FileFormat,
+    config::{AgentConfig, UnitAction},
 };
 use api::document::Span;
 use clap::{Args, builder::NonEmptyStringValueParser};
 
-use super::config::{self, WrittenCredential, WrittenFile, WrittenSignal, WrittenUnit};
+use super::config::{self, RawCredentialConfig, RawFileConfig, RawSignalConfig, RawUnitConfig};
 use crate::{
     exit::{APPLICATIONS_PAGE as PAGE, CommandError},
-    settings::Flags,
+    settings::GlobalFlags,
 };
 
 /// The agent's command-line settings.
@@ -25,8 +25,8 @@ pub struct AgentFlags {
     #[arg(long, value_name = "NAME", required_unless_present = "config", value_parser = NonEmptyStringValueParser::new())]
     credential: Option<String>,
     /// A file to write, such as env=/run/orders/db.env; also json, properties, pgpass, pg-service
-    #[arg(long, value_name = "FORMAT=PATH", value_parser = file)]
-    file: Vec<(Format, PathBuf)>,
+    #[arg(long, value_name = "FORMAT=PATH", value_parser = parse_file_flag)]
+    file: Vec<(FileFormat, PathBuf)>,
     /// Directory for the agent's state
     #[arg(long, value_name = "DIR", required_unless_present = "config")]
     state: Option<PathBuf>,
@@ -61,14 +61,14 @@ pub struct AgentFlags {
 
 impl AgentFlags {
     /// Reads the configuration and fills in the connection settings that `flags` lack.
-    pub fn read(&self, flags: &mut Flags) -> Result<Config, CommandError> {
+    pub fn load_config(&self, flags: &mut GlobalFlags) -> Result<AgentConfig, CommandError> {
         if let Some(path) = &self.config {
             return config::load(path, flags);
         }
         let (Some(name), Some(state)) = (&self.credential, &self.state) else {
             return Err(CommandError::usage("either --config or --credential is required", PAGE));
         };
-        let files = self.file.iter().map(|(format, path)| WrittenFile {
+        let files = self.file.iter().map(|(format, path)| RawFileConfig {
             path: path.clone(),
             format: *format,
             template: None,
@@ -77,13 +77,13 @@ impl AgentFlags {
             group: None,
             mode: None,
         });
-        let signal = (self.pid_file.is_some() || self.process.is_some()).then(|| WrittenSignal {
+        let signal = (self.pid_file.is_some() || self.process.is_some()).then(|| RawSignalConfig {
             pid_file: self.pid_file.clone(),
             process: self.process.clone(),
             signal: self.signal.clone(),
         });
-        let unit = |unit: &Option<String>, action| unit.clone().map(|unit| WrittenUnit { unit, action });
-        let credential = WrittenCredential {
+        let unit = |unit: &Option<String>, action| unit.clone().map(|unit| RawUnitConfig { unit, action });
+        let credential = RawCredentialConfig {
             name: name.clone(),
             files: files.collect(),
             signal,
@@ -106,13 +106,13 @@ enum FileFlagError {
     UnknownFormat { name: String, supported: Vec<&'static str> },
 }
 
-fn file(text: &str) -> Result<(Format, PathBuf), FileFlagError> {
+fn parse_file_flag(text: &str) -> Result<(FileFormat, PathBuf), FileFlagError> {
     let (name, path) = text.split_once('=').ok_or(FileFlagError::Syntax)?;
-    let supported = Format::ALL.into_iter().filter(|format| *format != Format::Template);
+    let supported = FileFormat::ALL.into_iter().filter(|format| *format != FileFormat::Template);
     let format = supported.clone().find(|format| format.as_str() == name).ok_or_else(|| {
         FileFlagError::UnknownFormat {
             name: name.to_owned(),
-            supported: supported.map(Format::as_str).collect(),
+            supported: supported.map(FileFormat::as_str).collect(),
         }
     })?;
     Ok((format, path.into()))

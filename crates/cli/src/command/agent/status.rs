@@ -2,29 +2,34 @@
 
 use std::path::Path;
 
-use agent::state::{self, Step};
+use agent::state::{self, InstallStep};
 use api::document::Timestamp;
 use model::time::{Span, Time};
 use serde::Serialize;
 
-use crate::{
-    exit::{CommandError, Exit, Outcome},
-    output::{Cell, Output, Screen, Show, Tone, when},
-};
+use crate::exit::CommandError;
+use crate::exit::CommandResult;
+use crate::exit::ExitKind;
+use crate::output::Output;
+use crate::output::TableCell;
+use crate::output::TableRow;
+use crate::output::TextView;
+use crate::output::Tone;
+use crate::output::time_format;
 
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
-struct Status {
+struct AgentStatus {
     running: bool,
     /// When the cluster last confirmed that these versions are the newest.
     confirmed: Timestamp,
     revision: u64,
-    credentials: Vec<Row>,
+    credentials: Vec<CredentialStatusRow>,
 }
 
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
-struct Row {
+struct CredentialStatusRow {
     credential: String,
     version: Option<u32>,
     since: Timestamp,
@@ -34,52 +39,57 @@ struct Row {
 
 /// Shows the versions in use by the agent with this state directory. Exits 2 unless the agent is running, every
 /// value is in use and, if `max_age` is set, the cluster has confirmed them that recently.
-pub fn show(output: &Output, state_dir: &Path, max_age: Option<Span>) -> Outcome {
-    let state = state::read(state_dir)
+pub fn print_status(output: &Output, state_dir: &Path, max_age: Option<Span>) -> CommandResult {
+    let state = state::read_state(state_dir)
         .map_err(|error| CommandError::failed(error.to_string(), "run this command as the agent's user"))?;
-    let rows = state.credentials.into_iter().map(|(credential, saved)| Row {
+    let rows = state.credentials.into_iter().map(|(credential, saved)| CredentialStatusRow {
         credential,
         version: saved.version,
         since: Timestamp(saved.since_ms),
-        in_use: saved.version.is_some() && saved.step == Step::Done,
+        in_use: saved.version.is_some() && saved.step == InstallStep::Done,
         problem: saved.problem,
     });
-    let status = Status {
-        running: state::is_in_use(state_dir),
+    let status = AgentStatus {
+        running: state::is_locked(state_dir),
         confirmed: Timestamp(state.confirmed_ms),
         revision: state.place,
         credentials: rows.collect(),
     };
-    output.screen(&status)?;
+    output.print_view(&status)?;
     let age = output.now().since(Time(state.confirmed_ms));
     let is_fresh = max_age.is_none_or(|max_age| age <= max_age);
     let is_healthy = status.running && is_fresh && status.credentials.iter().all(|row| row.in_use);
-    Ok(if is_healthy && !status.credentials.is_empty() { Exit::Done } else { Exit::Attention })
+    Ok(if is_healthy && !status.credentials.is_empty() { ExitKind::Done } else { ExitKind::Attention })
 }
 
-impl Screen for Status {
-    fn screen(&self, output: &Output) -> String {
+impl TextView for AgentStatus {
+    fn render_text(&self, output: &Output) -> String {
         let agent = if self.running { "running" } else { "NOT RUNNING" };
-        let confirmed = when::cell(self.confirmed.0, output.now());
-        format!("agent      {agent}\nconfirmed  {confirmed}\n\n{}", output.table(&self.credentials))
+        let confirmed = time_format::format_with_relative(self.confirmed.0, output.now());
+        format!("agent      {agent}\nconfirmed  {confirmed}\n\n{}", output.render_table(&self.credentials))
     }
 }
 
-impl Show for Row {
-    const HEADS: &'static [&'static str] = &["credential", "version", "since", "state"];
+impl TableRow for CredentialStatusRow {
+    const HEADERS: &'static [&'static str] = &["credential", "version", "since", "state"];
 
     fn name(&self) -> String {
         self.credential.clone()
     }
 
-    fn cells(&self, now: Time) -> Vec<Cell> {
+    fn cells(&self, now: Time) -> Vec<TableCell> {
         let state = match (&self.problem, self.in_use, self.version) {
-            (Some(problem), _, _) => Cell::toned(problem.clone(), Tone::Warn),
+            (Some(problem), _, _) => TableCell::with_tone(problem.clone(), Tone::Warn),
             (None, true, _) => "in use".to_owned().into(),
             (None, false, Some(_)) => "being put in use".to_owned().into(),
-            (None, false, None) => Cell::toned("revoked".to_owned(), Tone::Warn),
+            (None, false, None) => TableCell::with_tone("revoked".to_owned(), Tone::Warn),
         };
         let version = self.version.map_or_else(|| "-".to_owned(), |version| version.to_string());
-        vec![self.name().into(), version.into(), when::cell(self.since.0, now).into(), state]
+        vec![
+            self.name().into(),
+            version.into(),
+            time_format::format_with_relative(self.since.0, now).into(),
+            state,
+        ]
     }
 }

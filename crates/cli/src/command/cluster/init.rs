@@ -2,24 +2,25 @@
 
 use std::path::PathBuf;
 
-use server::init::{FirstNode, init_first_node};
+use server::init::{FirstNodeOptions, init_first_node};
 
-use super::place::{FOLDER, ListenArgs};
+use crate::command::cluster::listen_args::ListenArgs;
+use crate::command::cluster::listen_args::SYSTEMD_CONFIG_DIR;
 use crate::{
     app::App,
-    exit::{CommandError, Exit, Outcome},
+    exit::{CommandError, CommandResult, ExitKind},
     output,
 };
 
 #[derive(Debug, clap::Args)]
-pub struct Init {
+pub struct InitClusterArgs {
     /// Directory for the node's files
     #[arg(
         long,
         value_name = "DIR",
         required = false,
         required_unless_present = "systemd",
-        default_value_if("systemd", "true", FOLDER)
+        default_value_if("systemd", "true", SYSTEMD_CONFIG_DIR)
     )]
     dir: PathBuf,
     /// Prepare for a restore: use the existing root.key in the directory, and create no token
@@ -29,8 +30,8 @@ pub struct Init {
     listening: ListenArgs,
 }
 
-pub fn run(app: &App, args: &Init) -> Outcome {
-    let node = FirstNode {
+pub fn run(app: &App, args: &InitClusterArgs) -> CommandResult {
+    let node = FirstNodeOptions {
         client: args.listening.listen_client,
         peer: args.listening.listen_peer,
         advertise: args.listening.client_address(),
@@ -40,25 +41,27 @@ pub fn run(app: &App, args: &Init) -> Outcome {
     let created =
         init_first_node(&args.dir, &node).map_err(|error| CommandError::from(anyhow::Error::new(error)))?;
     for path in created {
-        output::write(&format!("{}\n", path.display()))?;
+        output::write_stdout(&format!("{}\n", path.display()))?;
     }
     let (dir, configuration) = (args.dir.display(), args.dir.join("node-1.toml"));
-    args.listening.name_for_the_unit(&configuration)?;
+    args.listening.link_systemd_config(&configuration)?;
     if args.keep_root_key {
-        app.output.note(&format!(
+        app.output.print_note(&format!(
             "next: revolve cluster snapshot restore FILE --config {} --ledger FILE",
             configuration.display()
         ));
-        return Ok(Exit::Done);
+        return Ok(ExitKind::Done);
     }
     let address = node.advertise.unwrap_or_else(|| node.client.to_string());
-    app.output.note("keep root.key safe: without it nothing that the cluster holds can be opened");
-    app.output.note(&format!("next: {}", args.listening.start(&configuration)));
-    app.output.note("then, on a machine that has these files:");
-    app.output.note(&format!("export REVOLVE_ADDR=https://{address} REVOLVE_TOKEN_FILE={dir}/admin.token"));
-    app.output.note(&format!(
+    app.output.print_note("keep root.key safe: without it nothing that the cluster holds can be opened");
+    app.output.print_note(&format!("next: {}", args.listening.start_command(&configuration)));
+    app.output.print_note("then, on a machine that has these files:");
+    app.output
+        .print_note(&format!("export REVOLVE_ADDR=https://{address} REVOLVE_TOKEN_FILE={dir}/admin.token"));
+    app.output.print_note(&format!(
         "export REVOLVE_CACERT={dir}/ca.pem REVOLVE_CLIENT_CERT={dir}/admin.pem REVOLVE_CLIENT_KEY={dir}/admin.key"
     ));
-    app.output.note("to add nodes: revolve cluster invite --reason …, then revolve cluster join on each");
-    Ok(Exit::Done)
+    app.output
+        .print_note("to add nodes: revolve cluster invite --reason …, then revolve cluster join on each");
+    Ok(ExitKind::Done)
 }

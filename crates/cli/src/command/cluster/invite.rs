@@ -5,40 +5,40 @@ use api::{
     v1::{CreateJoinTokenRequest, ListJoinTokensRequest, RevokeJoinTokenRequest},
 };
 
-use super::text;
+use super::non_empty;
 use crate::{
     app::App,
     confirm::confirm,
-    exit::{Exit, Outcome},
+    exit::{CommandResult, ExitKind},
 };
 
 #[derive(Debug, clap::Args)]
-pub struct Invite {
+pub struct InviteArgs {
     /// Invitation name [default: generated]
-    #[arg(long, value_parser = text())]
+    #[arg(long, value_parser = non_empty())]
     name: Option<String>,
     /// Lifetime, at most 24h
     #[arg(long = "ttl", alias = "expires", value_name = "SPAN", default_value = "1h", value_parser = Span::parse_nonzero)]
     expires: Span,
     /// Reason, for the audit log
-    #[arg(long, value_parser = text())]
+    #[arg(long, value_parser = non_empty())]
     reason: String,
 }
 
 #[derive(Debug, clap::Args)]
-pub struct Revoke {
+pub struct RevokeInvitationArgs {
     /// Invitation name
-    #[arg(value_parser = text())]
+    #[arg(value_parser = non_empty())]
     name: String,
     /// Reason, for the audit log
-    #[arg(long, value_parser = text())]
+    #[arg(long, value_parser = non_empty())]
     reason: String,
     /// Skip confirmation
     #[arg(long)]
     yes: bool,
 }
 
-pub async fn invite(app: &App, args: Invite) -> Outcome {
+pub async fn create_invitation(app: &App, args: InviteArgs) -> CommandResult {
     let request = CreateJoinTokenRequest {
         name: args.name.unwrap_or_default(),
         ttl_ms: args.expires.0,
@@ -50,24 +50,26 @@ pub async fn invite(app: &App, args: Invite) -> Outcome {
         token: response.token.into(),
         expires: Timestamp(response.expires_ms),
     };
-    app.output
-        .note("this token admits one node and is shown once, now; copy it to a file on the new machine:");
-    app.output
-        .note("revolve cluster join --token-file FILE --server HOST:PORT --dir DIR --root-key-file FILE");
-    app.output.screen(&issued)?;
-    Ok(Exit::Done)
+    app.output.print_note(
+        "this token admits one node and is shown once, now; copy it to a file on the new machine:",
+    );
+    app.output.print_note(
+        "revolve cluster join --token-file FILE --server HOST:PORT --dir DIR --root-key-file FILE",
+    );
+    app.output.print_view(&issued)?;
+    Ok(ExitKind::Done)
 }
 
-pub async fn list(app: &App) -> Outcome {
+pub async fn list_invitations(app: &App) -> CommandResult {
     let found = app.client()?.list_join_tokens(ListJoinTokensRequest {}).await?.tokens;
-    app.output.list(&found.iter().map(JoinToken::from).collect::<Vec<_>>())?;
-    Ok(Exit::Done)
+    app.output.print_list(&found.iter().map(JoinToken::from).collect::<Vec<_>>())?;
+    Ok(ExitKind::Done)
 }
 
-pub async fn revoke(app: &App, args: Revoke) -> Outcome {
-    let Revoke { name, reason, yes } = args;
+pub async fn revoke_invitation(app: &App, args: RevokeInvitationArgs) -> CommandResult {
+    let RevokeInvitationArgs { name, reason, yes } = args;
     confirm(&app.output, yes, &format!("revoking invitation `{name}`"), &name)?;
     app.client()?.revoke_join_token(RevokeJoinTokenRequest { name: name.clone(), reason }).await?;
-    app.output.note(&format!("invitation `{name}` is revoked"));
-    Ok(Exit::Done)
+    app.output.print_note(&format!("invitation `{name}` is revoked"));
+    Ok(ExitKind::Done)
 }

@@ -10,33 +10,32 @@ use std::{
 use client::{Client, Options};
 use secrecy::{ExposeSecret as _, SecretString};
 use server::{
-    init::{JoinedLayout, ROOT_KEY_FILE, write_configuration},
-    join::{JoinRequestError, JoinToken, RootKey, SignedRequest, fresh_storage},
-    owner::make_for_owner,
+    init::{JoinedNodeLayout, ROOT_KEY_FILE, write_configuration},
+    join::{JoinRequestError, JoinToken, RootKey, SignedJoinRequest, fresh_storage},
+    owner::create_for_owner,
     pki::{TlsOptions, client_endpoint},
 };
 
-use super::{
-    place::{FOLDER, ListenArgs},
-    text,
-};
+use super::non_empty;
+use crate::command::cluster::listen_args::ListenArgs;
+use crate::command::cluster::listen_args::SYSTEMD_CONFIG_DIR;
 use crate::{
     app::App,
-    environment::variable,
-    exit::{CommandError, Exit, Outcome},
+    environment::env_variable,
+    exit::{CommandError, CommandResult, ExitKind},
     output,
     settings::read_secret,
 };
 
 /// Name of the data directory inside the node's directory.
-const DATA: &str = "data";
+const DATA_DIR_NAME: &str = "data";
 /// Maximum number of bytes of a join token that are read from stdin.
-const TOKEN_BYTES: u64 = 1_024;
+const MAX_TOKEN_BYTES: u64 = 1_024;
 
 #[derive(Debug, clap::Args)]
-pub struct Join {
+pub struct JoinArgs {
     /// Client port of any node of the cluster
-    #[arg(long, value_name = "HOST:PORT", value_parser = text())]
+    #[arg(long, value_name = "HOST:PORT", value_parser = non_empty())]
     server: String,
     /// Directory for the new node's configuration and data
     #[arg(
@@ -44,7 +43,7 @@ pub struct Join {
         value_name = "DIR",
         required = false,
         required_unless_present = "systemd",
-        default_value_if("systemd", "true", FOLDER)
+        default_value_if("systemd", "true", SYSTEMD_CONFIG_DIR)
     )]
     dir: PathBuf,
     /// The root key of the cluster, mode 0600 [default with --systemd: root.key in the directory]
@@ -57,27 +56,30 @@ pub struct Join {
     listening: ListenArgs,
 }
 
-pub async fn run(app: &App, args: &Join) -> Outcome {
+pub async fn run(app: &App, args: &JoinArgs) -> CommandResult {
     let root_key = args.root_key_file.clone().unwrap_or_else(|| args.dir.join(ROOT_KEY_FILE));
     let root = RootKey::read_from(&root_key).map_err(anyhow::Error::new)?;
-    let token = token(app)?;
+    let token = read_join_token(app)?;
     let token = JoinToken::parse(token.expose_secret().trim()).map_err(|error| {
         CommandError::usage(error.to_string(), "ask an admin to create one with `revolve cluster invite`")
     })?;
     let peer_address = args.listening.peer_address()?;
     let prepare_error =
         |error| CommandError::from(anyhow::Error::new(error).context("failed to prepare the directory"));
-    make_for_owner(&args.dir, prepare_error, || check_unused(&args.dir))?;
-    let data = args.listening.state().unwrap_or_else(|| args.dir.join(DATA));
-    let storage = make_for_owner(&data, prepare_error, || storage_in(&data))?;
-    let request =
-        SignedRequest::new(&root, Some(&token), storage, &peer_address, args.learner).map_err(unasked)?;
+    create_for_owner(&args.dir, prepare_error, || ensure_unused_dir(&args.dir))?;
+    let data = args.listening.state().unwrap_or_else(|| args.dir.join(DATA_DIR_NAME));
+    let storage = create_for_owner(&data, prepare_error, || init_storage(&data))?;
+    let request = SignedJoinRequest::new(&root, Some(&token), storage, &peer_address, args.learner)
+        .map_err(join_request_error)?;
     let response =
-        Client::connect(options_by_root_key(app, &args.server, &root)?)?.join(request.to_wire()).await?;
-    let assignment = request.verify(&response).map_err(unasked)?;
-    let layout = JoinedLayout {
+        Client::connect(root_key_client_options(app, &args.server, &root)?)?.join(request.to_wire()).await?;
+    let assignment = request.verify(&response).map_err(join_request_error)?;
+    let layout = JoinedNodeLayout {
         folder: args.dir.clone(),
-        data: args.listening.state().map_or_else(|| DATA.to_owned(), |state| state.display().to_string()),
+        data: args
+            .listening
+            .state()
+            .map_or_else(|| DATA_DIR_NAME.to_owned(), |state| state.display().to_string()),
         // The systemd unit provides the key under this name, next to the configuration.
         root_key_file: if args.listening.systemd {
             ROOT_KEY_FILE.into()
@@ -89,7 +91,7 @@ pub async fn run(app: &App, args: &Join) -> Outcome {
         advertise: args.listening.client_address(),
         peer_address,
     };
-    let written = make_for_owner(&args.dir, |error| error, || write_configuration(&layout, &assignment));
+    let written = create_for_owner(&args.dir, |error| error, || write_configuration(&layout, &assignment));
     let path = written.map_err(|error| {
         let message =
             format!("{} has joined, but writing its configuration failed: {error}", assignment.node);
@@ -98,17 +100,21 @@ pub async fn run(app: &App, args: &Join) -> Outcome {
             "free disk space or fix the permissions, then repeat the command: the node keeps its id",
         )
     })?;
-    args.listening.name_for_the_unit(&path)?;
-    output::write(&format!("{}\n", path.display()))?;
-    app.output.note(&format!("this machine is {}", assignment.node));
-    app.output.note(&format!("next: {}", args.listening.start(&path)));
-    Ok(Exit::Done)
+    args.listening.link_systemd_config(&path)?;
+    output::write_stdout(&format!("{}\n", path.display()))?;
+    app.output.print_note(&format!("this machine is {}", assignment.node));
+    app.output.print_note(&format!("next: {}", args.listening.start_command(&path)));
+    Ok(ExitKind::Done)
 }
 
 /// Connects with a certificate derived from the root key, and sends no bearer token or secret.
-pub(super) fn options_by_root_key(app: &App, server: &str, root: &RootKey) -> Result<Options, CommandError> {
+pub(super) fn root_key_client_options(
+    app: &App,
+    server: &str,
+    root: &RootKey,
+) -> Result<Options, CommandError> {
     let settings = &app.settings;
-    let tls = TlsOptions { plain: false, ca: settings.ca()? };
+    let tls = TlsOptions { allow_plaintext: false, ca: settings.read_ca()? };
     let (url, certificate) = client_endpoint(root, server, &tls).map_err(|problem| {
         CommandError::usage(problem.to_string(), "give --server as HOST:PORT of a client port")
     })?;
@@ -121,15 +127,15 @@ pub(super) fn options_by_root_key(app: &App, server: &str, root: &RootKey) -> Re
 
 /// Reads the join token from `--token-file`, stdin or the environment. It is never taken from the command line, which
 /// other users can read.
-fn token(app: &App) -> Result<SecretString, CommandError> {
-    match app.settings.named_token_file() {
+fn read_join_token(app: &App) -> Result<SecretString, CommandError> {
+    match app.settings.token_file_flag() {
         Some(path) if path == Path::new("-") => {
             let mut text = String::new();
-            std::io::stdin().lock().take(TOKEN_BYTES).read_to_string(&mut text)?;
+            std::io::stdin().lock().take(MAX_TOKEN_BYTES).read_to_string(&mut text)?;
             Ok(text.into())
         }
         Some(path) => read_secret(path),
-        None => variable("REVOLVE_JOIN_TOKEN").map(Into::into).ok_or_else(|| {
+        None => env_variable("REVOLVE_JOIN_TOKEN").map(Into::into).ok_or_else(|| {
             CommandError::usage(
                 "no join token was provided",
                 "pass --token-file FILE (- for stdin), or set REVOLVE_JOIN_TOKEN",
@@ -139,7 +145,7 @@ fn token(app: &App) -> Result<SecretString, CommandError> {
 }
 
 /// Creates the directory if needed, and fails if it already contains a node's configuration.
-fn check_unused(dir: &Path) -> Result<(), CommandError> {
+fn ensure_unused_dir(dir: &Path) -> Result<(), CommandError> {
     fs::DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
     for entry in fs::read_dir(dir)? {
         let name = entry?.file_name();
@@ -154,19 +160,19 @@ fn check_unused(dir: &Path) -> Result<(), CommandError> {
     Ok(())
 }
 
-fn storage_in(data: &Path) -> Result<[u8; 16], CommandError> {
+fn init_storage(data: &Path) -> Result<[u8; 16], CommandError> {
     fresh_storage(data).map_err(|error| {
         CommandError::refused(format!("cannot use the data directory: {error}"), "choose an empty directory")
     })
 }
 
-fn unasked(error: JoinRequestError) -> CommandError {
+fn join_request_error(error: JoinRequestError) -> CommandError {
     let next = match error {
-        JoinRequestError::Address(_) => {
+        JoinRequestError::InvalidAddress(_) => {
             "set --advertise to the name or IP at which the other nodes reach this host"
         }
-        JoinRequestError::OtherCluster => "check --server and --root-key-file",
-        JoinRequestError::OtherRootKey => {
+        JoinRequestError::WrongCluster => "check --server and --root-key-file",
+        JoinRequestError::WrongRootKey => {
             "set --root-key-file to the root key of the cluster that issued the invitation"
         }
         JoinRequestError::RootKey(_) => "check --root-key-file",

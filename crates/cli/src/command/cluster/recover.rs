@@ -9,21 +9,21 @@ use secrecy::ExposeSecret as _;
 use serde_json::json;
 use server::join::{RootKey, recovery_request};
 
-use super::{join::options_by_root_key, text};
+use super::{join::root_key_client_options, non_empty};
 use crate::{
     app::App,
     command::certificate,
     confirm::confirm,
-    exit::{CommandError, Exit, Outcome},
-    output::Screen as _,
+    exit::{CommandError, CommandResult, ExitKind},
+    output::TextView as _,
 };
 
 #[derive(Debug, clap::Args)]
-pub struct Recover {
+pub struct RecoverArgs {
     /// Your name, for the audit log
     name: CertificateName,
     /// Client port of any node
-    #[arg(long, value_name = "HOST:PORT", value_parser = text())]
+    #[arg(long, value_name = "HOST:PORT", value_parser = non_empty())]
     server: String,
     /// The active root key, mode 0600
     #[arg(long, value_name = "FILE")]
@@ -32,14 +32,14 @@ pub struct Recover {
     #[arg(long, value_name = "DIR")]
     out: PathBuf,
     /// Reason, for the audit log and notifications
-    #[arg(long, value_parser = text())]
+    #[arg(long, value_parser = non_empty())]
     reason: String,
     /// Skip confirmation
     #[arg(long)]
     yes: bool,
 }
 
-pub async fn run(app: &App, args: Recover) -> Outcome {
+pub async fn run(app: &App, args: RecoverArgs) -> CommandResult {
     let root = RootKey::read_from(&args.root_key_file).map_err(anyhow::Error::new)?;
     let files = ["token", "pem", "key"].map(|extension| args.out.join(format!("{}.{extension}", args.name)));
     if let Some(path) = files.iter().find(|path| path.exists()) {
@@ -56,7 +56,7 @@ pub async fn run(app: &App, args: Recover) -> Outcome {
     )?;
     let (token, request) = recovery_request(&root, args.name.to_string(), args.reason);
     let name = request.token.clone();
-    let client = Client::connect(options_by_root_key(app, &args.server, &root)?.token(token.clone()))?;
+    let client = Client::connect(root_key_client_options(app, &args.server, &root)?.token(token.clone()))?;
 
     // Write the token first, so that the cluster never accepts a token that cannot be saved.
     let unwritable = || format!("failed to write to `{}`", args.out.display());
@@ -71,24 +71,25 @@ pub async fn run(app: &App, args: Recover) -> Outcome {
         Err(error @ Error::Unreachable { .. }) => {
             let (message, next) =
                 (error.to_string(), "check --server, and that the node is running".to_owned());
-            return Err(CommandError::Said { exit: Exit::Unreachable, message, next });
+            return Err(CommandError::Local { exit: ExitKind::Unreachable, message, next });
         }
         result => result?,
     };
     let [path, ..] = files;
     temp_file.persist_noclobber(&path).with_context(unwritable)?;
-    app.output
-        .note(&format!("token `{name}` is an admin's; next: `revolve token list`, and revoke the lost ones"));
+    app.output.print_note(&format!(
+        "token `{name}` is an admin's; next: `revolve token list`, and revoke the lost ones"
+    ));
 
     let issued =
-        certificate::issue_into(app, &client, args.name.as_str(), &args.out, certificate::DEFAULT_TTL)
+        certificate::issue_into_dir(app, &client, args.name.as_str(), &args.out, certificate::DEFAULT_TTL)
             .await?;
     // The node may present a certificate from the operator's own CA, so include that CA too.
     let issuing_ca = fs::read_to_string(&issued.ca)?;
-    if let Some(extra_ca) = app.settings.ca()?.filter(|extra_ca| !issuing_ca.contains(extra_ca.trim())) {
+    if let Some(extra_ca) = app.settings.read_ca()?.filter(|extra_ca| !issuing_ca.contains(extra_ca.trim())) {
         fs::write(&issued.ca, issuing_ca + &extra_ca)?;
     }
-    let variables = format!("REVOLVE_TOKEN_FILE={}\n{}", path.display(), issued.screen(&app.output));
-    app.output.text(&json!({ "token": name, "tokenFile": path, "certificate": issued }), &variables)?;
-    Ok(Exit::Done)
+    let variables = format!("REVOLVE_TOKEN_FILE={}\n{}", path.display(), issued.render_text(&app.output));
+    app.output.print_text(&json!({ "token": name, "tokenFile": path, "certificate": issued }), &variables)?;
+    Ok(ExitKind::Done)
 }

@@ -9,26 +9,31 @@ use api::{
 };
 use model::time::{self, Time};
 
-use crate::{
-    app::App,
-    exit::{Exit, Outcome},
-    output::{Cell, Output, Screen, Show, Tone, in_line, when},
-};
+use crate::app::App;
+use crate::exit::CommandResult;
+use crate::exit::ExitKind;
+use crate::output::Output;
+use crate::output::TableCell;
+use crate::output::TableRow;
+use crate::output::TextView;
+use crate::output::Tone;
+use crate::output::escape_line;
+use crate::output::time_format;
 
-pub(super) async fn run(app: &App, name: String, window: Option<Span>) -> Outcome {
+pub(super) async fn run(app: &App, name: String, window: Option<Span>) -> CommandResult {
     let request = GetReachRequest { name, window_ms: window.unwrap_or_default().0 };
-    app.output.screen(&Reach::from(&app.client()?.get_reach(request).await?))?;
-    Ok(Exit::Done)
+    app.output.print_view(&Reach::from(&app.client()?.get_reach(request).await?))?;
+    Ok(ExitKind::Done)
 }
 
-impl Screen for Reach {
-    fn screen(&self, output: &Output) -> String {
+impl TextView for Reach {
+    fn render_text(&self, output: &Output) -> String {
         let mut text =
             format!("{}: granted and used in the last {}\n", self.identity, time::Span(self.window.0));
         if self.accesses.is_empty() {
             text.push_str("\nit has no template and no credential\n");
         }
-        text.extend(self.accesses.iter().map(|access| part(access, output)));
+        text.extend(self.accesses.iter().map(|access| render_access(access, output)));
         if self.unlisted > 0 {
             text.push_str(&format!("\nand {} more templates and credentials\n", self.unlisted));
         }
@@ -36,36 +41,36 @@ impl Screen for Reach {
     }
 }
 
-fn part(access: &AccessUsage, output: &Output) -> String {
+fn render_access(access: &AccessUsage, output: &Output) -> String {
     let AccessUsage { kind, name, target, runs, whole_runs, .. } = access;
     let mut text = format!("\n{kind} {name} at {target}");
     if *runs > 0 {
         let unit = if kind == "template" { "tasks" } else { "looks" };
-        let by = access.source.as_ref().map(|it| format!(" by {}", in_line(it))).unwrap_or_default();
-        let since = when::cell(access.since.0, output.now());
+        let by = access.source.as_ref().map(|it| format!(" by {}", escape_line(it))).unwrap_or_default();
+        let since = time_format::format_with_relative(access.since.0, output.now());
         text.push_str(&format!(": {whole_runs} of {runs} {unit} wholly measured{by} since {since}"));
     }
     text.push('\n');
     if !access.rights.is_empty() {
-        text.push_str(&output.table(&access.rights));
+        text.push_str(&output.render_table(&access.rights));
     }
     if access.unlisted > 0 {
         text.push_str(&format!("and {} more rights that are granted\n", access.unlisted));
     }
     if let Some(gap) = &access.gap {
-        text.push_str(&format!("not measured: {}\n", in_line(gap)));
+        text.push_str(&format!("not measured: {}\n", escape_line(gap)));
     }
     text
 }
 
-impl Show for RightUsage {
-    const HEADS: &'static [&'static str] = &["right", "granted", "used", "times", "last use", "refused"];
+impl TableRow for RightUsage {
+    const HEADERS: &'static [&'static str] = &["right", "granted", "used", "times", "last use", "refused"];
 
     fn name(&self) -> String {
         format!("{} {}", self.action, self.object)
     }
 
-    fn cells(&self, now: Time) -> Vec<Cell> {
+    fn cells(&self, now: Time) -> Vec<TableCell> {
         let (used, tone) = match self.verdict.as_str() {
             "used" => ("■ yes", Tone::Good),
             "unused" => ("□ no", Tone::Warn),
@@ -73,15 +78,21 @@ impl Show for RightUsage {
             _ => ("? unknown", Tone::Plain),
         };
         let count = |count: u64| if count == 0 { String::new() } else { count.to_string() };
-        let last =
-            if self.last_used.0 == 0 { String::new() } else { when::distance(Time(self.last_used.0), now) };
+        let last = if self.last_used.0 == 0 {
+            String::new()
+        } else {
+            time_format::format_relative(Time(self.last_used.0), now)
+        };
         vec![
             self.name().into(),
             if self.granted { "■ yes" } else { "□ no" }.into(),
-            Cell::toned(used, tone),
+            TableCell::with_tone(used, tone),
             count(self.uses).into(),
             last.into(),
-            Cell::toned(count(self.refusals), if self.refusals > 0 { Tone::Bad } else { Tone::Plain }),
+            TableCell::with_tone(
+                count(self.refusals),
+                if self.refusals > 0 { Tone::Bad } else { Tone::Plain },
+            ),
         ]
     }
 }
@@ -91,7 +102,7 @@ mod tests {
     use api::v1;
 
     use super::*;
-    use crate::output::Format;
+    use crate::output::OutputFormat;
 
     #[test]
     fn shows_granted_and_used_rights_and_escapes_target_text() {
@@ -121,7 +132,7 @@ mod tests {
             accesses: vec![access],
             unlisted: 0,
         };
-        let screen = Reach::from(&wire).screen(&Output::new(Format::Table, Time(67_000)));
+        let screen = Reach::from(&wire).render_text(&Output::new(OutputFormat::Table, Time(67_000)));
         let lines: Vec<String> =
             screen.lines().map(|it| it.split_whitespace().collect::<Vec<_>>().join(" ")).collect();
         assert_eq!(lines[0], "job: granted and used in the last 1d");

@@ -6,33 +6,41 @@ use api::{
 };
 use client::Client;
 
-use crate::{app::App, confirm::can_ask, exit::CommandError, query};
+use crate::{app::App, confirm::can_prompt, exit::CommandError, query};
 
 /// Maximum number of credentials to list.
-const SHOWN: usize = 20;
+const MAX_LISTED_CREDENTIALS: usize = 20;
 
 /// Prints the dependents if the user will be prompted. A failure is only reported: it must not block a revocation.
-pub async fn show(app: &App, client: &Client, yes: bool, is_revoked: impl Fn(&v1::Credential) -> bool) {
-    if yes || !can_ask(&app.output) {
+pub async fn print_dependents(
+    app: &App,
+    client: &Client,
+    yes: bool,
+    is_revoked: impl Fn(&v1::Credential) -> bool,
+) {
+    if yes || !can_prompt(&app.output) {
         return;
     }
-    match ask(client, is_revoked).await {
+    match fetch_dependents(client, is_revoked).await {
         Ok(lines) => {
-            lines.iter().take(SHOWN).for_each(|line| app.output.note(line));
-            if lines.len() > SHOWN {
-                app.output.note(&format!("and {} more credentials", lines.len() - SHOWN));
+            lines.iter().take(MAX_LISTED_CREDENTIALS).for_each(|line| app.output.print_note(line));
+            if lines.len() > MAX_LISTED_CREDENTIALS {
+                app.output
+                    .print_note(&format!("and {} more credentials", lines.len() - MAX_LISTED_CREDENTIALS));
             }
         }
-        Err(error) => app.output.note(&format!("failed to look up the dependents: {error}")),
+        Err(error) => app.output.print_note(&format!("failed to look up the dependents: {error}")),
     }
 }
 
-async fn ask(
+async fn fetch_dependents(
     client: &Client,
     is_revoked: impl Fn(&v1::Credential) -> bool,
 ) -> Result<Vec<String>, CommandError> {
-    let (credentials, consumers) =
-        tokio::try_join!(query::all(client, Kind::Credential), query::all(client, Kind::Consumer))?;
+    let (credentials, consumers) = tokio::try_join!(
+        query::fetch_all_resources(client, Kind::Credential),
+        query::fetch_all_resources(client, Kind::Consumer)
+    )?;
     let consumers: Vec<_> = consumers
         .into_iter()
         .filter_map(|row| if let Some(Message::Consumer(it)) = row.kind { Some(it) } else { None })
@@ -40,10 +48,13 @@ async fn ask(
     let credentials = credentials
         .into_iter()
         .filter_map(|row| if let Some(Message::Credential(it)) = row.kind { Some(it) } else { None });
-    Ok(credentials.filter(is_revoked).map(|credential| describe(&credential, &consumers)).collect())
+    Ok(credentials
+        .filter(is_revoked)
+        .map(|credential| describe_dependents(&credential, &consumers))
+        .collect())
 }
 
-fn describe(credential: &v1::Credential, consumers: &[v1::Consumer]) -> String {
+fn describe_dependents(credential: &v1::Credential, consumers: &[v1::Consumer]) -> String {
     let reads = |it: &&v1::Consumer| credential.readers.contains(&it.name);
     let with_owner = |it: &v1::Consumer| format!("{} ({})", it.name, it.owner);
     let subscribers = consumers.iter().filter(|it| !reads(it) && it.concerns(credential));
@@ -76,7 +87,7 @@ mod tests {
         let (workloads, readers) = (vec!["orders".into()], vec!["api".into()]);
         let credential = v1::Credential { name: "db".into(), workloads, readers, ..Default::default() };
         assert_eq!(
-            describe(
+            describe_dependents(
                 &credential,
                 &[consumer("api", "db"), consumer("gate", "db"), consumer("other", "cache")]
             ),

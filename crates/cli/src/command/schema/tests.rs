@@ -5,7 +5,7 @@ use regex::Regex;
 use serde_json::{Map, Value};
 
 /// Returns the schema violations in a YAML text. Supports only the keywords that our schema uses.
-fn misfits(text: &str) -> Vec<String> {
+fn schema_violations(text: &str) -> Vec<String> {
     let (root, documents) = (schema(), serde_saphyr::from_multiple::<Value>(text).unwrap());
     let mut violations = Vec::new();
     for document in &documents {
@@ -117,23 +117,25 @@ fn every_example_matches_the_schema() {
     let examples: Vec<_> = files.filter(|path| path.extension().is_some_and(|end| end == "yaml")).collect();
     assert!(examples.len() > 2);
     for path in examples {
-        assert_eq!(misfits(&fs::read_to_string(&path).unwrap()), [""; 0], "{}", path.display());
+        assert_eq!(schema_violations(&fs::read_to_string(&path).unwrap()), [""; 0], "{}", path.display());
     }
 }
 
 #[test]
 fn printed_resources_match_the_schema() {
     let consumer = api::v1::Consumer { name: "edge".into(), owner: "team".into(), ..Default::default() };
-    let yaml = crate::output::yaml(&Resource::of(&consumer.into()).unwrap()).unwrap();
+    let yaml = crate::output::to_yaml(&Resource::of(&consumer.into()).unwrap()).unwrap();
     assert!(yaml.contains("status:"));
-    assert_eq!(misfits(&yaml), [""; 0]);
+    assert_eq!(schema_violations(&yaml), [""; 0]);
 }
 
 #[test]
 fn a_required_field_may_have_its_deprecated_name() {
     let credential = |fields: &str| {
         let spec = format!("{{identity: a, target: b, shared: {{owner: c, reason: d, {fields}}}}}");
-        misfits(&format!("apiVersion: revolve/v1\nkind: Credential\nmetadata: {{name: db}}\nspec: {spec}"))
+        schema_violations(&format!(
+            "apiVersion: revolve/v1\nkind: Credential\nmetadata: {{name: db}}\nspec: {spec}"
+        ))
     };
     for fields in ["expires: 2040-01-01", "ends: 2040-01-01", "expires: 2040-01-01, ends: 2040-01-01"] {
         assert_eq!(credential(fields), [""; 0], "{fields}");
@@ -145,14 +147,14 @@ fn a_required_field_may_have_its_deprecated_name() {
 fn resources_that_apply_rejects_violate_the_schema() {
     let target =
         |spec: &str| format!("apiVersion: revolve/v1\nkind: Target\nmetadata: {{name: pg}}\nspec: {spec}");
-    assert_eq!(misfits(&target("{provider: demo, params: {port: 5432, tls: true}}")), [""; 0]);
+    assert_eq!(schema_violations(&target("{provider: demo, params: {port: 5432, tls: true}}")), [""; 0]);
     for (spec, violation) in [
         ("{provider: demo, adminPassword: hunter2}", ".spec.adminPassword: anyOf"),
         ("{provider: demo, breakGlasRoles: [dba]}", ".spec: properties"),
         ("{provider: demo, secrets: {length: 0}}", ".spec.secrets: anyOf"),
         ("{params: {}}", ".spec: required"),
     ] {
-        assert_eq!(misfits(&target(spec)), [violation]);
+        assert_eq!(schema_violations(&target(spec)), [violation]);
     }
-    assert_eq!(misfits(&target("{provider: demo}").replace("Target", "Taget")), [".kind: enum"]);
+    assert_eq!(schema_violations(&target("{provider: demo}").replace("Target", "Taget")), [".kind: enum"]);
 }

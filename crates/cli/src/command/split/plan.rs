@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use agent::variable;
+use agent::env_variable_name;
 use api::{
     document::Span,
     resource::ResourceMessage as _,
@@ -10,13 +10,13 @@ use api::{
 };
 use serde::Serialize;
 
-use crate::{exit::CommandError, query::unknown_answer};
+use crate::{exit::CommandError, query::unexpected_response};
 
 /// Label on the resources that a split creates. Its value is the name of the shared credential.
-const SPLIT_FROM: &str = "split-from";
+const SPLIT_FROM_LABEL: &str = "split-from";
 
 /// The inputs of a plan: the cluster's resources and the command-line options.
-pub struct Declared {
+pub struct SplitInputs {
     pub shared: v1::Resource,
     /// All identities, credentials, schedules and consumers.
     pub resources: Vec<v1::Resource>,
@@ -27,12 +27,12 @@ pub struct Declared {
 
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Plan {
+pub struct SplitPlan {
     pub credential: String,
     pub usernames: Vec<String>,
     pub schedule: Option<String>,
     pub has_stores: bool,
-    pub moves: Vec<Move>,
+    pub moves: Vec<ConsumerMove>,
     /// Consumers whose broad subscription covers the credential, but that have never been seen to read it.
     pub unseen: Vec<String>,
     /// Problems at the target that must be fixed first.
@@ -41,7 +41,7 @@ pub struct Plan {
 
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Move {
+pub struct ConsumerMove {
     pub consumer: String,
     pub credential: String,
     pub usernames: Vec<String>,
@@ -67,16 +67,19 @@ macro_rules! all {
     };
 }
 
-impl Plan {
-    pub fn new(declared: &Declared) -> Result<Self, CommandError> {
+impl SplitPlan {
+    pub fn new(declared: &SplitInputs) -> Result<Self, CommandError> {
         let Some(Message::Credential(shared)) = &declared.shared.kind else {
-            return Err(unknown_answer().into());
+            return Err(unexpected_response().into());
         };
         let (mut moves, mut unseen) = (Vec::new(), Vec::new());
         for (consumer, _) in all!(declared, Consumer).filter(|(it, _)| !it.listen_only) {
-            let has_started = declared.own_of(shared, consumer).is_some();
-            if has_started || names(consumer, &shared.name) || shared.readers.contains(&consumer.name) {
-                moves.push(declared.move_of(shared, consumer)?);
+            let has_started = declared.existing_credential(shared, consumer).is_some();
+            if has_started
+                || subscribes_by_name(consumer, &shared.name)
+                || shared.readers.contains(&consumer.name)
+            {
+                moves.push(declared.plan_move(shared, consumer)?);
             } else if consumer.concerns(shared) {
                 unseen.push(consumer.name.clone());
             }
@@ -85,7 +88,7 @@ impl Plan {
         Ok(Self {
             credential: shared.name.clone(),
             usernames: shared.usernames.clone(),
-            schedule: declared.schedule_of(&shared.name).map(|it| it.name.clone()),
+            schedule: declared.find_schedule(&shared.name).map(|it| it.name.clone()),
             has_stores: !shared.stores.is_empty(),
             moves,
             unseen,
@@ -93,11 +96,11 @@ impl Plan {
         })
     }
 
-    pub fn text(&self) -> String {
+    pub fn render_text(&self) -> String {
         let (name, users) = (&self.credential, self.usernames.join(", "));
         let mut lines = vec![format!("credential `{name}` ({users}) is split in this order:")];
         for (index, migration) in self.moves.iter().enumerate() {
-            let Move { consumer, credential, .. } = migration;
+            let ConsumerMove { consumer, credential, .. } = migration;
             let done = if migration.has_moved { "  done" } else { "" };
             lines.push(format!(
                 "{}. `{consumer}` moves to `{credential}` ({}){done}",
@@ -124,8 +127,8 @@ impl Plan {
     }
 }
 
-impl Declared {
-    fn check(&self, shared: &v1::Credential, moves: &[Move]) -> Result<(), CommandError> {
+impl SplitInputs {
+    fn check(&self, shared: &v1::Credential, moves: &[ConsumerMove]) -> Result<(), CommandError> {
         let name = &shared.name;
         let refuse = |message: String, next: &str| Err(CommandError::refused(message, next));
         let signs = |it: &v1::Consumer| it.webhook.as_ref().is_some_and(|hook| hook.sign_with == *name);
@@ -153,25 +156,30 @@ impl Declared {
         Ok(())
     }
 
-    fn move_of(&self, shared: &v1::Credential, consumer: &v1::Consumer) -> Result<Move, CommandError> {
-        let existing = self.own_of(shared, consumer);
-        let dedicated = existing.cloned().unwrap_or_else(|| self.credential_for(shared, consumer));
+    fn plan_move(
+        &self,
+        shared: &v1::Credential,
+        consumer: &v1::Consumer,
+    ) -> Result<ConsumerMove, CommandError> {
+        let existing = self.existing_credential(shared, consumer);
+        let dedicated = existing.cloned().unwrap_or_else(|| self.build_credential(shared, consumer));
         let is_reader = shared.readers.contains(&consumer.name);
         let must_read = is_reader || shared.stores.is_empty();
         let has_moved = dedicated.current_version > 0
-            && names(consumer, &dedicated.name)
-            && !names(consumer, &shared.name)
+            && subscribes_by_name(consumer, &dedicated.name)
+            && !subscribes_by_name(consumer, &shared.name)
             && !consumer.unenforced.contains(&dedicated.name)
             && (!must_read || dedicated.readers.contains(&consumer.name));
-        let is_declared = existing.is_some() && (has_moved || self.schedule_of(&dedicated.name).is_some());
-        let listeners = all!(self, Consumer).filter(|(it, _)| it.listen_only && names(it, &shared.name));
-        Ok(Move {
+        let is_declared = existing.is_some() && (has_moved || self.find_schedule(&dedicated.name).is_some());
+        let listeners =
+            all!(self, Consumer).filter(|(it, _)| it.listen_only && subscribes_by_name(it, &shared.name));
+        Ok(ConsumerMove {
             consumer: consumer.name.clone(),
-            change: change(shared, &dedicated, consumer, must_read),
+            change: describe_required_change(shared, &dedicated, consumer, must_read),
             to_declare: if is_declared {
                 Vec::new()
             } else {
-                self.resources_for(shared, &dedicated, consumer)?
+                self.build_resources(shared, &dedicated, consumer)?
             },
             listeners: listeners.map(|(it, _)| it.name.clone()).collect(),
             credential: dedicated.name,
@@ -182,19 +190,23 @@ impl Declared {
     }
 
     /// Returns the credential that this split has already created for a consumer.
-    fn own_of(&self, shared: &v1::Credential, consumer: &v1::Consumer) -> Option<&v1::Credential> {
-        let name = own_name(shared, consumer);
+    fn existing_credential(
+        &self,
+        shared: &v1::Credential,
+        consumer: &v1::Consumer,
+    ) -> Option<&v1::Credential> {
+        let name = dedicated_name(shared, consumer);
         all!(self, Credential)
-            .find(|(it, resource)| it.name == name && is_of(resource, shared))
+            .find(|(it, resource)| it.name == name && is_split_from(resource, shared))
             .map(|(it, _)| it)
     }
 
-    fn schedule_of(&self, credential: &str) -> Option<&v1::Schedule> {
+    fn find_schedule(&self, credential: &str) -> Option<&v1::Schedule> {
         all!(self, Schedule).map(|(it, _)| it).find(|it| it.credential == credential)
     }
 
-    fn credential_for(&self, shared: &v1::Credential, consumer: &v1::Consumer) -> v1::Credential {
-        let (name, suffix) = (own_name(shared, consumer), consumer.name.replace(['-', '.'], "_"));
+    fn build_credential(&self, shared: &v1::Credential, consumer: &v1::Consumer) -> v1::Credential {
+        let (name, suffix) = (dedicated_name(shared, consumer), consumer.name.replace(['-', '.'], "_"));
         let derived = || shared.usernames.iter().map(|user| format!("{user}_{suffix}")).collect();
         let with_suffix = |placement: &v1::Placement| v1::Placement {
             path: format!("{}-{}", placement.path, consumer.name),
@@ -212,7 +224,7 @@ impl Declared {
     }
 
     /// Builds the identity, credential and schedule for one consumer. All three have the same name.
-    fn resources_for(
+    fn build_resources(
         &self,
         shared: &v1::Credential,
         dedicated: &v1::Credential,
@@ -222,15 +234,20 @@ impl Declared {
         let identities = all!(self, Identity).map(|(it, resource)| (&it.name, resource));
         let credentials = all!(self, Credential).map(|(it, resource)| (&it.name, resource));
         let schedules = all!(self, Schedule).map(|(it, resource)| (&it.name, resource));
-        if identities.chain(credentials).chain(schedules).any(|(it, row)| it == name && !is_of(row, shared)) {
+        if identities
+            .chain(credentials)
+            .chain(schedules)
+            .any(|(it, row)| it == name && !is_split_from(row, shared))
+        {
             let message = format!("an identity, credential or schedule named `{name}` already exists");
             return Err(CommandError::refused(
                 message,
                 "remove it, or register the consumer under another name",
             ));
         }
-        let (old, old_resource) =
-            all!(self, Identity).find(|(it, _)| it.name == shared.identity).ok_or_else(unknown_answer)?;
+        let (old, old_resource) = all!(self, Identity)
+            .find(|(it, _)| it.name == shared.identity)
+            .ok_or_else(unexpected_response)?;
         if old.locked {
             let message =
                 format!("identity `{}` is locked, and a split would give its users new logins", old.name);
@@ -249,18 +266,18 @@ impl Declared {
         };
         let labelled = |kind, labels: &BTreeMap<String, String>| {
             let mut labels = labels.clone();
-            labels.insert(SPLIT_FROM.to_owned(), shared.name.clone());
+            labels.insert(SPLIT_FROM_LABEL.to_owned(), shared.name.clone());
             v1::Resource { kind: Some(kind), labels, ..Default::default() }
         };
         Ok(vec![
             labelled(Message::Identity(identity), &old_resource.labels),
             labelled(Message::Credential(dedicated.clone()), &self.shared.labels),
-            labelled(Message::Schedule(self.schedule_for(shared, name)?), &BTreeMap::new()),
+            labelled(Message::Schedule(self.build_schedule(shared, name)?), &BTreeMap::new()),
         ])
     }
 
-    fn schedule_for(&self, shared: &v1::Credential, name: &str) -> Result<v1::Schedule, CommandError> {
-        let old = self.schedule_of(&shared.name).cloned().unwrap_or_default();
+    fn build_schedule(&self, shared: &v1::Credential, name: &str) -> Result<v1::Schedule, CommandError> {
+        let old = self.find_schedule(&shared.name).cloned().unwrap_or_default();
         let every = self.every.map(|every| v1::Timing { every_ms: every.0, ..v1::Timing::default() });
         let Some(timing) = every.or_else(|| old.timing.clone()) else {
             let message = format!("`{}` has no schedule for the new credentials to inherit", shared.name);
@@ -270,26 +287,27 @@ impl Declared {
     }
 }
 
-fn own_name(shared: &v1::Credential, consumer: &v1::Consumer) -> String {
+fn dedicated_name(shared: &v1::Credential, consumer: &v1::Consumer) -> String {
     format!("{}-{}", shared.name, consumer.name)
 }
 
-fn is_of(resource: &v1::Resource, shared: &v1::Credential) -> bool {
-    resource.labels.get(SPLIT_FROM) == Some(&shared.name)
+fn is_split_from(resource: &v1::Resource, shared: &v1::Credential) -> bool {
+    resource.labels.get(SPLIT_FROM_LABEL) == Some(&shared.name)
 }
 
-fn names(consumer: &v1::Consumer, credential: &str) -> bool {
+fn subscribes_by_name(consumer: &v1::Consumer, credential: &str) -> bool {
     consumer.subscription.iter().flat_map(|it| &it.credentials).any(|name| name == credential)
 }
 
-fn change(
+fn describe_required_change(
     shared: &v1::Credential,
     dedicated: &v1::Credential,
     consumer: &v1::Consumer,
     must_read: bool,
 ) -> String {
     let how = if must_read {
-        let (old, new) = (variable(&shared.name, "password"), variable(&dedicated.name, "password"));
+        let (old, new) =
+            (env_variable_name(&shared.name, "password"), env_variable_name(&dedicated.name, "password"));
         format!(
             "read `{}` in place of `{}` (default variables too: {old} becomes {new})",
             dedicated.name, shared.name
@@ -314,12 +332,12 @@ mod tests {
 
     #[test]
     fn readers_and_named_subscribers_move_and_listeners_do_not() {
-        let plan = Plan::new(&declared(shared())).unwrap();
+        let plan = SplitPlan::new(&declared(shared())).unwrap();
         let moves: Vec<_> = plan.moves.iter().map(|it| (&*it.credential, &*it.usernames[0])).collect();
         assert_eq!(moves, [("db-api", "app_api"), ("db-night-job", "app_night_job")]);
         assert_eq!(plan.moves[0].listeners, ["gate"]);
         assert_eq!(plan.unseen, ["partner"]);
-        assert!(plan.text().contains("DB_PASSWORD becomes DB_API_PASSWORD"), "{}", plan.text());
+        assert!(plan.render_text().contains("DB_PASSWORD becomes DB_API_PASSWORD"), "{}", plan.render_text());
     }
 
     #[test]
@@ -334,9 +352,9 @@ mod tests {
                 readers: texts(readers),
                 ..Default::default()
             };
-            let labels = [(SPLIT_FROM.to_owned(), "db".to_owned())].into();
+            let labels = [(SPLIT_FROM_LABEL.to_owned(), "db".to_owned())].into();
             declared.resources.push(v1::Resource { labels, ..own.into() });
-            Plan::new(&declared).unwrap().moves[0].has_moved
+            SplitPlan::new(&declared).unwrap().moves[0].has_moved
         };
         assert!(has_moved(&["api"], &[], &["db-api"]));
         assert!(!has_moved(&[], &[], &["db-api"]));
@@ -348,22 +366,22 @@ mod tests {
     fn a_consumer_of_a_store_gets_a_secret_beside_the_shared_one() {
         let stores =
             vec![v1::Placement { store: "aws".into(), path: "prod/db".into(), ..Default::default() }];
-        let text = Plan::new(&declared(v1::Credential { stores, ..shared() })).unwrap().text();
+        let text = SplitPlan::new(&declared(v1::Credential { stores, ..shared() })).unwrap().render_text();
         assert!(text.contains("`prod/db-api` in `aws`") && text.contains("left for you to revoke"), "{text}");
     }
 
     #[test]
     fn a_split_that_would_lock_out_a_workload_or_overwrite_a_resource_is_refused() {
-        let refused = |declared: Declared, expected: &str| {
-            let message = Plan::new(&declared).unwrap_err().to_string();
+        let refused = |declared: SplitInputs, expected: &str| {
+            let message = SplitPlan::new(&declared).unwrap_err().to_string();
             assert!(message.contains(expected), "{message}");
         };
         refused(declared(v1::Credential { workloads: texts(&["a", "b", "c"]), ..shared() }), "at least 3");
         refused(declared(v1::Credential { readers: Vec::new(), ..shared() }), "it has 1");
         refused(declared(v1::Credential { access_for: "target/pg".into(), ..shared() }), "Revolve itself");
-        refused(Declared { every: None, ..declared(shared()) }, "no schedule");
+        refused(SplitInputs { every: None, ..declared(shared()) }, "no schedule");
         let users = [("gate".to_owned(), texts(&["gate"]))].into();
-        refused(Declared { users, ..declared(shared()) }, "`gate` does not use");
+        refused(SplitInputs { users, ..declared(shared()) }, "`gate` does not use");
         let mut taken = declared(shared());
         taken.resources.push(v1::Identity { name: "db-api".into(), ..Default::default() }.into());
         refused(taken, "named `db-api` already");
@@ -379,7 +397,7 @@ mod tests {
         }
     }
 
-    fn declared(shared: v1::Credential) -> Declared {
+    fn declared(shared: v1::Credential) -> SplitInputs {
         let all = Some(v1::Subscription { all: true, ..Default::default() });
         let resources = vec![
             consumer("api", &["db"]).into(),
@@ -388,7 +406,12 @@ mod tests {
             v1::Consumer { subscription: all, ..consumer("partner", &[]) }.into(),
             v1::Identity { name: "app".into(), ..Default::default() }.into(),
         ];
-        Declared { shared: shared.into(), resources, users: BTreeMap::new(), every: Some(Span(86_400_000)) }
+        SplitInputs {
+            shared: shared.into(),
+            resources,
+            users: BTreeMap::new(),
+            every: Some(Span(86_400_000)),
+        }
     }
 
     fn consumer(name: &str, credentials: &[&str]) -> v1::Consumer {

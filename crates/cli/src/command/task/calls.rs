@@ -6,29 +6,29 @@ use api::{
     document::{Date, Timestamp},
     v1::GetTaskCallsRequest,
 };
-use gate::record::{self, ListedCall, ListingError, Wanted};
+use gate::record::{self, CallQuery, ListedCall, ListingError};
 use model::{refusal::Code, time::Time};
 use serde::Serialize;
 use server::evidence::task_calls::TaskCalls;
 
 use crate::{
     app::App,
-    command::text,
-    exit::{CommandError, Exit, Outcome},
-    output::{Cell, Show, in_line},
+    command::non_empty,
+    exit::{CommandError, CommandResult, ExitKind},
+    output::{TableCell, TableRow, escape_line},
 };
 
-const UNKNOWN_TASK: &str = "gates take up to 30 seconds to commit calls; for callers with a fixed password, use the \
+const UNKNOWN_TASK_HINT: &str = "gates take up to 30 seconds to commit calls; for callers with a fixed password, use the \
                             listener's name as the task; `revolve lease list` shows the tasks that had a lease, and with \
                             `--identity` this error lists the newest tasks with calls";
 
 #[derive(Debug, clap::Args)]
-pub struct Calls {
+pub struct TaskCallsArgs {
     /// The task; for callers with a fixed password, the listener
-    #[arg(value_parser = text())]
+    #[arg(value_parser = non_empty())]
     name: String,
     /// Identity that runs the task, if several use the same task name
-    #[arg(long, value_parser = text())]
+    #[arg(long, value_parser = non_empty())]
     identity: Option<String>,
     /// The run that started at this time; for a fixed password, the day [default: the newest]
     #[arg(long, value_name = "INSTANT")]
@@ -41,7 +41,7 @@ pub struct Calls {
 /// One call, read from a segment of a gate's records.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
-struct Call<'a> {
+struct CallRow<'a> {
     at: Timestamp,
     took_us: u64,
     protocol: &'a str,
@@ -58,12 +58,12 @@ struct Call<'a> {
     caller: &'a record::RecordedCaller,
 }
 
-enum Stop {
+enum ListCallsError {
     Records(ListingError),
     Output(std::io::Error),
 }
 
-pub async fn run(app: &App, args: Calls) -> Outcome {
+pub async fn run(app: &App, args: TaskCallsArgs) -> CommandResult {
     let request = GetTaskCallsRequest {
         task: args.name,
         identity: args.identity.unwrap_or_default(),
@@ -71,23 +71,25 @@ pub async fn run(app: &App, args: Calls) -> Outcome {
     };
     let response = app.client()?.get_task_calls(request).await;
     let response =
-        response.map_err(|error| CommandError::advising(error, Code::UnknownTask, UNKNOWN_TASK))?;
+        response.map_err(|error| CommandError::with_remedy(error, Code::UnknownTask, UNKNOWN_TASK_HINT))?;
     if response.runs > 1 && args.started.is_none() {
-        app.output
-            .note(&format!("this is the newest of {} runs; `--started` selects another", response.runs));
+        app.output.print_note(&format!(
+            "this is the newest of {} runs; `--started` selects another",
+            response.runs
+        ));
     }
     let calls = TaskCalls::from(response);
     if args.records.is_empty() {
-        app.output.screen(&calls)?;
-        return Ok(Exit::Done);
+        app.output.print_view(&calls)?;
+        return Ok(ExitKind::Done);
     }
-    list(app, &calls, &args.records)
+    list_recorded_calls(app, &calls, &args.records)
 }
 
-fn list(app: &App, task_calls: &TaskCalls, dirs: &[PathBuf]) -> Outcome {
+fn list_recorded_calls(app: &App, task_calls: &TaskCalls, dirs: &[PathBuf]) -> CommandResult {
     let (mut errors, mut count) = (Vec::new(), 0_u64);
     for head in &task_calls.calls.heads {
-        let query = Wanted {
+        let query = CallQuery {
             identity: &task_calls.identity,
             task: &task_calls.task,
             chain: &head.chain,
@@ -95,23 +97,24 @@ fn list(app: &App, task_calls: &TaskCalls, dirs: &[PathBuf]) -> Outcome {
             hash: &head.hash,
             began_ms: head.from.0..=head.until.0,
         };
-        let listed = record::list(dirs, &query, |listed| {
+        let listed = record::list_calls(dirs, &query, |listed| {
             count = count.saturating_add(listed.call.count);
-            app.output.next(&Call::from(&listed)).map_err(Stop::Output)
+            app.output.print_stream_item(&CallRow::from(&listed)).map_err(ListCallsError::Output)
         });
         match listed {
             Ok(()) => {}
-            Err(Stop::Records(error)) => {
-                errors.push(format!("{} (gate {})", in_line(&error.to_string()), head.gate))
+            Err(ListCallsError::Records(error)) => {
+                errors.push(format!("{} (gate {})", escape_line(&error.to_string()), head.gate))
             }
-            Err(Stop::Output(error)) => return Err(error.into()),
+            Err(ListCallsError::Output(error)) => return Err(error.into()),
         }
     }
     let total = task_calls.calls.totals.calls();
-    app.output.note(&format!("{count} of {total} calls are listed; their segments agree with the cluster"));
-    task_calls.gaps.iter().for_each(|gap| app.output.note(&format!("- {}", in_line(gap))));
+    app.output
+        .print_note(&format!("{count} of {total} calls are listed; their segments agree with the cluster"));
+    task_calls.gaps.iter().for_each(|gap| app.output.print_note(&format!("- {}", escape_line(gap))));
     if errors.is_empty() {
-        return Ok(if count < total { Exit::Attention } else { Exit::Done });
+        return Ok(if count < total { ExitKind::Attention } else { ExitKind::Done });
     }
     Err(CommandError::failed(
         errors.join("; "),
@@ -119,13 +122,13 @@ fn list(app: &App, task_calls: &TaskCalls, dirs: &[PathBuf]) -> Outcome {
     ))
 }
 
-impl From<ListingError> for Stop {
+impl From<ListingError> for ListCallsError {
     fn from(error: ListingError) -> Self {
         Self::Records(error)
     }
 }
 
-impl<'a> From<&'a ListedCall<'_>> for Call<'a> {
+impl<'a> From<&'a ListedCall<'_>> for CallRow<'a> {
     fn from(ListedCall { segment, caller, call }: &'a ListedCall<'_>) -> Self {
         let optional = |text: &'a str| Some(text).filter(|text| !text.is_empty());
         Self {
@@ -147,17 +150,18 @@ impl<'a> From<&'a ListedCall<'_>> for Call<'a> {
     }
 }
 
-impl Show for Call<'_> {
-    const HEADS: &'static [&'static str] = &["at", "listener", "database", "outcome", "rows", "request"];
-    const WIDE: &'static [&'static str] = &["bytes", "took", "from", "lease"];
+impl TableRow for CallRow<'_> {
+    const HEADERS: &'static [&'static str] = &["at", "listener", "database", "outcome", "rows", "request"];
+    const WIDE_HEADERS: &'static [&'static str] = &["bytes", "took", "from", "lease"];
 
     fn name(&self) -> String {
-        in_line(self.what).into_owned()
+        escape_line(self.what).into_owned()
     }
 
-    fn cells(&self, _: Time) -> Vec<Cell> {
+    fn cells(&self, _: Time) -> Vec<TableCell> {
         let times = if self.count == 1 { String::new() } else { format!(" {} times", self.count) };
-        let outcome = crate::report::task_calls::outcome(self.outcome, self.reason, self.approved_by);
+        let outcome =
+            crate::report::task_calls::describe_outcome(self.outcome, self.reason, self.approved_by);
         let mut cells = vec![
             Time(self.at.0).to_string().into(),
             self.caller.listener.as_str().into(),
@@ -170,7 +174,7 @@ impl Show for Call<'_> {
         cells
     }
 
-    fn wide(&self, _: Time) -> Vec<Cell> {
+    fn wide_cells(&self, _: Time) -> Vec<TableCell> {
         let (bytes, took) = (format!("{} bytes", self.bytes), format!("{}µs", self.took_us));
         vec![
             bytes.into(),

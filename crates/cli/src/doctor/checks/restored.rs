@@ -2,10 +2,10 @@
 
 use api::document::Severity;
 
-use super::{Problem, list, problem};
-use crate::doctor::Examination;
+use super::{CheckProblem, join_truncated, problem};
+use crate::doctor::ClusterObservation;
 
-pub(super) fn logins(state: &Examination) -> Vec<Problem> {
+pub(super) fn check_logins(state: &ClusterObservation) -> Vec<CheckProblem> {
     let unexpected =
         state.status.iter().filter_map(|status| status.observing.as_ref()).flat_map(|it| &it.odd);
     let with_result = |matches: fn(&str) -> bool| {
@@ -20,7 +20,7 @@ pub(super) fn logins(state: &Examination) -> Vec<Problem> {
     if !refused.is_empty() {
         problems.push(problem(
             Severity::Critical,
-            format!("current versions are refused: {}", list(refused.iter())),
+            format!("current versions are refused: {}", join_truncated(refused.iter())),
             "they were replaced after the backup, and neither the ledger nor a consumer recorded it",
             "rotate them once the restore is confirmed: `revolve schedule trigger NAME`",
         ));
@@ -28,7 +28,7 @@ pub(super) fn logins(state: &Examination) -> Vec<Problem> {
     if !live.is_empty() {
         problems.push(problem(
             Severity::Warning,
-            format!("ended versions still log in: {}", list(live.iter())),
+            format!("ended versions still log in: {}", join_truncated(live.iter())),
             "the cluster was lost before it disabled them at the target",
             "confirm the restore: the cluster then disables them and verifies that they are refused",
         ));
@@ -36,7 +36,7 @@ pub(super) fn logins(state: &Examination) -> Vec<Problem> {
     if !unknown.is_empty() {
         problems.push(problem(
             Severity::Warning,
-            format!("versions could not be asked about: {}", list(unknown.iter())),
+            format!("versions could not be asked about: {}", join_truncated(unknown.iter())),
             "their targets may or may not accept them",
             "`revolve status` says why; they are tried again every minute",
         ));

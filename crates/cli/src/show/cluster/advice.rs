@@ -5,9 +5,9 @@ use model::time::Span;
 
 use super::{Cluster, Member};
 
-pub(super) fn next(cluster: &Cluster) -> Vec<String> {
-    if hears_a_majority(cluster) {
-        return cluster.members.iter().filter_map(of_member).collect();
+pub(super) fn next_steps(cluster: &Cluster) -> Vec<String> {
+    if has_reachable_majority(cluster) {
+        return cluster.members.iter().filter_map(member_advice).collect();
     }
     vec![format!(
         "node-{} hears no majority, and cannot tell whether the others run: ask them too (`--addr`), start those that \
@@ -18,13 +18,13 @@ pub(super) fn next(cluster: &Cluster) -> Vec<String> {
 }
 
 /// Whether there is a leader and a majority of voters is reachable. Only then are the per-node reports reliable.
-fn hears_a_majority(cluster: &Cluster) -> bool {
+fn has_reachable_majority(cluster: &Cluster) -> bool {
     let voters = || cluster.members.iter().filter(|member| member.voter);
     let reachable = voters().filter(|member| member.reachable).count();
     cluster.leader.is_some() && reachable > voters().count() / 2
 }
 
-fn of_member(member: &Member) -> Option<String> {
+fn member_advice(member: &Member) -> Option<String> {
     let name = format!("node-{}", member.id);
     if member.awaited {
         Some(format!(
@@ -56,7 +56,7 @@ mod tests {
         let members = (1..=3).map(member).collect();
         let mut response = v1::GetClusterResponse { node: 1, leader, members, ..Default::default() };
         change(&mut response);
-        next(&Cluster::from(&response)).join("\n")
+        next_steps(&Cluster::from(&response)).join("\n")
     }
 
     #[test]

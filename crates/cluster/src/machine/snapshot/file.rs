@@ -1,7 +1,7 @@
 //! Snapshot files: the whole state as a stream of checksummed frames.
 //!
 //! A file starts with magic bytes. Each frame consists of the body's length (32-bit little-endian), the body's SHA-256,
-//! and the body. The first body is the [`SnapshotHead`]. Every other body is a compressed list of about 1 MiB of
+//! and the body. The first body is the [`SnapshotHeader`]. Every other body is a compressed list of about 1 MiB of
 //! records, with audit records grouped as they are in the state. The header contains the number of records and their
 //! digest, so a file that is truncated between two frames is detected.
 
@@ -30,12 +30,12 @@ use crate::{
 
 pub(super) const MAGIC: &[u8; 8] = b"RVSNAP\0\x01";
 /// A longer frame is treated as damaged. Frames are closed at a third of this size, and records are small.
-const FRAME_BYTES_MAX: usize = 3 * 1024 * 1024;
-const FRAME_HEAD_BYTES: usize = 4 + CHECKSUM_BYTES;
+const MAX_FRAME_BYTES: usize = 3 * 1024 * 1024;
+const FRAME_HEADER_BYTES: usize = 4 + CHECKSUM_BYTES;
 const CHECKSUM_BYTES: usize = 32;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct SnapshotHead {
+pub(crate) struct SnapshotHeader {
     pub(crate) position: StatePosition,
     /// How many records follow.
     pub(crate) records: u64,
@@ -43,12 +43,12 @@ pub(crate) struct SnapshotHead {
 
 /// A part of a snapshot, as it is stored and sent.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Frame {
+pub(crate) struct SnapshotFrame {
     pub(crate) body: Bytes,
     pub(crate) checksum: [u8; CHECKSUM_BYTES],
 }
 
-impl Frame {
+impl SnapshotFrame {
     pub(super) fn new(body: Bytes) -> Self {
         Self { checksum: Sha256::digest(&body).into(), body }
     }
@@ -57,10 +57,10 @@ impl Frame {
     ///
     /// # Errors
     /// Fails if the body does not match the checksum or is too long.
-    pub(crate) fn check(body: Bytes, checksum: &[u8]) -> io::Result<Self> {
+    pub(crate) fn verify(body: Bytes, checksum: &[u8]) -> io::Result<Self> {
         let expected: [u8; CHECKSUM_BYTES] = Sha256::digest(&body).into();
         let differs = checksum != expected && !is_mutated(Mutation::FrameUnchecked);
-        if differs || body.len() > FRAME_BYTES_MAX {
+        if differs || body.len() > MAX_FRAME_BYTES {
             return Err(io::Error::new(io::ErrorKind::InvalidData, "a frame of the snapshot is damaged"));
         }
         Ok(Self { body, checksum: expected })
@@ -79,7 +79,7 @@ impl Frame {
 pub(crate) struct SnapshotFile {
     file: Arc<File>,
     path: PathBuf,
-    head: SnapshotHead,
+    head: SnapshotHeader,
     /// The decoded state, kept in memory while the snapshot is about to be installed.
     loaded: Option<LoadedState>,
 }
@@ -97,13 +97,13 @@ impl fmt::Debug for LoadedState {
 impl SnapshotFile {
     pub(super) fn open(path: PathBuf) -> io::Result<Self> {
         let file = File::open(&path)?;
-        let mut frames = Frames::new(Arc::new(file))?;
+        let mut frames = FrameReader::new(Arc::new(file))?;
         let head = frames.next().ok_or_else(|| io::Error::from(io::ErrorKind::UnexpectedEof))??;
         let head = postcard::from_bytes(&head.body).map_err(invalid_data)?;
         Ok(Self { file: frames.file, path, head, loaded: None })
     }
 
-    pub(crate) const fn head(&self) -> &SnapshotHead {
+    pub(crate) const fn header(&self) -> &SnapshotHeader {
         &self.head
     }
 
@@ -111,7 +111,7 @@ impl SnapshotFile {
         &self.path
     }
 
-    pub(crate) fn bytes(&self) -> u64 {
+    pub(crate) fn size_bytes(&self) -> u64 {
         // An open file always has metadata.
         self.file.metadata().map_or(0, |metadata| metadata.len())
     }
@@ -137,18 +137,18 @@ impl SnapshotFile {
     }
 
     /// Returns the encoded header, which is the body of the first frame.
-    pub(crate) fn head_bytes(&self) -> io::Result<Bytes> {
+    pub(crate) fn header_bytes(&self) -> io::Result<Bytes> {
         let head = self.frames()?.next().ok_or_else(|| io::Error::from(io::ErrorKind::UnexpectedEof))?;
         Ok(head?.body)
     }
 
     /// Iterates over all frames, starting with the header. Each frame is verified as it is read.
-    pub(crate) fn frames(&self) -> io::Result<Frames> {
-        Frames::new(Arc::clone(&self.file))
+    pub(crate) fn frames(&self) -> io::Result<FrameReader> {
+        FrameReader::new(Arc::clone(&self.file))
     }
 
     /// Reads and checks all frames.
-    pub(crate) fn check(&self) -> Result<(), RestoreError> {
+    pub(crate) fn verify_frames(&self) -> Result<(), RestoreError> {
         Ok(self.frames()?.try_for_each(|frame| frame.map(drop))?)
     }
 
@@ -159,7 +159,7 @@ impl SnapshotFile {
         }
         let mut loader = StateLoader::start()?;
         for frame in self.frames()?.skip(1) {
-            if !loader.push(RecordList::of_snapshot(frame?.body)) {
+            if !loader.push(RecordList::from_snapshot_frame(frame?.body)) {
                 break;
             }
         }
@@ -193,13 +193,13 @@ impl SnapshotFile {
 }
 
 #[derive(Debug)]
-pub(crate) struct Frames {
+pub(crate) struct FrameReader {
     file: Arc<File>,
     offset: u64,
     end: u64,
 }
 
-impl Frames {
+impl FrameReader {
     pub(super) fn new(file: Arc<File>) -> io::Result<Self> {
         let end = file.metadata()?.len();
         let mut magic = [0; MAGIC.len()];
@@ -221,34 +221,34 @@ impl Frames {
             if self.offset >= self.end {
                 break;
             }
-            let (length, _) = self.read_head()?;
-            self.offset += (FRAME_HEAD_BYTES + length) as u64;
+            let (length, _) = self.read_frame_header()?;
+            self.offset += (FRAME_HEADER_BYTES + length) as u64;
         }
         Ok(())
     }
 
-    fn read_head(&self) -> io::Result<(usize, [u8; CHECKSUM_BYTES])> {
-        let mut head = [0; FRAME_HEAD_BYTES];
+    fn read_frame_header(&self) -> io::Result<(usize, [u8; CHECKSUM_BYTES])> {
+        let mut head = [0; FRAME_HEADER_BYTES];
         self.file.read_exact_at(&mut head, self.offset)?;
         let (length, checksum) = head.split_at(4);
         let length = u32::from_le_bytes(length.try_into().map_err(invalid_data)?) as usize;
-        if length > FRAME_BYTES_MAX {
+        if length > MAX_FRAME_BYTES {
             return Err(io::Error::new(io::ErrorKind::InvalidData, "a frame of the snapshot is too long"));
         }
         Ok((length, checksum.try_into().map_err(invalid_data)?))
     }
 
-    fn read(&mut self) -> io::Result<Frame> {
-        let (length, checksum) = self.read_head()?;
+    fn read(&mut self) -> io::Result<SnapshotFrame> {
+        let (length, checksum) = self.read_frame_header()?;
         let mut body = vec![0; length];
-        self.file.read_exact_at(&mut body, self.offset + FRAME_HEAD_BYTES as u64)?;
-        self.offset += (FRAME_HEAD_BYTES + length) as u64;
-        Frame::check(body.into(), &checksum)
+        self.file.read_exact_at(&mut body, self.offset + FRAME_HEADER_BYTES as u64)?;
+        self.offset += (FRAME_HEADER_BYTES + length) as u64;
+        SnapshotFrame::verify(body.into(), &checksum)
     }
 }
 
-impl Iterator for Frames {
-    type Item = io::Result<Frame>;
+impl Iterator for FrameReader {
+    type Item = io::Result<SnapshotFrame>;
 
     fn next(&mut self) -> Option<Self::Item> {
         if self.offset >= self.end {

@@ -1,8 +1,8 @@
 //! Snapshots: the file format, the snapshot directory, and transfers from other nodes.
 
+mod directory;
 mod file;
-mod folder;
 mod transfer;
 
-pub(crate) use file::{Frame, SnapshotFile};
-pub(crate) use folder::SnapshotFolder;
+pub(crate) use directory::SnapshotDir;
+pub(crate) use file::{SnapshotFile, SnapshotFrame};

@@ -16,10 +16,11 @@ use bytes::Bytes;
 use sha2::{Digest as _, Sha256};
 use tokio::{sync::mpsc, task::JoinHandle};
 
-use super::{
-    file::{Frame, Frames, MAGIC, SnapshotFile},
-    folder::TEMPORARY,
-};
+use super::file::FrameReader;
+use super::file::MAGIC;
+use super::file::SnapshotFile;
+use super::file::SnapshotFrame;
+use crate::machine::snapshot::directory::TEMP_SUFFIX;
 use crate::{
     disk::{FreeSpace, remove_if_exists},
     machine::{RecordList, RestoreError, StateLoader},
@@ -27,11 +28,11 @@ use crate::{
 };
 
 /// Received frames that may wait to be written.
-const FRAMES_WAITING: usize = 4;
+const FRAME_QUEUE_CAPACITY: usize = 4;
 /// A file is synced after every this many bytes. One large sync at the end would delay the log, which shares the disk.
 const UNSYNCED_BYTES: usize = 32 * 1024 * 1024;
 
-const ENDING: &str = ".part";
+const PARTIAL_SUFFIX: &str = ".part";
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct PartialSnapshot {
@@ -45,14 +46,14 @@ pub(crate) struct PartialSnapshot {
 
 /// Coordinates the transfers into one directory. Only the most recently started transfer may write.
 #[derive(Debug, Default)]
-pub(crate) struct Transfers {
+pub(crate) struct TransferTracker {
     last: Mutex<u64>,
     frames: AtomicU64,
 }
 
-impl Transfers {
+impl TransferTracker {
     /// Returns the number of frames received since startup.
-    pub(super) fn frames(&self) -> u64 {
+    pub(super) fn frames_received(&self) -> u64 {
         self.frames.load(Ordering::Relaxed)
     }
 
@@ -66,7 +67,7 @@ impl Transfers {
     ///
     /// # Errors
     /// Fails if another transfer has started since transfer `number`.
-    fn may_write(&self, number: u64) -> io::Result<MutexGuard<'_, u64>> {
+    fn lock_if_current(&self, number: u64) -> io::Result<MutexGuard<'_, u64>> {
         let last = lock(&self.last);
         if *last == number {
             Ok(last)
@@ -85,7 +86,7 @@ pub(super) struct SnapshotWriter {
     path: PathBuf,
     space: Option<Arc<FreeSpace>>,
     /// The transfer and its number, if the snapshot comes from another node.
-    transfer: Option<(Arc<Transfers>, u64)>,
+    transfer: Option<(Arc<TransferTracker>, u64)>,
     loader: Option<StateLoader>,
     unsynced_bytes: usize,
 }
@@ -97,7 +98,7 @@ impl SnapshotWriter {
         file.write_all(MAGIC)?;
         let mut writer =
             Self { file: Some(file), path, space, transfer: None, loader: None, unsynced_bytes: 0 };
-        writer.push(&Frame::new(head))?;
+        writer.push(&SnapshotFrame::new(head))?;
         Ok(writer)
     }
 
@@ -107,13 +108,13 @@ impl SnapshotWriter {
         head: Bytes,
         after: u64,
         space: Option<Arc<FreeSpace>>,
-        transfers: &Arc<Transfers>,
+        transfers: &Arc<TransferTracker>,
     ) -> io::Result<Self> {
-        let path = dir.join(format!("{}{ENDING}", name(&head)));
+        let path = dir.join(format!("{}{PARTIAL_SUFFIX}", partial_file_stem(&head)));
         // Read outside the lock: this may be slow, and would block the previous transfer on the network threads.
-        let partial = read(&path, after)?.filter(|partial| partial.head == head);
+        let partial = read_partial(&path, after)?.filter(|partial| partial.head == head);
         let number = transfers.begin();
-        let guard = transfers.may_write(number)?;
+        let guard = transfers.lock_if_current(number)?;
         for other in partial_files(dir)?.filter(|other| *other != path) {
             fs::remove_file(other)?;
         }
@@ -132,9 +133,9 @@ impl SnapshotWriter {
         let loader = Some(StateLoader::start()?);
         let mut writer = Self { file: Some(file), path, space, transfer, loader, unsynced_bytes: 0 };
         if is_new {
-            writer.write(|file| file.write_all(MAGIC).and_then(|()| Frame::new(head).write(file)))?;
+            writer.write(|file| file.write_all(MAGIC).and_then(|()| SnapshotFrame::new(head).write(file)))?;
         } else {
-            let existing = Frames::new(Arc::new(File::open(&writer.path)?))?;
+            let existing = FrameReader::new(Arc::new(File::open(&writer.path)?))?;
             for frame in existing.skip(1) {
                 writer.load(&frame?);
             }
@@ -145,7 +146,7 @@ impl SnapshotWriter {
     /// # Errors
     /// Also fails if the disk is nearly full, because the remaining space is reserved for the log. After an error the
     /// file is removed, because it might be readable without being durable.
-    pub(super) fn push(&mut self, frame: &Frame) -> io::Result<()> {
+    pub(super) fn push(&mut self, frame: &SnapshotFrame) -> io::Result<()> {
         self.write(|file| frame.write(file))?;
         self.unsynced_bytes += frame.body.len();
         if self.unsynced_bytes >= UNSYNCED_BYTES {
@@ -159,21 +160,24 @@ impl SnapshotWriter {
         Ok(())
     }
 
-    fn load(&mut self, frame: &Frame) {
+    fn load(&mut self, frame: &SnapshotFrame) {
         if let Some(loader) = &mut self.loader {
             // If the loader has stopped, `finish` returns its error.
-            loader.push(RecordList::of_snapshot(frame.body.clone()));
+            loader.push(RecordList::from_snapshot_frame(frame.body.clone()));
         }
     }
 
     fn write(&mut self, write: impl FnOnce(&mut File) -> io::Result<()>) -> io::Result<()> {
-        let guard =
-            self.transfer.as_ref().map(|(transfers, number)| transfers.may_write(*number)).transpose()?;
+        let guard = self
+            .transfer
+            .as_ref()
+            .map(|(transfers, number)| transfers.lock_if_current(*number))
+            .transpose()?;
         let file = self.file.as_mut().ok_or_else(|| io::Error::other("the snapshot is already finished"))?;
-        let has_space = self.space.as_ref().map_or(Ok(()), |space| space.check());
+        let has_space = self.space.as_ref().map_or(Ok(()), |space| space.ensure_space());
         let written = has_space.and_then(|()| write(file));
         if written.is_err() {
-            abandon(&mut self.file, &self.path);
+            discard_file(&mut self.file, &self.path);
         }
         drop(guard);
         written
@@ -183,9 +187,12 @@ impl SnapshotWriter {
     /// still adopt the file.
     pub(super) fn finish(mut self) -> Result<SnapshotFile, RestoreError> {
         self.write(|file| file.sync_all())?;
-        let guard =
-            self.transfer.as_ref().map(|(transfers, number)| transfers.may_write(*number)).transpose()?;
-        let path = self.path.with_file_name(format!("{}{TEMPORARY}", uuid::Uuid::new_v4()));
+        let guard = self
+            .transfer
+            .as_ref()
+            .map(|(transfers, number)| transfers.lock_if_current(*number))
+            .transpose()?;
+        let path = self.path.with_file_name(format!("{}{TEMP_SUFFIX}", uuid::Uuid::new_v4()));
         fs::rename(&self.path, &path)?;
         drop(guard);
         self.file = None;
@@ -203,7 +210,7 @@ impl SnapshotWriter {
 impl Drop for SnapshotWriter {
     fn drop(&mut self) {
         if self.file.is_some() && self.transfer.is_none() {
-            abandon(&mut self.file, &self.path);
+            discard_file(&mut self.file, &self.path);
         }
     }
 }
@@ -213,7 +220,7 @@ impl Drop for SnapshotWriter {
 #[derive(Debug)]
 pub(crate) struct SnapshotReceiver {
     /// `None` marks the end of the snapshot. A closed channel alone does not mean that all frames were received.
-    frames: mpsc::Sender<Option<Frame>>,
+    frames: mpsc::Sender<Option<SnapshotFrame>>,
     writing: JoinHandle<Result<Option<SnapshotFile>, RestoreError>>,
 }
 
@@ -223,14 +230,14 @@ impl SnapshotReceiver {
         begin: impl FnOnce() -> io::Result<SnapshotWriter> + Send + 'static,
         on_error: impl FnOnce(&RestoreError) + Send + 'static,
     ) -> Self {
-        let (frames, received) = mpsc::channel(FRAMES_WAITING);
+        let (frames, received) = mpsc::channel(FRAME_QUEUE_CAPACITY);
         let writing =
             tokio::task::spawn_blocking(move || write_received(begin, received).inspect_err(on_error));
         Self { frames, writing }
     }
 
     /// Returns false once the receiver has stopped; [`Self::finish`] then returns the error.
-    pub(crate) async fn push(&self, frame: Frame) -> bool {
+    pub(crate) async fn push(&self, frame: SnapshotFrame) -> bool {
         self.frames.send(Some(frame)).await.is_ok()
     }
 
@@ -252,7 +259,7 @@ impl SnapshotReceiver {
 /// Returns the file if all frames were received, or `None` if the transfer was interrupted.
 fn write_received(
     begin: impl FnOnce() -> io::Result<SnapshotWriter>,
-    mut received: mpsc::Receiver<Option<Frame>>,
+    mut received: mpsc::Receiver<Option<SnapshotFrame>>,
 ) -> Result<Option<SnapshotFile>, RestoreError> {
     let mut writer = begin()?;
     while let Some(next) = received.blocking_recv() {
@@ -264,37 +271,37 @@ fn write_received(
     Ok(None)
 }
 
-fn abandon(file: &mut Option<File>, path: &Path) {
+fn discard_file(file: &mut Option<File>, path: &Path) {
     *file = None;
     // A leftover file is harmless: it is verified frame by frame, and the next transfer removes it.
     drop(fs::remove_file(path));
 }
 
 /// Returns the intact prefix of the most recent transfer.
-pub(super) fn partial(dir: &Path) -> io::Result<PartialSnapshot> {
+pub(super) fn find_partial(dir: &Path) -> io::Result<PartialSnapshot> {
     let path = partial_files(dir)?.next();
-    Ok(path.map(|path| read(&path, u64::MAX)).transpose()?.flatten().unwrap_or_default())
+    Ok(path.map(|path| read_partial(&path, u64::MAX)).transpose()?.flatten().unwrap_or_default())
 }
 
 fn partial_files(dir: &Path) -> io::Result<impl Iterator<Item = PathBuf>> {
     let paths = fs::read_dir(dir)?.map(|entry| Ok(entry?.path())).collect::<io::Result<Vec<_>>>()?;
-    Ok(paths.into_iter().filter(|path| path.to_string_lossy().ends_with(ENDING)))
+    Ok(paths.into_iter().filter(|path| path.to_string_lossy().ends_with(PARTIAL_SUFFIX)))
 }
 
 /// Reads up to `max_frames` intact frames from the start of a file. Returns `None` if the file or its header is
 /// missing.
-fn read(path: &Path, max_frames: u64) -> io::Result<Option<PartialSnapshot>> {
+fn read_partial(path: &Path, max_frames: u64) -> io::Result<Option<PartialSnapshot>> {
     let file = match File::open(path) {
         Ok(file) => file,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         Err(error) => return Err(error),
     };
-    let Some(mut frames) = sound(Frames::new(Arc::new(file)))? else { return Ok(None) };
-    let Some(head) = frames.next().map(sound).transpose()?.flatten() else { return Ok(None) };
+    let Some(mut frames) = none_if_damaged(FrameReader::new(Arc::new(file)))? else { return Ok(None) };
+    let Some(head) = frames.next().map(none_if_damaged).transpose()?.flatten() else { return Ok(None) };
     let mut partial = PartialSnapshot { head: head.body, frames: 0, end: frames.offset() };
     while partial.frames < max_frames
         && let Some(frame) = frames.next()
-        && sound(frame)?.is_some()
+        && none_if_damaged(frame)?.is_some()
     {
         partial.frames += 1;
         partial.end = frames.offset();
@@ -303,7 +310,7 @@ fn read(path: &Path, max_frames: u64) -> io::Result<Option<PartialSnapshot>> {
 }
 
 /// Maps errors from torn or damaged data to `None`, and passes disk errors on.
-fn sound<T>(read: io::Result<T>) -> io::Result<Option<T>> {
+fn none_if_damaged<T>(read: io::Result<T>) -> io::Result<Option<T>> {
     match read {
         Ok(read) => Ok(Some(read)),
         Err(error) if matches!(error.kind(), io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof) => {
@@ -316,13 +323,13 @@ fn sound<T>(read: io::Result<T>) -> io::Result<Option<T>> {
 /// Removes partial snapshots that are not newer than the newest snapshot.
 pub(super) fn remove_partial(dir: &Path, is_ahead: impl Fn(&[u8]) -> bool) -> io::Result<()> {
     for path in partial_files(dir)? {
-        if !read(&path, 0)?.is_some_and(|partial| is_ahead(&partial.head)) {
+        if !read_partial(&path, 0)?.is_some_and(|partial| is_ahead(&partial.head)) {
             remove_if_exists(&path)?;
         }
     }
     Ok(())
 }
 
-fn name(head: &[u8]) -> String {
+fn partial_file_stem(head: &[u8]) -> String {
     hex::encode(Sha256::digest(head))
 }

@@ -8,11 +8,11 @@ use std::{
 
 use bytes::Bytes;
 use model::{
-    audit::{self, AuditRecord, GROUPS},
-    table::{Record, RecordRef, Row as _},
+    audit::{self, AUDIT_GROUPS_TAG, AuditRecord},
+    table::{Row as _, RowRecord, RowRecordRef},
 };
 
-use super::{LIST, PART_BYTES, io_error};
+use super::{LIST_KEY_PREFIX, PART_BYTES, io_error};
 use crate::{
     disk::invalid_data,
     machine::{
@@ -23,7 +23,7 @@ use crate::{
 
 /// A list is closed when its rows have reached this many bytes.
 const LIST_BYTES: usize = 256 * 1024;
-/// [`LIST`], the number of the list, and that of the part.
+/// [`LIST_KEY_PREFIX`], the number of the list, and that of the part.
 const KEY_BYTES: usize = 1 + 8 + 2;
 
 /// Changed rows with their last values.
@@ -39,8 +39,8 @@ impl ChangedRows {
     ///
     /// # Errors
     /// Fails if a record removes an audit record, because the audit log is append-only.
-    pub(crate) fn add(&mut self, records: Vec<Record>) -> io::Result<()> {
-        for Record { table, key, value } in records {
+    pub(crate) fn add(&mut self, records: Vec<RowRecord>) -> io::Result<()> {
+        for RowRecord { table, key, value } in records {
             if table == AuditRecord::TAG {
                 let sequence = postcard::from_bytes(&key).map_err(invalid_data)?;
                 self.audit_records.insert(sequence, value.ok_or_else(audit_record_removed)?);
@@ -56,8 +56,8 @@ impl ChangedRows {
     }
 
     pub(super) fn into_lists(self) -> io::Result<Vec<Vec<u8>>> {
-        let rows = self.rows.into_iter().map(|((table, key), value)| Record { table, key, value });
-        RecordLists::of(rows.chain(audit::in_groups(&self.audit_records)), LIST_BYTES).collect()
+        let rows = self.rows.into_iter().map(|((table, key), value)| RowRecord { table, key, value });
+        RecordLists::new(rows.chain(audit::pack_audit_groups(&self.audit_records)), LIST_BYTES).collect()
     }
 }
 
@@ -66,20 +66,20 @@ fn audit_record_removed() -> io::Error {
 }
 
 /// Adds a list to a batch under its number, in parts.
-pub(super) fn insert(batch: &mut sled::Batch, number: u64, list: &[u8]) -> io::Result<()> {
+pub(super) fn insert_list(batch: &mut sled::Batch, number: u64, list: &[u8]) -> io::Result<()> {
     for (part, bytes) in list.chunks(PART_BYTES).enumerate() {
         let part = u16::try_from(part).map_err(io::Error::other)?;
-        let key = [&[LIST][..], &number.to_be_bytes(), &part.to_be_bytes()].concat();
+        let key = [&[LIST_KEY_PREFIX][..], &number.to_be_bytes(), &part.to_be_bytes()].concat();
         batch.insert(key, bytes);
     }
     Ok(())
 }
 
 /// Reads all lists of a store in order. They are numbered consecutively from 1.
-pub(super) fn read(db: &sled::Db) -> Result<Vec<Bytes>, RestoreError> {
+pub(super) fn read_lists(db: &sled::Db) -> Result<Vec<Bytes>, RestoreError> {
     let mut lists: Vec<Vec<u8>> = Vec::new();
     let mut parts = 0;
-    for entry in db.scan_prefix([LIST]) {
+    for entry in db.scan_prefix([LIST_KEY_PREFIX]) {
         let (key, bytes) = entry.map_err(io_error)?;
         let key = <[u8; KEY_BYTES]>::try_from(&key[..]).map_err(|_| RestoreError::Malformed)?;
         let [_, number @ .., high, low] = key;
@@ -105,13 +105,13 @@ pub(crate) struct NewestLists(BTreeMap<u8, HashMap<Vec<u8>, u64>>);
 
 impl NewestLists {
     /// Indexes `lists`, which are numbered from 1.
-    pub(crate) fn of(lists: &[Bytes]) -> Result<Self, RestoreError> {
+    pub(crate) fn from_lists(lists: &[Bytes]) -> Result<Self, RestoreError> {
         let mut newest = Self::default();
         for (number, list) in (1..).zip(lists) {
             let list = compression::decompress(list)?;
-            for record in postcard::from_bytes::<Vec<RecordRef<'_>>>(&list).map_err(invalid_data)? {
+            for record in postcard::from_bytes::<Vec<RowRecordRef<'_>>>(&list).map_err(invalid_data)? {
                 // Each list has a distinct part of an audit record group, so groups never replace each other.
-                if record.table != GROUPS {
+                if record.table != AUDIT_GROUPS_TAG {
                     newest.0.entry(record.table).or_default().insert(record.key.to_vec(), number);
                 }
             }
@@ -135,17 +135,17 @@ mod tests {
 
     use super::*;
 
-    fn row(key: u8, value: Option<u8>) -> Record {
-        Record { table: 3, key: vec![key], value: value.map(|value| vec![value]) }
+    fn row(key: u8, value: Option<u8>) -> RowRecord {
+        RowRecord { table: 3, key: vec![key], value: value.map(|value| vec![value]) }
     }
 
-    fn compress(records: Vec<Record>) -> io::Result<Vec<Vec<u8>>> {
+    fn compress(records: Vec<RowRecord>) -> io::Result<Vec<Vec<u8>>> {
         let mut rows = ChangedRows::default();
         rows.add(records)?;
         rows.into_lists()
     }
 
-    fn decompress(list: &[u8]) -> Vec<Record> {
+    fn decompress(list: &[u8]) -> Vec<RowRecord> {
         postcard::from_bytes(&compression::decompress(list).unwrap()).unwrap()
     }
 
@@ -162,7 +162,7 @@ mod tests {
     fn the_newest_list_that_contains_a_row_wins() {
         let lists = [vec![row(1, Some(1)), row(2, Some(1))], vec![row(1, None)]];
         let lists = lists.map(|list| Bytes::from(compress(list).unwrap().remove(0)));
-        let newest = NewestLists::of(&lists).unwrap();
+        let newest = NewestLists::from_lists(&lists).unwrap();
         let counts = |key: u8| [0, 1, 2].map(|list| newest.is_newest(list, 3, &[key]));
         assert_eq!([counts(1), counts(2)], [[false, false, true], [false, true, false]]);
         assert!(newest.is_newest(0, 3, &[3]) && newest.is_newest(0, 4, &[1]));
@@ -170,7 +170,7 @@ mod tests {
 
     #[test]
     fn an_audit_record_that_is_removed_is_an_error() {
-        let removed = Record { table: AuditRecord::TAG, key: vec![1], value: None };
+        let removed = RowRecord { table: AuditRecord::TAG, key: vec![1], value: None };
         assert!(compress(vec![removed]).is_err());
     }
 

@@ -22,17 +22,17 @@ use std::{
     time::{Duration, Instant},
 };
 
-use model::{State, table::Digest};
+use model::{State, table::StateDigest};
 use nix::errno::Errno;
 use serde::{Deserialize, Serialize};
 
 use super::{RecordList, RestoreError, SnapshotFile, StateLoader, StatePosition};
-use crate::disk::{create_folder, invalid_data, is_disk_full, sync_folder};
+use crate::disk::{create_dir_durably, invalid_data, is_disk_full, sync_dir};
 
 pub(crate) use changes::{ChangedRows, NewestLists};
 pub(crate) use next_generation::NextGeneration;
 
-const FORMAT: u16 = 6;
+const FORMAT_VERSION: u16 = 6;
 /// Maximum value size. A leaf of sled's tree has up to 17 values and must stay below 128 KiB, because sled writes
 /// larger leaves to separate files, which it never syncs.
 const PART_BYTES: usize = 6 * 1024;
@@ -44,25 +44,25 @@ const IN_USE_TIMEOUT: Duration = Duration::from_secs(10);
 const IN_USE_POLL: Duration = Duration::from_millis(10);
 
 const META_KEY: &[u8] = b"m";
-const LIST: u8 = b'l';
+const LIST_KEY_PREFIX: u8 = b'l';
 
 /// The snapshot that a store is based on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct BaseSnapshot {
     /// Term and index of the last entry in it.
     applied: Option<(u64, u64)>,
-    digest: Digest,
+    digest: StateDigest,
 }
 
 impl BaseSnapshot {
-    pub(crate) const fn at(position: &StatePosition) -> Self {
+    pub(crate) const fn from_position(position: &StatePosition) -> Self {
         Self { applied: position.applied, digest: position.digest }
     }
 }
 
 /// The store's directory contains numbered generations. Each snapshot starts a new one, and the old one is then
 /// removed.
-pub(crate) struct Store {
+pub(crate) struct ChangeStore {
     dir: PathBuf,
     generation: u64,
     db: sled::Db,
@@ -72,14 +72,14 @@ pub(crate) struct Store {
     lists: u64,
 }
 
-impl Store {
+impl ChangeStore {
     /// Opens the store under `dir`, or creates an empty one, and loads the state from it and the newest snapshot.
     pub(crate) fn open(
         dir: PathBuf,
         newest: Option<&SnapshotFile>,
     ) -> io::Result<(Self, State, StatePosition)> {
-        create_folder(&dir)?;
-        let mut generations = generations(&dir)?;
+        create_dir_durably(&dir)?;
+        let mut generations = list_generations(&dir)?;
         generations.sort_unstable();
         let last = generations.last().copied().unwrap_or(0);
         let mut usable = None;
@@ -89,24 +89,24 @@ impl Store {
                     usable = Some(opened);
                     break;
                 }
-                Err(RestoreError::Unfinished) => fs::remove_dir_all(path(&dir, generation))?,
+                Err(RestoreError::Unfinished) => fs::remove_dir_all(generation_path(&dir, generation))?,
                 // The snapshot is newer, came from another node or is damaged, or a different version wrote the store.
                 Err(
                     error @ (RestoreError::BaseMissing | RestoreError::BaseDamaged | RestoreError::Format(_)),
                 ) => {
                     tracing::warn!(%error, "discarding the stored changes; recovering from the snapshot and the log");
-                    fs::remove_dir_all(path(&dir, generation))?;
+                    fs::remove_dir_all(generation_path(&dir, generation))?;
                 }
                 Err(error @ RestoreError::InUse) => {
                     return Err(io::Error::new(io::ErrorKind::WouldBlock, error));
                 }
                 Err(RestoreError::Io(error)) if is_disk_error(&error) => return Err(error),
-                Err(error) if error.is_newer() => return Err(error.into()),
+                Err(error) if error.is_from_newer_version() => return Err(error.into()),
                 Err(error) => set_aside(&dir, generation, &error)?,
             }
         }
         for older in generations {
-            fs::remove_dir_all(path(&dir, older))?;
+            fs::remove_dir_all(generation_path(&dir, older))?;
         }
         match usable {
             Some(opened) => Ok(opened),
@@ -123,10 +123,10 @@ impl Store {
         let mut batch = sled::Batch::default();
         for list in rows.into_lists()? {
             self.lists += 1;
-            changes::insert(&mut batch, self.lists, &list)?;
+            changes::insert_list(&mut batch, self.lists, &list)?;
         }
         if let Some(position) = position {
-            let meta = (FORMAT, position, self.base);
+            let meta = (FORMAT_VERSION, position, self.base);
             batch.insert(META_KEY, postcard::to_stdvec(&meta).map_err(invalid_data)?);
         }
         self.db.apply_batch(batch).map_err(io_error)
@@ -136,11 +136,11 @@ impl Store {
     /// `sync_data`.
     pub(crate) fn checkpoint(&self) -> io::Result<()> {
         self.db.flush().map_err(io_error)?;
-        File::open(path(&self.dir, self.generation).join("db"))?.sync_data()
+        File::open(generation_path(&self.dir, self.generation).join("db"))?.sync_data()
     }
 
     /// The size of its files.
-    pub(crate) fn bytes(&self) -> io::Result<u64> {
+    pub(crate) fn size_bytes(&self) -> io::Result<u64> {
         self.db.size_on_disk().map_err(io_error)
     }
 
@@ -149,7 +149,7 @@ impl Store {
         self.base.is_some()
     }
 
-    pub(crate) fn folder(&self) -> &Path {
+    pub(crate) fn dir(&self) -> &Path {
         &self.dir
     }
 
@@ -162,13 +162,15 @@ impl Store {
 
     /// Removes all generations under `dir`, none of which may be open.
     pub(crate) fn remove_all(dir: &Path) -> io::Result<()> {
-        generations(dir)?.into_iter().try_for_each(|generation| fs::remove_dir_all(path(dir, generation)))
+        list_generations(dir)?
+            .into_iter()
+            .try_for_each(|generation| fs::remove_dir_all(generation_path(dir, generation)))
     }
 
     fn create(dir: &Path, generation: u64) -> io::Result<Self> {
-        let db = open_db(&path(dir, generation)).map_err(io_error)?;
-        sync_folder(&path(dir, generation))?;
-        sync_folder(dir)?;
+        let db = open_db(&generation_path(dir, generation)).map_err(io_error)?;
+        sync_dir(&generation_path(dir, generation))?;
+        sync_dir(dir)?;
         Ok(Self { dir: dir.to_path_buf(), generation, db, base: None, lists: 0 })
     }
 
@@ -194,16 +196,17 @@ impl Store {
     ) -> Result<(Self, State, StatePosition), RestoreError> {
         // Sled panics on some kinds of damage.
         let opened = std::panic::catch_unwind(AssertUnwindSafe(|| -> Result<_, RestoreError> {
-            let db = open_db(&path(dir, generation)).map_err(|error| {
+            let db = open_db(&generation_path(dir, generation)).map_err(|error| {
                 if is_in_use(&error) { RestoreError::InUse } else { RestoreError::Io(io_error(error)) }
             })?;
             // A generation without a position was still being created when the process exited.
             let (position, base) = read_meta(&db)?.ok_or(RestoreError::Unfinished)?;
-            let snapshot = newest.filter(|newest| Some(BaseSnapshot::at(&newest.head().position)) == base);
+            let snapshot =
+                newest.filter(|newest| Some(BaseSnapshot::from_position(&newest.header().position)) == base);
             if base.is_some() && snapshot.is_none() {
                 return Err(RestoreError::BaseMissing);
             }
-            let (state, lists) = load(&db, snapshot)?;
+            let (state, lists) = load_state(&db, snapshot)?;
             if state.digest() != position.digest {
                 return Err(RestoreError::Digest);
             }
@@ -215,16 +218,16 @@ impl Store {
 }
 
 /// Loads the rows of the snapshot and the changes since. Also returns the number of lists.
-fn load(db: &sled::Db, snapshot: Option<&SnapshotFile>) -> Result<(State, u64), RestoreError> {
-    let lists = changes::read(db)?;
+fn load_state(db: &sled::Db, snapshot: Option<&SnapshotFile>) -> Result<(State, u64), RestoreError> {
+    let lists = changes::read_lists(db)?;
     let count = lists.len() as u64;
-    let mut loader = StateLoader::start_with(NewestLists::of(&lists)?)?;
+    let mut loader = StateLoader::start_with(NewestLists::from_lists(&lists)?)?;
     let frames = snapshot.map(SnapshotFile::frames).transpose()?;
     let rows = frames.into_iter().flatten().skip(1).map(|frame| {
         let frame = frame.map_err(|error| {
             if is_disk_error(&error) { RestoreError::Io(error) } else { RestoreError::BaseDamaged }
         });
-        frame.map(|frame| RecordList::of_snapshot(frame.body))
+        frame.map(|frame| RecordList::from_snapshot_frame(frame.body))
     });
     let changes = (1..).zip(lists).map(|(number, body)| Ok(RecordList { number, body }));
     for list in rows.chain(changes) {
@@ -239,7 +242,7 @@ fn read_meta(db: &sled::Db) -> Result<Option<(StatePosition, Option<BaseSnapshot
     let undecodable = |error| RestoreError::Io(invalid_data(error));
     let Some(bytes) = db.get(META_KEY).map_err(io_error)? else { return Ok(None) };
     let (format, rest) = postcard::take_from_bytes(&bytes).map_err(undecodable)?;
-    if format != FORMAT {
+    if format != FORMAT_VERSION {
         return Err(RestoreError::Format(format));
     }
     postcard::from_bytes(rest).map(Some).map_err(undecodable)
@@ -272,11 +275,11 @@ fn io_error(error: sled::Error) -> io::Error {
     }
 }
 
-fn path(dir: &Path, generation: u64) -> PathBuf {
+fn generation_path(dir: &Path, generation: u64) -> PathBuf {
     dir.join(format!("{generation:010}"))
 }
 
-fn generations(dir: &Path) -> io::Result<Vec<u64>> {
+fn list_generations(dir: &Path) -> io::Result<Vec<u64>> {
     let names = fs::read_dir(dir)?.map(|entry| Ok(entry?.file_name())).collect::<io::Result<Vec<_>>>()?;
     Ok(names.iter().filter_map(|name| name.to_str()?.parse().ok()).collect())
 }
@@ -292,5 +295,5 @@ fn set_aside(dir: &Path, generation: u64, error: &RestoreError) -> io::Result<()
         aside = %aside.display(),
         "the stored state is damaged: it was set aside and will be rebuilt",
     );
-    fs::rename(path(dir, generation), aside)
+    fs::rename(generation_path(dir, generation), aside)
 }

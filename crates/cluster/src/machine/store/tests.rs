@@ -5,15 +5,15 @@ use std::{collections::BTreeMap, fs, path::Path};
 use model::{
     State,
     resource::identity::Identity,
-    table::{Record, Row as _},
+    table::{Row as _, RowRecord},
     time::Time,
 };
 use tempfile::TempDir;
 
 use super::*;
-use crate::machine::SnapshotFolder;
+use crate::machine::SnapshotDir;
 
-fn long_record(name: &str, length: usize) -> Record {
+fn long_record(name: &str, length: usize) -> RowRecord {
     let identity = Identity {
         name: name.parse().unwrap(),
         owner: "o".repeat(length),
@@ -30,10 +30,10 @@ fn long_record(name: &str, length: usize) -> Record {
     // Encode it as a table does, which omits trailing fields that have default values.
     let mut value = postcard::to_stdvec(&identity).unwrap();
     assert_eq!(value.split_off(value.len() - 5), [0; 5]);
-    Record { table: Identity::TAG, key: postcard::to_stdvec(&identity.name).unwrap(), value: Some(value) }
+    RowRecord { table: Identity::TAG, key: postcard::to_stdvec(&identity.name).unwrap(), value: Some(value) }
 }
 
-fn changed_rows(records: Vec<Record>) -> ChangedRows {
+fn changed_rows(records: Vec<RowRecord>) -> ChangedRows {
     let mut rows = ChangedRows::default();
     rows.add(records).unwrap();
     rows
@@ -46,7 +46,7 @@ fn position_of(state: &State) -> StatePosition {
 #[test]
 fn long_rows_are_stored_in_parts_and_leave_none_behind() {
     let dir = TempDir::new().unwrap();
-    let (mut store, _, _) = Store::open(dir.path().to_path_buf(), None).unwrap();
+    let (mut store, _, _) = ChangeStore::open(dir.path().to_path_buf(), None).unwrap();
     let short = long_record("neighbour", 10);
     for length in [300_000, 70_000, 10, 200_000] {
         let records = vec![long_record("long", length), short.clone()];
@@ -54,29 +54,29 @@ fn long_rows_are_stored_in_parts_and_leave_none_behind() {
         store.write(changed_rows(records), &position_of(&state)).unwrap();
         store.checkpoint().unwrap();
         drop(store);
-        let (reopened, loaded, _) = Store::open(dir.path().to_path_buf(), None).unwrap();
+        let (reopened, loaded, _) = ChangeStore::open(dir.path().to_path_buf(), None).unwrap();
         assert_eq!(loaded.digest(), state.digest(), "{length}");
         store = reopened;
     }
-    let gone = Record { value: None, ..long_record("long", 0) };
+    let gone = RowRecord { value: None, ..long_record("long", 0) };
     let state = State::load::<RestoreError>([Ok(short)]).unwrap();
     store.write(changed_rows(vec![gone]), &position_of(&state)).unwrap();
     store.checkpoint().unwrap();
     drop(store);
-    let (_, loaded, _) = Store::open(dir.path().to_path_buf(), None).unwrap();
+    let (_, loaded, _) = ChangeStore::open(dir.path().to_path_buf(), None).unwrap();
     assert_eq!(loaded.digest(), state.digest());
 }
 
 /// A snapshot with these rows, and a store that is based on it.
-fn store_on_snapshot(dir: &Path, rows: &BTreeMap<String, Record>) -> (SnapshotFolder, Store) {
+fn store_on_snapshot(dir: &Path, rows: &BTreeMap<String, RowRecord>) -> (SnapshotDir, ChangeStore) {
     let state = state_of(rows);
-    let snapshots = SnapshotFolder::open(dir.join("snapshots")).unwrap();
+    let snapshots = SnapshotDir::open(dir.join("snapshots")).unwrap();
     snapshots.write(&state, position_of(&state)).unwrap();
     let next = NextGeneration::begin(&dir.join("state"), &position_of(&state)).unwrap();
     (snapshots, next.finish(&position_of(&state)).unwrap())
 }
 
-fn state_of(rows: &BTreeMap<String, Record>) -> State {
+fn state_of(rows: &BTreeMap<String, RowRecord>) -> State {
     State::load::<RestoreError>(rows.values().cloned().map(Ok)).unwrap()
 }
 
@@ -95,14 +95,14 @@ fn rows_of_a_snapshot_can_be_changed_removed_and_recreated() {
         rows.insert(name, record.clone());
         let mut records = vec![record];
         if gone != changed {
-            records.push(Record { value: None, ..row(gone, 0).1 });
+            records.push(RowRecord { value: None, ..row(gone, 0).1 });
             rows.remove(&format!("row-{gone}"));
         }
         let state = state_of(&rows);
         store.write(changed_rows(records), &position_of(&state)).unwrap();
         store.checkpoint().unwrap();
         drop(store);
-        let opened = Store::open(dir.path().join("state"), snapshots.newest().as_ref());
+        let opened = ChangeStore::open(dir.path().join("state"), snapshots.newest().as_ref());
         let (reopened, loaded, _) = opened.unwrap();
         assert_eq!((loaded.digest(), loaded.count_records()), (state.digest(), rows.len() as u64), "{round}");
         store = reopened;
@@ -112,7 +112,7 @@ fn rows_of_a_snapshot_can_be_changed_removed_and_recreated() {
 #[test]
 fn a_store_of_another_format_is_discarded() {
     let dir = TempDir::new().unwrap();
-    let (mut store, _, _) = Store::open(dir.path().to_path_buf(), None).unwrap();
+    let (mut store, _, _) = ChangeStore::open(dir.path().to_path_buf(), None).unwrap();
     let records = vec![long_record("one", 10)];
     let state = State::load::<RestoreError>(records.iter().cloned().map(Ok)).unwrap();
     store.write(changed_rows(records), &position_of(&state)).unwrap();
@@ -126,7 +126,7 @@ fn a_store_of_another_format_is_discarded() {
     db.insert("m", meta).unwrap();
     db.flush().unwrap();
     drop(db);
-    let (_, loaded, position) = Store::open(dir.path().to_path_buf(), None).unwrap();
+    let (_, loaded, position) = ChangeStore::open(dir.path().to_path_buf(), None).unwrap();
     assert_eq!((loaded.count_records(), position.applied), (0, None), "log and snapshot have the rest");
     assert!(!generation.exists() && !dir.path().join("damaged").exists());
 }
@@ -134,18 +134,18 @@ fn a_store_of_another_format_is_discarded() {
 #[test]
 fn a_stored_state_with_a_wrong_digest_is_set_aside() {
     let dir = TempDir::new().unwrap();
-    let (mut store, _, _) = Store::open(dir.path().to_path_buf(), None).unwrap();
+    let (mut store, _, _) = ChangeStore::open(dir.path().to_path_buf(), None).unwrap();
     let state = State::load::<RestoreError>([Ok(long_record("one", 10))]).unwrap();
     // As if sled had lost a row.
     store.write(ChangedRows::default(), &position_of(&state)).unwrap();
     store.checkpoint().unwrap();
     drop(store);
-    let (store, loaded, position) = Store::open(dir.path().to_path_buf(), None).unwrap();
+    let (store, loaded, position) = ChangeStore::open(dir.path().to_path_buf(), None).unwrap();
     assert_eq!(loaded.digest(), State::default().digest());
     assert_eq!(position.applied, None);
     assert!(dir.path().join("damaged").exists());
     drop(store);
-    let (_, _, position) = Store::open(dir.path().to_path_buf(), None).unwrap();
+    let (_, _, position) = ChangeStore::open(dir.path().to_path_buf(), None).unwrap();
     assert_eq!(position.applied, None);
 }
 
@@ -157,7 +157,7 @@ fn a_damaged_store_loads_as_an_earlier_state_or_an_empty_one() {
     let below = (0..100).map(row).collect();
     let (snapshots, mut store) = store_on_snapshot(dir.path(), &below);
     let records = (50..200).map(|number| row(number).1);
-    let gone = (0..20).map(|number| Record { value: None, ..row(number).1 });
+    let gone = (0..20).map(|number| RowRecord { value: None, ..row(number).1 });
     let state = state_of(&(20..200).map(row).collect());
     store.write(changed_rows(records.chain(gone).collect()), &position_of(&state)).unwrap();
     store.checkpoint().unwrap();
@@ -183,7 +183,7 @@ fn a_damaged_store_loads_as_an_earlier_state_or_an_empty_one() {
         }
         fs::write(target.join("db"), damaged).unwrap();
         let newest = snapshots.newest();
-        let (_, loaded, position) = Store::open(copy.path().to_path_buf(), newest.as_ref()).unwrap();
+        let (_, loaded, position) = ChangeStore::open(copy.path().to_path_buf(), newest.as_ref()).unwrap();
         // Sled may keep all or none of the last batch.
         let known = [state.digest(), state_of(&below).digest()];
         if position.applied.is_some() {

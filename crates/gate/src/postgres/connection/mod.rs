@@ -15,174 +15,190 @@ use tokio::time::sleep;
 
 use self::moving::MoveProgress;
 use super::{
-    Visit,
-    backend::Backend,
-    buffer::{BATCH_BYTES, Peer},
+    DatabaseSession,
+    backend::BackendHandle,
+    buffer::{BATCH_BYTES, BufferedPeer},
     lock,
-    relay::{ADMIN_SHUTDOWN, Mode, Pause, Relay, SUM_WINDOW, SignalKind, Stop, terminated},
-    upstream::{Upstream, UpstreamError},
+    relay::{
+        ADMIN_SHUTDOWN, AGGREGATION_WINDOW, PauseRequest, ProtocolRelay, RelayMode, SignalKind, StopReason,
+        terminated_error,
+    },
+    upstream::{UpstreamConnection, UpstreamError},
     wire::{CancelKey, SqlError},
 };
 use crate::{
-    Cause, Refusal, Statement,
-    session::{Login, Session},
+    AnalyzedStatement, Refusal, RefusalCause,
+    session::{CallerSession, UpstreamLogin},
 };
 
 /// How often the count of unchecked requests is recorded.
-const COUNT_EVERY: Duration = Duration::from_secs(10);
+const COUNT_INTERVAL: Duration = Duration::from_secs(10);
 /// How long a transaction may continue once the gate is stopping.
-const STOP_WITHIN: Duration = Duration::from_secs(5);
+const SHUTDOWN_GRACE: Duration = Duration::from_secs(5);
 /// How long to wait for the cluster to explain a lost upstream: two review intervals.
-const CAUSE_WITHIN: Duration = Duration::from_millis(600);
+const DISCONNECT_CAUSE_TIMEOUT: Duration = Duration::from_millis(600);
 const TERMINATE: &[u8] = b"X\0\0\0\x04";
 
 /// Polls only the futures that were woken, so idle event sources add no cost per message.
-type Events = FuturesUnordered<BoxFuture<'static, Event>>;
+type PendingEvents = FuturesUnordered<BoxFuture<'static, ConnectionEvent>>;
 
-enum Event {
+enum ConnectionEvent {
     /// The relay stopped forwarding requests.
-    Stopped(Stop),
-    Over(End),
-    Read(Result<Arc<Statement>, Refusal>),
-    Rules,
+    RelayStopped(StopReason),
+    Ended(CloseReason),
+    Analyzed(Result<Arc<AnalyzedStatement>, Refusal>),
+    RulesChanged,
     Stopping,
-    Count(Instant),
+    CountDue(Instant),
     /// The relay started to aggregate calls. The next variant follows when the window ends.
-    Summing,
-    Summed,
+    AggregationStarted,
+    AggregationDue,
     /// The relay has cancel or terminate signals to deliver.
-    Signals,
-    Move,
+    SignalsReady,
+    MoveDue,
     /// Fires periodically while the login is superseded.
-    Waiting,
+    CheckMoveProgress,
 }
 
-enum End {
+enum CloseReason {
     /// The caller sent Terminate or disconnected.
-    Left,
-    Lost(UpstreamError),
+    CallerLeft,
+    UpstreamLost(UpstreamError),
     Cut(SqlError),
 }
 
-pub(super) struct Connection {
-    relay: Relay<Visit>,
+pub(super) struct ProxyConnection {
+    relay: ProtocolRelay<DatabaseSession>,
     parameters: Vec<(String, String)>,
-    caller: Peer,
+    caller: BufferedPeer,
     is_caller_gone: bool,
-    backend: Arc<Backend>,
-    login: Login,
-    upstream: Upstream,
-    events: Events,
+    backend: Arc<BackendHandle>,
+    login: UpstreamLogin,
+    upstream: UpstreamConnection,
+    events: PendingEvents,
     /// The events of the current login, which are replaced along with it.
-    login_events: Events,
-    is_summing: bool,
+    login_events: PendingEvents,
+    is_aggregating: bool,
     moves: MoveProgress,
 }
 
-impl Connection {
+impl ProxyConnection {
     pub fn new(
-        visit: Visit,
+        visit: DatabaseSession,
         parameters: Vec<(String, String)>,
-        caller: Peer,
-        login: Login,
-        upstream: Upstream,
+        caller: BufferedPeer,
+        login: UpstreamLogin,
+        upstream: UpstreamConnection,
     ) -> Self {
-        let (session, stopping) = (visit.session.clone(), visit.shared.entrance.stopping().clone());
-        let backend = Arc::new(Backend::new(Arc::clone(session.caller()), upstream.canceller.clone()));
+        let (session, stopping) = (visit.session.clone(), visit.shared.handle.shutdown_token().clone());
+        let backend = Arc::new(BackendHandle::new(Arc::clone(session.caller()), upstream.canceller.clone()));
         // Subscribe to rule changes before choosing the mode, so that no change is missed.
-        let events = Events::from_iter([
-            next_rules(&session),
-            async move { cut(session.ended().await) }.boxed(),
-            backend.terminated().map(|()| Event::Over(End::Cut(terminated()))).boxed(),
-            stopping.cancelled_owned().map(|()| Event::Stopping).boxed(),
-            after(COUNT_EVERY, Event::Count(Instant::now())),
+        let events = PendingEvents::from_iter([
+            next_rules_change(&session),
+            async move { cut_event(session.ended().await) }.boxed(),
+            backend
+                .terminated()
+                .map(|()| ConnectionEvent::Ended(CloseReason::Cut(terminated_error())))
+                .boxed(),
+            stopping.cancelled_owned().map(|()| ConnectionEvent::Stopping).boxed(),
+            delayed_event(COUNT_INTERVAL, ConnectionEvent::CountDue(Instant::now())),
         ]);
-        let (mode, literals) = (visit.mode(), visit.shared.entrance.listener().literals);
+        let (mode, literals) = (visit.relay_mode(), visit.shared.handle.listener().record_literals);
         Self {
-            relay: Relay::new(visit, mode, literals),
+            relay: ProtocolRelay::new(visit, mode, literals),
             parameters,
             caller,
             is_caller_gone: false,
             backend,
-            login_events: events_of(&login),
+            login_events: subscribe_to_login(&login),
             login,
             upstream,
             events,
-            is_summing: false,
+            is_aggregating: false,
             moves: MoveProgress::default(),
         }
     }
 
     pub async fn run(mut self) {
         let mut counted = Instant::now();
-        let mut outcome = Box::pin(self.begin()).await;
+        let mut outcome = Box::pin(self.complete_startup()).await;
         let end = loop {
             if let Err(end) = outcome {
                 break end;
             }
             outcome = Ok(());
             match poll_fn(|context| self.poll(context)).await {
-                Event::Over(end @ End::Lost(_)) => outcome = Box::pin(self.reconnect(end)).await,
-                Event::Over(end) => break end,
-                Event::Stopped(Stop::Left) => break End::Left,
-                Event::Stopped(Stop::Paused) if self.relay.pause == Pause::ToStop => {
-                    break End::Cut(stopped().into());
+                ConnectionEvent::Ended(end @ CloseReason::UpstreamLost(_)) => {
+                    outcome = Box::pin(self.reconnect(end)).await
                 }
-                Event::Stopped(Stop::Paused) => outcome = Box::pin(self.try_to_move()).await,
-                Event::Stopped(Stop::Read(text)) => {
+                ConnectionEvent::Ended(end) => break end,
+                ConnectionEvent::RelayStopped(StopReason::CallerLeft) => break CloseReason::CallerLeft,
+                ConnectionEvent::RelayStopped(StopReason::Paused)
+                    if self.relay.pause == PauseRequest::ToStop =>
+                {
+                    break CloseReason::Cut(stopping_refusal().into());
+                }
+                ConnectionEvent::RelayStopped(StopReason::Paused) => {
+                    outcome = Box::pin(self.try_to_move()).await
+                }
+                ConnectionEvent::RelayStopped(StopReason::NeedsAnalysis(text)) => {
                     let visit = self.relay.guard.clone();
-                    self.events.push(async move { Event::Read(visit.read(&text).await) }.boxed());
+                    self.events
+                        .push(async move { ConnectionEvent::Analyzed(visit.analyze(&text).await) }.boxed());
                 }
-                Event::Stopped(Stop::Starved(_) | Stop::Waiting) => {}
-                Event::Read(statement) => self.relay.has_read(statement),
-                Event::Rules => {
-                    self.events.push(next_rules(&self.relay.guard.session));
-                    outcome = Box::pin(self.apply_rules()).await.map_err(|refusal| End::Cut(refusal.into()));
+                ConnectionEvent::RelayStopped(StopReason::NeedsInput(_) | StopReason::Waiting) => {}
+                ConnectionEvent::Analyzed(statement) => self.relay.set_analysis(statement),
+                ConnectionEvent::RulesChanged => {
+                    self.events.push(next_rules_change(&self.relay.guard.session));
+                    outcome = Box::pin(self.apply_rules())
+                        .await
+                        .map_err(|refusal| CloseReason::Cut(refusal.into()));
                 }
-                Event::Stopping => {
-                    self.relay.pause = Pause::ToStop;
-                    self.events.push(after(STOP_WITHIN, cut(stopped())));
+                ConnectionEvent::Stopping => {
+                    self.relay.pause = PauseRequest::ToStop;
+                    self.events.push(delayed_event(SHUTDOWN_GRACE, cut_event(stopping_refusal())));
                 }
-                Event::Count(since) => {
+                ConnectionEvent::CountDue(since) => {
                     self.relay.record_count(since);
                     counted = Instant::now();
-                    self.events.push(after(COUNT_EVERY, Event::Count(counted)));
+                    self.events.push(delayed_event(COUNT_INTERVAL, ConnectionEvent::CountDue(counted)));
                 }
-                Event::Summing => {
-                    self.is_summing = true;
-                    self.events.push(after(SUM_WINDOW, Event::Summed));
+                ConnectionEvent::AggregationStarted => {
+                    self.is_aggregating = true;
+                    self.events.push(delayed_event(AGGREGATION_WINDOW, ConnectionEvent::AggregationDue));
                 }
-                Event::Summed => {
-                    self.is_summing = false;
-                    self.relay.record_sums();
+                ConnectionEvent::AggregationDue => {
+                    self.is_aggregating = false;
+                    self.relay.record_aggregates();
                 }
-                Event::Signals => Box::pin(self.deliver_signals()).await,
-                Event::Move if self.relay.pause == Pause::ToStop || self.is_replication() => {}
-                Event::Move => self.relay.pause = Pause::ToMove,
-                Event::Waiting => self.check_waiting(),
+                ConnectionEvent::SignalsReady => Box::pin(self.deliver_signals()).await,
+                ConnectionEvent::MoveDue
+                    if self.relay.pause == PauseRequest::ToStop || self.is_replication() => {}
+                ConnectionEvent::MoveDue => self.relay.pause = PauseRequest::ToMove,
+                ConnectionEvent::CheckMoveProgress => self.check_move_progress(),
             }
         };
         self.relay.record_count(counted);
-        let end = Box::pin(self.explain(end)).await;
-        Box::pin(self.end(end)).await;
+        let end = Box::pin(self.resolve_close_reason(end)).await;
+        Box::pin(self.close(end)).await;
     }
 
     /// Completes the caller's startup, up to the first ReadyForQuery.
-    async fn begin(&mut self) -> Result<(), End> {
+    async fn complete_startup(&mut self) -> Result<(), CloseReason> {
         if self.is_replication() {
-            self.apply_rules().await.map_err(|refusal| End::Cut(refusal.into()))?;
+            self.apply_rules().await.map_err(|refusal| CloseReason::Cut(refusal.into()))?;
         } else if self.relay.guard.is_former_process_id(self.backend.process_id()) {
             self.replace_first_upstream().await?;
         }
         // Use the real process id, because callers compare it with the ids in notifications.
         let mut key: CancelKey = rand::random();
         key[..4].copy_from_slice(&self.backend.process_id().to_be_bytes());
-        self.relay.key = key;
-        lock(&self.relay.guard.shared.cancellers).insert(key.into(), Arc::clone(&self.backend));
-        self.pass_parameters()?;
+        self.relay.cancel_key = key;
+        lock(&self.relay.guard.shared.backends).insert(key.into(), Arc::clone(&self.backend));
+        self.forward_startup_messages()?;
         self.relay.report_parameters(&mut self.caller.output);
-        self.caller.output.message(b'K', &[&key]);
-        self.caller.output.message(b'Z', &[b"I"]);
+        self.caller.output.put_message(b'K', &[&key]);
+        self.caller.output.put_message(b'Z', &[b"I"]);
         Ok(())
     }
 
@@ -193,34 +209,34 @@ impl Connection {
     /// Applies changed rules. Nothing is relayed in either direction while earlier statements are analyzed again.
     async fn apply_rules(&mut self) -> Result<(), Refusal> {
         let visit = self.relay.guard.clone();
-        match visit.mode() {
-            Mode::Counted => return Ok(()),
-            Mode::Recorded => {
-                self.relay.stop_judging();
+        match visit.relay_mode() {
+            RelayMode::Counted => return Ok(()),
+            RelayMode::Recorded => {
+                self.relay.stop_checking_policies();
                 return Ok(());
             }
-            Mode::Judged if self.is_replication() => {
+            RelayMode::Checked if self.is_replication() => {
                 let message = "a policy now applies to this caller's SQL, and cannot be checked on a replication connection";
                 let remedy = "use a listener with a fixed password and `postgres: {judge: false}`";
-                return Err(Refusal::new(Cause::Forbidden, message, remedy));
+                return Err(Refusal::new(RefusalCause::Forbidden, message, remedy));
             }
-            Mode::Judged => {}
+            RelayMode::Checked => {}
         }
         let mut read = Vec::new();
-        for (statement, text) in self.relay.statements_to_read() {
+        for (statement, text) in self.relay.statements_to_analyze() {
             tokio::select! {
-                analyzed = visit.read(&text) => read.push((statement, analyzed?)),
+                analyzed = visit.analyze(&text) => read.push((statement, analyzed?)),
                 reason = visit.session.ended() => return Err(reason),
                 reason = self.login.ended() => return Err(reason),
             }
         }
-        self.relay.judge_again(read)
+        self.relay.reauthorize(read)
     }
 
     /// Runs before the caller gets its response, so a signal cannot hit a statement that is sent after that response.
     async fn deliver_signals(&mut self) {
         for signal in std::mem::take(&mut self.relay.signals) {
-            let backend = lock(&self.relay.guard.shared.cancellers).get(&signal.connection[..]).cloned();
+            let backend = lock(&self.relay.guard.shared.backends).get(&signal.connection[..]).cloned();
             match (backend, signal.kind) {
                 (Some(backend), SignalKind::Cancel) => backend.cancel().await,
                 (Some(backend), SignalKind::Terminate) => backend.terminate(),
@@ -231,33 +247,33 @@ impl Connection {
 
     /// Replaces an upstream error with its cause, if a lock or revocation reached the upstream before the gate was
     /// notified.
-    async fn explain(&mut self, end: End) -> End {
-        let End::Lost(error) = end else { return end };
+    async fn resolve_close_reason(&mut self, end: CloseReason) -> CloseReason {
+        let CloseReason::UpstreamLost(error) = end else { return end };
         // If a rotation is the likely cause, do not wait, so that the caller can reconnect immediately.
         let is_rotated = self.moves.is_single_user || self.login.is_superseded();
-        let within = if is_rotated { Duration::ZERO } else { CAUSE_WITHIN };
-        let cause = self.relay.guard.session.cause_of_loss(&self.login, within).await;
-        End::Lost(cause.map_or(error, |reason| UpstreamError::Sql(reason.into())))
+        let within = if is_rotated { Duration::ZERO } else { DISCONNECT_CAUSE_TIMEOUT };
+        let cause = self.relay.guard.session.disconnect_cause(&self.login, within).await;
+        CloseReason::UpstreamLost(cause.map_or(error, |reason| UpstreamError::Sql(reason.into())))
     }
 
-    fn poll(&mut self, context: &mut Context<'_>) -> Poll<Event> {
+    fn poll(&mut self, context: &mut Context<'_>) -> Poll<ConnectionEvent> {
         for events in [&mut self.events, &mut self.login_events] {
             if let Poll::Ready(Some(event)) = events.poll_next_unpin(context) {
                 return Poll::Ready(event);
             }
         }
         let pumped = self.pump(context);
-        if pumped.is_pending() && !self.is_summing && self.relay.is_summing() {
-            return Poll::Ready(Event::Summing);
+        if pumped.is_pending() && !self.is_aggregating && self.relay.is_aggregating() {
+            return Poll::Ready(ConnectionEvent::AggregationStarted);
         }
-        pumped.map(|event| event.unwrap_or_else(Event::Over))
+        pumped.map(|event| event.unwrap_or_else(ConnectionEvent::Ended))
     }
 
     /// Reads and writes until both sides would block. The runtime's cooperative task budget keeps this from looping
     /// forever.
-    fn pump(&mut self, context: &mut Context<'_>) -> Poll<Result<Event, End>> {
+    fn pump(&mut self, context: &mut Context<'_>) -> Poll<Result<ConnectionEvent, CloseReason>> {
         let (caller, upstream, relay) = (&mut self.caller, &mut self.upstream.peer, &mut self.relay);
-        let lost = |error: io::Error| End::Lost(error.into());
+        let lost = |error: io::Error| CloseReason::UpstreamLost(error.into());
         // An upstream that returned `Pending` will wake the task, so it is not polled again.
         let mut may_read = true;
         loop {
@@ -266,9 +282,9 @@ impl Connection {
                 may_read = upstream.poll_read(context).map_err(lost)?.is_ready();
             }
             let mut can_progress = may_read && !is_blocked;
-            relay.answers(&mut upstream.input, &mut caller.output).map_err(ended_by)?;
+            relay.relay_responses(&mut upstream.input, &mut caller.output).map_err(close_reason_for)?;
             if !relay.signals.is_empty() {
-                return Poll::Ready(Ok(Event::Signals));
+                return Poll::Ready(Ok(ConnectionEvent::SignalsReady));
             }
             if matches!(caller.poll_write(context), Poll::Ready(Err(_))) {
                 caller.output.consume(caller.output.len());
@@ -278,21 +294,23 @@ impl Connection {
 
             // Ignore write errors: they surface as the end of the upstream's responses, which may still include the
             // reason.
-            let mut flush = |upstream: &mut Peer| {
+            let mut flush = |upstream: &mut BufferedPeer| {
                 if matches!(upstream.poll_write(context), Poll::Ready(Err(_))) {
                     upstream.output.consume(upstream.output.len());
                 }
             };
             flush(upstream);
             if upstream.output.len() < BATCH_BYTES {
-                let stop = relay.requests(&mut caller.input, &mut upstream.output);
+                let stop = relay.relay_requests(&mut caller.input, &mut upstream.output);
                 flush(upstream);
-                match stop.map_err(End::Cut)? {
-                    Stop::Starved(_) if self.is_caller_gone => return Poll::Ready(Err(End::Left)),
-                    Stop::Starved(bytes) => needed = needed.max(bytes),
-                    Stop::Waiting => {}
-                    stop @ (Stop::Read(_) | Stop::Paused | Stop::Left) => {
-                        return Poll::Ready(Ok(Event::Stopped(stop)));
+                match stop.map_err(CloseReason::Cut)? {
+                    StopReason::NeedsInput(_) if self.is_caller_gone => {
+                        return Poll::Ready(Err(CloseReason::CallerLeft));
+                    }
+                    StopReason::NeedsInput(bytes) => needed = needed.max(bytes),
+                    StopReason::Waiting => {}
+                    stop @ (StopReason::NeedsAnalysis(_) | StopReason::Paused | StopReason::CallerLeft) => {
+                        return Poll::Ready(Ok(ConnectionEvent::RelayStopped(stop)));
                     }
                 }
             }
@@ -300,7 +318,7 @@ impl Connection {
             // Requests sent before a Terminate still run. If the caller disconnects without one, the running request is
             // cancelled.
             if self.is_caller_gone && !relay.has_left && !caller.input.bytes().ends_with(TERMINATE) {
-                return Poll::Ready(Err(End::Left));
+                return Poll::Ready(Err(CloseReason::CallerLeft));
             }
             if !self.is_caller_gone
                 && caller.input.len() < needed
@@ -316,19 +334,21 @@ impl Connection {
     }
 
     /// Forwards the messages that a new upstream sent during its login.
-    fn pass_parameters(&mut self) -> Result<(), End> {
-        self.relay.moved(&mut self.upstream.aside, &mut self.caller.output).map_err(End::Cut)
+    fn forward_startup_messages(&mut self) -> Result<(), CloseReason> {
+        self.relay
+            .handle_new_upstream(&mut self.upstream.deferred, &mut self.caller.output)
+            .map_err(CloseReason::Cut)
     }
 
-    async fn end(self, end: End) {
+    async fn close(self, end: CloseReason) {
         let Self { mut relay, mut caller, login, upstream, events, login_events, .. } = self;
         drop((events, login_events));
-        lock(&relay.guard.shared.cancellers).remove(&relay.key[..]);
-        let is_running = relay.is_running() && !matches!(end, End::Lost(_));
+        lock(&relay.guard.shared.backends).remove(&relay.cancel_key[..]);
+        let is_running = relay.is_running() && !matches!(end, CloseReason::UpstreamLost(_));
         let error = match end {
-            End::Left => None,
-            End::Cut(error) | End::Lost(UpstreamError::Sql(error)) => Some(error),
-            End::Lost(UpstreamError::Io(error)) => Some(SqlError::fatal(
+            CloseReason::CallerLeft => None,
+            CloseReason::Cut(error) | CloseReason::UpstreamLost(UpstreamError::Sql(error)) => Some(error),
+            CloseReason::UpstreamLost(UpstreamError::Io(error)) => Some(SqlError::fatal(
                 "08006",
                 format!("the gate has lost its upstream: {error}"),
                 "connect again",
@@ -337,7 +357,7 @@ impl Connection {
         let why = error.as_ref().map_or("the caller has left", |error| &error.message);
         tracing::debug!(task = relay.guard.session.caller().task, why, "closing a connection");
         relay.record_cut(why);
-        let error = error.filter(|_| relay.is_between_answers() && !relay.has_failed);
+        let error = error.filter(|_| relay.is_between_responses() && !relay.has_failed);
         let close = async {
             if is_running {
                 // PgBouncer only finds the query while the connection is open. The second cancel is for the next query
@@ -351,36 +371,40 @@ impl Connection {
             }
             drop((login, relay));
         };
-        tokio::join!(close, caller.farewell(error.as_ref()));
+        tokio::join!(close, caller.shut_down(error.as_ref()));
     }
 }
 
-fn events_of(login: &Login) -> Events {
+fn subscribe_to_login(login: &UpstreamLogin) -> PendingEvents {
     let [ending, moving, waiting] = [(); 3].map(|()| login.clone());
-    Events::from_iter([
-        async move { cut(ending.ended().await) }.boxed(),
-        async move { moving.superseded().map(|()| Event::Move).await }.boxed(),
-        async move { waiting.superseded().map(|()| Event::Waiting).await }.boxed(),
+    PendingEvents::from_iter([
+        async move { cut_event(ending.ended().await) }.boxed(),
+        async move { moving.superseded().map(|()| ConnectionEvent::MoveDue).await }.boxed(),
+        async move { waiting.superseded().map(|()| ConnectionEvent::CheckMoveProgress).await }.boxed(),
     ])
 }
 
-fn next_rules(session: &Session) -> BoxFuture<'static, Event> {
-    session.rules_changed().map(|()| Event::Rules).boxed()
+fn next_rules_change(session: &CallerSession) -> BoxFuture<'static, ConnectionEvent> {
+    session.rules_changed().map(|()| ConnectionEvent::RulesChanged).boxed()
 }
 
-/// Classifies an error from [`Relay::answers`].
-fn ended_by(error: SqlError) -> End {
-    if error.code == ADMIN_SHUTDOWN { End::Lost(error.into()) } else { End::Cut(error) }
+/// Classifies an error from [`ProtocolRelay::relay_responses`].
+fn close_reason_for(error: SqlError) -> CloseReason {
+    if error.code == ADMIN_SHUTDOWN {
+        CloseReason::UpstreamLost(error.into())
+    } else {
+        CloseReason::Cut(error)
+    }
 }
 
-fn after(pause: Duration, event: Event) -> BoxFuture<'static, Event> {
+fn delayed_event(pause: Duration, event: ConnectionEvent) -> BoxFuture<'static, ConnectionEvent> {
     sleep(pause).map(|()| event).boxed()
 }
 
-fn cut(reason: Refusal) -> Event {
-    Event::Over(End::Cut(reason.into()))
+fn cut_event(reason: Refusal) -> ConnectionEvent {
+    ConnectionEvent::Ended(CloseReason::Cut(reason.into()))
 }
 
-fn stopped() -> Refusal {
-    Refusal::new(Cause::Ended, "the gate is stopping", "connect again")
+fn stopping_refusal() -> Refusal {
+    Refusal::new(RefusalCause::Ended, "the gate is stopping", "connect again")
 }

@@ -5,45 +5,42 @@ use std::{io, sync::Arc, time::Duration};
 use futures::FutureExt as _;
 use tokio::time::timeout;
 
-use super::{Connection, End, Event, after, events_of};
-use crate::{
-    Caller,
-    postgres::{
-        Visit,
-        backend::process_id_of,
-        carry::State,
-        login,
-        relay::{Pause, Standing},
-        upstream::UpstreamError,
-        wire::LOCK_NOT_AVAILABLE,
-    },
-};
+use super::{CloseReason, ConnectionEvent, ProxyConnection, delayed_event, subscribe_to_login};
+use crate::Caller;
+use crate::postgres::DatabaseSession;
+use crate::postgres::backend::process_id_of;
+use crate::postgres::relay::PauseRequest;
+use crate::postgres::relay::UpstreamStatus;
+use crate::postgres::require_login;
+use crate::postgres::session_state::SessionSnapshot;
+use crate::postgres::upstream::UpstreamError;
+use crate::postgres::wire::LOCK_NOT_AVAILABLE;
 
 /// The caller waits during a move, so a move that takes longer is abandoned.
 const MOVE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Delays before retrying a move: when too many connections are moving, when session state blocks it, and after
 /// failures.
-const BUSY_PAUSE: Duration = Duration::from_millis(25);
-const HELD_PAUSE: Duration = Duration::from_secs(1);
-const FAILED_PAUSES: [Duration; 4] =
+const BUSY_RETRY_DELAY: Duration = Duration::from_millis(25);
+const BLOCKED_RETRY_DELAY: Duration = Duration::from_secs(1);
+const FAILURE_BACKOFF: [Duration; 4] =
     [Duration::from_millis(200), Duration::from_secs(1), Duration::from_secs(5), Duration::from_secs(30)];
 /// After this long without a request, a caller is assumed not to query the id of its last INSERT.
-const SILENCE: Duration = Duration::from_secs(1);
-/// After this many [`SILENCE`] intervals, log what the connection is busy with.
-const SILENCES_BEFORE_LOG: u32 = 5;
+const IDLE_INTERVAL: Duration = Duration::from_secs(1);
+/// After this many [`IDLE_INTERVAL`] intervals, log what the connection is busy with.
+const IDLE_INTERVALS_BEFORE_LOG: u32 = 5;
 
 #[derive(Default)]
 pub(super) struct MoveProgress {
     /// The state that the last move transferred.
-    carried: Option<State>,
+    last_snapshot: Option<SessionSnapshot>,
     /// Whether the last move kept the same user name.
     pub is_single_user: bool,
     failures: usize,
     /// The last logged reason for not moving.
-    logged: String,
-    /// The request count one [`SILENCE`] ago, and for how many consecutive intervals it has not changed.
+    logged_reason: String,
+    /// The request count one [`IDLE_INTERVAL`] ago, and for how many consecutive intervals it has not changed.
     requests: Option<u64>,
-    silences: u32,
+    idle_intervals: u32,
 }
 
 /// The result of an attempt to move, when the connection is still usable.
@@ -56,72 +53,78 @@ enum MoveOutcome {
     },
 }
 
-impl Connection {
-    pub(super) fn check_waiting(&mut self) {
+impl ProxyConnection {
+    pub(super) fn check_move_progress(&mut self) {
         if self.is_replication() {
-            return self.log_stay("it is a replication connection");
+            return self.log_blocked_move("it is a replication connection");
         }
-        let before = self.moves.requests.replace(self.relay.requests);
+        let before = self.moves.requests.replace(self.relay.request_count);
         let is_silent = before == self.moves.requests;
-        self.moves.silences = if is_silent { self.moves.silences + 1 } else { 0 };
+        self.moves.idle_intervals = if is_silent { self.moves.idle_intervals + 1 } else { 0 };
         if is_silent {
-            self.relay.was_silent();
+            self.relay.mark_idle();
         }
-        if before.is_some() && self.relay.pause == Pause::ToMove {
-            match self.relay.why_busy() {
-                Some(reason) if self.moves.silences >= SILENCES_BEFORE_LOG => self.log_stay(reason),
-                _ if self.relay.awaits_id() => {
-                    self.log_stay("it inserts without a pause, and may call `currval` or `lastval`");
+        if before.is_some() && self.relay.pause == PauseRequest::ToMove {
+            match self.relay.busy_reason() {
+                Some(reason) if self.moves.idle_intervals >= IDLE_INTERVALS_BEFORE_LOG => {
+                    self.log_blocked_move(reason)
+                }
+                _ if self.relay.may_query_insert_id() => {
+                    self.log_blocked_move("it inserts without a pause, and may call `currval` or `lastval`");
                 }
                 Some(_) | None => {}
             }
         }
-        self.login_events.push(after(SILENCE, Event::Waiting));
+        self.login_events.push(delayed_event(IDLE_INTERVAL, ConnectionEvent::CheckMoveProgress));
     }
 
     /// Attempts a move. An error ends the connection; any other failure leaves the old upstream in use.
-    pub(super) async fn try_to_move(&mut self) -> Result<(), End> {
-        self.relay.pause = Pause::No;
+    pub(super) async fn try_to_move(&mut self) -> Result<(), CloseReason> {
+        self.relay.pause = PauseRequest::No;
         let (shared, session) = (Arc::clone(&self.relay.guard.shared), self.relay.guard.session.clone());
-        let is_between_responses = self.relay.is_between_answers() && self.upstream.peer.input.is_empty();
-        let Some(_permit) = shared.moves.try_acquire().ok().filter(|_| is_between_responses) else {
-            self.login_events.push(after(BUSY_PAUSE, Event::Move));
+        let is_between_responses = self.relay.is_between_responses() && self.upstream.peer.input.is_empty();
+        let Some(_permit) = shared.move_permits.try_acquire().ok().filter(|_| is_between_responses) else {
+            self.login_events.push(delayed_event(BUSY_RETRY_DELAY, ConnectionEvent::MoveDue));
             return Ok(());
         };
         self.backend.begin_move();
         let outcome = tokio::select! {
-            outcome = self.move_on() => outcome?,
-            reason = session.ended() => return Err(End::Cut(reason.into())),
+            outcome = self.perform_move() => outcome?,
+            reason = session.ended() => return Err(CloseReason::Cut(reason.into())),
         };
         self.end_move();
         if let MoveOutcome::Postponed { reason, retry_after } = outcome {
-            self.log_stay(&reason);
-            self.login_events.push(after(retry_after, Event::Move));
+            self.log_blocked_move(&reason);
+            self.login_events.push(delayed_event(retry_after, ConnectionEvent::MoveDue));
         }
         Ok(())
     }
 
     /// Reconnects if the upstream terminated a session that was unused since its move, and otherwise returns `loss`. A
     /// single-user rotation ends by terminating all of the user's sessions, including those that just moved.
-    pub(super) async fn reconnect(&mut self, loss: End) -> Result<(), End> {
-        let state =
-            self.moves.carried.take().filter(|_| self.relay.standing == Standing::Terminated).ok_or(loss)?;
+    pub(super) async fn reconnect(&mut self, loss: CloseReason) -> Result<(), CloseReason> {
+        let state = self
+            .moves
+            .last_snapshot
+            .take()
+            .filter(|_| self.relay.upstream_status == UpstreamStatus::Terminated)
+            .ok_or(loss)?;
         let session = self.relay.guard.session.clone();
         self.backend.begin_move();
         tokio::select! {
-            moved = self.take_along(state) => moved?.map_err(End::Lost)?,
-            reason = session.ended() => return Err(End::Cut(reason.into())),
+            moved = self.replace_upstream(state) => moved?.map_err(CloseReason::UpstreamLost)?,
+            reason = session.ended() => return Err(CloseReason::Cut(reason.into())),
         }
         self.end_move();
         Ok(())
     }
 
     /// Replaces the upstream of a new connection whose process id another caller still uses as its own.
-    pub(super) async fn replace_first_upstream(&mut self) -> Result<(), End> {
-        if let Err(error) = self.take_along(State::default()).await? {
+    pub(super) async fn replace_first_upstream(&mut self) -> Result<(), CloseReason> {
+        if let Err(error) = self.replace_upstream(SessionSnapshot::default()).await? {
             tracing::warn!(%error, "two connections share a process id, so `pg_cancel_backend` may reach the wrong one");
         }
-        self.relay.standing = Standing::Used;
+        self.relay.upstream_status = UpstreamStatus::Used;
         Ok(())
     }
 
@@ -135,39 +138,45 @@ impl Connection {
     }
 
     /// Performs the move.
-    async fn move_on(&mut self) -> Result<MoveOutcome, End> {
+    async fn perform_move(&mut self) -> Result<MoveOutcome, CloseReason> {
         let state = tokio::select! {
-            state = State::of(&mut self.upstream, self.login.username(), &self.relay) => state,
-            reason = self.login.ended() => return Err(End::Cut(reason.into())),
+            state = SessionSnapshot::capture(&mut self.upstream, self.login.username(), &self.relay) => state,
+            reason = self.login.ended() => return Err(CloseReason::Cut(reason.into())),
         };
-        self.pass_aside()?;
+        self.forward_deferred()?;
         let error = match state {
             Ok(state) if !state.blockers.is_empty() => {
                 let reason = format!("it has {}", Vec::from_iter(state.blockers).join(", "));
-                return Ok(MoveOutcome::Postponed { reason, retry_after: HELD_PAUSE });
+                return Ok(MoveOutcome::Postponed { reason, retry_after: BLOCKED_RETRY_DELAY });
             }
-            Ok(state) => match self.take_along(state).await? {
+            Ok(state) => match self.replace_upstream(state).await? {
                 Ok(()) => return Ok(MoveOutcome::Moved),
                 Err(error) => error,
             },
             Err(UpstreamError::Sql(error)) if !error.is_fatal => error.into(),
-            Err(error) => return Err(End::Lost(error)),
+            Err(error) => return Err(CloseReason::UpstreamLost(error)),
         };
         if matches!(&error, UpstreamError::Sql(error) if error.code == LOCK_NOT_AVAILABLE) {
             let reason = "a locked table has a row policy, or is used by one of its prepared statements";
-            return Ok(MoveOutcome::Postponed { reason: reason.to_owned(), retry_after: HELD_PAUSE });
+            return Ok(MoveOutcome::Postponed {
+                reason: reason.to_owned(),
+                retry_after: BLOCKED_RETRY_DELAY,
+            });
         }
-        let retry_after = FAILED_PAUSES[self.moves.failures.min(FAILED_PAUSES.len() - 1)];
+        let retry_after = FAILURE_BACKOFF[self.moves.failures.min(FAILURE_BACKOFF.len() - 1)];
         self.moves.failures += 1;
         Ok(MoveOutcome::Postponed { reason: format!("the move failed: {error}"), retry_after })
     }
 
     /// Replaces the upstream with one that uses the current login and has `state`. If the inner result is an error,
     /// nothing has changed.
-    async fn take_along(&mut self, state: State) -> Result<Result<(), UpstreamError>, End> {
-        let visit @ Visit { shared, session, database, .. } = &self.relay.guard;
+    async fn replace_upstream(
+        &mut self,
+        state: SessionSnapshot,
+    ) -> Result<Result<(), UpstreamError>, CloseReason> {
+        let visit @ DatabaseSession { shared, session, database, .. } = &self.relay.guard;
         let prepare = timeout(MOVE_TIMEOUT, async {
-            let login = login(session).await.map_err(io::Error::other)?;
+            let login = require_login(session).await.map_err(io::Error::other)?;
             let mut new = shared.connect(&login, database, &self.parameters).await?;
             let restored = if visit.is_former_process_id(process_id_of(&new.canceller)) {
                 Err(io::Error::other("a caller still uses the new process id as its own").into())
@@ -187,36 +196,39 @@ impl Connection {
                 Ok(prepared) => prepared,
                 Err(error) => return Ok(Err(error)),
             };
-        if state.listens() {
+        if state.is_listening() {
             // Both upstreams are listening now. Drain the old one, so that a notification is duplicated rather than
             // lost.
             if !matches!(timeout(MOVE_TIMEOUT, self.upstream.sync()).await, Ok(Ok(_))) {
                 tracing::warn!("the old upstream was lost during a move; a notification may be missing");
             }
-            self.pass_aside()?;
+            self.forward_deferred()?;
         }
         self.relay.replace_statements(statements);
         self.backend.set_upstream(new.canceller.clone());
         tracing::debug!(from = self.login.username(), to = login.username(), "a connection has moved");
         std::mem::replace(&mut self.upstream, new).close().await;
         let is_single_user = login.username() == self.login.username();
-        (self.login_events, self.login) = (events_of(&login), login);
+        (self.login_events, self.login) = (subscribe_to_login(&login), login);
         // A session with `LISTEN` would miss notifications while reconnecting, so its caller must see the disconnect.
-        self.relay.standing = if state.listens() { Standing::Used } else { Standing::AsMoved };
-        self.moves = MoveProgress { carried: Some(state), is_single_user, ..MoveProgress::default() };
-        self.pass_parameters().map(Ok)
+        self.relay.upstream_status =
+            if state.is_listening() { UpstreamStatus::Used } else { UpstreamStatus::UnusedSinceMove };
+        self.moves = MoveProgress { last_snapshot: Some(state), is_single_user, ..MoveProgress::default() };
+        self.forward_startup_messages().map(Ok)
     }
 
-    fn pass_aside(&mut self) -> Result<(), End> {
-        self.relay.answers(&mut self.upstream.aside, &mut self.caller.output).map_err(End::Cut)
+    fn forward_deferred(&mut self) -> Result<(), CloseReason> {
+        self.relay
+            .relay_responses(&mut self.upstream.deferred, &mut self.caller.output)
+            .map_err(CloseReason::Cut)
     }
 
-    fn log_stay(&mut self, reason: &str) {
-        if self.moves.logged != reason {
+    fn log_blocked_move(&mut self, reason: &str) {
+        if self.moves.logged_reason != reason {
             let Caller { listener, task, .. } = &**self.relay.guard.session.caller();
             let (login, pid) = (self.login.username(), self.backend.process_id());
             tracing::warn!(listener, task, login, pid, "a connection keeps its old login: {reason}");
-            reason.clone_into(&mut self.moves.logged);
+            reason.clone_into(&mut self.moves.logged_reason);
         }
     }
 }

@@ -2,12 +2,12 @@
 //! strings. ASCII text without a backslash means the same under all settings. When a policy applies, any other text is
 //! only forwarded while the settings are known to match that assumption.
 
-use crate::{Cause, Refusal};
+use crate::{Refusal, RefusalCause};
 
-pub(super) const SETTINGS: [&str; 2] = ["client_encoding", "standard_conforming_strings"];
+pub(super) const LEXING_SETTINGS: [&str; 2] = ["client_encoding", "standard_conforming_strings"];
 
 #[derive(Default)]
-pub(super) struct Lexing {
+pub(super) struct LexingState {
     /// Whether the settings may be outdated. Any statement can change them, and the server only reports that at the end
     /// of a batch.
     pub is_stale: bool,
@@ -24,18 +24,18 @@ pub(super) struct Lexing {
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct TextSettings {
     client_encoding: [u8; 16],
-    server_encoding: bool,
-    strings: bool,
+    is_server_encoding_safe: bool,
+    has_standard_strings: bool,
 }
 
 impl TextSettings {
     pub fn is_standard(&self) -> bool {
-        self.strings && self.is_utf8()
+        self.has_standard_strings && self.is_utf8()
     }
 
     pub fn is_utf8(&self) -> bool {
         // With `SQL_ASCII` the bytes reach the server as they are.
-        self.server_encoding
+        self.is_server_encoding_safe
             && [&b"UTF8\0"[..], b"SQL_ASCII\0"].iter().any(|it| self.client_encoding.starts_with(it))
     }
 
@@ -46,25 +46,25 @@ impl TextSettings {
             }
             // Conversion into these encodings may turn a character into a backslash.
             b"server_encoding" => {
-                self.server_encoding = !value.starts_with(b"EUC") && !value.starts_with(b"MULE")
+                self.is_server_encoding_safe = !value.starts_with(b"EUC") && !value.starts_with(b"MULE")
             }
-            b"standard_conforming_strings" => self.strings = value == b"on",
+            b"standard_conforming_strings" => self.has_standard_strings = value == b"on",
             _ => {}
         }
     }
 }
 
-impl Lexing {
-    pub fn matters(text: &[u8]) -> bool {
+impl LexingState {
+    pub fn depends_on_settings(text: &[u8]) -> bool {
         !text.is_ascii() || memchr::memchr(b'\\', text).is_some()
     }
 
     /// The settings that a text would be parsed under now, if they matter for it.
     pub fn settings_for(&self, text: &[u8]) -> Option<TextSettings> {
-        Self::matters(text).then(|| self.known())
+        Self::depends_on_settings(text).then(|| self.known_settings())
     }
 
-    pub fn has(&self, settings: TextSettings) -> bool {
+    pub fn matches(&self, settings: TextSettings) -> bool {
         self.current == settings
     }
 
@@ -73,33 +73,34 @@ impl Lexing {
     }
 
     /// Applies a value from a ParameterStatus message.
-    pub fn report(&mut self, name: &[u8], value: &[u8]) {
+    pub fn apply_parameter_status(&mut self, name: &[u8], value: &[u8]) {
         let before = self.reported;
         self.reported.set(name, value);
         self.current.set(name, value);
-        self.have_strings_changed |= self.are_strings_known && before.strings != self.reported.strings;
+        self.have_strings_changed |=
+            self.are_strings_known && before.has_standard_strings != self.reported.has_standard_strings;
         self.are_strings_known |= name == b"standard_conforming_strings";
     }
 
     /// Applies a value from a `SHOW` within a batch.
-    pub fn show(&mut self, name: &str, value: &[u8]) {
+    pub fn apply_show_result(&mut self, name: &str, value: &[u8]) {
         self.current.set(name.as_bytes(), value);
     }
 
     /// Call this on ReadyForQuery, when the server has reported all changes.
-    pub fn settle(&mut self, is_more_running: bool) {
+    pub fn finish_batch(&mut self, is_more_running: bool) {
         self.current = self.reported;
         self.is_stale &= is_more_running;
         self.may_change &= is_more_running;
     }
 
-    pub fn check(&self, text: &[u8]) -> Result<(), Refusal> {
+    pub fn check_text(&self, text: &[u8]) -> Result<(), Refusal> {
         let (message, remedy) = if !(text.is_ascii() || self.current.is_utf8()) {
             (
                 "the gate can only check a non-ASCII statement in UTF-8",
                 "set `client_encoding` to `UTF8`, or send such values as parameters",
             )
-        } else if !self.current.strings && memchr::memchr(b'\\', text).is_some() {
+        } else if !self.current.has_standard_strings && memchr::memchr(b'\\', text).is_some() {
             (
                 "the gate can only check a statement with a backslash with standard strings",
                 "set `standard_conforming_strings` to `on`, or send such values as parameters",
@@ -107,10 +108,10 @@ impl Lexing {
         } else {
             return Ok(());
         };
-        Err(Refusal::new(Cause::Malformed, message, remedy))
+        Err(Refusal::new(RefusalCause::Malformed, message, remedy))
     }
 
-    pub fn known(&self) -> TextSettings {
+    pub fn known_settings(&self) -> TextSettings {
         if self.may_change { TextSettings::default() } else { self.current }
     }
 }

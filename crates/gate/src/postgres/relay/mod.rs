@@ -2,13 +2,13 @@
 //! queue, so the gate knows the position in a pipeline and which statement each name refers to. An unexpected response
 //! ends the connection.
 
-mod answers;
+mod analysis;
 mod lexing;
 mod policies;
 mod prepared;
-mod reading;
 mod records;
 mod requests;
+mod responses;
 mod signal;
 #[cfg(test)]
 mod tests;
@@ -19,70 +19,70 @@ use std::{
     time::Instant,
 };
 
-pub(super) use self::{
-    answers::ADMIN_SHUTDOWN,
-    prepared::Prepared,
-    records::{SUM_WINDOW, call},
-    signal::{Signal, SignalKind, terminated},
-};
 use self::{
-    lexing::Lexing,
+    analysis::RecentTexts,
+    lexing::LexingState,
     policies::PolicyState,
-    prepared::{ByName, Portal},
-    reading::RecentTexts,
-    records::CallSums,
+    prepared::{NameMap, Portal},
+    records::CallAggregates,
+};
+pub(super) use self::{
+    prepared::PreparedStatement,
+    records::{AGGREGATION_WINDOW, instant_call},
+    responses::ADMIN_SHUTDOWN,
+    signal::{BackendSignal, SignalKind, terminated_error},
 };
 use super::{
-    buffer::Buffer,
+    buffer::MessageBuffer,
     hints::CustomSettings,
-    wire::{CancelKey, Name, RowShape, SqlError},
+    wire::{CancelKey, PreparedName, RowShape, SqlError},
 };
-use crate::{Refusal, Statement, record::Call};
+use crate::{AnalyzedStatement, Refusal, record::GateCall};
 
 /// The operations that the relay needs from a caller's session and its listener.
-pub(super) trait Guard {
+pub(super) trait RelayGuard {
     /// Returns the cached analysis of a text, if there is one.
-    fn known(&self, text: &str) -> Option<Arc<Statement>>;
+    fn cached_analysis(&self, text: &str) -> Option<Arc<AnalyzedStatement>>;
     /// A statement whose text can be recorded, but whose tables are not known.
-    fn read_without_catalog(&self, text: &str) -> Arc<Statement>;
+    fn strip_only(&self, text: &str) -> Arc<AnalyzedStatement>;
     /// Whether a statement was analyzed as deeply as the current policies require.
-    fn can_judge(&self, statement: &Statement) -> bool;
+    fn can_authorize(&self, statement: &AnalyzedStatement) -> bool;
     /// Evaluates the policies.
-    fn judge(&self, statement: &Arc<Statement>) -> Result<(), Refusal>;
+    fn authorize(&self, statement: &Arc<AnalyzedStatement>) -> Result<(), Refusal>;
     fn count_request(&self) -> Result<(), Refusal>;
-    fn spend(&self, rows: u64, bytes: u64) -> Result<(), Refusal>;
-    fn record(&self, call: Call);
+    fn charge_usage(&self, rows: u64, bytes: u64) -> Result<(), Refusal>;
+    fn record(&self, call: GateCall);
     /// The connection of the same caller that has, or once had, this process id.
-    fn connection_of(&self, process_id: i32) -> Option<CancelKey>;
+    fn find_connection(&self, process_id: i32) -> Option<CancelKey>;
 }
 
 /// How the gate handles statements.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Mode {
+pub(super) enum RelayMode {
     /// With `judge: false`, requests are only counted.
     Counted,
     /// No policy could refuse this caller's SQL, so all of it is forwarded and recorded.
     Recorded,
-    Judged,
+    Checked,
 }
 
-/// Why [`Relay::requests`] has stopped.
+/// Why [`ProtocolRelay::requests`] has stopped.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Stop {
+pub(super) enum StopReason {
     /// The next message needs this many bytes of input.
-    Starved(usize),
+    NeedsInput(usize),
     /// Waiting for responses, or for a statement to be analyzed.
     Waiting,
-    /// This text must be analyzed, and the result passed to [`Relay::has_read`].
-    Read(String),
-    /// Paused between transactions, as requested by [`Relay::pause`].
+    /// This text must be analyzed, and the result passed to [`ProtocolRelay::set_analysis`].
+    NeedsAnalysis(String),
+    /// Paused between transactions, as requested by [`ProtocolRelay::pause`].
     Paused,
     /// The caller sent Terminate, and all responses have arrived.
-    Left,
+    CallerLeft,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Pause {
+pub(super) enum PauseRequest {
     No,
     ToMove,
     ToStop,
@@ -90,50 +90,50 @@ pub(super) enum Pause {
 
 /// Whether the state of the upstream session is known without querying it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Standing {
+pub(super) enum UpstreamStatus {
     /// Any statement may have changed the state without the gate noticing.
     Used,
     /// Nothing has been sent since a move.
-    AsMoved,
+    UnusedSinceMove,
     /// Nothing has been sent since a move, and the upstream then terminated the session. The caller does not need to be
     /// notified.
     Terminated,
 }
 
 /// A request that has been forwarded.
-struct Run {
+struct InFlightRequest {
     /// The sequence number of its message on this connection.
     number: u64,
     /// `None` if requests are only counted.
-    statement: Option<Arc<Statement>>,
+    statement: Option<Arc<AnalyzedStatement>>,
     /// `None` if it is not recorded on its own.
-    began: Option<Instant>,
+    started_at: Option<Instant>,
     literals: Option<String>,
-    subject: Option<Box<Name>>,
-    signal: Option<Signal>,
+    subject: Option<Box<PreparedName>>,
+    signal: Option<BackendSignal>,
     failure: Option<String>,
     rows: u64,
     bytes: u64,
 }
 
 /// A message that is waiting for its response.
-enum Pending {
+enum PendingResponse {
     Parse {
-        name: Name,
-        prepared: Arc<Prepared>,
+        name: PreparedName,
+        prepared: Arc<PreparedStatement>,
         is_own: bool,
     },
-    Bind(Name, Option<Portal>),
+    Bind(PreparedName, Option<Portal>),
     CloseStatement {
-        name: Name,
+        name: PreparedName,
         is_own: bool,
     },
-    ClosePortal(Name),
+    ClosePortal(PreparedName),
     /// Holds the statement, if this response is the first to show its result columns.
-    Describe(Option<Arc<Prepared>>),
-    Execute(Run),
-    Query(Run),
-    Function(Run),
+    Describe(Option<Arc<PreparedStatement>>),
+    Execute(InFlightRequest),
+    Query(InFlightRequest),
+    Function(InFlightRequest),
     /// Holds the message's sequence number.
     Sync(u64),
     /// A failing message was sent in place of a refused one. The caller gets `error` instead of the upstream's error.
@@ -142,24 +142,24 @@ enum Pending {
         is_query: bool,
     },
     /// A message that the gate injected, with the name of the setting it queries, if any.
-    Own(Option<&'static str>),
+    Injected(Option<&'static str>),
     /// The gate's own Describe of a statement that is missing since a move.
-    OwnDescribe,
+    InjectedDescribe,
 }
 
 /// The remainder of a message that is streamed or discarded.
 #[derive(Default)]
-struct Rest {
+struct MessageRemainder {
     bytes: usize,
-    is_passed: bool,
+    is_forwarded: bool,
 }
 
-impl Rest {
+impl MessageRemainder {
     /// Forwards or discards the available bytes. Returns whether the message is complete.
-    fn pass(&mut self, input: &mut Buffer, output: &mut Buffer) -> bool {
+    fn drain(&mut self, input: &mut MessageBuffer, output: &mut MessageBuffer) -> bool {
         let count = self.bytes.min(input.len());
         if count > 0 {
-            if self.is_passed {
+            if self.is_forwarded {
                 output.put(&input.bytes()[..count]);
             }
             input.consume(count);
@@ -171,7 +171,7 @@ impl Rest {
 
 /// The state of the caller's current batch of messages.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Batch {
+enum BatchState {
     /// After a Sync or Query.
     Closed,
     /// Statements have been prepared, described or closed since, but none was bound or run. A Sync would commit
@@ -182,29 +182,29 @@ enum Batch {
     Failed,
 }
 
-enum Reading {
-    No,
-    Asked,
+enum AnalysisState {
+    Idle,
+    Requested,
     /// The result for the message at the start of the input.
-    Done(Result<Arc<Statement>, Refusal>),
+    Done(Result<Arc<AnalyzedStatement>, Refusal>),
 }
 
-pub(super) struct Relay<G> {
+pub(super) struct ProtocolRelay<G> {
     pub guard: G,
-    pub pause: Pause,
-    pub standing: Standing,
+    pub pause: PauseRequest,
+    pub upstream_status: UpstreamStatus,
     /// The cancel key that the caller was given.
-    pub key: CancelKey,
-    mode: Mode,
+    pub cancel_key: CancelKey,
+    mode: RelayMode,
     keeps_literals: bool,
 
-    pending: VecDeque<Pending>,
+    pending: VecDeque<PendingResponse>,
     /// The number of the last message that expects a response.
     sent: u64,
-    batch: Batch,
-    request: Rest,
-    answer: Rest,
-    reading: Reading,
+    batch: BatchState,
+    request_remainder: MessageRemainder,
+    response_remainder: MessageRemainder,
+    analysis: AnalysisState,
     /// If the next input message uses a statement that is missing since a move, the columns that the statement would
     /// return now.
     current_shape: Option<RowShape>,
@@ -219,60 +219,60 @@ pub(super) struct Relay<G> {
     /// The next request was cancelled while it waited for a move.
     pub is_cancelled: bool,
     /// Signals to deliver before the caller gets further responses.
-    pub signals: Vec<Signal>,
+    pub signals: Vec<BackendSignal>,
 
     /// The prepared statements that the upstream has confirmed.
-    statements: ByName<Arc<Prepared>>,
+    statements: NameMap<Arc<PreparedStatement>>,
     statement_bytes: usize,
-    portals: ByName<Portal>,
+    portals: NameMap<Portal>,
     /// A name in `statements` may be gone or mean another statement, or the upstream has statements that are not in it.
-    pub has_doubtful_names: bool,
+    pub has_untracked_names: bool,
     policy: PolicyState,
     parameters: BTreeMap<Vec<u8>, Vec<u8>>,
     /// ParameterStatus messages caused by a move. They wait for the next response, because an idle caller interprets
     /// any byte as a notification or as the end of its connection.
-    unreported_parameters: Buffer,
-    lexing: Lexing,
+    unreported_parameters: MessageBuffer,
+    lexing: LexingState,
     recent: RecentTexts,
     pub custom_settings: CustomSettings,
-    sequences: Sequences,
+    sequences: SequenceTracker,
 
     /// The number of requests so far, and how many of them were already recorded as a count.
-    pub requests: u64,
-    counted: u64,
+    pub request_count: u64,
+    recorded_request_count: u64,
     unrecorded_rows: u64,
     unrecorded_bytes: u64,
-    sums: CallSums,
+    aggregates: CallAggregates,
 }
 
 /// `currval` and `lastval` cannot be transferred, so a connection does not move between an INSERT and their likely use.
-struct Sequences {
+struct SequenceTracker {
     /// Decremented by each INSERT. At zero, the caller is not expected to query the id.
-    patience: u8,
+    inserts_remaining: u8,
     is_after_insert: bool,
 }
 
-impl Sequences {
+impl SequenceTracker {
     /// A connection's first INSERT shows whether the caller queries ids.
-    const NEW: Self = Self { patience: 2, is_after_insert: false };
-    const PATIENCE_AFTER_READ: u8 = 20;
+    const NEW: Self = Self { inserts_remaining: 2, is_after_insert: false };
+    const INSERTS_AFTER_READ: u8 = 20;
 }
 
-impl<G: Guard> Relay<G> {
-    pub fn new(guard: G, mode: Mode, keeps_literals: bool) -> Self {
+impl<G: RelayGuard> ProtocolRelay<G> {
+    pub fn new(guard: G, mode: RelayMode, keeps_literals: bool) -> Self {
         Self {
             guard,
-            pause: Pause::No,
-            standing: Standing::Used,
-            key: CancelKey::default(),
+            pause: PauseRequest::No,
+            upstream_status: UpstreamStatus::Used,
+            cancel_key: CancelKey::default(),
             mode,
-            keeps_literals: mode != Mode::Counted && keeps_literals,
+            keeps_literals: mode != RelayMode::Counted && keeps_literals,
             pending: VecDeque::new(),
             sent: 0,
-            batch: Batch::Closed,
-            request: Rest::default(),
-            answer: Rest::default(),
-            reading: Reading::No,
+            batch: BatchState::Closed,
+            request_remainder: MessageRemainder::default(),
+            response_remainder: MessageRemainder::default(),
+            analysis: AnalysisState::Idle,
             current_shape: None,
             is_held: false,
             is_flushed: true,
@@ -282,22 +282,22 @@ impl<G: Guard> Relay<G> {
             has_failed: false,
             is_cancelled: false,
             signals: Vec::new(),
-            statements: ByName::default(),
+            statements: NameMap::default(),
             statement_bytes: 0,
-            portals: ByName::default(),
-            has_doubtful_names: false,
+            portals: NameMap::default(),
+            has_untracked_names: false,
             policy: PolicyState::default(),
             parameters: BTreeMap::new(),
-            unreported_parameters: Buffer::default(),
-            lexing: Lexing::default(),
+            unreported_parameters: MessageBuffer::default(),
+            lexing: LexingState::default(),
             recent: RecentTexts::default(),
             custom_settings: CustomSettings::default(),
-            sequences: Sequences::NEW,
-            requests: 0,
-            counted: 0,
+            sequences: SequenceTracker::NEW,
+            request_count: 0,
+            recorded_request_count: 0,
             unrecorded_rows: 0,
             unrecorded_bytes: 0,
-            sums: CallSums::default(),
+            aggregates: CallAggregates::default(),
         }
     }
 
@@ -306,33 +306,33 @@ impl<G: Guard> Relay<G> {
     }
 
     /// Whether the gate can insert its own message between the upstream's messages.
-    pub fn is_between_answers(&self) -> bool {
-        self.answer.bytes == 0
+    pub fn is_between_responses(&self) -> bool {
+        self.response_remainder.bytes == 0
     }
 
     /// Whether the caller is between transactions and may be about to query the id of its last INSERT.
-    pub fn awaits_id(&self) -> bool {
-        !self.is_in_transaction && self.sequences.is_after_insert && self.sequences.patience > 0
+    pub fn may_query_insert_id(&self) -> bool {
+        !self.is_in_transaction && self.sequences.is_after_insert && self.sequences.inserts_remaining > 0
     }
 
     /// Notes that the caller has been idle for so long that it will not query the id of its last INSERT.
-    pub fn was_silent(&mut self) {
+    pub fn mark_idle(&mut self) {
         self.sequences.is_after_insert = false;
     }
 
     /// Why the connection is not between transactions, for the log.
-    pub fn why_busy(&self) -> Option<&'static str> {
+    pub fn busy_reason(&self) -> Option<&'static str> {
         match self.batch {
             _ if self.is_running() => Some("a statement is still running"),
             _ if self.is_in_transaction => Some("it is idle in a transaction"),
-            Batch::Open | Batch::Failed => Some(
+            BatchState::Open | BatchState::Failed => Some(
                 "its driver has sent no Sync after a statement, so an implicit transaction is still open",
             ),
-            Batch::Closed | Batch::Preparing => None,
+            BatchState::Closed | BatchState::Preparing => None,
         }
     }
 
-    fn is_judged(&self) -> bool {
-        self.mode == Mode::Judged
+    fn checks_policies(&self) -> bool {
+        self.mode == RelayMode::Checked
     }
 }

@@ -5,43 +5,43 @@ use std::{
     time::{Duration, Instant},
 };
 
-use super::{Guard, Mode, Pending, Relay, Run};
+use super::{InFlightRequest, PendingResponse, ProtocolRelay, RelayGuard, RelayMode};
 use crate::{
-    Statement,
-    record::{Call, Outcome},
+    AnalyzedStatement,
+    record::{GateCall, RequestOutcome},
 };
 
-/// If no policy applies, a connection records [`SINGLE_CALLS`] calls individually per window, and aggregates the rest.
-pub const SUM_WINDOW: Duration = Duration::from_millis(100);
-const SINGLE_CALLS: u8 = 10;
+/// If no policy applies, a connection records [`MAX_INDIVIDUAL_CALLS`] calls individually per window, and aggregates the rest.
+pub const AGGREGATION_WINDOW: Duration = Duration::from_millis(100);
+const MAX_INDIVIDUAL_CALLS: u8 = 10;
 /// Maximum number of statements that are aggregated at the same time.
-const SUMS: usize = 64;
+const MAX_AGGREGATES: usize = 64;
 const PROTOCOL: &str = "postgres";
 
 /// The successful calls of a busy connection, aggregated by statement. One record per call would cost more than
 /// relaying the call.
 #[derive(Default)]
-pub(super) struct CallSums {
+pub(super) struct CallAggregates {
     window_began: Option<Instant>,
     single_calls: u8,
-    sums: Vec<CallSum>,
+    entries: Vec<CallAggregate>,
 }
 
-struct CallSum {
-    statement: Arc<Statement>,
+struct CallAggregate {
+    statement: Arc<AnalyzedStatement>,
     count: u64,
     rows: u64,
     bytes: u64,
 }
 
-impl CallSums {
+impl CallAggregates {
     /// Returns the call's start time, or `None` if it should be aggregated.
     fn begin_call(&mut self) -> Option<Instant> {
-        if self.single_calls == SINGLE_CALLS {
+        if self.single_calls == MAX_INDIVIDUAL_CALLS {
             return None;
         }
         let now = Instant::now();
-        if self.window_began.is_none_or(|began| now - began > SUM_WINDOW) {
+        if self.window_began.is_none_or(|began| now - began > AGGREGATION_WINDOW) {
             (self.window_began, self.single_calls) = (Some(now), 0);
         }
         self.single_calls += 1;
@@ -49,11 +49,11 @@ impl CallSums {
     }
 
     /// Adds a call to its statement's aggregate. Returns false if there is no room for another statement.
-    fn add(&mut self, statement: &Arc<Statement>, rows: u64, bytes: u64) -> bool {
-        if let Some(sum) = self.sums.iter_mut().find(|sum| Arc::ptr_eq(&sum.statement, statement)) {
+    fn add(&mut self, statement: &Arc<AnalyzedStatement>, rows: u64, bytes: u64) -> bool {
+        if let Some(sum) = self.entries.iter_mut().find(|sum| Arc::ptr_eq(&sum.statement, statement)) {
             (sum.count, sum.rows, sum.bytes) = (sum.count + 1, sum.rows + rows, sum.bytes + bytes);
-        } else if self.sums.len() < SUMS {
-            self.sums.push(CallSum { statement: Arc::clone(statement), count: 1, rows, bytes });
+        } else if self.entries.len() < MAX_AGGREGATES {
+            self.entries.push(CallAggregate { statement: Arc::clone(statement), count: 1, rows, bytes });
         } else {
             return false;
         }
@@ -61,41 +61,50 @@ impl CallSums {
     }
 }
 
-impl<G: Guard> Relay<G> {
-    /// Whether [`Self::record_sums`] has to be called within [`SUM_WINDOW`].
-    pub fn is_summing(&self) -> bool {
-        self.sums.single_calls == SINGLE_CALLS || !self.sums.sums.is_empty()
+impl<G: RelayGuard> ProtocolRelay<G> {
+    /// Whether [`Self::record_aggregates`] has to be called within [`AGGREGATION_WINDOW`].
+    pub fn is_aggregating(&self) -> bool {
+        self.aggregates.single_calls == MAX_INDIVIDUAL_CALLS || !self.aggregates.entries.is_empty()
     }
 
-    pub fn record_sums(&mut self) {
-        let began = self.sums.window_began.take().unwrap_or_else(Instant::now);
-        self.sums.single_calls = 0;
-        for CallSum { statement, count, rows, bytes } in self.sums.sums.drain(..) {
-            let sum = call(Arc::clone(&statement.text), Outcome::Summed(count));
-            self.guard.record(Call { began, rows, bytes, ..sum });
+    pub fn record_aggregates(&mut self) {
+        let began = self.aggregates.window_began.take().unwrap_or_else(Instant::now);
+        self.aggregates.single_calls = 0;
+        for CallAggregate { statement, count, rows, bytes } in self.aggregates.entries.drain(..) {
+            let sum = instant_call(Arc::clone(&statement.text), RequestOutcome::Summed(count));
+            self.guard.record(GateCall { started_at: began, rows, bytes, ..sum });
         }
     }
 
     /// Records one entry for the requests forwarded with `judge: false`, and for bytes that belong to no request.
     pub fn record_count(&mut self, began: Instant) {
-        let count = self.requests - std::mem::replace(&mut self.counted, self.requests);
-        let count = if self.mode == Mode::Counted { count } else { 0 };
+        let count =
+            self.request_count - std::mem::replace(&mut self.recorded_request_count, self.request_count);
+        let count = if self.mode == RelayMode::Counted { count } else { 0 };
         let (rows, bytes) =
             (std::mem::take(&mut self.unrecorded_rows), std::mem::take(&mut self.unrecorded_bytes));
         if count > 0 || bytes > 0 {
-            self.guard.record(Call { began, rows, bytes, ..call(Arc::default(), Outcome::Passed(count)) });
+            self.guard.record(GateCall {
+                started_at: began,
+                rows,
+                bytes,
+                ..instant_call(Arc::default(), RequestOutcome::Passed(count))
+            });
         }
     }
 
     /// Records the requests that were in flight when the connection ended.
     pub fn record_cut(&mut self, reason: &str) {
-        self.record_sums();
-        if self.mode == Mode::Counted && self.is_running() {
-            self.guard.record(call(Arc::default(), Outcome::Cut(reason.to_owned())));
+        self.record_aggregates();
+        if self.mode == RelayMode::Counted && self.is_running() {
+            self.guard.record(instant_call(Arc::default(), RequestOutcome::Cut(reason.to_owned())));
         }
         while let Some(pending) = self.pending.pop_front() {
-            if let Pending::Execute(run) | Pending::Query(run) | Pending::Function(run) = pending {
-                self.record(run, Outcome::Cut(reason.to_owned()));
+            if let PendingResponse::Execute(run)
+            | PendingResponse::Query(run)
+            | PendingResponse::Function(run) = pending
+            {
+                self.record_request(run, RequestOutcome::Cut(reason.to_owned()));
             }
         }
     }
@@ -103,21 +112,26 @@ impl<G: Guard> Relay<G> {
     /// Returns the start time of a call that is recorded individually.
     pub(super) fn begin_call(&mut self) -> Option<Instant> {
         match self.mode {
-            Mode::Counted => None,
-            Mode::Recorded if !self.keeps_literals => self.sums.begin_call(),
-            Mode::Recorded | Mode::Judged => Some(Instant::now()),
+            RelayMode::Counted => None,
+            RelayMode::Recorded if !self.keeps_literals => self.aggregates.begin_call(),
+            RelayMode::Recorded | RelayMode::Checked => Some(Instant::now()),
         }
     }
 
-    pub(super) fn record(&mut self, run: Run, outcome: Outcome) {
-        let Run { statement: Some(statement), began, literals, rows, bytes, .. } = run else { return };
-        if began.is_none() && outcome == Outcome::Done && self.sums.add(&statement, rows, bytes) {
+    pub(super) fn record_request(&mut self, run: InFlightRequest, outcome: RequestOutcome) {
+        let InFlightRequest { statement: Some(statement), started_at: began, literals, rows, bytes, .. } =
+            run
+        else {
+            return;
+        };
+        if began.is_none() && outcome == RequestOutcome::Done && self.aggregates.add(&statement, rows, bytes)
+        {
             return;
         }
-        self.guard.record(Call {
-            began: began.unwrap_or_else(Instant::now),
+        self.guard.record(GateCall {
+            started_at: began.unwrap_or_else(Instant::now),
             protocol: PROTOCOL,
-            what: Arc::clone(&self.resolved(&statement).text),
+            text: Arc::clone(&self.latest_analysis(&statement).text),
             literals,
             outcome,
             rows,
@@ -128,7 +142,16 @@ impl<G: Guard> Relay<G> {
 }
 
 /// Builds the record of a request that ended immediately.
-pub fn call(what: Arc<str>, outcome: Outcome) -> Call {
+pub fn instant_call(what: Arc<str>, outcome: RequestOutcome) -> GateCall {
     let began = Instant::now();
-    Call { began, protocol: PROTOCOL, what, literals: None, outcome, rows: 0, bytes: 0, approved_by: None }
+    GateCall {
+        started_at: began,
+        protocol: PROTOCOL,
+        text: what,
+        literals: None,
+        outcome,
+        rows: 0,
+        bytes: 0,
+        approved_by: None,
+    }
 }

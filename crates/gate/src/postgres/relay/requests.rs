@@ -5,146 +5,178 @@ use std::{
     sync::{Arc, OnceLock},
 };
 
-use super::{
-    Batch, Guard, Mode, Pause, Pending, Portal, Prepared, Reading, Relay, Rest, Run, Sequences, Signal,
-    SignalKind, Standing, Stop, call,
-    reading::unreadable,
-    signal::{ProcessArgument, SignalCall, bound_process_id, terminated},
-};
+use super::AnalysisState;
+use super::BackendSignal;
+use super::BatchState;
+use super::InFlightRequest;
+use super::MessageRemainder;
+use super::PauseRequest;
+use super::PendingResponse;
+use super::Portal;
+use super::PreparedStatement;
+use super::ProtocolRelay;
+use super::RelayGuard;
+use super::RelayMode;
+use super::SequenceTracker;
+use super::SignalKind;
+use super::StopReason;
+use super::UpstreamStatus;
+use super::instant_call;
+use super::signal::ProcessArgument;
+use super::signal::SignalCall;
+use super::signal::bound_process_id;
+use super::signal::terminated_error;
+use crate::postgres::relay::analysis::truncated_statement;
 use crate::{
-    Cause, Refusal, Statement,
+    AnalyzedStatement, Refusal, RefusalCause,
     postgres::{
-        buffer::Buffer,
-        hints::Hints,
-        wire::{self, Fields, HEADER_BYTES, Name, OWN, SqlError, Violation},
+        buffer::MessageBuffer,
+        hints::SqlHints,
+        wire::{self, FieldReader, HEADER_BYTES, OWN_NAME, PreparedName, ProtocolError, SqlError},
     },
-    record::{Call, Outcome},
+    record::{GateCall, RequestOutcome},
     sql::MAX_TEXT_BYTES,
 };
 
 /// How much is inspected of a message other than Query or Parse, or of one longer than [`MAX_TEXT_BYTES`].
-const START_BYTES: usize = 4 << 10;
+const INSPECTED_BYTES: usize = 4 << 10;
 /// Maximum number of messages that wait for a response.
-const PIPELINE: usize = 1024;
+const MAX_PIPELINE_DEPTH: usize = 1024;
 /// After a longer Parse, the next message waits for the response, so that a pipeline of long texts is not held in
 /// memory.
-const PIPELINED_PARSE_BYTES: usize = 64 << 10;
+const MAX_PIPELINED_PARSE_BYTES: usize = 64 << 10;
 /// Maximum recorded length of a text with its literals.
-const LITERAL_BYTES: usize = 16 << 10;
+const MAX_LITERAL_BYTES: usize = 16 << 10;
 /// Sent in place of a refused message. As a query it is a syntax error, and no portal has this name. It appears in the
 /// upstream's log.
-const REFUSED: &[u8] = b"refused by revolve gate\0";
+const REFUSAL_MARKER: &[u8] = b"refused by revolve gate\0";
 
 /// Why a message is not forwarded.
 pub(super) enum UnsentMessage {
     Dropped,
     /// The message is processed again once all earlier ones have their response.
-    Later,
-    Unread(String),
+    Deferred,
+    NeedsAnalysis(String),
     /// The message fails with this error, and the connection stays open.
-    Refused(Box<(SqlError, Call)>),
+    Refused(Box<(SqlError, GateCall)>),
     /// The connection ends, which rolls its transaction back.
     Cut(Box<SqlError>),
 }
 
 impl UnsentMessage {
-    pub fn refused(refusal: Refusal, statement: Option<&Arc<Statement>>, literals: Option<String>) -> Self {
-        let call = Call { literals, ..call(text_of(statement), Outcome::Refused(refusal.message.clone())) };
+    pub fn refused(
+        refusal: Refusal,
+        statement: Option<&Arc<AnalyzedStatement>>,
+        literals: Option<String>,
+    ) -> Self {
+        let call = GateCall {
+            literals,
+            ..instant_call(statement_text(statement), RequestOutcome::Refused(refusal.message.clone()))
+        };
         Self::Refused(Box::new((SqlError { is_fatal: false, ..refusal.into() }, call)))
     }
 
     /// Fails the message with an error that the gate raises on behalf of PostgreSQL.
-    pub fn failed(error: SqlError, statement: Option<&Arc<Statement>>) -> Self {
-        let call = call(text_of(statement), Outcome::Failed(error.code.clone()));
+    pub fn failed(error: SqlError, statement: Option<&Arc<AnalyzedStatement>>) -> Self {
+        let call = instant_call(statement_text(statement), RequestOutcome::Failed(error.code.clone()));
         Self::Refused(Box::new((error, call)))
     }
 }
 
-impl From<Violation> for UnsentMessage {
-    fn from(violation: Violation) -> Self {
+impl From<ProtocolError> for UnsentMessage {
+    fn from(violation: ProtocolError) -> Self {
         Self::Cut(Box::new(violation.into()))
     }
 }
 
-impl<G: Guard> Relay<G> {
+impl<G: RelayGuard> ProtocolRelay<G> {
     /// Relays as many caller messages from `input` as possible. An error ends the connection.
-    pub fn requests(&mut self, input: &mut Buffer, output: &mut Buffer) -> Result<Stop, SqlError> {
+    pub fn relay_requests(
+        &mut self,
+        input: &mut MessageBuffer,
+        output: &mut MessageBuffer,
+    ) -> Result<StopReason, SqlError> {
         loop {
-            if !self.request.pass(input, output) {
-                return Ok(Stop::Starved(1));
+            if !self.request_remainder.drain(input, output) {
+                return Ok(StopReason::NeedsInput(1));
             }
-            if let Some(stop) = self.stop(output) {
+            if let Some(stop) = self.check_stop(output) {
                 return Ok(stop);
             }
-            let Some((tag, length)) = wire::header(input.bytes())? else {
-                return Ok(Stop::Starved(HEADER_BYTES));
+            let Some((tag, length)) = wire::parse_header(input.bytes())? else {
+                return Ok(StopReason::NeedsInput(HEADER_BYTES));
             };
-            let is_whole = length <= if matches!(tag, b'Q' | b'P') { MAX_TEXT_BYTES } else { START_BYTES };
-            let needed = if is_whole { length } else { START_BYTES };
+            let is_whole =
+                length <= if matches!(tag, b'Q' | b'P') { MAX_TEXT_BYTES } else { INSPECTED_BYTES };
+            let needed = if is_whole { length } else { INSPECTED_BYTES };
             let Some(body) = input.bytes().get(HEADER_BYTES..needed) else {
-                return Ok(Stop::Starved(needed));
+                return Ok(StopReason::NeedsInput(needed));
             };
-            let is_passed = match self.request(tag, Fields(body), is_whole, output) {
+            let is_passed = match self.handle_request(tag, FieldReader(body), is_whole, output) {
                 Ok(()) => true,
                 Err(UnsentMessage::Dropped) => false,
-                Err(UnsentMessage::Later) => {
+                Err(UnsentMessage::Deferred) => {
                     self.is_held = true;
                     continue;
                 }
-                Err(UnsentMessage::Unread(text)) => {
-                    self.reading = Reading::Asked;
-                    return Ok(Stop::Read(text));
+                Err(UnsentMessage::NeedsAnalysis(text)) => {
+                    self.analysis = AnalysisState::Requested;
+                    return Ok(StopReason::NeedsAnalysis(text));
                 }
                 Err(UnsentMessage::Refused(refused)) => {
                     let (error, call) = *refused;
                     self.guard.record(call);
-                    self.refuse(tag, body, error, output);
+                    self.send_failing_message(tag, body, error, output);
                     false
                 }
                 Err(UnsentMessage::Cut(error)) => return Err(*error),
             };
-            (self.reading, self.current_shape) = (Reading::No, None);
-            self.request = Rest { bytes: length, is_passed };
+            (self.analysis, self.current_shape) = (AnalysisState::Idle, None);
+            self.request_remainder = MessageRemainder { bytes: length, is_forwarded: is_passed };
         }
     }
 
-    fn stop(&mut self, output: &mut Buffer) -> Option<Stop> {
+    fn check_stop(&mut self, output: &mut MessageBuffer) -> Option<StopReason> {
         if self.is_copying_in {
-            return self.has_left.then_some(Stop::Left);
+            return self.has_left.then_some(StopReason::CallerLeft);
         }
-        self.is_held = self.is_running() && (self.is_held || self.has_left || self.pending.len() >= PIPELINE);
+        self.is_held =
+            self.is_running() && (self.is_held || self.has_left || self.pending.len() >= MAX_PIPELINE_DEPTH);
         if self.is_held {
             if !std::mem::replace(&mut self.is_flushed, true) {
-                output.message(b'H', &[]);
+                output.put_message(b'H', &[]);
             }
-            return Some(Stop::Waiting);
+            return Some(StopReason::Waiting);
         }
         if self.has_left {
-            return Some(Stop::Left);
+            return Some(StopReason::CallerLeft);
         }
-        if matches!(self.reading, Reading::Asked) || self.standing == Standing::Terminated {
-            return Some(Stop::Waiting);
+        if matches!(self.analysis, AnalysisState::Requested)
+            || self.upstream_status == UpstreamStatus::Terminated
+        {
+            return Some(StopReason::Waiting);
         }
         match self.batch {
-            _ if self.pause == Pause::No => None,
-            Batch::Closed if self.is_running() => Some(Stop::Waiting),
+            _ if self.pause == PauseRequest::No => None,
+            BatchState::Closed if self.is_running() => Some(StopReason::Waiting),
             // The result of the gate's own Describe is only valid while its locks are held.
-            _ if self.why_busy().is_some() || self.current_shape.is_some() => None,
-            Batch::Closed | Batch::Preparing | Batch::Open | Batch::Failed => {
-                (self.pause == Pause::ToStop || !self.awaits_id()).then_some(Stop::Paused)
+            _ if self.busy_reason().is_some() || self.current_shape.is_some() => None,
+            BatchState::Closed | BatchState::Preparing | BatchState::Open | BatchState::Failed => {
+                (self.pause == PauseRequest::ToStop || !self.may_query_insert_id())
+                    .then_some(StopReason::Paused)
             }
         }
     }
 
-    fn request(
+    fn handle_request(
         &mut self,
         tag: u8,
-        body: Fields<'_>,
+        body: FieldReader<'_>,
         is_whole: bool,
-        output: &mut Buffer,
+        output: &mut MessageBuffer,
     ) -> Result<(), UnsentMessage> {
         if self.is_copying_in {
-            return self.copy(tag);
+            return self.handle_copy_message(tag);
         }
         let is_cancelled = std::mem::take(&mut self.is_cancelled);
         match tag {
@@ -154,7 +186,7 @@ impl<G: Guard> Relay<G> {
             }
             b'S' if body.0.is_empty() => {
                 self.check_commit(None)?;
-                self.expect(Pending::Sync(self.sent + 1), Batch::Closed);
+                self.expect_response(PendingResponse::Sync(self.sent + 1), BatchState::Closed);
                 Ok(())
             }
             // Leftovers of a failed COPY.
@@ -163,29 +195,29 @@ impl<G: Guard> Relay<G> {
                 self.is_flushed = true;
                 Ok(())
             }
-            b'Q' | b'P' | b'B' | b'E' | b'D' | b'C' | b'F' if self.batch == Batch::Failed => {
+            b'Q' | b'P' | b'B' | b'E' | b'D' | b'C' | b'F' if self.batch == BatchState::Failed => {
                 Err(UnsentMessage::Dropped)
             }
             b'Q' | b'P' | b'B' | b'E' | b'D' | b'C' | b'F' if is_cancelled => {
                 Err(UnsentMessage::failed(SqlError::cancelled(), None))
             }
-            b'Q' => self.query(body, is_whole, output),
-            b'P' => self.parse(body, is_whole, output),
-            b'B' => self.bind(body, is_whole, output),
-            b'E' => self.execute(body),
-            b'D' => self.describe(body, output),
-            b'C' => self.close(body),
-            b'F' => self.function_call(body),
-            _ => Err(Violation("the caller sent an unknown message type").into()),
+            b'Q' => self.handle_query(body, is_whole, output),
+            b'P' => self.handle_parse(body, is_whole, output),
+            b'B' => self.handle_bind(body, is_whole, output),
+            b'E' => self.handle_execute(body),
+            b'D' => self.handle_describe(body, output),
+            b'C' => self.handle_close(body),
+            b'F' => self.handle_function_call(body),
+            _ => Err(ProtocolError("the caller sent an unknown message type").into()),
         }
     }
 
-    fn copy(&mut self, tag: u8) -> Result<(), UnsentMessage> {
+    fn handle_copy_message(&mut self, tag: u8) -> Result<(), UnsentMessage> {
         match tag {
             b'd' => Ok(()),
             b'c' | b'f' => {
                 (self.is_copying_in, self.is_held) = (false, true);
-                self.is_flushed = self.batch == Batch::Closed;
+                self.is_flushed = self.batch == BatchState::Closed;
                 Ok(())
             }
             // The server also ignores Sync and Flush here, unless the COPY has already failed. The gate could not tell
@@ -195,43 +227,53 @@ impl<G: Guard> Relay<G> {
                 self.has_left = true;
                 Err(UnsentMessage::Dropped)
             }
-            _ => Err(Violation("the caller sent an unexpected message during a COPY").into()),
+            _ => Err(ProtocolError("the caller sent an unexpected message during a COPY").into()),
         }
     }
 
-    fn query(&mut self, body: Fields<'_>, is_whole: bool, output: &mut Buffer) -> Result<(), UnsentMessage> {
-        let text = text(body, is_whole)?;
-        let (statement, hints) = self.read(text, is_whole, output)?;
-        let literals = self.keeps_literals.then(|| literals(text));
+    fn handle_query(
+        &mut self,
+        body: FieldReader<'_>,
+        is_whole: bool,
+        output: &mut MessageBuffer,
+    ) -> Result<(), UnsentMessage> {
+        let text = read_sql_text(body, is_whole)?;
+        let (statement, hints) = self.analyze_text(text, is_whole, output)?;
+        let literals = self.keeps_literals.then(|| text_with_literals(text));
         let call = hints.may_signal.then(|| SignalCall::parse(text)).flatten();
-        let signal = call.as_ref().and_then(|call| self.signal(call, None));
+        let signal = call.as_ref().and_then(|call| self.resolve_signal(call, None));
         // A Query also ends the implicit transaction of the messages before it.
         self.check_commit(None)?;
-        let run = self.start(statement, &hints, literals, signal)?;
-        self.expect(Pending::Query(run), Batch::Closed);
+        let run = self.start_request(statement, &hints, literals, signal)?;
+        self.expect_response(PendingResponse::Query(run), BatchState::Closed);
         let Some(call) = call.filter(|_| signal.is_some()) else { return Ok(()) };
-        output.message(b'Q', &[&call.substitute(), &[0]]);
+        output.put_message(b'Q', &[&call.substitute(), &[0]]);
         Err(UnsentMessage::Dropped)
     }
 
-    fn parse(&mut self, body: Fields<'_>, is_whole: bool, output: &mut Buffer) -> Result<(), UnsentMessage> {
+    fn handle_parse(
+        &mut self,
+        body: FieldReader<'_>,
+        is_whole: bool,
+        output: &mut MessageBuffer,
+    ) -> Result<(), UnsentMessage> {
         let mut fields = body;
-        let name = self.name(&mut fields)?;
-        let text = text(fields, is_whole)?;
-        let (statement, hints) = self.read(text, is_whole, output)?;
-        if let Some(statement) = statement.as_ref().filter(|_| self.is_judged()) {
-            self.guard.judge(statement).and_then(|()| self.check_room_for_statement(&name)).map_err(
+        let name = self.read_name(&mut fields)?;
+        let text = read_sql_text(fields, is_whole)?;
+        let (statement, hints) = self.analyze_text(text, is_whole, output)?;
+        if let Some(statement) = statement.as_ref().filter(|_| self.checks_policies()) {
+            self.guard.authorize(statement).and_then(|()| self.check_statement_limit(&name)).map_err(
                 |refusal| {
                     UnsentMessage::refused(
                         refusal,
                         Some(statement),
-                        self.keeps_literals.then(|| literals(text)),
+                        self.keeps_literals.then(|| text_with_literals(text)),
                     )
                 },
             )?;
         }
-        self.is_held |= body.0.len() > PIPELINED_PARSE_BYTES;
-        let prepared = Arc::new(Prepared {
+        self.is_held |= body.0.len() > MAX_PIPELINED_PARSE_BYTES;
+        let prepared = Arc::new(PreparedStatement {
             parse: if is_whole { body.0.into() } else { Box::default() },
             shape: OnceLock::new(),
             is_missing: false,
@@ -239,236 +281,271 @@ impl<G: Guard> Relay<G> {
             statement,
             hints,
         });
-        self.expect(Pending::Parse { name, prepared, is_own: false }, Batch::Preparing);
+        self.expect_response(PendingResponse::Parse { name, prepared, is_own: false }, BatchState::Preparing);
         Ok(())
     }
 
-    fn bind(
+    fn handle_bind(
         &mut self,
-        mut body: Fields<'_>,
+        mut body: FieldReader<'_>,
         is_whole: bool,
-        output: &mut Buffer,
+        output: &mut MessageBuffer,
     ) -> Result<(), UnsentMessage> {
-        let (name, statement) = (self.name(&mut body)?, self.name(&mut body)?);
+        let (name, statement) = (self.read_name(&mut body)?, self.read_name(&mut body)?);
         let Some(prepared) = self.use_statement(&statement, output)? else {
             self.allow_unknown("prepared statement", &statement)?;
-            self.expect(Pending::Bind(name, None), Batch::Open);
+            self.expect_response(PendingResponse::Bind(name, None), BatchState::Open);
             return Ok(());
         };
-        if self.is_judged() {
-            self.check_room_for_portal(&name)
-                .map_err(|refusal| UnsentMessage::refused(refusal, None, None))?;
+        if self.checks_policies() {
+            self.check_portal_limit(&name).map_err(|refusal| UnsentMessage::refused(refusal, None, None))?;
         }
         let named = prepared.hints.setting_parameters;
         if named != 0 {
-            let names = body.parameters().take(64).enumerate().filter(|(index, _)| named >> index & 1 == 1);
-            names.for_each(|(_, name)| self.custom_settings.note(name.unwrap_or_default()));
+            let names =
+                body.bind_parameters().take(64).enumerate().filter(|(index, _)| named >> index & 1 == 1);
+            names.for_each(|(_, name)| self.custom_settings.track(name.unwrap_or_default()));
         }
-        let literals = self.keeps_literals.then(|| with_parameters(&prepared, body).into());
+        let literals = self.keeps_literals.then(|| text_with_parameters(&prepared, body).into());
         if prepared.hints.may_signal
             && is_whole
             && let Some(call) = SignalCall::parse(prepared.text())
             && let Some((process_id, result_formats)) = bound_process_id(body)
-            && let signal @ Some(_) = self.signal(&call, process_id)
+            && let signal @ Some(_) = self.resolve_signal(&call, process_id)
         {
-            self.parse_own(&[&call.substitute()[..], &[0; 3]].concat(), output);
-            output.message(b'B', &[name.as_bytes(), &[0], OWN, &[0; 5], result_formats]);
-            self.expect(Pending::Bind(name, Some(Portal { prepared, literals, signal })), Batch::Open);
-            self.close_own(output);
+            self.prepare_own_statement(&[&call.substitute()[..], &[0; 3]].concat(), output);
+            output.put_message(b'B', &[name.as_bytes(), &[0], OWN_NAME, &[0; 5], result_formats]);
+            self.expect_response(
+                PendingResponse::Bind(name, Some(Portal { prepared, literals, signal })),
+                BatchState::Open,
+            );
+            self.close_own_statement(output);
             return Err(UnsentMessage::Dropped);
         }
-        self.expect(Pending::Bind(name, Some(Portal { prepared, literals, signal: None })), Batch::Open);
+        self.expect_response(
+            PendingResponse::Bind(name, Some(Portal { prepared, literals, signal: None })),
+            BatchState::Open,
+        );
         Ok(())
     }
 
-    fn execute(&mut self, mut body: Fields<'_>) -> Result<(), UnsentMessage> {
-        let name = self.name(&mut body)?;
+    fn handle_execute(&mut self, mut body: FieldReader<'_>) -> Result<(), UnsentMessage> {
+        let name = self.read_name(&mut body)?;
         let run = if let Some(Portal { prepared, literals, signal }) = self.use_portal(&name)? {
             let literals = literals.as_deref().map(str::to_owned);
-            self.start(prepared.statement.clone(), &prepared.hints, literals, signal)?
+            self.start_request(prepared.statement.clone(), &prepared.hints, literals, signal)?
         } else {
             self.allow_unknown("portal", &name)?;
-            self.start_unreadable("Execute")?
+            self.start_unknown_request("Execute")?
         };
-        self.expect(Pending::Execute(run), Batch::Open);
+        self.expect_response(PendingResponse::Execute(run), BatchState::Open);
         Ok(())
     }
 
-    fn describe(&mut self, mut body: Fields<'_>, output: &mut Buffer) -> Result<(), UnsentMessage> {
-        let (kind, name) = (body.array()?, self.name(&mut body)?);
+    fn handle_describe(
+        &mut self,
+        mut body: FieldReader<'_>,
+        output: &mut MessageBuffer,
+    ) -> Result<(), UnsentMessage> {
+        let (kind, name) = (body.read_array()?, self.read_name(&mut body)?);
         let described = if kind == *b"S" {
             self.use_statement(&name, output)?
         } else {
             // Some drivers describe only the portal, right after its Bind. They do not use the unnamed statement again.
-            let portal = self.pending.back().and_then(|last| last.portal(&name)).flatten();
+            let portal = self.pending.back().and_then(|last| last.portal_update(&name)).flatten();
             portal.map(|portal| &portal.prepared).filter(|it| !it.parse.starts_with(&[0])).cloned()
         };
-        self.expect(Pending::Describe(described.filter(|it| it.shape.get().is_none())), Batch::Preparing);
+        self.expect_response(
+            PendingResponse::Describe(described.filter(|it| it.shape.get().is_none())),
+            BatchState::Preparing,
+        );
         Ok(())
     }
 
-    fn close(&mut self, mut body: Fields<'_>) -> Result<(), UnsentMessage> {
-        let pending = match (body.array()?, self.name(&mut body)?) {
-            ([b'S'], name) => Pending::CloseStatement { name, is_own: false },
-            (_, name) => Pending::ClosePortal(name),
+    fn handle_close(&mut self, mut body: FieldReader<'_>) -> Result<(), UnsentMessage> {
+        let pending = match (body.read_array()?, self.read_name(&mut body)?) {
+            ([b'S'], name) => PendingResponse::CloseStatement { name, is_own: false },
+            (_, name) => PendingResponse::ClosePortal(name),
         };
-        self.expect(pending, Batch::Preparing);
+        self.expect_response(pending, BatchState::Preparing);
         Ok(())
     }
 
-    fn function_call(&mut self, mut body: Fields<'_>) -> Result<(), UnsentMessage> {
-        if self.is_judged() {
+    fn handle_function_call(&mut self, mut body: FieldReader<'_>) -> Result<(), UnsentMessage> {
+        if self.checks_policies() {
             let message =
                 "a policy applies to this caller's SQL, and cannot be checked for a fast-path function call";
             let remedy =
                 "call the function by SELECT, such as `lo_get` or `lo_from_bytea` for a large object";
-            return Err(UnsentMessage::refused(Refusal::new(Cause::Forbidden, message, remedy), None, None));
+            return Err(UnsentMessage::refused(
+                Refusal::new(RefusalCause::Forbidden, message, remedy),
+                None,
+                None,
+            ));
         }
-        let run = self.start_unreadable(&format!("FunctionCall {}", u32::from_be_bytes(body.array()?)))?;
-        self.expect(Pending::Function(run), Batch::Closed);
+        let run =
+            self.start_unknown_request(&format!("FunctionCall {}", u32::from_be_bytes(body.read_array()?)))?;
+        self.expect_response(PendingResponse::Function(run), BatchState::Closed);
         Ok(())
     }
 
     /// Returns the signal to deliver if the call targets one of the gate's connections.
-    fn signal(&self, call: &SignalCall<'_>, parameter: Option<i32>) -> Option<Signal> {
+    fn resolve_signal(&self, call: &SignalCall<'_>, parameter: Option<i32>) -> Option<BackendSignal> {
         let connection = match call.process {
-            ProcessArgument::Id(process_id) => self.guard.connection_of(process_id)?,
-            ProcessArgument::FirstParameter => self.guard.connection_of(parameter?)?,
-            ProcessArgument::Own => self.key,
+            ProcessArgument::Id(process_id) => self.guard.find_connection(process_id)?,
+            ProcessArgument::FirstParameter => self.guard.find_connection(parameter?)?,
+            ProcessArgument::Own => self.cancel_key,
         };
-        Some(Signal { kind: call.kind, connection })
+        Some(BackendSignal { kind: call.kind, connection })
     }
 
-    fn start_unreadable(&mut self, message: &str) -> Result<Run, UnsentMessage> {
-        let statement = (self.mode != Mode::Counted).then(|| unreadable(message));
-        self.start(statement, &Hints::default(), None, None)
+    fn start_unknown_request(&mut self, message: &str) -> Result<InFlightRequest, UnsentMessage> {
+        let statement = (self.mode != RelayMode::Counted).then(|| truncated_statement(message));
+        self.start_request(statement, &SqlHints::default(), None, None)
     }
 
     /// Counts and authorizes the request that will be the next message to the upstream.
-    fn start(
+    fn start_request(
         &mut self,
-        statement: Option<Arc<Statement>>,
-        hints: &Hints,
+        statement: Option<Arc<AnalyzedStatement>>,
+        hints: &SqlHints,
         literals: Option<String>,
-        signal: Option<Signal>,
-    ) -> Result<Run, UnsentMessage> {
-        let own_signal = signal.filter(|signal| signal.connection == self.key);
+        signal: Option<BackendSignal>,
+    ) -> Result<InFlightRequest, UnsentMessage> {
+        let own_signal = signal.filter(|signal| signal.connection == self.cancel_key);
         if own_signal.is_some() && self.is_running() {
-            return Err(UnsentMessage::Later);
+            return Err(UnsentMessage::Deferred);
         }
-        if let Some(statement) = statement.as_ref().filter(|_| self.is_judged()) {
-            self.check_commit(Some((self.resolved(statement), hints)))?;
+        if let Some(statement) = statement.as_ref().filter(|_| self.checks_policies()) {
+            self.check_commit(Some((self.latest_analysis(statement), hints)))?;
         }
         let number = self.sent + 1;
         let verdict = self.guard.count_request().and_then(|()| match &statement {
-            Some(statement) => self.admit(statement, hints, number),
+            Some(statement) => self.authorize_and_track(statement, hints, number),
             None => Ok(()),
         });
         if let Err(refusal) = verdict {
             return Err(UnsentMessage::refused(refusal, statement.as_ref(), literals));
         }
-        self.requests += 1;
+        self.request_count += 1;
         match own_signal.map(|signal| signal.kind) {
             Some(SignalKind::Cancel) => {
                 return Err(UnsentMessage::failed(SqlError::cancelled(), statement.as_ref()));
             }
-            Some(SignalKind::Terminate) => return Err(self.cut(terminated(), statement.as_deref())),
+            Some(SignalKind::Terminate) => {
+                return Err(self.cut_connection(terminated_error(), statement.as_deref()));
+            }
             None => {}
         }
-        self.is_held |= hints.is_barrier || (self.is_judged() && hints.may_take_name);
+        self.is_held |= hints.is_barrier || (self.checks_policies() && hints.may_reassign_name);
         self.lexing.may_change |= hints.may_change_lexing;
         if hints.reads_sequence {
-            self.sequences.patience = Sequences::PATIENCE_AFTER_READ;
+            self.sequences.inserts_remaining = SequenceTracker::INSERTS_AFTER_READ;
         }
         let (began, subject) = (self.begin_call(), hints.subject.map(Box::new));
-        Ok(Run { number, statement, began, literals, subject, signal, failure: None, rows: 0, bytes: 0 })
+        Ok(InFlightRequest {
+            number,
+            statement,
+            started_at: began,
+            literals,
+            subject,
+            signal,
+            failure: None,
+            rows: 0,
+            bytes: 0,
+        })
     }
 
     /// Cuts the connection if the commit is refused, because a driver treats a failed commit as the end of its
     /// transaction.
-    fn check_commit(&self, request: Option<(&Statement, &Hints)>) -> Result<(), UnsentMessage> {
-        self.judge_commit(request).map_err(|refusal| self.cut(refusal.into(), request.map(|(it, _)| it)))
+    fn check_commit(&self, request: Option<(&AnalyzedStatement, &SqlHints)>) -> Result<(), UnsentMessage> {
+        self.authorize_commit(request)
+            .map_err(|refusal| self.cut_connection(refusal.into(), request.map(|(it, _)| it)))
     }
 
-    fn cut(&self, error: SqlError, statement: Option<&Statement>) -> UnsentMessage {
+    fn cut_connection(&self, error: SqlError, statement: Option<&AnalyzedStatement>) -> UnsentMessage {
         let what = statement.map(|statement| Arc::clone(&statement.text)).unwrap_or_default();
-        self.guard.record(call(what, Outcome::Cut(error.message.clone())));
+        self.guard.record(instant_call(what, RequestOutcome::Cut(error.message.clone())));
         UnsentMessage::Cut(Box::new(error))
     }
 
     /// Allows an untracked statement or portal, which SQL may have created, unless a policy applies. The gate would not
     /// know what it runs.
-    fn allow_unknown(&self, kind: &str, name: &Name) -> Result<(), UnsentMessage> {
-        if !self.is_judged() {
+    fn allow_unknown(&self, kind: &str, name: &PreparedName) -> Result<(), UnsentMessage> {
+        if !self.checks_policies() {
             return Ok(());
         }
         let message = format!("{kind} \"{}\" does not exist", name.as_bytes().escape_ascii());
         let remedy = "the gate knows only those that were created with the extended protocol";
-        Err(UnsentMessage::refused(Refusal::new(Cause::Malformed, message, remedy), None, None))
+        Err(UnsentMessage::refused(Refusal::new(RefusalCause::Malformed, message, remedy), None, None))
     }
 
-    fn name(&mut self, fields: &mut Fields<'_>) -> Result<Name, Violation> {
-        let name = fields.text()?;
-        if name == OWN {
-            return Err(Violation("the name `revolve gate` is reserved"));
+    fn read_name(&mut self, fields: &mut FieldReader<'_>) -> Result<PreparedName, ProtocolError> {
+        let name = fields.read_cstr()?;
+        if name == OWN_NAME {
+            return Err(ProtocolError("the name `revolve gate` is reserved"));
         }
         // The server converts names to its own encoding, so two different names may become equal.
-        self.has_doubtful_names |= !name.is_ascii();
-        Ok(Name::new(name))
+        self.has_untracked_names |= !name.is_ascii();
+        Ok(PreparedName::new(name))
     }
 
     /// Sends a failing message in place of a refused one, so that the transaction is aborted as after any other error.
-    fn refuse(&mut self, tag: u8, body: &[u8], error: SqlError, output: &mut Buffer) {
+    fn send_failing_message(&mut self, tag: u8, body: &[u8], error: SqlError, output: &mut MessageBuffer) {
         let error = Box::new(error);
         if matches!(tag, b'Q' | b'F') {
-            output.message(b'Q', &[REFUSED]);
-            return self.expect(Pending::Refused { error, is_query: true }, Batch::Closed);
+            output.put_message(b'Q', &[REFUSAL_MARKER]);
+            return self
+                .expect_response(PendingResponse::Refused { error, is_query: true }, BatchState::Closed);
         }
         if tag == b'P' && body.first() == Some(&0) {
-            output.message(b'C', &[b"S\0"]);
-            self.expect(Pending::CloseStatement { name: Name::UNNAMED, is_own: true }, Batch::Open);
+            output.put_message(b'C', &[b"S\0"]);
+            self.expect_response(
+                PendingResponse::CloseStatement { name: PreparedName::UNNAMED, is_own: true },
+                BatchState::Open,
+            );
         }
         // The caller may have created a portal with that name.
-        output.message(b'C', &[b"P", REFUSED]);
-        self.expect(Pending::Own(None), Batch::Open);
-        output.message(b'D', &[b"P", REFUSED]);
-        self.expect(Pending::Refused { error, is_query: false }, Batch::Failed);
+        output.put_message(b'C', &[b"P", REFUSAL_MARKER]);
+        self.expect_response(PendingResponse::Injected(None), BatchState::Open);
+        output.put_message(b'D', &[b"P", REFUSAL_MARKER]);
+        self.expect_response(PendingResponse::Refused { error, is_query: false }, BatchState::Failed);
     }
 
     /// Queues the expected response to a message. `batch` is the new batch state, except that an open batch never goes
     /// back to preparing.
-    pub(super) fn expect(&mut self, pending: Pending, batch: Batch) {
+    pub(super) fn expect_response(&mut self, pending: PendingResponse, batch: BatchState) {
         self.lexing.is_stale = true;
-        self.standing = Standing::Used;
+        self.upstream_status = UpstreamStatus::Used;
         self.pending.push_back(pending);
         self.sent += 1;
-        if (self.batch, batch) != (Batch::Open, Batch::Preparing) {
+        if (self.batch, batch) != (BatchState::Open, BatchState::Preparing) {
             self.batch = batch;
         }
-        self.is_flushed = batch == Batch::Closed;
-        if batch == Batch::Closed {
+        self.is_flushed = batch == BatchState::Closed;
+        if batch == BatchState::Closed {
             self.policy.last_sync = self.sent;
         }
     }
 }
 
 /// Returns the string at the start of `fields`. For a truncated message, returns the part that is available.
-fn text(mut fields: Fields<'_>, is_whole: bool) -> Result<&[u8], Violation> {
+fn read_sql_text(mut fields: FieldReader<'_>, is_whole: bool) -> Result<&[u8], ProtocolError> {
     let all = fields.0;
-    fields.text().or_else(|short| if is_whole { Err(short) } else { Ok(all) })
+    fields.read_cstr().or_else(|short| if is_whole { Err(short) } else { Ok(all) })
 }
 
-fn text_of(statement: Option<&Arc<Statement>>) -> Arc<str> {
+fn statement_text(statement: Option<&Arc<AnalyzedStatement>>) -> Arc<str> {
     statement.map(|statement| Arc::clone(&statement.text)).unwrap_or_default()
 }
 
-fn literals(text: &[u8]) -> String {
-    String::from_utf8_lossy(&text[..text.len().min(LITERAL_BYTES)]).into_owned()
+fn text_with_literals(text: &[u8]) -> String {
+    String::from_utf8_lossy(&text[..text.len().min(MAX_LITERAL_BYTES)]).into_owned()
 }
 
-fn with_parameters(prepared: &Prepared, bind: Fields<'_>) -> String {
-    let mut text = literals(prepared.text());
-    for (number, value) in (1..).zip(bind.parameters()) {
+fn text_with_parameters(prepared: &PreparedStatement, bind: FieldReader<'_>) -> String {
+    let mut text = text_with_literals(prepared.text());
+    for (number, value) in (1..).zip(bind.bind_parameters()) {
         let value = value.map_or_else(|| "NULL".to_owned(), |value| format!("'{}'", value.escape_ascii()));
         write!(text, "\n-- ${number} = {value}").expect("writing to a String cannot fail");
     }

@@ -3,14 +3,14 @@
 //! the other. So the upstream gets a statement that only returns true, and the gate delivers the signal.
 
 use crate::postgres::{
-    hints::tokens,
-    wire::{CancelKey, Fields, SqlError},
+    hints::split_tokens,
+    wire::{CancelKey, FieldReader, SqlError},
 };
 
 use super::ADMIN_SHUTDOWN;
 
 /// Maximum number of tokens in a recognized call.
-const TOKENS: usize = 32;
+const MAX_TOKENS: usize = 32;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SignalKind {
@@ -19,7 +19,7 @@ pub enum SignalKind {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Signal {
+pub struct BackendSignal {
     pub kind: SignalKind,
     pub connection: CancelKey,
 }
@@ -42,12 +42,12 @@ pub(super) enum ProcessArgument {
 
 impl<'a> SignalCall<'a> {
     pub fn parse(text: &'a [u8]) -> Option<Self> {
-        let all: Vec<&[u8]> = tokens(text).take(TOKENS).collect();
+        let all: Vec<&[u8]> = split_tokens(text).take(MAX_TOKENS).collect();
         let all = all.strip_suffix(&[&b";"[..]]).unwrap_or(&all);
         let is = |token: &[u8], word: &str| token.eq_ignore_ascii_case(word.as_bytes());
         let [select, function, b"(", rest @ ..] = all else { return None };
         let (kind, function) = match unqualified(function) {
-            _ if !is(select, "select") || all.len() >= TOKENS - 1 => return None,
+            _ if !is(select, "select") || all.len() >= MAX_TOKENS - 1 => return None,
             name if is(name, "pg_cancel_backend") => (SignalKind::Cancel, name),
             name if is(name, "pg_terminate_backend") => (SignalKind::Terminate, name),
             _ => return None,
@@ -72,13 +72,15 @@ impl<'a> SignalCall<'a> {
             rest[..end].iter().copied().filter(|token| !is_decoration(token)).collect();
         let process = match arguments[..] {
             [process] => process,
-            [process, b",", timeout] if kind == SignalKind::Terminate && number(timeout).is_some() => process,
+            [process, b",", timeout] if kind == SignalKind::Terminate && parse_number(timeout).is_some() => {
+                process
+            }
             _ => return None,
         };
         let process = match process {
             b"$1" => ProcessArgument::FirstParameter,
             name if is(unqualified(name), "pg_backend_pid") => ProcessArgument::Own,
-            digits => ProcessArgument::Id(number(digits)?),
+            digits => ProcessArgument::Id(parse_number(digits)?),
         };
         Some(Self { kind, process, column })
     }
@@ -91,13 +93,13 @@ impl<'a> SignalCall<'a> {
 
 /// Returns a Bind's only parameter as a number, and its result formats. `bind` starts after the portal and statement
 /// names.
-pub(super) fn bound_process_id(mut bind: Fields<'_>) -> Option<(Option<i32>, &[u8])> {
-    let formats = bind.count().ok()?;
-    let is_binary = bind.bytes(2 * formats).ok()? == [0, 1];
-    let process_id = match bind.count().ok()? {
+pub(super) fn bound_process_id(mut bind: FieldReader<'_>) -> Option<(Option<i32>, &[u8])> {
+    let formats = bind.read_count().ok()?;
+    let is_binary = bind.read_bytes(2 * formats).ok()? == [0, 1];
+    let process_id = match bind.read_count().ok()? {
         0 => None,
-        1 => Some(match bind.value().ok()?? {
-            text if !is_binary => number(text)?,
+        1 => Some(match bind.read_value().ok()?? {
+            text if !is_binary => parse_number(text)?,
             &[high, low] => i16::from_be_bytes([high, low]).into(),
             bytes => i32::from_be_bytes(bytes.try_into().ok()?),
         }),
@@ -107,7 +109,7 @@ pub(super) fn bound_process_id(mut bind: Fields<'_>) -> Option<(Option<i32>, &[u
 }
 
 /// Returns the error with which PostgreSQL ends a terminated session.
-pub fn terminated() -> SqlError {
+pub fn terminated_error() -> SqlError {
     SqlError::fatal(ADMIN_SHUTDOWN, "terminating connection due to administrator command", "")
 }
 
@@ -118,7 +120,7 @@ fn unqualified(name: &[u8]) -> &[u8] {
     }
 }
 
-fn number(digits: &[u8]) -> Option<i32> {
+fn parse_number(digits: &[u8]) -> Option<i32> {
     str::from_utf8(digits).ok()?.parse().ok()
 }
 

@@ -1,67 +1,70 @@
 use super::*;
-use crate::postgres::fuzz::{Forbidding, messages, resolve, take};
+use crate::postgres::fuzz::{KeywordGuard, encode_messages, fake_analysis, relay_available_requests};
 use crate::postgres::wire::{self, HEADER_BYTES};
 
 const RUN: &str = "B||||||||, E|||||";
 
 /// A relay whose two peers are simulated. Each step returns the tags of the messages that reach the other side.
-struct Play {
-    relay: Relay<Forbidding>,
-    requests: Buffer,
-    stop: Stop,
+struct SimulatedPeers {
+    relay: ProtocolRelay<KeywordGuard>,
+    requests: MessageBuffer,
+    stop: StopReason,
 }
 
-impl Play {
-    fn new(mode: Mode) -> Self {
-        let relay = Relay::new(Forbidding::new("secret"), mode, false);
-        let mut peers = Self { relay, requests: Buffer::default(), stop: Stop::Waiting };
+impl SimulatedPeers {
+    fn new(mode: RelayMode) -> Self {
+        let relay = ProtocolRelay::new(KeywordGuard::new("secret"), mode, false);
+        let mut peers = Self { relay, requests: MessageBuffer::default(), stop: StopReason::Waiting };
         peers.upstream("Sclient_encoding|UTF8|, Sserver_encoding|UTF8|, Sstandard_conforming_strings|on|");
         peers
     }
 
     fn caller(&mut self, text: &str) -> String {
-        let mut sent = Buffer::default();
-        self.requests.put(&messages(text));
-        self.stop = take(&mut self.relay, &mut self.requests, &mut sent).unwrap();
+        let mut sent = MessageBuffer::default();
+        self.requests.put(&encode_messages(text));
+        self.stop = relay_available_requests(&mut self.relay, &mut self.requests, &mut sent).unwrap();
         tags(sent)
     }
 
     fn upstream(&mut self, text: &str) -> String {
-        let [mut responses, mut received] = <[Buffer; 2]>::default();
-        responses.put(&messages(text));
-        self.relay.answers(&mut responses, &mut received).unwrap();
+        let [mut responses, mut received] = <[MessageBuffer; 2]>::default();
+        responses.put(&encode_messages(text));
+        self.relay.relay_responses(&mut responses, &mut received).unwrap();
         tags(received)
     }
 
     /// Returns the error that ends the connection, and asserts that nothing reached the upstream.
     fn cut_by(&mut self, text: &str) -> SqlError {
-        let mut sent = Buffer::default();
-        self.requests.put(&messages(text));
-        let error = take(&mut self.relay, &mut self.requests, &mut sent).unwrap_err();
+        let mut sent = MessageBuffer::default();
+        self.requests.put(&encode_messages(text));
+        let error = relay_available_requests(&mut self.relay, &mut self.requests, &mut sent).unwrap_err();
         assert_eq!(tags(sent), "");
         error
     }
 
     fn apply_rules(&mut self) -> Result<(), Refusal> {
-        let read =
-            self.relay.statements_to_read().into_iter().map(|(statement, text)| (statement, resolve(&text)));
-        self.relay.judge_again(read.collect())
+        let read = self
+            .relay
+            .statements_to_analyze()
+            .into_iter()
+            .map(|(statement, text)| (statement, fake_analysis(&text)));
+        self.relay.reauthorize(read.collect())
     }
 
     fn outcomes(&self) -> Vec<String> {
-        self.relay.guard.calls.take().iter().map(|call| format!("{} {:?}", call.what, call.outcome)).collect()
+        self.relay.guard.calls.take().iter().map(|call| format!("{} {:?}", call.text, call.outcome)).collect()
     }
 }
 
 /// Returns the message tags. An error is followed by its code, and the query that replaces a refused one is shown as
 /// `!`.
-fn tags(mut buffer: Buffer) -> String {
+fn tags(mut buffer: MessageBuffer) -> String {
     let mut tags = String::new();
-    while let Some((tag, length)) = wire::header(buffer.bytes()).unwrap() {
+    while let Some((tag, length)) = wire::parse_header(buffer.bytes()).unwrap() {
         let body = &buffer.bytes()[HEADER_BYTES..length];
         tags.push(if tag == b'Q' && body.starts_with(b"refused") { '!' } else { tag.into() });
         if tag == b'E' {
-            tags.push_str(&SqlError::read(body).code);
+            tags.push_str(&SqlError::parse(body).code);
         }
         buffer.consume(length);
     }
@@ -70,7 +73,7 @@ fn tags(mut buffer: Buffer) -> String {
 
 #[test]
 fn a_refusal_keeps_its_position_in_a_pipeline_and_fails_the_batch_upstream() {
-    let mut peers = Play::new(Mode::Judged);
+    let mut peers = SimulatedPeers::new(RelayMode::Checked);
     assert_eq!(
         peers.caller(&format!("P|a|||, {RUN}, P|secret|||, {RUN}, P|b|||, {RUN}, S, Qc|")),
         "PBECCDSQ"
@@ -81,7 +84,7 @@ fn a_refusal_keeps_its_position_in_a_pipeline_and_fails_the_batch_upstream() {
 
 #[test]
 fn an_earlier_error_of_the_batch_is_the_one_that_the_caller_gets() {
-    let mut peers = Play::new(Mode::Judged);
+    let mut peers = SimulatedPeers::new(RelayMode::Checked);
     assert_eq!(peers.caller(&format!("P|a|||, {RUN}, Qsecret|, S")), "PBE!S");
     assert_eq!(peers.upstream("1, 2, EC22012||, ZI"), "12E22012Z");
     assert!(!peers.relay.is_running());
@@ -89,7 +92,7 @@ fn an_earlier_error_of_the_batch_is_the_one_that_the_caller_gets() {
 
 #[test]
 fn a_statement_that_failed_to_replace_another_does_not_stand_in_for_it() {
-    let mut peers = Play::new(Mode::Judged);
+    let mut peers = SimulatedPeers::new(RelayMode::Checked);
     peers.caller("Ps|old|||, S");
     peers.upstream("1, ZI");
     peers.relay.guard.word = "old";
@@ -101,11 +104,11 @@ fn a_statement_that_failed_to_replace_another_does_not_stand_in_for_it() {
 
 #[test]
 fn an_idle_caller_gets_the_parameters_of_a_move_with_its_next_response() {
-    let mut peers = Play::new(Mode::Recorded);
+    let mut peers = SimulatedPeers::new(RelayMode::Recorded);
     for user in ["app_a", "app_b"] {
-        let [mut startup, mut received] = <[Buffer; 2]>::default();
-        startup.put(&messages(&format!("Sclient_encoding|UTF8|, Ssession_authorization|{user}|")));
-        peers.relay.moved(&mut startup, &mut received).unwrap();
+        let [mut startup, mut received] = <[MessageBuffer; 2]>::default();
+        startup.put(&encode_messages(&format!("Sclient_encoding|UTF8|, Ssession_authorization|{user}|")));
+        peers.relay.handle_new_upstream(&mut startup, &mut received).unwrap();
         assert_eq!(tags(received), "");
     }
     peers.caller("Qa|");
@@ -116,7 +119,7 @@ fn an_idle_caller_gets_the_parameters_of_a_move_with_its_next_response() {
 
 #[test]
 fn new_rules_apply_to_running_statements() {
-    let mut peers = Play::new(Mode::Judged);
+    let mut peers = SimulatedPeers::new(RelayMode::Checked);
     peers.caller("Qlong|");
     assert_eq!(peers.apply_rules(), Ok(()));
     peers.relay.guard.word = "long";
@@ -130,12 +133,12 @@ fn a_backslash_waits_until_the_upstream_reports_its_string_settings() {
     let show =
         |value: &str| format!("3, 1, 2, D|\x01|||{}{value}, CSHOW|, 3, 3", char::from(value.len() as u8));
     for (strings, then) in [("on", "PS"), ("off", "CCDS")] {
-        let mut peers = Play::new(Mode::Judged);
+        let mut peers = SimulatedPeers::new(RelayMode::Checked);
         assert_eq!(peers.caller(&format!(r"P|a|||, {RUN}, P|'\'|||, S")), "PBECPBECCCPBECCH");
         assert_eq!(peers.upstream(&format!("1, 2, CSET|, {}, {}", show("UTF8"), show(strings))), "12C");
         assert_eq!(peers.caller(""), then);
     }
-    let mut peers = Play::new(Mode::Judged);
+    let mut peers = SimulatedPeers::new(RelayMode::Checked);
     assert_eq!(peers.caller("Qa|, Qé|, Qb|"), "Q");
     peers.upstream("CSET|, Sclient_encoding|SJIS|, ZI");
     assert_eq!(peers.caller(""), "!Q");
@@ -143,7 +146,7 @@ fn a_backslash_waits_until_the_upstream_reports_its_string_settings() {
 
 #[test]
 fn a_show_skipped_by_an_error_leaves_the_settings_unknown() {
-    let mut peers = Play::new(Mode::Judged);
+    let mut peers = SimulatedPeers::new(RelayMode::Checked);
     peers.caller(&format!(r"P|a|||, {RUN}, P|'\'|||, S, Q'\'|"));
     peers.upstream("1, 2, EC22012||");
     assert_eq!(peers.caller(""), "S");
@@ -153,8 +156,8 @@ fn a_show_skipped_by_an_error_leaves_the_settings_unknown() {
 
 #[test]
 fn the_sync_that_a_copy_ignores_is_not_waited_for() {
-    for mode in [Mode::Judged, Mode::Recorded, Mode::Counted] {
-        let mut peers = Play::new(mode);
+    for mode in [RelayMode::Checked, RelayMode::Recorded, RelayMode::Counted] {
+        let mut peers = SimulatedPeers::new(mode);
         assert_eq!(peers.caller(&format!("P|copy t from stdin|||, {RUN}, S")), "PBEH");
         assert_eq!(peers.upstream("1, 2, G|||"), "12G");
         assert_eq!(peers.caller("dx, c, S"), "dcH");
@@ -167,38 +170,38 @@ fn the_sync_that_a_copy_ignores_is_not_waited_for() {
 
 #[test]
 fn a_pause_comes_between_transactions_also_of_a_caller_that_never_waits() {
-    let mut peers = Play::new(Mode::Recorded);
+    let mut peers = SimulatedPeers::new(RelayMode::Recorded);
     peers.caller("Qbegin|");
-    peers.relay.pause = Pause::ToMove;
+    peers.relay.pause = PauseRequest::ToMove;
     assert_eq!(peers.caller("Qcommit|, Qinsert|"), "");
     peers.upstream("CBEGIN|, ZT");
     assert_eq!(peers.caller(""), "Q");
     peers.upstream("CCOMMIT|, ZI");
-    assert_eq!((peers.caller("").as_str(), &peers.stop), ("", &Stop::Paused));
+    assert_eq!((peers.caller("").as_str(), &peers.stop), ("", &StopReason::Paused));
 }
 
 #[test]
 fn no_move_comes_between_an_insert_and_the_query_for_its_id() {
-    let mut peers = Play::new(Mode::Recorded);
+    let mut peers = SimulatedPeers::new(RelayMode::Recorded);
     peers.caller("Qinsert|");
     peers.upstream("CINSERT 0 1|, ZI");
-    peers.relay.pause = Pause::ToMove;
+    peers.relay.pause = PauseRequest::ToMove;
     assert_eq!(peers.caller("Qdeallocate s|"), "Q");
     peers.upstream("CDEALLOCATE|, ZI");
     assert_eq!(peers.caller("Qselect lastval()|"), "Q");
     peers.upstream("CSELECT 1|, ZI");
-    assert_eq!((peers.caller("").as_str(), &peers.stop), ("", &Stop::Paused));
+    assert_eq!((peers.caller("").as_str(), &peers.stop), ("", &StopReason::Paused));
 }
 
 #[test]
 fn the_end_of_a_session_is_hidden_only_while_its_state_is_known() {
     for (request, end) in [("", None), ("Qa|", Some(ADMIN_SHUTDOWN))] {
-        let mut peers = Play::new(Mode::Recorded);
-        peers.relay.standing = Standing::AsMoved;
+        let mut peers = SimulatedPeers::new(RelayMode::Recorded);
+        peers.relay.upstream_status = UpstreamStatus::UnusedSinceMove;
         peers.caller(request);
-        let [mut responses, mut received] = <[Buffer; 2]>::default();
-        responses.put(&messages("EVFATAL|C57P01||"));
-        let error = peers.relay.answers(&mut responses, &mut received).err();
+        let [mut responses, mut received] = <[MessageBuffer; 2]>::default();
+        responses.put(&encode_messages("EVFATAL|C57P01||"));
+        let error = peers.relay.relay_responses(&mut responses, &mut received).err();
         assert_eq!(error.map(|error| error.code).as_deref(), end);
         assert!(received.is_empty());
     }
@@ -207,17 +210,21 @@ fn the_end_of_a_session_is_hidden_only_while_its_state_is_known() {
 #[test]
 fn uncheckable_requests_are_forwarded_only_without_a_policy() {
     let text = format!("F||||, Q{}|", "x".repeat(crate::sql::MAX_TEXT_BYTES));
-    assert_eq!(Play::new(Mode::Judged).caller(&text), "!!");
-    assert_eq!(Play::new(Mode::Recorded).caller(&text), "FQ");
-    assert_eq!(Play::new(Mode::Judged).caller("Ecursor|||||, S"), "CDS");
+    assert_eq!(SimulatedPeers::new(RelayMode::Checked).caller(&text), "!!");
+    assert_eq!(SimulatedPeers::new(RelayMode::Recorded).caller(&text), "FQ");
+    assert_eq!(SimulatedPeers::new(RelayMode::Checked).caller("Ecursor|||||, S"), "CDS");
 }
 
 #[test]
 fn an_unexpected_response_ends_the_connection() {
-    let [mut responses, mut received] = <[Buffer; 2]>::default();
-    responses.put(&messages("D||"));
+    let [mut responses, mut received] = <[MessageBuffer; 2]>::default();
+    responses.put(&encode_messages("D||"));
     assert_eq!(
-        Play::new(Mode::Judged).relay.answers(&mut responses, &mut received).unwrap_err().code,
+        SimulatedPeers::new(RelayMode::Checked)
+            .relay
+            .relay_responses(&mut responses, &mut received)
+            .unwrap_err()
+            .code,
         "08P01"
     );
     assert!(received.is_empty());
@@ -231,7 +238,7 @@ fn a_portal_whose_name_sql_has_taken_is_not_run_as_the_old_one() {
         ("execute declaring", "CDS"),
         ("declare other cursor", "ES"),
     ] {
-        let mut peers = Play::new(Mode::Judged);
+        let mut peers = SimulatedPeers::new(RelayMode::Checked);
         assert_eq!(peers.caller(&format!("P|a|||, Bp||||||||, Q{text}|, Ep|||||, S")), "PBQ");
         peers.upstream("1, 2, CDECLARE CURSOR|, ZT");
         assert_eq!(peers.caller(""), then, "{text}");
@@ -245,7 +252,7 @@ fn a_statement_whose_name_sql_has_taken_is_not_run_as_the_old_one() {
         ("prepare s as b", "CPREPARE|", "CDS"),
         ("select 1; prepare other as b", "CSELECT 1|, CPREPARE|", "BES"),
     ] {
-        let mut peers = Play::new(Mode::Judged);
+        let mut peers = SimulatedPeers::new(RelayMode::Checked);
         assert_eq!(peers.caller(&format!("Ps|a|||, Q{text}|, B|s|||||||, E|||||, S")), "PQ");
         peers.upstream(&format!("1, {tags}, ZI"));
         assert_eq!(peers.caller(""), then, "{text}");
@@ -254,7 +261,7 @@ fn a_statement_whose_name_sql_has_taken_is_not_run_as_the_old_one() {
 
 #[test]
 fn a_cursor_is_declared_and_described_by_the_extended_protocol() {
-    let mut peers = Play::new(Mode::Judged);
+    let mut peers = SimulatedPeers::new(RelayMode::Checked);
     assert_eq!(peers.caller(&format!("P|declare c cursor|||, {RUN}, S, DPc|, S, Qfetch c|")), "PBEH");
     peers.upstream("1, 2, CDECLARE CURSOR|");
     assert_eq!(peers.caller(""), "SDSQ");
@@ -263,20 +270,20 @@ fn a_cursor_is_declared_and_described_by_the_extended_protocol() {
 
 #[test]
 fn a_caller_that_no_longer_queries_ids_moves() {
-    let mut peers = Play::new(Mode::Recorded);
+    let mut peers = SimulatedPeers::new(RelayMode::Recorded);
     peers.caller("Qselect lastval()|, Qinsert|");
     peers.upstream("CSELECT 1|, ZI, CINSERT 0 1|, ZI");
-    peers.relay.pause = Pause::ToMove;
-    for _ in 1..Sequences::PATIENCE_AFTER_READ {
+    peers.relay.pause = PauseRequest::ToMove;
+    for _ in 1..SequenceTracker::INSERTS_AFTER_READ {
         assert_eq!(peers.caller("Qinsert|"), "Q");
         peers.upstream("CINSERT 0 1|, ZI");
     }
-    assert_eq!((peers.caller("Qinsert|").as_str(), &peers.stop), ("", &Stop::Paused));
+    assert_eq!((peers.caller("Qinsert|").as_str(), &peers.stop), ("", &StopReason::Paused));
 }
 
 #[test]
 fn new_rules_apply_to_an_open_transaction_but_not_to_a_finished_one() {
-    for mode in [Mode::Judged, Mode::Recorded] {
+    for mode in [RelayMode::Checked, RelayMode::Recorded] {
         for (requests, responses, is_cut) in [
             ("Qbegin|, Qdelete|, Qother|".to_owned(), "ZT, ZT, ZT", true),
             (format!("P|delete|||, {RUN}, H"), "1, 2, CDELETE 1|", true),
@@ -284,7 +291,7 @@ fn new_rules_apply_to_an_open_transaction_but_not_to_a_finished_one() {
             ("Qbegin|, Qdelete|, Qcommit and chain|".to_owned(), "ZT, ZT, CCOMMIT|, ZT", false),
             ("Qdelete|, Qbegin|".to_owned(), "ZI", false),
         ] {
-            let mut peers = Play::new(mode);
+            let mut peers = SimulatedPeers::new(mode);
             peers.caller(&requests);
             peers.upstream(responses);
             peers.relay.guard.word = "delete";
@@ -301,7 +308,7 @@ fn a_transaction_is_authorized_again_before_anything_that_commits_it() {
         (format!("P|delete|||, {RUN}, H"), "1, 2, CDELETE 1|", "S"),
         (format!("P|delete|||, {RUN}, H"), "1, 2, CDELETE 1|", "Qother|"),
     ] {
-        let mut peers = Play::new(Mode::Judged);
+        let mut peers = SimulatedPeers::new(RelayMode::Checked);
         peers.caller(&requests);
         peers.upstream(responses);
         peers.relay.guard.word = "delete";
@@ -311,7 +318,7 @@ fn a_transaction_is_authorized_again_before_anything_that_commits_it() {
 
 #[test]
 fn a_later_policy_applies_to_statements_that_were_prepared_before() {
-    let mut peers = Play::new(Mode::Recorded);
+    let mut peers = SimulatedPeers::new(RelayMode::Recorded);
     assert_eq!(peers.caller("Pa|secret|||, Pb|harmless|||, S"), "PPS");
     peers.upstream("1, 1, ZI");
     assert_eq!(peers.apply_rules(), Ok(()));
@@ -320,7 +327,7 @@ fn a_later_policy_applies_to_statements_that_were_prepared_before() {
 
 #[test]
 fn a_transaction_with_an_uncheckable_request_is_cut_by_the_first_policy() {
-    let mut peers = Play::new(Mode::Recorded);
+    let mut peers = SimulatedPeers::new(RelayMode::Recorded);
     peers.caller("Qbegin|, F||||");
     peers.upstream("ZT, V||||, ZT");
     assert_eq!(peers.outcomes(), ["begin Done", "FunctionCall 0… Done"]);
@@ -333,12 +340,12 @@ fn a_connection_that_has_only_prepared_moves_without_a_sync() {
         ("Ps|a|||, DSs|, H".to_owned(), "1, t||, n", true),
         (format!("P|a|||, {RUN}, Ps|b|||, H"), "1, 2, CDELETE 1|, 1", false),
     ] {
-        let mut peers = Play::new(Mode::Recorded);
+        let mut peers = SimulatedPeers::new(RelayMode::Recorded);
         peers.caller(&requests);
         peers.upstream(responses);
-        peers.relay.pause = Pause::ToMove;
+        peers.relay.pause = PauseRequest::ToMove;
         peers.caller("");
-        assert_eq!((peers.stop == Stop::Paused, peers.relay.why_busy().is_none()), (moves, moves));
+        assert_eq!((peers.stop == StopReason::Paused, peers.relay.busy_reason().is_none()), (moves, moves));
     }
 }
 
@@ -348,11 +355,11 @@ fn a_statement_that_is_missing_since_a_move_runs_only_with_its_old_result() {
     for (kind, sent, responses, received) in
         [("a", "CPBES", "3, 1, 2, CSELECT 0|, ZI", "2CZ"), ("b", "CDS", "3, EC34000||, ZI", "E0A000Z")]
     {
-        let mut peers = Play::new(Mode::Recorded);
+        let mut peers = SimulatedPeers::new(RelayMode::Recorded);
         peers.caller("Ps|select|||, DSs|, S");
         peers.upstream(&format!("1, t||, {}, ZI", columns("a")));
         let (name, prepared) = peers.relay.prepared_statements().next().unwrap();
-        let missing = (*name, Prepared { is_missing: true, ..Prepared::clone(prepared) });
+        let missing = (*name, PreparedStatement { is_missing: true, ..PreparedStatement::clone(prepared) });
         peers.relay.replace_statements(vec![missing]);
 
         assert_eq!(peers.caller("B|s|||||||, E|||||, S"), "CPDCH");
@@ -364,23 +371,23 @@ fn a_statement_that_is_missing_since_a_move_runs_only_with_its_old_result() {
 
 #[test]
 fn a_signal_for_another_connection_is_delivered_when_its_statement_has_run() {
-    let mut peers = Play::new(Mode::Judged);
+    let mut peers = SimulatedPeers::new(RelayMode::Checked);
     let call = "P|select pg_cancel_backend($1)|||, B|||||\x01|||\x017||, E|||||, S";
     assert_eq!(peers.caller(call), "PCPBCES");
     assert_eq!(peers.upstream("1, 3, 1, 2, 3"), "12");
     assert!(peers.relay.signals.is_empty());
     peers.upstream("D||, CSELECT 1|, ZI");
-    assert_eq!(peers.relay.signals, [Signal { kind: SignalKind::Cancel, connection: [7; 8] }]);
+    assert_eq!(peers.relay.signals, [BackendSignal { kind: SignalKind::Cancel, connection: [7; 8] }]);
 
     assert_eq!(peers.caller(&call.replace('7', "8")), "PBES");
     peers.upstream("1, 2, D||, CSELECT 1|, ZI");
     assert_eq!(peers.relay.signals.len(), 1);
-    assert_eq!(peers.cut_by("Qselect pg_terminate_backend(pg_backend_pid())|"), terminated());
+    assert_eq!(peers.cut_by("Qselect pg_terminate_backend(pg_backend_pid())|"), terminated_error());
 }
 
 #[test]
 fn a_request_that_was_cancelled_during_a_move_does_not_run() {
-    let mut peers = Play::new(Mode::Recorded);
+    let mut peers = SimulatedPeers::new(RelayMode::Recorded);
     peers.relay.is_cancelled = true;
     assert_eq!(peers.caller("Qinsert|, Qnext|"), "!Q");
     assert_eq!(peers.upstream("EC42601||, ZI"), "E57014Z");
@@ -388,7 +395,7 @@ fn a_request_that_was_cancelled_during_a_move_does_not_run() {
 
 #[test]
 fn replication_streams_in_both_directions() {
-    let mut peers = Play::new(Mode::Recorded);
+    let mut peers = SimulatedPeers::new(RelayMode::Recorded);
     peers.caller("QSTART_REPLICATION|");
     assert_eq!(peers.upstream("W|||, dw"), "Wd");
     assert_eq!(peers.caller("dr, c"), "dc");
@@ -398,9 +405,9 @@ fn replication_streams_in_both_directions() {
 
 #[test]
 fn a_busy_connection_aggregates_its_successful_calls_and_loses_none() {
-    let mut peers = Play::new(Mode::Recorded);
+    let mut peers = SimulatedPeers::new(RelayMode::Recorded);
     let mut singles = 0;
-    while !peers.relay.is_summing() {
+    while !peers.relay.is_aggregating() {
         peers.caller("Qselect 1|");
         peers.upstream("ZI");
         singles += 1;
@@ -408,7 +415,7 @@ fn a_busy_connection_aggregates_its_successful_calls_and_loses_none() {
     assert_eq!(peers.outcomes().len(), singles);
     peers.caller("Qselect 2|, Qselect 3|, Qselect 4|");
     peers.upstream("ZI, EC22012||, ZI, ZI");
-    peers.relay.record_sums();
+    peers.relay.record_aggregates();
     assert_eq!(peers.outcomes(), ["select 1 Failed(\"22012\")", "select 1 Summed(2)"]);
-    assert!(!peers.relay.is_summing());
+    assert!(!peers.relay.is_aggregating());
 }

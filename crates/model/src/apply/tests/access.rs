@@ -5,8 +5,8 @@ use super::{Machine, name};
 use crate::{
     access::token::Role,
     command::{
-        AnnounceNode, ChangeCluster, ClusterChange, IssueToken, RecordCollection, RecordRead, RemoveConsumer,
-        ReportReachable, RevokeToken,
+        AnnounceNode, ChangeCluster, ClusterChange, IssueToken, RecordDebugCollection, RecordSecretRead,
+        RemoveConsumer, ReportReachable, RevokeToken,
     },
     name::NodeId,
     outcome::CommandEffect,
@@ -116,7 +116,7 @@ fn what_is_asked_of_the_nodes_is_recorded_with_its_reason() {
 #[test]
 fn what_is_collected_from_a_node_is_recorded_with_its_reason() {
     let mut machine = Machine::new();
-    let collect = |node, reason: &str| RecordCollection { node: NodeId(node), reason: reason.into() };
+    let collect = |node, reason: &str| RecordDebugCollection { node: NodeId(node), reason: reason.into() };
     machine.refused(Code::UnknownNode, collect(3, "a slow disk"));
     machine.ok(AnnounceNode { id: NodeId(3), client_address: "n:3".into(), version: "0.1.0".into() });
     machine.refused(Code::TextRequired, collect(3, ""));
@@ -129,8 +129,12 @@ fn what_is_collected_from_a_node_is_recorded_with_its_reason() {
 #[test]
 fn a_read_is_recorded_if_there_is_something_to_read() {
     let mut machine = Machine::alternating();
-    let read =
-        |version| RecordRead { credential: name("orders-db"), version, reader: None, address: String::new() };
+    let read = |version| RecordSecretRead {
+        credential: name("orders-db"),
+        version,
+        reader: None,
+        address: String::new(),
+    };
     machine.ok(read(1));
     assert_eq!(machine.audited("secret.read"), 1);
     machine.refused(Code::UnknownVersion, read(2));

@@ -4,19 +4,19 @@ use std::collections::BTreeMap;
 
 use super::{Machine, machine::identity, name};
 use crate::{
-    Restore, State, caps,
+    RestoreParams, State, caps,
     command::{
         ApproveCall, Command, ConfirmRestore, DenyCall, LockIdentity, RaiseLevel, RemoveIdentity,
         RequestApproval, UnlockIdentity, UseApproval,
     },
     finding::{Finding, Kind},
-    ledger::{BrokenLedger, FeedRecord, LedgerEntry},
+    ledger::{FeedRecord, LedgerChainError, LedgerEntry},
     level::Level,
     name::ApprovalId,
     outcome::CommandEffect,
     process::approval::{Approval, ApprovalStage, GatedCall},
     refusal::Code,
-    resource::notification::Selector,
+    resource::notification::ResourceSelector,
     time::{Span, Time},
 };
 
@@ -27,7 +27,7 @@ fn an_approved_call_passes_once_and_is_then_asked_for_anew() {
     assert_eq!(machine.ok(request("secret-argument")), CommandEffect::Unchanged);
     machine.refused(Code::ApprovalOver, UseApproval { id });
     let [finding] = &waiting(&machine)[..] else { panic!("one") };
-    assert_eq!(finding.next, format!("revolve approval approve {id}"));
+    assert_eq!(finding.next_step, format!("revolve approval approve {id}"));
     assert_eq!(
         finding.text,
         "`orders` requests approval for one call at `tools` for task `nightly`: tools/call refund"
@@ -62,7 +62,7 @@ fn an_approval_holds_for_no_other_call_caller_or_place() {
         GatedCall { target: "other".into(), ..call() },
         GatedCall { what: "other".into(), ..call() },
     ] {
-        assert_eq!(machine.state.approval_of(&other, machine.now), None);
+        assert_eq!(machine.state.open_approval_for(&other, machine.now), None);
     }
     assert_eq!(ask(&mut machine, RequestApproval { gate: name("second"), call: call() }), id);
 }
@@ -109,7 +109,7 @@ fn what_cannot_be_shown_whole_and_as_it_is_cannot_be_asked_for() {
 fn one_identity_cannot_crowd_out_the_others() {
     let mut machine = machine();
     let ids: Vec<_> =
-        (0..caps::APPROVALS_OF_IDENTITY).map(|it| ask(&mut machine, request(&it.to_string()))).collect();
+        (0..caps::MAX_APPROVALS_PER_IDENTITY).map(|it| ask(&mut machine, request(&it.to_string()))).collect();
     machine.ok(DenyCall { id: ids[0], reason: "no".into() });
     machine.refused(Code::TooManyApprovals, request("more"));
     assert_eq!(ask(&mut machine, request("1")), ids[1]);
@@ -122,7 +122,7 @@ fn one_identity_cannot_crowd_out_the_others() {
 
     let closed =
         Approval { stage: ApprovalStage::Closed, ..machine.state.approvals.get(&id).unwrap().clone() };
-    for id in (0..caps::APPROVALS as u64).map(ApprovalId) {
+    for id in (0..caps::MAX_APPROVALS as u64).map(ApprovalId) {
         machine.state.approvals.put(id, Approval { id, ..closed.clone() });
     }
     machine.refused(Code::TooManyApprovals, others("2"));
@@ -154,8 +154,15 @@ fn an_approval_from_a_backup_is_not_used_again() {
     let id = ask(&mut machine, request("1"));
     machine.ok(ApproveCall { id });
     let (at, seen) = (machine.now, FeedRecord::default());
-    let how = Restore { at, by: "operator".into(), backup_at: at, accepted_loss: None, gap: 0, seen };
-    machine.state.restore(Vec::<Result<LedgerEntry, BrokenLedger>>::new(), &how).unwrap();
+    let how = RestoreParams {
+        at,
+        by: "operator".into(),
+        backup_at: at,
+        accepted_loss: None,
+        skipped_revisions: 0,
+        consumer_records: seen,
+    };
+    machine.state.restore(Vec::<Result<LedgerEntry, LedgerChainError>>::new(), &how).unwrap();
     machine.refused(Code::Observing, request("1"));
     machine.ok(ConfirmRestore { reason: "seen".into() });
     machine.refused(Code::ApprovalOver, UseApproval { id });
@@ -206,9 +213,14 @@ fn request(text: &str) -> RequestApproval {
 
 fn ask(machine: &mut Machine, request: RequestApproval) -> ApprovalId {
     machine.ok(request.clone());
-    machine.state.approval_of(&request.call, machine.now).unwrap().id
+    machine.state.open_approval_for(&request.call, machine.now).unwrap().id
 }
 
 fn waiting(machine: &Machine) -> Vec<Finding> {
-    machine.state.found([Kind::ApprovalWaiting], &Selector::default(), machine.now, &BTreeMap::new())
+    machine.state.findings_of_kinds(
+        [Kind::ApprovalWaiting],
+        &ResourceSelector::default(),
+        machine.now,
+        &BTreeMap::new(),
+    )
 }

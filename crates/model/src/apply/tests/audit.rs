@@ -24,7 +24,7 @@ fn what_was_done_and_what_was_refused_stand_in_one_chain() {
     assert_ne!(records[0].before, records[0].after);
     assert_eq!((records[0].after, records[2].before), (records[1].before, records[1].after));
     assert_eq!(records[2].after, records[0].before, "the content is as it was at first");
-    assert_eq!(audit::verify(records.iter(), machine.state.audit_head()), Ok(3));
+    assert_eq!(audit::verify_audit_chain(records.iter(), machine.state.audit_head()), Ok(3));
 }
 
 #[test]
@@ -50,8 +50,10 @@ fn the_words_of_a_worker_are_cut_to_a_bearable_length() {
     let id = machine.trigger();
     machine.perform(id, &[crate::process::attempt::Step::Prepare]);
     let message = "ä".repeat(1_000_000);
-    let failure =
-        crate::process::attempt::Failure { class: crate::process::attempt::FailureClass::Retryable, message };
+    let failure = crate::process::attempt::StepFailure {
+        class: crate::process::attempt::FailureClass::Retryable,
+        message,
+    };
     let outcome = crate::process::attempt::StepOutcome::Failed { failure, retry_after: Span(0) };
     machine.attempt(
         crate::process::attempt::Job::Rotation(id),

@@ -5,10 +5,10 @@ use super::{Machine, name};
 use crate::{
     caps,
     command::{
-        ApproveGrant, DenyGrant, EndGrant, Finish, PutTarget, RemoveTarget, RequestGrant, RevealGrant,
+        ApproveGrant, DenyGrant, EndGrant, FinishAttempt, PutTarget, RemoveTarget, RequestGrant, RevealGrant,
         ReviewGrant,
     },
-    feed::event::{EventKind, ReasonCode, Subject},
+    feed::event::{EventKind, ReasonCode, RevocationSubject},
     name::GrantId,
     outcome::CommandEffect,
     process::{
@@ -135,7 +135,7 @@ fn nobody_decides_on_their_own_request() {
 #[test]
 fn a_request_lapses_when_nobody_decides() {
     let mut machine = requested();
-    machine.wait(Span(caps::REQUEST_LAPSES_AFTER.0 - 1));
+    machine.wait(Span(caps::GRANT_REQUEST_TTL.0 - 1));
     assert_eq!(stage(&machine), GrantStage::Requested);
     machine.now = machine.now.plus(Span(1));
     machine.refused_by("bob", Code::WrongStage, ApproveGrant { id: ID });
@@ -219,7 +219,7 @@ fn an_install_in_flight_at_the_end_must_be_over_before_the_user_is_removed() {
     let outcome = StepOutcome::Done { note: String::new() };
     machine.wait_until(Time(deadline.0 - 1));
     machine.refused(Code::NotYet, begin(JOB, Step::Retire));
-    machine.ok_by("node-1", Finish { job: JOB, fence, outcome });
+    machine.ok_by("node-1", FinishAttempt { job: JOB, fence, outcome });
     assert_eq!(stage(&machine), GrantStage::Retire, "its outcome does not count");
     perform(&mut machine, &EXIT);
 }
@@ -279,7 +279,7 @@ fn its_end_is_never_given_up() {
 #[test]
 fn a_revocation_ends_it_and_is_told_at_once() {
     let mut machine = active();
-    let subject = Subject::Grant(ID);
+    let subject = RevocationSubject::Grant(ID);
     machine.refused(Code::OutOfRange, revoke(subject.clone(), ReasonCode::Hold));
     let first = machine.ok_by("carol", revoke(subject.clone(), ReasonCode::PrivilegeWithdrawn));
     assert_eq!(machine.feed(), [EventKind::GrantEnded]);
@@ -298,14 +298,14 @@ fn a_user_name_that_no_target_takes_is_refused() {
     let fence = machine.begin(JOB, Step::Prepare);
     for username in [String::new(), "x".repeat(caps::USERNAME_BYTES + 1)] {
         let outcome = prepared_for(&username);
-        machine.refused(Code::OutcomeMismatch, Finish { job: JOB, fence, outcome });
+        machine.refused(Code::OutcomeMismatch, FinishAttempt { job: JOB, fence, outcome });
     }
 }
 
 #[test]
 fn grants_that_are_over_are_forgotten_beyond_the_newest() {
     let mut machine = requested();
-    for id in 2..=u64::try_from(caps::ENDED_GRANTS).unwrap() + 3 {
+    for id in 2..=u64::try_from(caps::MAX_ENDED_GRANTS).unwrap() + 3 {
         // Not through the machine, which would check the whole state after each command.
         let deny = DenyGrant { id: GrantId(id), reason: "no".into() };
         for (actor, command) in [("alice", request().into()), ("bob", deny.into())] {
@@ -314,7 +314,7 @@ fn grants_that_are_over_are_forgotten_beyond_the_newest() {
         }
     }
     machine.state.assert_derived();
-    assert_eq!(machine.state.grants().len(), caps::ENDED_GRANTS + 1);
+    assert_eq!(machine.state.grants().len(), caps::MAX_ENDED_GRANTS + 1);
     assert!(machine.state.grants().contains(&ID), "an open one is kept whatever its age");
     assert!(!machine.state.grants().contains(&GrantId(3)) && machine.state.grants().contains(&GrantId(4)));
 }

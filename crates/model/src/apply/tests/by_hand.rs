@@ -7,7 +7,7 @@ use crate::{
     name::{NodeId, RotationId},
     process::{
         attempt::{Job, Step, StepOutcome},
-        rotation::Stage,
+        rotation::RotationStage,
     },
     refusal::Code,
     resource::credential::{Strategy, VersionState},
@@ -38,20 +38,24 @@ fn a_rotation_goes_on_when_a_person_has_done_their_part_twice() {
     machine.refused(Code::InvalidRequest, confirm(id, None));
     machine.attempt(job, Step::Prepare, StepOutcome::Reserved { principal: "shop".into() });
 
-    assert_eq!(machine.state.waits_for_person(job), Some(Step::Install));
-    assert!(machine.state.work(NodeId(1), machine.now).is_empty(), "no worker begins it");
+    assert_eq!(machine.state.pending_manual_step(job), Some(Step::Install));
+    assert!(machine.state.collect_ready_work(NodeId(1), machine.now).is_empty(), "no worker begins it");
     machine.refused(Code::InvalidRequest, confirm(id, None));
     machine.refused(Code::TextRequired, ConfirmStep { evidence: String::new(), ..confirm(id, Some("k")) });
     machine.ok_by("bob", confirm(id, Some("key-2")));
-    assert_eq!(machine.stage(id), Stage::Publish, "their word covers the first login");
-    assert_eq!(machine.state.work(NodeId(1), machine.now).len(), 1, "stores are flipped by a worker");
+    assert_eq!(machine.stage(id), RotationStage::Publish, "their word covers the first login");
+    assert_eq!(
+        machine.state.collect_ready_work(NodeId(1), machine.now).len(),
+        1,
+        "stores are flipped by a worker"
+    );
     machine.perform(id, &[Step::Publish]);
 
     machine.wait_until(machine.rotation(id).drain_until.unwrap());
-    assert_eq!(machine.state.waits_for_person(job), Some(Step::Retire));
+    assert_eq!(machine.state.pending_manual_step(job), Some(Step::Retire));
     machine.refused(Code::InvalidRequest, confirm(id, Some("key-3")));
     machine.ok_by("bob", confirm(id, None));
-    assert_eq!((machine.stage(id), machine.standing(1)), (Stage::Settled, VersionState::Destroyed));
+    assert_eq!((machine.stage(id), machine.standing(1)), (RotationStage::Settled, VersionState::Destroyed));
     let said = |passage: &crate::process::rotation::HistoryEntry| passage.note.contains("bob says so: INC-1");
     assert!(machine.rotation(id).history.iter().any(said));
     machine.refused(Code::RotationEnded, confirm(id, None));

@@ -9,13 +9,14 @@ use super::{
 use crate::{
     State,
     calls::{
-        CallGroup, CallOutcome, CallRetention, CallSummary, CallTotals, Chain, Head, RunKind, TaskCalls,
+        CallGroup, CallOutcome, CallRetention, CallSummary, CallTotals, CommittedChain, RunChainHead,
+        RunKind, TaskCalls,
     },
     caps,
     command::{Command, CommitSegment, PutConsumer, PutLeaseTemplate, StartTask},
     name::GrantId,
     outcome::CommandEffect,
-    process::{task::TaskStep, task_receipt::Retention},
+    process::{task::TaskStep, task_receipt::ReceiptRetention},
     refusal::Code,
     resource::consumer::ConsumerSettings,
     resource::consumer::Subscription,
@@ -51,12 +52,12 @@ fn a_forgotten_chain_that_is_committed_again_counts_once() {
     let now = machine.now;
     machine.ok(segment(1, now, vec![summary("t", now), summary("t", now)]));
     machine.wait(Span::seconds(1));
-    for number in 0..caps::CHAINS {
+    for number in 0..caps::MAX_CHAINS_PER_GATE {
         let mut chain = [0; 32];
         chain[..8].copy_from_slice(&(number as u64).to_le_bytes());
         machine.ok(CommitSegment { chain, ..segment(1, now, Vec::new()) });
     }
-    assert_eq!(machine.state.chains().len(), caps::CHAINS);
+    assert_eq!(machine.state.chains().len(), caps::MAX_CHAINS_PER_GATE);
     assert_eq!(machine.ok(segment(1, now, vec![summary("t", now)])), CommandEffect::Changed);
     assert_eq!(done(&machine), [2]);
 }
@@ -94,7 +95,10 @@ fn a_flood_of_varied_requests_hides_no_refusal_and_no_approval() {
     requests.push(group("q0", CallOutcome::Done, ""));
     machine.ok(segment(1, now, vec![CallSummary { requests, ..summary("t", now) }]));
     let listed = rows(&machine).remove(0).requests;
-    assert_eq!((listed.len(), listed[0].count), (caps::CALL_GROUPS + caps::CALL_GROUPS_OF_RULE + 2, 2));
+    assert_eq!(
+        (listed.len(), listed[0].count),
+        (caps::MAX_CALL_GROUPS + caps::MAX_CALL_GROUPS_PER_RULE + 2, 2)
+    );
     let [.., refused, approved] = listed.as_slice() else { panic!("{listed:?}") };
     assert_eq!((refused.reason.as_str(), refused.what.len()), ("no-salaries", caps::CALL_TEXT_BYTES));
     assert_eq!(approved.approved_by, "ann");
@@ -121,15 +125,16 @@ fn calls_belong_to_their_run_whatever_the_clock_of_the_gate_says() {
     machine.ok(segment(1, behind(machine.now), summaries));
     let starts: Vec<Time> = machine.state.task_records().map(|it| it.started).collect();
     assert_eq!(machine.state.task_calls().iter().map(|(key, _)| key.2).collect::<Vec<_>>(), starts);
-    assert_eq!(machine.state.gate_use(&name("report"), "nightly", machine.now), (2, 30));
+    assert_eq!(machine.state.committed_gate_usage(&name("report"), "nightly", machine.now), (2, 30));
 }
 
 #[test]
 fn a_named_task_has_a_new_run_after_a_pause_and_a_fixed_password_each_day() {
     let mut machine = machine();
     let lease = GrantId::lease(1);
-    let used =
-        |machine: &Machine, later| machine.state.gate_use(&name("report"), "named", machine.now.plus(later));
+    let used = |machine: &Machine, later| {
+        machine.state.committed_gate_usage(&name("report"), "named", machine.now.plus(later))
+    };
     for (number, pause) in [(1, Span::minutes(5)), (2, Span::days(1)), (3, Span(0))] {
         let now = machine.now;
         let named =
@@ -139,7 +144,7 @@ fn a_named_task_has_a_new_run_after_a_pause_and_a_fixed_password_each_day() {
     }
     assert_eq!(done(&machine), [2, 1, 2, 1]);
     assert_eq!(rows(&machine)[0].closed, [lease].into());
-    assert_eq!([used(&machine, caps::RUN_PAUSE), used(&machine, Span::hours(2))], [(2, 30), (0, 0)]);
+    assert_eq!([used(&machine, caps::RUN_IDLE_TIMEOUT), used(&machine, Span::hours(2))], [(2, 30), (0, 0)]);
 }
 
 #[test]
@@ -153,21 +158,21 @@ fn a_busy_identity_pushes_out_only_its_own_calls_and_that_is_known() {
     });
     machine.ok(segment(1, machine.now, noisy.chain([summary("quiet", began)]).collect()));
     let bytes: u64 = machine.state.call_retentions.values().map(|row| row.0.bytes).sum();
-    machine.state.forget_calls(bytes - 1);
+    machine.state.prune_calls(bytes - 1);
     assert_eq!(rows(&machine).len(), 37);
-    let forgotten = ["report", "agent"].map(|it| machine.state.calls_forgotten_until(&name(it)));
+    let forgotten = ["report", "agent"].map(|it| machine.state.calls_pruned_until(&name(it)));
     assert_eq!(forgotten, [None, Some(began.plus(Span(4)))]);
 }
 
 #[test]
 fn rows_keep_their_numbers_and_fields() {
-    assert_eq!([Chain::TAG, TaskCalls::TAG, CallRetention::TAG], [165, 166, 167]);
-    let chain = Chain { number: 1, hash: [2; 32], sealed: Time(3), committed: Time(4) };
-    let retention = CallRetention(Retention { bytes: 5, forgotten_until: Some(Time(6)) });
+    assert_eq!([CommittedChain::TAG, TaskCalls::TAG, CallRetention::TAG], [165, 166, 167]);
+    let chain = CommittedChain { number: 1, hash: [2; 32], sealed: Time(3), committed: Time(4) };
+    let retention = CallRetention(ReceiptRetention { bytes: 5, forgotten_until: Some(Time(6)) });
     let small = postcard::to_stdvec(&(chain, retention)).unwrap();
     assert_eq!(small, [&[1][..], &[2; 32], &[3, 4, 5, 1, 6]].concat());
     let (from, until) = (Time(7), Time(8));
-    let head = Head {
+    let head = RunChainHead {
         gate: name("g"),
         chain: [3; 32],
         first: 4,

@@ -11,11 +11,12 @@ use crate::{
     access::token::Role,
     caps,
     command::{
-        AddDataKey, ApproveGrant, CheckedLogin, CheckedStores, ConfirmStep, DenyGrant, EndGrant, IssueToken,
+        AddDataKey, ApproveGrant, ConfirmStep, DenyGrant, EndGrant, IssueToken, LoginCheckResult,
         PutIdentity, PutNotification, PutTarget, RaiseLevel, RecordCertificate, RecordDeparture,
-        RecordLoginChecks, RecordNews, RequestGrant, Reseal, ResealedValue, StampedCommand,
+        RecordLoginChecks, RecordNotificationDelivery, RequestGrant, ResealValues, ResealedValue,
+        StampedCommand, StoreCheckResult,
     },
-    feed::event::{ReasonCode, Subject},
+    feed::event::{ReasonCode, RevocationSubject},
     finding::{Finding, Kind},
     level::Level,
     name::{GrantId, NodeId},
@@ -23,8 +24,8 @@ use crate::{
     process::attempt::{FailureClass, Job, Liveness, Step},
     refusal::Code,
     resource::notification::NotificationSettings,
-    resource::notification::{Notification, Selector},
-    sealed::Place,
+    resource::notification::{Notification, ResourceSelector},
+    sealed::SecretLocation,
     time::{Span, Time},
 };
 
@@ -67,17 +68,21 @@ fn of(machine: &Machine, kind: Kind) -> Vec<Finding> {
         settings: NotificationSettings { events: [kind].into(), ..Default::default() },
         ..row(machine, "ops")
     };
-    machine.state.conditions(&row, machine.now, &BTreeMap::new())
+    machine.state.findings_for_notification(&row, machine.now, &BTreeMap::new())
 }
 
 /// Sends pending findings as a leader does, and returns their keys.
 fn tell(machine: &mut Machine, text: &str) -> Vec<String> {
     let row = row(machine, text);
-    let news = row.news(machine.state.conditions(&row, machine.now, &BTreeMap::new()), machine.now);
-    let told: Vec<String> = news.told.iter().map(Finding::key).collect();
+    let news = row.pending_changes(
+        machine.state.findings_for_notification(&row, machine.now, &BTreeMap::new()),
+        machine.now,
+    );
+    let told: Vec<String> = news.to_send.iter().map(Finding::key).collect();
     if !news.is_empty() {
-        let (empty, over, counted) = (RecordNews::empty(row.name, row.since), news.over, news.counted);
-        machine.ok_by("system", RecordNews { told: told.clone(), over, counted, ..empty });
+        let (empty, over, counted) =
+            (RecordNotificationDelivery::empty(row.name, row.since), news.cleared, news.counted);
+        machine.ok_by("system", RecordNotificationDelivery { told: told.clone(), over, counted, ..empty });
     }
     told
 }
@@ -90,7 +95,7 @@ fn a_grant_that_waits_is_told_with_the_next_command_until_somebody_decides() {
     assert_eq!((found.key().as_str(), found.since), ("grant-waiting grant/bg-1", START));
     assert_eq!(found.text, "alice requests the role `reader` at `db` for 45m: orders are stuck (INC-7)");
     assert_eq!(
-        (found.next.as_str(), &found.owners[..]),
+        (found.next_step.as_str(), &found.owners[..]),
         ("revolve breakglass approve bg-1", &["payments".to_owned()][..])
     );
     machine.ok_by("bob", ApproveGrant { id: GrantId(1) });
@@ -122,7 +127,10 @@ fn a_message_that_did_not_arrive_is_tried_again_and_a_new_address_is_told_everyt
     let failure = Some(("no connection".to_owned(), Span::seconds(2)));
     for _ in 0..2 {
         let (name, failure) = (name.clone(), failure.clone());
-        machine.ok_by("system", RecordNews { failure, ..RecordNews::empty(name, since) });
+        machine.ok_by(
+            "system",
+            RecordNotificationDelivery { failure, ..RecordNotificationDelivery::empty(name, since) },
+        );
     }
     let failed = row(&machine, "ops").failure.unwrap();
     assert_eq!((failed.attempts, failed.why.as_str()), (2, "no connection"));
@@ -135,7 +143,10 @@ fn a_message_that_did_not_arrive_is_tried_again_and_a_new_address_is_told_everyt
     assert_eq!(machine.ok(notification("ops")), CommandEffect::Unchanged);
     let params = BTreeMap::from([("host".to_owned(), "another".to_owned())]);
     machine.ok(PutNotification { params, ..notification("ops") });
-    let late = RecordNews { told: vec!["x".into()], ..RecordNews::empty(name, since) };
+    let late = RecordNotificationDelivery {
+        told: vec!["x".into()],
+        ..RecordNotificationDelivery::empty(name, since)
+    };
     machine.refused_by("system", Code::Conflict, late);
     assert_eq!(tell(&mut machine, "ops").len(), 1);
 }
@@ -143,13 +154,13 @@ fn a_message_that_did_not_arrive_is_tried_again_and_a_new_address_is_told_everyt
 #[test]
 fn of_many_the_first_are_told_and_that_there_are_more() {
     let mut machine = machine();
-    for _ in 0..caps::CONDITIONS + 5 {
+    for _ in 0..caps::MAX_FINDINGS_PER_KIND + 5 {
         machine.ok(request());
     }
     let found = of(&machine, Kind::GrantWaiting);
-    assert_eq!(found.len(), caps::CONDITIONS + 1);
+    assert_eq!(found.len(), caps::MAX_FINDINGS_PER_KIND + 1);
     assert_eq!(found.last().unwrap().text, "more than 50 grants wait for approval");
-    assert_eq!(tell(&mut machine, "ops").len(), caps::CONDITIONS + 1);
+    assert_eq!(tell(&mut machine, "ops").len(), caps::MAX_FINDINGS_PER_KIND + 1);
     assert_eq!(tell(&mut machine, "ops"), Vec::<String>::new());
 }
 
@@ -157,23 +168,33 @@ fn of_many_the_first_are_told_and_that_there_are_more() {
 fn what_was_not_selected_is_not_told() {
     let mut machine = machine();
     machine.ok(request());
-    let found = |selector: Selector| {
+    let found = |selector: ResourceSelector| {
         let row = Notification {
             settings: NotificationSettings { selector, ..Default::default() },
             ..row(&machine, "ops")
         };
-        machine.state.conditions(&row, machine.now.plus(Span::days(30)), &[(NodeId(3), START)].into())
+        machine.state.findings_for_notification(
+            &row,
+            machine.now.plus(Span::days(30)),
+            &[(NodeId(3), START)].into(),
+        )
     };
     let texts = |text: &str| vec![text.to_owned()];
     let kinds = |selector| found(selector).iter().map(|it| it.kind).collect::<Vec<_>>();
     let all = [Kind::ScheduleOverdue, Kind::GrantWaiting, Kind::NodeAway, Kind::BackupOld];
-    assert_eq!(kinds(Selector::default()), all);
-    let of_owner = |owner: &str| Selector { owners: texts(owner), ..Selector::default() };
+    assert_eq!(kinds(ResourceSelector::default()), all);
+    let of_owner = |owner: &str| ResourceSelector { owners: texts(owner), ..ResourceSelector::default() };
     assert_eq!((kinds(of_owner("Payments")), kinds(of_owner("others"))), (all[..2].to_vec(), vec![]));
     let environments = texts("test");
-    assert_eq!(kinds(Selector { environments, ..Selector::default() }), []);
-    assert_eq!(kinds(Selector { targets: [name("db")].into(), ..Selector::default() }), all[..2]);
-    assert_eq!(kinds(Selector { targets: [name("cache")].into(), ..Selector::default() }), []);
+    assert_eq!(kinds(ResourceSelector { environments, ..ResourceSelector::default() }), []);
+    assert_eq!(
+        kinds(ResourceSelector { targets: [name("db")].into(), ..ResourceSelector::default() }),
+        all[..2]
+    );
+    assert_eq!(
+        kinds(ResourceSelector { targets: [name("cache")].into(), ..ResourceSelector::default() }),
+        []
+    );
 }
 
 #[test]
@@ -184,18 +205,19 @@ fn rotations_and_logins_that_need_a_person_are_found() {
     machine.attempt(Job::Rotation(rotation), Step::Install, failed(FailureClass::Permanent, Span(0)));
     let [found] = &of(&machine, Kind::RotationQuarantined)[..] else { panic!("one") };
     assert!(found.text.contains("`orders-db` has stopped") && found.text.ends_with("it failed"), "{found:?}");
-    assert_eq!(found.next, "revolve rotation get rot-1");
+    assert_eq!(found.next_step, "revolve rotation get rot-1");
 
     let found = Liveness::Refused;
-    let look = CheckedLogin { credential: name("orders-db"), version: 1, found, note: "no such user".into() };
+    let look =
+        LoginCheckResult { credential: name("orders-db"), version: 1, found, note: "no such user".into() };
     machine.ok(RecordLoginChecks { login_checks: vec![look], stores: vec![] });
     let [found] = &of(&machine, Kind::LoginRefused)[..] else { panic!("one") };
     assert_eq!(found.key(), "login-refused credential/orders-db");
     assert!(found.text.ends_with("no such user"), "{found:?}");
 
     let (credential, wrong) = (name("orders-db"), "store `vault`: the token has ended".to_owned());
-    let stores = vec![CheckedStores { credential, version: 1, wrong, mended: String::new() }];
-    let look = CheckedLogin {
+    let stores = vec![StoreCheckResult { credential, version: 1, wrong, mended: String::new() }];
+    let look = LoginCheckResult {
         credential: name("orders-db"),
         version: 1,
         found: Liveness::Live,
@@ -236,7 +258,7 @@ fn consumers_reviews_and_ends_are_found_when_their_time_has_come() {
     let mut machine = machine();
     machine.ok(consumer("edge", true));
     machine.ok(consumer("archive", false));
-    machine.ok(revoke(Subject::Version(name("orders-db"), 1), ReasonCode::Hold));
+    machine.ok(revoke(RevocationSubject::Version(name("orders-db"), 1), ReasonCode::Hold));
     assert_eq!(of(&machine, Kind::ReceiptOverdue), []);
     machine.wait(Span::minutes(5));
     let [found] = &of(&machine, Kind::ReceiptOverdue)[..] else { panic!("one, the other is optional") };
@@ -287,7 +309,7 @@ fn an_ended_grant_is_to_be_reviewed_within_a_day() {
     assert_eq!(of(&machine, Kind::ReviewOverdue), []);
     machine.wait(Span::days(1));
     let [found] = &of(&machine, Kind::ReviewOverdue)[..] else { panic!("one") };
-    assert_eq!(found.next, "revolve breakglass review bg-1 --note NOTE");
+    assert_eq!(found.next_step, "revolve breakglass review bg-1 --note NOTE");
 }
 
 #[test]
@@ -295,7 +317,9 @@ fn a_node_that_is_back_within_a_minute_is_no_news() {
     let machine = machine();
     let row = row(&machine, "ops");
     let silent = BTreeMap::from([(NodeId(3), START)]);
-    let told = |now: Time| row.news(machine.state.conditions(&row, now, &silent), now).told.len();
+    let told = |now: Time| {
+        row.pending_changes(machine.state.findings_for_notification(&row, now, &silent), now).to_send.len()
+    };
     assert_eq!((told(START.plus(Span::seconds(59))), told(START.plus(Span::seconds(60)))), (0, 1));
 }
 
@@ -307,20 +331,20 @@ fn its_secrets_are_sealed_anew_with_all_others() {
     let access = Some(super::keys::under(1, 5));
     machine.ok(PutNotification { access, ..notification("ops") });
     machine.ok(key(2));
-    let place = Place::Notification(name("ops"));
+    let place = SecretLocation::Notification(name("ops"));
     assert_eq!(place.to_string(), "notification/ops/access");
-    let was = machine.state.sealed_at(&place).unwrap().digest();
-    assert_eq!(machine.state.sealed_after(Some(&Place::Grant(GrantId(9)))).count(), 1);
+    let was = machine.state.sealed_value_at(&place).unwrap().digest();
+    assert_eq!(machine.state.sealed_values_after(Some(&SecretLocation::Grant(GrantId(9)))).count(), 1);
     let values = vec![ResealedValue { place, was, sealed: super::keys::under(2, 5) }];
-    machine.ok(Reseal { from: 1, values });
-    assert_eq!((machine.state.sealed_under(1), machine.state.sealed_under(2)), (0, 1));
+    machine.ok(ResealValues { from: 1, values });
+    assert_eq!((machine.state.count_sealed_under(1), machine.state.count_sealed_under(2)), (0, 1));
 }
 
 #[test]
 fn a_declaration_that_makes_no_sense_is_refused() {
     let mut machine = machine();
     machine.refused(Code::OwnerRequired, PutNotification { owner: " ".into(), ..notification("a") });
-    let selector = Selector { targets: [name("none")].into(), ..Selector::default() };
+    let selector = ResourceSelector { targets: [name("none")].into(), ..ResourceSelector::default() };
     machine.refused(
         Code::UnknownTarget,
         PutNotification {
@@ -341,17 +365,26 @@ fn come_and_go(machine: &mut Machine, kind: Kind, lasts: Span) -> Vec<String> {
         since: machine.now,
         text,
         owners: vec![],
-        next: none(),
+        next_step: none(),
         cause: none(),
         is_about_revocation: false,
     };
     let mut sent = Vec::new();
     for (open, wait) in [(vec![finding.clone()], lasts), (vec![finding], Span(1)), (vec![], Span::hours(1))] {
         let row = row(machine, "ops");
-        let news = row.news(open, machine.now);
-        let (told, over, counted) = (news.told.iter().map(Finding::key).collect(), news.over, news.counted);
-        machine.ok_by("system", RecordNews { told, over, counted, ..RecordNews::empty(row.name, row.since) });
-        sent.extend(news.told.into_iter().map(|it| it.text));
+        let news = row.pending_changes(open, machine.now);
+        let (told, over, counted) =
+            (news.to_send.iter().map(Finding::key).collect(), news.cleared, news.counted);
+        machine.ok_by(
+            "system",
+            RecordNotificationDelivery {
+                told,
+                over,
+                counted,
+                ..RecordNotificationDelivery::empty(row.name, row.since)
+            },
+        );
+        sent.extend(news.to_send.into_iter().map(|it| it.text));
         machine.wait(wait);
     }
     sent
@@ -367,7 +400,7 @@ fn a_finding_that_comes_and_goes_is_sent_twice_and_then_daily_with_its_count() {
     assert!(second.starts_with("late; this comes and goes, 2 times since 20"), "{second}");
     assert!(daily.contains(" 26 times since "), "{daily}");
 
-    let lasting = come_and_go(&mut machine, Kind::ReceiptOverdue, caps::RECURRENCE_TOLD_AFTER);
+    let lasting = come_and_go(&mut machine, Kind::ReceiptOverdue, caps::RECURRENCE_NOTIFY_AFTER);
     assert!(matches!(&lasting[..], [one] if one.contains(" 31 times ")), "{lasting:?}");
     machine.wait(caps::RECURRENCE_QUIET);
     assert_eq!(come_and_go(&mut machine, Kind::ReceiptOverdue, Span(1)), ["late"], "it was forgotten");
@@ -380,10 +413,15 @@ fn lateness_with_a_revocation_is_sent_however_often_a_consumer_was_late_before()
     for _ in 0..3 {
         come_and_go(&mut machine, Kind::ReceiptOverdue, Span(1));
     }
-    machine.ok(revoke(Subject::Credential(machine.credential().name), ReasonCode::KeyCompromise));
+    machine.ok(revoke(RevocationSubject::Credential(machine.credential().name), ReasonCode::KeyCompromise));
     machine.wait(Span::minutes(6));
-    let late = machine.state.found([Kind::ReceiptOverdue], &Selector::default(), machine.now, &[].into());
-    assert_eq!(row(&machine, "ops").news(late, machine.now).told.len(), 1);
+    let late = machine.state.findings_of_kinds(
+        [Kind::ReceiptOverdue],
+        &ResourceSelector::default(),
+        machine.now,
+        &[].into(),
+    );
+    assert_eq!(row(&machine, "ops").pending_changes(late, machine.now).to_send.len(), 1);
 }
 
 #[test]
@@ -407,7 +445,7 @@ fn a_refused_word_of_what_was_told_is_audited_from_the_third_level_on() {
         machine.ok(RaiseLevel { to: level });
         let before = machine.state.audit_head().sequence;
         let (name, since) = ("nobody".parse().unwrap(), Time(0));
-        let news = RecordNews::empty(name, since);
+        let news = RecordNotificationDelivery::empty(name, since);
         let news = StampedCommand { at: machine.now, actor: "system".into(), command: news.into() };
         machine.state.apply(&news).unwrap_err();
         assert_eq!(machine.state.audit_head().sequence - before, records, "{level:?}");
@@ -478,5 +516,5 @@ fn a_token_of_a_workload_without_an_end_is_found() {
     };
     machine.ok(token);
     let [found] = &of(&machine, Kind::TokenUnending)[..] else { panic!("one") };
-    assert_eq!(found.next, "revolve token issue NEW-NAME --role workload --identity orders");
+    assert_eq!(found.next_step, "revolve token issue NEW-NAME --role workload --identity orders");
 }

@@ -5,14 +5,14 @@ use super::{Machine, name};
 use crate::{
     State, caps,
     command::{
-        Adopt, PutCredential, PutIdentity, PutStore, PutTarget, RaiseLevel, RemoveIdentity, RemoveStore,
-        RemoveTarget, StampedCommand,
+        AdoptedSecret, PutCredential, PutIdentity, PutStore, PutTarget, RaiseLevel, RemoveIdentity,
+        RemoveStore, RemoveTarget, StampedCommand,
     },
     level::Level,
     outcome::CommandEffect,
     refusal::Code,
     resource::{
-        credential::{Exception, Placement, Strategy},
+        credential::{RuleException, SecretPlacement, Strategy},
         target::{Alphabet, SecretPolicy},
     },
     table::LoadError,
@@ -23,8 +23,8 @@ fn store(text: &str) -> PutStore {
     PutStore { name: name(text), kind: "file".into(), params: [].into(), access: None }
 }
 
-fn place(store: &str, path: &str) -> Placement {
-    Placement { store: name(store), path: path.into(), keys: Default::default() }
+fn place(store: &str, path: &str) -> SecretPlacement {
+    SecretPlacement { store: name(store), path: path.into(), keys: Default::default() }
 }
 
 #[test]
@@ -134,16 +134,16 @@ fn one_credential_serves_one_workload_unless_someone_answers_for_more() {
     machine.refused(Code::SharedExceptionRequired, put());
     let foreign = PutCredential { workloads: vec!["someone-else".into()], ..put() };
     machine.refused(Code::SharedExceptionRequired, foreign);
-    let exception = Exception {
+    let exception = RuleException {
         owner: "payments".into(),
         reason: "batch is being split off".into(),
         ends: START.plus(Span::days(30)),
     };
-    let excused = |shared: Exception| PutCredential { shared: Some(shared), ..put() };
+    let excused = |shared: RuleException| PutCredential { shared: Some(shared), ..put() };
     let spoilt = [
-        Exception { owner: String::new(), ..exception.clone() },
-        Exception { reason: " ".into(), ..exception.clone() },
-        Exception { ends: START, ..exception.clone() },
+        RuleException { owner: String::new(), ..exception.clone() },
+        RuleException { reason: " ".into(), ..exception.clone() },
+        RuleException { ends: START, ..exception.clone() },
     ];
     for shared in spoilt {
         machine.refused(Code::SharedExceptionRequired, excused(shared));
@@ -184,8 +184,8 @@ fn a_value_is_adopted_once_for_a_new_credential_and_one_of_its_users() {
     let mut machine = Machine::with_target();
     let put = |adopt| PutCredential { adopt: Some(adopt), ..credential("orders-db", alternating()) };
     let good = adopt(&alternating());
-    machine.refused(Code::Conflict, put(Adopt { version: 2, ..good.clone() }));
-    machine.refused(Code::OutOfRange, put(Adopt { username: "stranger".into(), ..good.clone() }));
+    machine.refused(Code::Conflict, put(AdoptedSecret { version: 2, ..good.clone() }));
+    machine.refused(Code::OutOfRange, put(AdoptedSecret { username: "stranger".into(), ..good.clone() }));
     machine.ok(put(good.clone()));
     assert_eq!(machine.credential().current, Some(1));
     machine.refused(Code::AlreadyExists, put(good));

@@ -9,19 +9,19 @@ use super::{
 };
 use crate::{
     access::{
-        decision::{Decision, Verdict},
-        token::{Role, Terms},
+        decision::{DecisionVerdict, PolicyDecision},
+        token::{Role, TokenTerms},
     },
     command::{
         Command, DeclareTask, EnterStep, IssueLease, IssueToken, LockIdentity, PutIdentity, PutLeaseTemplate,
-        RemoveIdentity, RenewLease, StartTask, acting,
+        RemoveIdentity, RenewLease, StartTask, actor_with_token,
     },
     finding::Kind,
     name::GrantId,
     outcome::CommandEffect,
     process::task::{TaskLogin, TaskStep},
     refusal::Code,
-    resource::identity::{Authentication, DeclaredTasks},
+    resource::identity::{DeclaredTasks, WorkloadAuthentication},
     time::Span,
 };
 
@@ -127,8 +127,9 @@ fn another_run_neither_uses_nor_ends_a_bound_task() {
 #[test]
 fn a_task_holds_only_while_its_author_may_declare() {
     let (mut machine, report, queue) = stage();
-    let grown =
-        |machine: &Machine| machine.state.finding(Kind::PrivilegeGrown, "identity/report").map(|it| it.count);
+    let grown = |machine: &Machine| {
+        machine.state.recorded_finding(Kind::PrivilegeGrown, "identity/report").map(|it| it.count)
+    };
     let before = grown(&machine);
     machine.ok_by(&queue, declare("nightly"));
     machine.ok_by("ann", declare("by-hand"));
@@ -152,8 +153,9 @@ fn tasks_and_leases_record_who_asked_and_what_decided() {
     assert_eq!((declared.by.as_str(), declared.proof.as_str()), ("queue", "workload proof: sub of iss"));
 
     machine.ok_by(&report, enter("nightly", "read"));
-    let verdict = Verdict::Allowed { by: "policies `day`, `office`".into() };
-    let decision = Decision { policies: machine.state.policy_version(), verdict, request: "{}".into() };
+    let verdict = DecisionVerdict::Allowed { by: "policies `day`, `office`".into() };
+    let decision =
+        PolicyDecision { policy_version: machine.state.policy_version(), verdict, request: "{}".into() };
     let id = lend(&mut machine, &decision.attach(&report), issue("nightly"));
     assert_eq!(lease(&machine, id).requester, "report");
     let origin = machine.state.origin_of(id).unwrap();
@@ -203,7 +205,7 @@ pub(super) fn stage() -> (Machine, String, String) {
 }
 
 fn report_with(from: &[&str]) -> PutIdentity {
-    let authentication = Authentication {
+    let authentication = WorkloadAuthentication {
         issuer: "https://issuer.example".into(),
         audience: "revolve".into(),
         claims: [("sub".into(), "report".into())].into(),
@@ -225,10 +227,10 @@ fn workload(machine: &mut Machine, text: &str, of: &str, claims: &[(&str, &str)]
         principal: of.into(),
         identity: Some(name(of)),
         reason: "sub of iss".into(),
-        terms: Terms::Exchanged { proof: [1; 32], from: String::new(), claims },
+        terms: TokenTerms::Exchanged { proof: [1; 32], from: String::new(), claims },
         ..token(&format!("exchanged.{text}"), Role::Workload)
     };
-    let actor = acting(of, &issue.name);
+    let actor = actor_with_token(of, &issue.name);
     machine.ok(issue);
     actor
 }
@@ -275,5 +277,8 @@ fn lend(machine: &mut Machine, actor: &str, command: IssueLease) -> GrantId {
 
 /// How often the identity was found outside of its task.
 fn found(machine: &Machine, identity: &str) -> u32 {
-    machine.state.finding(Kind::OutsideTask, &format!("identity/{identity}")).map_or(0, |row| row.count)
+    machine
+        .state
+        .recorded_finding(Kind::OutsideTask, &format!("identity/{identity}"))
+        .map_or(0, |row| row.count)
 }

@@ -9,10 +9,10 @@ use super::{
 };
 use crate::{
     access::token::Role,
-    command::{IssueToken, PauseSchedule, RaiseLevel, RecordDeparture, RecordRead},
+    command::{IssueToken, PauseSchedule, RaiseLevel, RecordDeparture, RecordSecretRead},
     finding::Kind,
     level::Level,
-    process::{attempt::Step, rotation::Cause},
+    process::{attempt::Step, rotation::RotationCause},
 };
 
 fn machine() -> Machine {
@@ -24,7 +24,7 @@ fn machine() -> Machine {
 fn read(machine: &mut Machine, version: u32) {
     machine.ok_by(
         "Ada",
-        RecordRead { credential: name("orders-db"), version, reader: None, address: String::new() },
+        RecordSecretRead { credential: name("orders-db"), version, reader: None, address: String::new() },
     );
 }
 
@@ -41,7 +41,7 @@ fn what_a_leaver_has_read_or_has_brought_is_rotated_once() {
         assert_eq!(machine.credential().rotation, None);
         leave(&mut machine, person);
         let id = machine.credential().rotation.unwrap();
-        assert_eq!(machine.rotation(id).cause, Cause::Departure);
+        assert_eq!(machine.rotation(id).cause, RotationCause::Departure);
         assert_eq!(objects(&machine, Kind::SecretExposed), ["credential/orders-db"]);
         machine.run(id);
         assert_eq!((machine.credential().current, machine.credential().rotation), (Some(2), None));

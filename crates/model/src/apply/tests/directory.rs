@@ -9,16 +9,16 @@ use super::{
     people::{account, departure, sign_in},
 };
 use crate::{
-    Restore,
+    RestoreParams,
     access::{
         departure::{DIRECTORY_REASON, DepartureSource},
         directory::{ActiveChange, DirectoryUser, EarlierName, UserChanges, UserOperation},
-        token::{Role, Terms},
+        token::{Role, TokenTerms},
     },
     caps,
     command::{ChangeDirectoryUser, Command, IssueToken, RaiseLevel, RecordDeparture},
     finding::Kind,
-    ledger::{BrokenLedger, FeedRecord},
+    ledger::{FeedRecord, LedgerChainError},
     level::Level,
     refusal::Code,
     table::{Row as _, encode},
@@ -118,8 +118,8 @@ fn a_successor_keeps_the_name_but_the_leavers_tokens_under_it_end() {
         sign_in(&mut machine, account("2", "ada@corp"));
         machine.ok(deactivate("1", "lovelace@corp"));
         assert_eq!(live_tokens(&machine), ["successor", "t-3"]);
-        assert_eq!(machine.state.left_as(&account("2", "ada@corp")), None);
-        assert!(machine.state.left_as(&account("1", "lovelace@corp")).is_some());
+        assert_eq!(machine.state.departure_name_of(&account("2", "ada@corp")), None);
+        assert!(machine.state.departure_name_of(&account("1", "lovelace@corp")).is_some());
     }
 }
 
@@ -134,7 +134,7 @@ fn a_successors_departure_spares_the_predecessor() {
     sign_in(&mut machine, account("2", "ada@corp"));
     machine.ok(deactivate("2", "ada@corp"));
     assert_eq!(live_tokens(&machine), ["t-1"]);
-    assert_eq!(machine.state.left_as(&account("1", "lovelace@corp")), None);
+    assert_eq!(machine.state.departure_name_of(&account("1", "lovelace@corp")), None);
     machine.ok(activate("1", "lovelace@corp"));
     assert!(machine.state.has_left("ada@corp"));
 }
@@ -198,7 +198,7 @@ fn a_directory_lifts_its_own_departures_from_before_level_4() {
 #[test]
 fn a_departure_leaves_the_tokens_of_machines_alone_and_names_them() {
     let for_consumer = |text| IssueToken { consumer: Some(name("billing")), ..token(text, Role::Consumer) };
-    let invitation = Terms::Invitation { network: name("dmz") };
+    let invitation = TokenTerms::Invitation { network: name("dmz") };
     let machines = [
         for_consumer("billing"),
         IssueToken { principal: "billing".into(), ..for_consumer("billing-2") },
@@ -242,7 +242,7 @@ fn every_token_of_a_person_ends() {
     machine.ok(token("ada", Role::Admin));
     machine.ok(of_ada("laptop", Role::Auditor));
     machine.ok(IssueToken { identity: Some(name("orders")), ..of_ada("debugging", Role::Workload) });
-    machine.ok(IssueToken { terms: Terms::Sliding, ..token("bob", Role::Admin) });
+    machine.ok(IssueToken { terms: TokenTerms::Sliding, ..token("bob", Role::Admin) });
     machine.ok(token("carol", Role::Approver));
     for person in ["ada", "bob", "carol"] {
         machine.ok(departure(person, true));
@@ -259,11 +259,11 @@ fn names_are_bounded_and_none_with_a_token_is_forgotten() {
     machine.refused(Code::TooLong, create("1", &"a".repeat(caps::DIRECTORY_TEXT_BYTES + 1)));
     machine.ok(create("1", "0@corp"));
     issue(&mut machine, "first", "0@corp");
-    for number in 0..2 * caps::EARLIER_NAMES {
+    for number in 0..2 * caps::MAX_EARLIER_NAMES {
         machine.ok(rename("1", &format!("{number}@corp"), &format!("{}@corp", number + 1)));
     }
     let user = machine.state.directory_users().get(&"1".to_owned()).unwrap().clone();
-    assert_eq!(user.earlier_names.len(), caps::EARLIER_NAMES);
+    assert_eq!(user.earlier_names.len(), caps::MAX_EARLIER_NAMES);
     machine.ok(deactivate("1", &user.name));
     assert_eq!(live_tokens(&machine), [""; 0]);
 }
@@ -282,8 +282,15 @@ fn a_restore_keeps_departures_and_directory_users() {
     machine.ok(delete("1", "robert@corp"));
 
     let (at, seen) = (machine.now, FeedRecord::default());
-    let how = Restore { at, by: "operator".into(), backup_at: at, accepted_loss: None, gap: 0, seen };
-    backup.restore(machine.state.drain_ledger().into_iter().map(Ok::<_, BrokenLedger>), &how).unwrap();
+    let how = RestoreParams {
+        at,
+        by: "operator".into(),
+        backup_at: at,
+        accepted_loss: None,
+        skipped_revisions: 0,
+        consumer_records: seen,
+    };
+    backup.restore(machine.state.drain_ledger().into_iter().map(Ok::<_, LedgerChainError>), &how).unwrap();
     let left: Vec<&str> = backup.departures().values().map(|row| row.owner.as_str()).collect();
     assert_eq!(left, ["ada@corp", "bob@corp", "early@corp", "robert@corp"]);
     assert!(backup.departures().iter().eq(machine.state.departures().iter()));

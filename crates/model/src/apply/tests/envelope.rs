@@ -9,15 +9,15 @@ use super::{
 use crate::{
     caps,
     command::{
-        ApproveGrant, DrillEnvelope, PrintEnvelope, RaiseLevel, RecordDeparture, RecordExpiringKey,
-        RecordOpening, RevealGrant, ReviewGrant, SealEnvelope,
+        ApproveGrant, DrillEnvelope, PrintEnvelope, RaiseLevel, RecordDeparture, RecordEnvelopeOpening,
+        RecordExpiringKey, RevealGrant, ReviewGrant, SealEnvelope,
     },
     finding::Kind,
     level::Level,
     name::GrantId,
     process::{
         attempt::{Job, Step, StepOutcome},
-        envelope::{ExpiringKey, Holder},
+        envelope::{EnvelopeKeyHolder, ExpiringKey},
         grant::GrantStage,
     },
     refusal::Code,
@@ -27,8 +27,8 @@ use crate::{
 const ID: GrantId = GrantId(1);
 const NONE: [&str; 0] = [];
 
-fn holder(name: &str) -> Holder {
-    Holder { name: name.into(), key: format!("age1{name}"), fingerprint: format!("age1{name}") }
+fn holder(name: &str) -> EnvelopeKeyHolder {
+    EnvelopeKeyHolder { name: name.into(), key: format!("age1{name}"), fingerprint: format!("age1{name}") }
 }
 
 pub(super) fn seal() -> SealEnvelope {
@@ -68,9 +68,9 @@ fn printed() -> Machine {
     machine
 }
 
-fn opening(machine: &Machine, id: GrantId) -> RecordOpening {
+fn opening(machine: &Machine, id: GrantId) -> RecordEnvelopeOpening {
     let tried = machine.state.sealed_envelope(id).unwrap().1.tried;
-    RecordOpening { id, tried, evidence: "a session".into() }
+    RecordEnvelopeOpening { id, tried, evidence: "a session".into() }
 }
 
 #[test]
@@ -79,8 +79,8 @@ fn no_single_person_can_be_given_an_envelope() {
     for threshold in [0, 1, 4] {
         machine.refused(Code::OutOfRange, SealEnvelope { threshold, ..seal() });
     }
-    let same_name = Holder { name: "Dan".into(), ..holder("erin") };
-    let same_key = Holder { name: "erin".into(), ..holder("dan") };
+    let same_name = EnvelopeKeyHolder { name: "Dan".into(), ..holder("erin") };
+    let same_key = EnvelopeKeyHolder { name: "erin".into(), ..holder("dan") };
     for other in [same_name, same_key, holder("a\nb")] {
         machine.refused(Code::InvalidRequest, SealEnvelope { holders: vec![holder("dan"), other], ..seal() });
     }
@@ -95,7 +95,7 @@ fn a_sealed_envelope_is_quiet_until_a_drill_or_its_end_is_due() {
         assert_eq!(objects(&machine, kind), NONE);
     }
     for _ in 0..3 {
-        machine.wait(Span(caps::ENVELOPE_DRILL_EVERY.0 - 1));
+        machine.wait(Span(caps::ENVELOPE_DRILL_INTERVAL.0 - 1));
         assert_eq!(objects(&machine, Kind::EnvelopeDue), NONE);
         machine.wait(Span(1));
         machine.ok(DrillEnvelope { id: ID, has_passed: false });
@@ -104,7 +104,7 @@ fn a_sealed_envelope_is_quiet_until_a_drill_or_its_end_is_due() {
     }
     machine.wait(Span::days(160));
     assert_eq!(objects(&machine, Kind::EnvelopeDue), ["grant/bg-1/end"]);
-    machine.wait(caps::ENVELOPE_ENDS_SOON);
+    machine.wait(caps::ENVELOPE_EXPIRY_WARNING);
     assert_eq!(machine.state.grants().get(&ID).unwrap().stage, GrantStage::Retire);
 }
 

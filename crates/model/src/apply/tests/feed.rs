@@ -4,10 +4,10 @@ use super::machine::{consumer, revoke, schedule};
 use super::{Machine, name};
 use crate::{
     caps,
-    command::{Deliver, PutConsumer, PutSchedule, RemoveConsumer},
-    feed::event::{ReasonCode, Subject},
+    command::{PutConsumer, PutSchedule, RecordDelivery, RemoveConsumer},
+    feed::event::{ReasonCode, RevocationSubject},
     outcome::CommandEffect,
-    process::rotation::Stage,
+    process::rotation::RotationStage,
     refusal::Code,
     resource::{consumer::Subscription, schedule::RotationPolicy},
     time::Span,
@@ -25,17 +25,17 @@ fn revisions_are_dense_and_a_consumer_is_owed_what_comes_after_it() {
     machine.ok(consumer("edge", true));
     let edge = machine.consumer("edge");
     assert_eq!((edge.since, edge.delivered, edge.enforced.cursor()), (10, 10, 10));
-    assert_eq!(machine.state.outstanding_of(&edge).count(), 0);
+    assert_eq!(machine.state.outstanding_events(&edge).count(), 0);
 }
 
 #[test]
 fn the_history_is_bounded_and_says_where_it_starts() {
     let mut machine = Machine::alternating();
     assert_eq!(machine.state.history_starts_after(), 0);
-    machine.append_events(caps::FEED_EVENTS + 3);
-    assert_eq!(u64::try_from(machine.state.events().len()).unwrap(), caps::FEED_EVENTS);
+    machine.append_events(caps::MAX_FEED_EVENTS + 3);
+    assert_eq!(u64::try_from(machine.state.events().len()).unwrap(), caps::MAX_FEED_EVENTS);
     assert_eq!(machine.state.history_starts_after(), 3);
-    assert_eq!(machine.state.revision(), caps::FEED_EVENTS + 3);
+    assert_eq!(machine.state.revision(), caps::MAX_FEED_EVENTS + 3);
     machine.state.assert_derived();
 }
 
@@ -43,8 +43,8 @@ fn the_history_is_bounded_and_says_where_it_starts() {
 fn a_revocation_that_nobody_answered_does_not_become_answered_by_being_old() {
     let mut machine = Machine::alternating();
     machine.ok(consumer("edge", true));
-    machine.ok(revoke(Subject::Credential(name("orders-db")), ReasonCode::Hold));
-    machine.append_events(caps::FEED_EVENTS);
+    machine.ok(revoke(RevocationSubject::Credential(name("orders-db")), ReasonCode::Hold));
+    machine.append_events(caps::MAX_FEED_EVENTS);
     assert!(!machine.state.events().contains(&1));
     let revocation = machine.state.revocations().values().next().unwrap().clone();
     assert!(!machine.state.is_acked(&revocation));
@@ -60,17 +60,17 @@ fn a_drain_waits_on_though_its_event_has_left_the_history() {
     let id = machine.trigger();
     machine.perform(id, &[crate::process::attempt::Step::Prepare, crate::process::attempt::Step::Install]);
     machine.perform(id, &[crate::process::attempt::Step::Verify, crate::process::attempt::Step::Publish]);
-    machine.append_events(caps::FEED_EVENTS);
+    machine.append_events(caps::MAX_FEED_EVENTS);
     assert!(!machine.state.events().contains(&1));
     machine.ok(consumer("late", true));
-    assert_eq!(machine.stage(id), Stage::Drain);
+    assert_eq!(machine.stage(id), RotationStage::Drain);
 
     // Answers for later events must not carry the cursor over the one that is waited for.
     machine.deliver("edge");
     machine.enforce("edge", machine.state.revision());
-    assert_eq!((machine.stage(id), machine.consumer("edge").enforced.cursor()), (Stage::Drain, 0));
+    assert_eq!((machine.stage(id), machine.consumer("edge").enforced.cursor()), (RotationStage::Drain, 0));
     machine.enforce("edge", 1);
-    assert_eq!(machine.stage(id), Stage::Retire);
+    assert_eq!(machine.stage(id), RotationStage::Retire);
     assert_eq!(machine.consumer("edge").enforced.cursor(), 1);
 }
 
@@ -91,7 +91,7 @@ fn silence_past_the_deadline_is_audited_once() {
     let mut machine = Machine::alternating();
     machine.ok(consumer("edge", true));
     machine.ok(consumer("curious", false));
-    machine.ok(revoke(Subject::Credential(name("orders-db")), ReasonCode::Hold));
+    machine.ok(revoke(RevocationSubject::Credential(name("orders-db")), ReasonCode::Hold));
     assert_eq!(machine.state.next_due(), Some(machine.now.plus(Span::minutes(5))));
     machine.wait(Span::minutes(5));
     machine.tick();
@@ -106,7 +106,7 @@ fn silence_past_the_deadline_is_audited_once() {
 fn an_event_enforced_in_time_is_not_escalated() {
     let mut machine = Machine::alternating();
     machine.ok(consumer("edge", true));
-    machine.ok(revoke(Subject::Credential(name("orders-db")), ReasonCode::Hold));
+    machine.ok(revoke(RevocationSubject::Credential(name("orders-db")), ReasonCode::Hold));
     machine.deliver("edge");
     machine.enforce("edge", 1);
     machine.wait(Span::minutes(5));
@@ -117,7 +117,7 @@ fn an_event_enforced_in_time_is_not_escalated() {
 fn silence_is_audited_before_an_event_leaves_the_history() {
     let mut machine = Machine::alternating();
     machine.ok(consumer("edge", true));
-    machine.append_events(caps::FEED_EVENTS + 1);
+    machine.append_events(caps::MAX_FEED_EVENTS + 1);
     assert_eq!(machine.audited("receipt.overdue"), 1);
 }
 
@@ -145,9 +145,9 @@ fn a_wider_subscription_owes_nothing_of_the_past() {
     machine.ok(PutConsumer { subscription: narrow, ..consumer("edge", true) });
     machine.append_events(3);
     machine.ok(consumer("edge", true));
-    assert_eq!(machine.state.outstanding_of(&machine.consumer("edge")).count(), 0);
+    assert_eq!(machine.state.outstanding_events(&machine.consumer("edge")).count(), 0);
     machine.append_events(1);
-    assert_eq!(machine.state.outstanding_of(&machine.consumer("edge")).count(), 1);
+    assert_eq!(machine.state.outstanding_events(&machine.consumer("edge")).count(), 1);
     machine.deliver("edge");
     machine.enforce("edge", 4);
     assert_eq!(machine.consumer("edge").enforced.cursor(), 4);
@@ -158,7 +158,7 @@ fn nothing_is_delivered_that_does_not_exist() {
     let mut machine = Machine::alternating();
     machine.ok(consumer("edge", true));
     machine.append_events(2);
-    let deliver = |who: &str, upto| Deliver { upto: [(name(who), upto)].into() };
+    let deliver = |who: &str, upto| RecordDelivery { upto: [(name(who), upto)].into() };
     machine.refused(Code::UnknownRevision, deliver("edge", 3));
     machine.refused(Code::UnknownConsumer, deliver("nobody", 1));
     assert_eq!(machine.ok(deliver("edge", 2)), CommandEffect::Changed);
@@ -175,5 +175,5 @@ fn an_overlap_of_nothing_ends_at_once() {
     machine.ok(PutSchedule { policy, ..put });
     let id = machine.trigger();
     machine.run(id);
-    assert_eq!(machine.stage(id), Stage::Quarantined);
+    assert_eq!(machine.stage(id), RotationStage::Quarantined);
 }

@@ -12,7 +12,7 @@ use crate::{
     caps,
     command::{
         AnnounceNode, ApproveGrant, CloseFinding, IssueLease, PutCredential, PutIdentity, PutLeaseTemplate,
-        PutTarget, RaiseLevel, RecordDeparture, RecordRead, RenewLease, ReportReachable, RequestGrant,
+        PutTarget, RaiseLevel, RecordDeparture, RecordSecretRead, RenewLease, ReportReachable, RequestGrant,
         RevealGrant, UnlockIdentity,
     },
     finding::{Finding, Kind},
@@ -22,7 +22,7 @@ use crate::{
     resource::notification::NotificationSettings,
     resource::{
         credential::Strategy,
-        notification::{Notification, Selector},
+        notification::{Notification, ResourceSelector},
     },
     time::Span,
     timing::Timing,
@@ -43,7 +43,7 @@ pub(super) fn found(machine: &Machine, kind: Kind) -> Vec<Finding> {
         failure: None,
         recurrences: BTreeMap::new(),
     };
-    machine.state.conditions(&all, machine.now, &BTreeMap::new())
+    machine.state.findings_for_notification(&all, machine.now, &BTreeMap::new())
 }
 
 pub(super) fn objects(machine: &Machine, kind: Kind) -> Vec<String> {
@@ -60,7 +60,7 @@ fn more_than_was_declared_at_first_is_found_until_somebody_has_looked() {
     assert_eq!(grown[0].owners, ["payments"]);
     assert_eq!(grown[0].text, "alice lets template `read-db` lease more at `db`: 2h instead of 1h");
     assert!(grown[1].text.contains("hand out admin too"), "{}", grown[1].text);
-    assert_eq!(grown[0].next, "revolve finding close find-1 --reason REASON");
+    assert_eq!(grown[0].next_step, "revolve finding close find-1 --reason REASON");
     machine.ok(CloseFinding { id: FindingId(1), reason: "seen".into() });
     machine.refused(Code::UnknownFinding, CloseFinding { id: FindingId(1), reason: "seen".into() });
     assert_eq!(objects(&machine, Kind::PrivilegeGrown), ["target/db"]);
@@ -78,7 +78,12 @@ fn a_node_is_away_since_it_fell_silent_whenever_a_later_leader_noticed() {
     let fell_silent = machine.state.now();
     machine.wait(Span::minutes(5));
     let noticed = [(id, machine.now)].into();
-    let away = machine.state.found([Kind::NodeAway], &Selector::default(), machine.now, &noticed);
+    let away = machine.state.findings_of_kinds(
+        [Kind::NodeAway],
+        &ResourceSelector::default(),
+        machine.now,
+        &noticed,
+    );
     assert_eq!(away[0].since, fell_silent);
 }
 
@@ -163,7 +168,7 @@ fn a_consumer_that_reads_logins_of_two_environments_is_found() {
     machine.ok(consumer("api", false));
     for read in ["orders-db", "trial-db"] {
         assert_eq!(objects(&machine, Kind::EnvironmentsMixed), [""; 0]);
-        machine.ok(RecordRead {
+        machine.ok(RecordSecretRead {
             credential: name(read),
             version: 1,
             reader: Some(name("api")),
@@ -180,7 +185,7 @@ fn a_credential_that_two_consumers_read_is_found() {
     machine.ok(RaiseLevel { to: Level::NEWEST });
     let mut read = |reader: &str| {
         machine.ok(consumer(reader, false));
-        machine.ok(RecordRead {
+        machine.ok(RecordSecretRead {
             credential: name("orders-db"),
             version: 1,
             reader: Some(name(reader)),
@@ -222,6 +227,6 @@ fn break_glass_that_became_routine_is_found() {
         machine.wait(Span::days(1));
     }
     assert_eq!(objects(&machine, Kind::BreakglassRoutine), ["target/db/reader"]);
-    machine.wait(caps::ROUTINE_WITHIN);
+    machine.wait(caps::ROUTINE_GRANT_WINDOW);
     assert_eq!(found(&machine, Kind::BreakglassRoutine), []);
 }

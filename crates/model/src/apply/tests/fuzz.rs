@@ -9,7 +9,7 @@ use super::{
 };
 use crate::{
     command::{DestroyDataKey, FinishRootKey, PutTarget, StampedCommand, Tick},
-    feed::event::{ReasonCode, Subject},
+    feed::event::{ReasonCode, RevocationSubject},
     fuzz,
     name::NodeId,
 };
@@ -24,7 +24,7 @@ fn histories() -> Vec<Machine> {
             machine.ok(consumer("edge", true));
             let id = machine.trigger();
             machine.run(id);
-            let held = Subject::Credential(super::name("orders-db"));
+            let held = RevocationSubject::Credential(super::name("orders-db"));
             machine.ok(revoke(held, ReasonCode::Hold));
             machine.ok(added(1));
             machine.ok(PutTarget { admin: Some(under(1, 3)), ..target("db") });

@@ -14,9 +14,9 @@ use crate::{
     command::{
         AdmitCaller, Command, ConfirmRestore, DeclareTask, EndLeases, EnterStep, IssueLease, IssueToken,
         LockIdentity, PutConsumer, PutIdentity, PutLeaseTemplate, RecordRestore, RemoveConsumer,
-        RemoveIdentity, RenewLease, UnlockIdentity, acting,
+        RemoveIdentity, RenewLease, UnlockIdentity, actor_with_token,
     },
-    feed::event::{ReasonCode, Subject},
+    feed::event::{ReasonCode, RevocationSubject},
     finding::Kind,
     ledger::LedgerHead,
     level::Level,
@@ -75,8 +75,9 @@ fn a_template_names_only_gates_and_has_no_twin_around_them() {
 fn other_gates_end_the_leases_that_no_longer_fit() {
     let mut machine = with_gates(machine());
     let is_open = |machine: &Machine, id| lease(machine, id).ended.is_none();
-    let is_grown =
-        |machine: &Machine| machine.state.finding(Kind::PrivilegeGrown, "template/read-db").is_some();
+    let is_grown = |machine: &Machine| {
+        machine.state.recorded_finding(Kind::PrivilegeGrown, "template/read-db").is_some()
+    };
     let direct = ask(&mut machine, issue("direct"));
     machine.ok(gated(&["gate-1", "gate-2"]));
     assert!(!is_open(&machine, direct));
@@ -109,7 +110,7 @@ fn only_its_gate_renews_a_lease_also_in_a_task_that_is_bound_to_a_run() {
     machine.ok(PutLeaseTemplate { identities: [name("report"), name("other")].into(), ..gated(&["gate-1"]) });
     let [own, foreign] = ["gate-1", "gate-2"].map(|gate| {
         machine.ok(IssueToken { consumer: Some(name(gate)), ..token(gate, Role::Consumer) });
-        acting(gate, &name(gate))
+        actor_with_token(gate, &name(gate))
     });
     machine.ok_by(&queue, bound("nightly", "7"));
     machine.ok_by(&report, step("nightly", "read"));
@@ -129,7 +130,7 @@ fn a_caller_without_a_lease_passes_the_checks_of_a_lease() {
     let (machine, report, queue) = stage();
     let mut machine = with_gates(machine);
     machine.refused_by(&report, Code::OutsideTask, admit("mine"));
-    assert!(machine.state.finding(Kind::OutsideTask, "identity/report").is_some());
+    assert!(machine.state.recorded_finding(Kind::OutsideTask, "identity/report").is_some());
     machine.ok_by(&queue, bound("another-run", "8"));
     machine.refused_by(&report, Code::OutsideTask, admit("another-run"));
     machine.ok_by(&queue, bound("nightly", "7"));
@@ -155,14 +156,14 @@ fn a_caller_outside_its_hours_is_found() {
     machine.ok(PutIdentity { hours: Some(Box::new(hours)), ..identity("report") });
     machine.wait(Span::hours(2));
     machine.ok(admit("chat"));
-    assert!(machine.state.finding(Kind::UseOffHours, "identity/report").is_some());
+    assert!(machine.state.recorded_finding(Kind::UseOffHours, "identity/report").is_some());
 }
 
 #[test]
 fn an_ended_session_stays_ended_when_the_caller_comes_in_again() {
     let lock = LockIdentity { name: name("chatbot"), reason: "odd".into() };
     let unlock = UnlockIdentity { name: name("chatbot"), reason: "fine".into() };
-    let revocation = revoke(Subject::Identity(name("chatbot")), ReasonCode::KeyCompromise);
+    let revocation = revoke(RevocationSubject::Identity(name("chatbot")), ReasonCode::KeyCompromise);
     let by_identity = EndLeases { identity: Some(name("chatbot")), ..by_task("") };
     let ledger = LedgerHead::default();
     let restore = RecordRestore { backup_at: Time(1), backup: ledger, ledger, accepted_loss: None };
@@ -179,7 +180,11 @@ fn an_ended_session_stays_ended_when_the_caller_comes_in_again() {
     let mut machine = with_gates(machine());
     machine.ok(identity("chatbot"));
     let end = |machine: &Machine, admitted| {
-        machine.state.end_of_caller(&(name("chatbot"), "chat".into(), name("gate-1")), admitted, machine.now)
+        machine.state.caller_end_reason(
+            &(name("chatbot"), "chat".into(), name("gate-1")),
+            admitted,
+            machine.now,
+        )
     };
     let mut admitted = enter_gate(&mut machine, "chatbot", "chat");
     for (ending, undoing, why) in cases {
@@ -235,7 +240,7 @@ fn an_identity_with_too_many_tasks_loses_only_its_own_oldest() {
     let next = enter_gate(&mut machine, "report", "next");
     let row =
         machine.state.gate_callers.get(&(name("report"), "next".into(), name("gate-1"))).unwrap().clone();
-    for number in 2..caps::GATE_CALLERS {
+    for number in 2..caps::MAX_GATE_CALLERS {
         machine
             .state
             .gate_callers
@@ -245,7 +250,7 @@ fn an_identity_with_too_many_tasks_loses_only_its_own_oldest() {
     assert_eq!(end(&machine, "oldest", oldest), None);
     enter_gate(&mut machine, "report", "one-more");
     assert!(end(&machine, "oldest", oldest).is_some() && end(&machine, "next", next).is_none());
-    assert_eq!(machine.state.gate_callers.len(), caps::GATE_CALLERS + 1);
+    assert_eq!(machine.state.gate_callers.len(), caps::MAX_GATE_CALLERS + 1);
 }
 
 /// A gate, its template, the origin of its lease and a caller, with every field set.
@@ -323,5 +328,5 @@ fn enter_gate(machine: &mut Machine, identity: &str, task: &str) -> Time {
 }
 
 fn end(machine: &Machine, task: &str, admitted: Time) -> Option<String> {
-    machine.state.end_of_caller(&(name("report"), task.into(), name("gate-1")), admitted, machine.now)
+    machine.state.caller_end_reason(&(name("report"), task.into(), name("gate-1")), admitted, machine.now)
 }

@@ -7,9 +7,9 @@ use super::{
 };
 use crate::{
     command::{Command, PutConsumer, RaiseLevel, RemoveConsumer, ReportLimitUse, ReportPasswords},
-    feed::event::{ReasonCode, Subject},
+    feed::event::{ReasonCode, RevocationSubject},
     finding::Kind,
-    ledger::BrokenLedger,
+    ledger::LedgerChainError,
     level::Level,
     name::RevocationId,
     process::{
@@ -19,8 +19,8 @@ use crate::{
     },
     refusal::Code,
     resource::consumer::ConsumerSettings,
-    resource::notification::Selector,
-    restore::Restore,
+    resource::notification::ResourceSelector,
+    restore::RestoreParams,
     table::Row as _,
     time::{Span, Time},
 };
@@ -31,9 +31,9 @@ const FIRST: RevocationId = RevocationId(1);
 fn a_compromise_ends_the_password_until_it_is_replaced_and_the_evidence_follows_the_gate() {
     let mut machine = with_gate();
     machine.ok(report(1, false));
-    assert!(!report(1, false).is_news(&machine.state));
+    assert!(!report(1, false).changes_state(&machine.state));
     compromise(&mut machine);
-    assert_eq!(report(1, false).ended(&machine.state), [("legacy", FIRST)]);
+    assert_eq!(report(1, false).revoked_listeners(&machine.state), [("legacy", FIRST)]);
     assert_eq!((evidence(&machine), findings(&machine)), (vec![(Some("legacy"), NotReached)], vec![]));
     machine.wait(Span::seconds(5));
     assert_eq!(findings(&machine), [Kind::EndOutstanding]);
@@ -42,28 +42,31 @@ fn a_compromise_ends_the_password_until_it_is_replaced_and_the_evidence_follows_
     assert_eq!(evidence(&machine), [(Some("legacy"), Refused)]);
     assert_eq!(findings(&machine), [Kind::ReplacementMissing]);
     machine.ok(report(2, false));
-    assert!(report(2, false).ended(&machine.state).is_empty());
+    assert!(report(2, false).revoked_listeners(&machine.state).is_empty());
     assert_eq!((evidence(&machine), findings(&machine)), (vec![(Some("legacy"), Refused)], vec![]));
 
     machine.ok(RemoveConsumer { name: name("edge") });
     machine.ok(gate("other"));
     let moved = ReportPasswords { gate: name("other"), ..report(1, false) };
-    assert_eq!(moved.ended(&machine.state), [("legacy", FIRST)]);
+    assert_eq!(moved.revoked_listeners(&machine.state), [("legacy", FIRST)]);
 }
 
 #[test]
 fn other_reasons_leave_the_password_and_a_version_that_is_gone_still_ends_it() {
     let mut machine = with_gate();
     machine.ok(report(1, false));
-    let version = |code| revoke(Subject::Version(name("orders-db"), 1), code);
+    let version = |code| revoke(RevocationSubject::Version(name("orders-db"), 1), code);
     machine.ok(version(ReasonCode::Superseded));
-    assert!(report(1, false).ended(&machine.state).is_empty() && evidence(&machine).is_empty());
+    assert!(report(1, false).revoked_listeners(&machine.state).is_empty() && evidence(&machine).is_empty());
 
     machine.ok(version(ReasonCode::KeyCompromise));
-    assert_eq!(report(1, false).ended(&machine.state), [("legacy", RevocationId(2))]);
+    assert_eq!(report(1, false).revoked_listeners(&machine.state), [("legacy", RevocationId(2))]);
     machine.ok(report(2, false));
     machine.ok(version(ReasonCode::KeyCompromise));
-    assert!(report(2, false).ended(&machine.state).is_empty(), "a repeat does not end the new password");
+    assert!(
+        report(2, false).revoked_listeners(&machine.state).is_empty(),
+        "a repeat does not end the new password"
+    );
     machine.refused(Code::UnknownConsumer, ReportPasswords { gate: name("none"), ..report(1, false) });
 }
 
@@ -98,7 +101,7 @@ fn a_gate_that_runs_only_on_standard_input_settles_a_compromise_with_a_new_passw
     assert_eq!(findings(&machine), [Kind::EndOutstanding]);
     machine.ok(on_stdio(2));
     assert_eq!((evidence(&machine), findings(&machine)), (vec![(Some("legacy"), Refused)], vec![]));
-    assert_eq!(on_stdio(1).ended(&machine.state), [("legacy", FIRST)]);
+    assert_eq!(on_stdio(1).revoked_listeners(&machine.state), [("legacy", FIRST)]);
 }
 
 #[test]
@@ -110,17 +113,17 @@ fn a_restore_ends_the_passwords_of_the_backup_and_names_a_listener_with_another(
     machine.wait(Span::seconds(1));
     machine.ok(report(2, false));
     compromise(&mut machine);
-    let how = Restore {
+    let how = RestoreParams {
         at: machine.now,
         by: "ann".into(),
         backup_at,
         accepted_loss: None,
-        gap: 0,
-        seen: Default::default(),
+        skipped_revisions: 0,
+        consumer_records: Default::default(),
     };
-    restored.restore(machine.state.drain_ledger().into_iter().map(Ok::<_, BrokenLedger>), &how).unwrap();
+    restored.restore(machine.state.drain_ledger().into_iter().map(Ok::<_, LedgerChainError>), &how).unwrap();
     machine.state = restored;
-    assert_eq!(report(1, false).ended(&machine.state), [("legacy", FIRST)]);
+    assert_eq!(report(1, false).revoked_listeners(&machine.state), [("legacy", FIRST)]);
     machine.ok(report(2, false));
     assert_eq!(evidence(&machine), [(Some("legacy"), CannotBeAsked)]);
     assert_eq!(findings(&machine), [Kind::EndOutstanding]);
@@ -190,17 +193,17 @@ fn gate(text: &str) -> PutConsumer {
 }
 
 fn compromise(machine: &mut Machine) {
-    machine.ok(revoke(Subject::Credential(name("orders-db")), ReasonCode::KeyCompromise));
+    machine.ok(revoke(RevocationSubject::Credential(name("orders-db")), ReasonCode::KeyCompromise));
 }
 
 fn evidence(machine: &Machine) -> Vec<(Option<&str>, PlaceStatus)> {
     let all = machine.state.password_evidence(machine.state.revocations.get(&FIRST).unwrap());
-    all.into_iter().map(|it| (it.listener, it.found)).collect()
+    all.into_iter().map(|it| (it.listener, it.status)).collect()
 }
 
 /// Those about gates.
 fn findings(machine: &Machine) -> Vec<Kind> {
     let kinds = [Kind::EndOutstanding, Kind::ReplacementMissing];
-    let all = machine.state.found(kinds, &Selector::default(), machine.now, &[].into());
+    let all = machine.state.findings_of_kinds(kinds, &ResourceSelector::default(), machine.now, &[].into());
     all.into_iter().filter(|it| it.object.starts_with("consumer/")).map(|it| it.kind).collect()
 }

@@ -22,8 +22,8 @@ use super::{
 };
 use crate::{
     access::{
-        certificate::{Certificate, Party, RevokedNode},
-        decision::{Decision, RecordedRequest, Verdict},
+        certificate::{Certificate, CertificateSubject, RevokedNode},
+        decision::{DecisionVerdict, PolicyDecision, RecordedRequest},
         departure::Departure,
         token::{Role, Token},
     },
@@ -35,35 +35,35 @@ use crate::{
         signing::SigningKey,
     },
     command::*,
-    feed::event::{Event, EventKind, EventSubject, ReasonCode, Revocation, Subject},
+    feed::event::{Event, EventKind, EventSubject, ReasonCode, Revocation, RevocationSubject},
     finding,
-    ledger::{LastBackup, LedgerHead, LoginCheck, LostSecret, Restoration},
+    ledger::{LastBackup, LedgerHead, LoginCheck, LostSecret, RestoreRecord},
     level::Level,
     name::{FindingId, GrantId, NodeId, RevocationId, RotationId},
     outcome::CommandEffect,
     process::{
         attempt::{FailureClass, Job, Liveness, Step, StepOutcome},
         grant::{Grant, GrantEnd, GrantStage},
-        rotation::{Cause, Order, Rotation, Stage},
+        rotation::{Rotation, RotationCause, RotationOrder, RotationStage},
         task::{Task, TaskLogin, TaskStep},
     },
     refusal::{Code, Refusal},
     resource::{
-        activity::{Answers, IdentityActivity, Risk},
+        activity::{IdentityActivity, ReviewAnswers, RiskLevel},
         consumer::{Channel, Consumer, Webhook},
-        credential::{Credential, Exception, Placement, Strategy, Version, VersionState},
+        credential::{Credential, RuleException, SecretPlacement, Strategy, Version, VersionState},
         identity::{Autonomy, Identity},
-        notification::{Notification, Selector},
+        notification::{Notification, ResourceSelector},
         policy::Policy,
-        schedule::{DeferredBy, Misfire, OverlapEnd, Schedule},
+        schedule::{DeferredBy, MisfirePolicy, OverlapEndAction, Schedule},
         sign_in::SignIn,
-        signals::{Delivery, StreamChange, StreamSettings, StreamStatus},
+        signals::{StreamChange, StreamDelivery, StreamSettings, StreamStatus},
         store::Store,
         target::{Alphabet, Target},
         template::LeaseTemplate,
     },
-    sealed::Place,
-    state::Meta,
+    sealed::SecretLocation,
+    state::StateCounters,
     table::Row,
     time::{Span, Time},
     timing::Timing,
@@ -73,8 +73,8 @@ use crate::{
 #[test]
 fn tables_keep_their_numbers() {
     let tags = [
-        Meta::TAG,
-        crate::access::worker::Network::TAG,
+        StateCounters::TAG,
+        crate::access::worker::WorkerNetwork::TAG,
         Identity::TAG,
         Target::TAG,
         Store::TAG,
@@ -94,7 +94,7 @@ fn tables_keep_their_numbers() {
         Membership::TAG,
         JoinToken::TAG,
         LedgerHead::TAG,
-        Restoration::TAG,
+        RestoreRecord::TAG,
         LostSecret::TAG,
         DataKey::TAG,
         RootKey::TAG,
@@ -110,12 +110,12 @@ fn tables_keep_their_numbers() {
         Departure::TAG,
         finding::RecordedFinding::TAG,
         RecordedRequest::TAG,
-        watch::Account::TAG,
+        watch::WatchedAccount::TAG,
         watch::LeaseRate::TAG,
         crate::process::consumer_job::ConsumerJob::TAG,
         crate::access::person::Person::TAG,
         crate::resource::freeze::Freeze::TAG,
-        crate::access::origin::Origin::TAG,
+        crate::access::origin::RequestOrigin::TAG,
     ];
     assert_eq!(
         tags,
@@ -128,16 +128,20 @@ fn tables_keep_their_numbers() {
 
 #[test]
 fn readers_keep_their_number_and_fields() {
-    use crate::resource::consumer::Readers;
-    let row = Readers { consumers: [(name("c"), vec![("a".into(), Time(2))])].into() };
-    assert_eq!((Readers::TAG, &*hex(&postcard::to_stdvec(&row).unwrap())), (150, "01016301016102"));
+    use crate::resource::consumer::CredentialReaders;
+    let row = CredentialReaders { consumers: [(name("c"), vec![("a".into(), Time(2))])].into() };
+    assert_eq!((CredentialReaders::TAG, &*hex(&postcard::to_stdvec(&row).unwrap())), (150, "01016301016102"));
 }
 
 #[test]
 fn controls_of_legacy_keys_keep_their_fields() {
     let (networks, privileges, unverified) = (vec!["n".into()], vec!["p".into()], "u".into());
-    let controls =
-        crate::resource::credential::Controls { networks, privileges, report_use: true, unverified };
+    let controls = crate::resource::credential::CompensatingControls {
+        networks,
+        privileges,
+        report_use: true,
+        unverified,
+    };
     assert_eq!(hex(&postcard::to_stdvec(&controls).unwrap()), "01016e010170010175");
     let (clients, excess) = (["h".into()].into(), Some(("e".into(), Time(3))));
     let row = watch::ControlWatch { since: Time(1), seen: Some(Time(2)), clients, excess };
@@ -180,7 +184,7 @@ fn assert_numbered<T: Serialize>(values: &[T]) {
 
 #[test]
 fn plain_enums_keep_their_numbers() {
-    use Stage as S;
+    use RotationStage as S;
     assert_numbered(&[
         S::Prepare,
         S::Install,
@@ -214,14 +218,14 @@ fn plain_enums_keep_their_numbers() {
     use FailureClass as F;
     assert_numbered(&[F::Retryable, F::RejectedByTarget, F::WrongCredential, F::Unreachable, F::Permanent]);
     assert_numbered(&[Liveness::Live, Liveness::Refused, Liveness::Absent, Liveness::Unknown]);
-    assert_numbered(&[Order::OverlapFirst, Order::RevokeFirst, Order::RevokeOnly]);
-    assert_numbered(&[Misfire::RunOnce, Misfire::Skip]);
-    assert_numbered(&[OverlapEnd::Retire, OverlapEnd::Hold, OverlapEnd::Abort]);
+    assert_numbered(&[RotationOrder::OverlapFirst, RotationOrder::RevokeFirst, RotationOrder::RevokeOnly]);
+    assert_numbered(&[MisfirePolicy::RunOnce, MisfirePolicy::Skip]);
+    assert_numbered(&[OverlapEndAction::Retire, OverlapEndAction::Hold, OverlapEndAction::Abort]);
     assert_numbered(&[Alphabet::Alphanumeric, Alphabet::UrlSafe, Alphabet::Symbols]);
     assert_numbered(&Role::ALL);
     assert_numbered(&ReasonCode::ALL);
     assert_numbered(&Autonomy::ALL);
-    assert_numbered(&Risk::ALL);
+    assert_numbered(&RiskLevel::ALL);
     assert_numbered(&[DataKeyState::Active, DataKeyState::Retiring, DataKeyState::Destroyed]);
     use RootKeyState as K;
     assert_numbered(&[K::Held, K::Active, K::Leaving, K::Retired]);
@@ -240,7 +244,10 @@ fn enums_with_content_keep_their_numbers() {
         Strategy::Overlapping { username: user() },
     ]);
     assert_numbered(&[Job::Rotation(RotationId(1)), Job::Grant(GrantId(1))]);
-    assert_numbered(&[Party::Certificate("ab".parse().unwrap()), Party::Node(NodeId(1))]);
+    assert_numbered(&[
+        CertificateSubject::Certificate("ab".parse().unwrap()),
+        CertificateSubject::Node(NodeId(1)),
+    ]);
     assert_numbered(&[
         prepared_for("u"),
         StepOutcome::Done { note: user() },
@@ -250,26 +257,26 @@ fn enums_with_content_keep_their_numbers() {
         still_live(),
     ]);
     assert_numbered(&[
-        Cause::Due { schedule: name("s"), at: Time(1) },
-        Cause::Triggered { schedule: name("s") },
-        Cause::Revoked,
-        Cause::Departure,
+        RotationCause::Due { schedule: name("s"), at: Time(1) },
+        RotationCause::Triggered { schedule: name("s") },
+        RotationCause::Revoked,
+        RotationCause::Departure,
     ]);
     assert_numbered(&[
-        Subject::Credential(name("c")),
-        Subject::Version(name("c"), 1),
-        Subject::Identity(name("i")),
-        Subject::Grant(GrantId(1)),
+        RevocationSubject::Credential(name("c")),
+        RevocationSubject::Version(name("c"), 1),
+        RevocationSubject::Identity(name("i")),
+        RevocationSubject::Grant(GrantId(1)),
     ]);
     assert_numbered(&[
-        Place::Target(name("t")),
-        Place::Store(name("s")),
-        Place::Version(name("c"), 1),
-        Place::Grant(GrantId(1)),
-        Place::Notification(name("n")),
-        Place::Stream(name("c")),
-        Place::SigningKey(1),
-        Place::SignIn(name("s")),
+        SecretLocation::Target(name("t")),
+        SecretLocation::Store(name("s")),
+        SecretLocation::Version(name("c"), 1),
+        SecretLocation::Grant(GrantId(1)),
+        SecretLocation::Notification(name("n")),
+        SecretLocation::Stream(name("c")),
+        SecretLocation::SigningKey(1),
+        SecretLocation::SignIn(name("s")),
     ]);
     assert_numbered(&StreamStatus::ALL);
     assert_numbered(&[DeferredBy::Window, DeferredBy::Stagger, DeferredBy::Freeze(name("f"))]);
@@ -347,8 +354,8 @@ fn commands_keep_their_numbers_their_fields_and_their_order() {
 
 #[test]
 fn an_envelope_keeps_its_fields_and_their_order() {
-    use crate::process::envelope::{Envelope, Holder};
-    let holders = vec![Holder { name: "a".into(), key: "b".into(), fingerprint: "c".into() }];
+    use crate::process::envelope::{Envelope, EnvelopeKeyHolder};
+    let holders = vec![EnvelopeKeyHolder { name: "a".into(), key: "b".into(), fingerprint: "c".into() }];
     let (printed, drilled) = (Some(Time(3)), Some(Time(4)));
     let envelope = Envelope { threshold: 2, holders, printed, drilled, tried: Time(5) };
     assert_eq!(hex(&postcard::to_stdvec(&envelope).unwrap()), "02010161016201630103010405");
@@ -372,10 +379,10 @@ fn rows_keep_their_fields_and_their_order() {
     machine.ok(join_token());
     machine.ok(admission());
     machine.ok(RemoveNode { node: NodeId(3), reason: "why".into(), highest: NodeId(3) });
-    machine.ok(revoke(Subject::Version(name("orders-db"), 1), ReasonCode::Hold));
+    machine.ok(revoke(RevocationSubject::Version(name("orders-db"), 1), ReasonCode::Hold));
     machine.ok(certificate());
-    machine.ok(without(Party::Certificate("4f0c6a".parse().unwrap())));
-    machine.ok(without(Party::Node(NodeId(2))));
+    machine.ok(without(CertificateSubject::Certificate("4f0c6a".parse().unwrap())));
+    machine.ok(without(CertificateSubject::Node(NodeId(2))));
     let rotation = machine.trigger();
     machine.perform(rotation, &[Step::Prepare]);
     machine.attempt(Job::Rotation(rotation), Step::Install, failed(FailureClass::Retryable, Span(5)));
@@ -396,18 +403,25 @@ fn rows_keep_their_fields_and_their_order() {
     machine.ok(template());
     machine.ok(RaiseLevel { to: Level(2) });
     machine.ok(PutLeaseTemplate { max_ttl: Span::hours(2), ..template() });
-    machine.ok(SetRisk { name: name("orders"), risk: Risk::High, reason: "why".into() });
+    machine.ok(SetRisk { name: name("orders"), risk: RiskLevel::High, reason: "why".into() });
     machine.ok(sign_in());
     machine.ok(task());
     machine.ok(RecordDeparture { owner: "ann".into(), has_left: true, reason: "why".into() });
     let request = r#"{"action":"issue"}"#.to_owned();
-    let verdict = Verdict::Allowed { by: String::new() };
-    let decision = Decision { policies: machine.state.policy_version(), verdict, request };
+    let verdict = DecisionVerdict::Allowed { by: String::new() };
+    let decision = PolicyDecision { policy_version: machine.state.policy_version(), verdict, request };
     machine.ok_by(&decision.attach("alice"), policy());
     let told = vec!["grant-waiting grant/bg-1".to_owned()];
     let failure = Some(("no answer".to_owned(), Span::seconds(5)));
     let since = machine.now;
-    machine.ok(RecordNews { name: name("ops"), since, told, over: Vec::new(), failure, counted: Vec::new() });
+    machine.ok(RecordNotificationDelivery {
+        name: name("ops"),
+        since,
+        told,
+        over: Vec::new(),
+        failure,
+        counted: Vec::new(),
+    });
     super::windows::write_golden_rows(&mut machine);
     super::permissions::write_golden_rows(&mut machine);
     super::declared_task::write_golden_rows(&mut machine);
@@ -446,7 +460,7 @@ fn put_rows_directly(machine: &mut Machine) {
         expires: Time(9),
     };
     machine.state.consumer_jobs.put((name("orders-db"), "import".into()), job);
-    let network = crate::access::worker::Network {
+    let network = crate::access::worker::WorkerNetwork {
         workers: [(NodeId(2), [name("one")].into())].into(),
         changed: Time(4),
     };

@@ -8,13 +8,13 @@ use super::{
 };
 use crate::{
     command::{LockIdentity, RaiseLevel, UnlockIdentity},
-    feed::event::{EventKind, ReasonCode, Subject},
+    feed::event::{EventKind, ReasonCode, RevocationSubject},
     finding::Kind,
     level::Level,
     name::RotationId,
     process::{
-        INHERITED,
-        attempt::{AtPlace, Job, PlaceStatus, Sight, Step, StepOutcome},
+        INHERITED_VERSION,
+        attempt::{Job, PlaceObservation, PlaceStatus, Step, StepOutcome, VersionObservation},
     },
     resource::credential::VersionState,
 };
@@ -54,7 +54,7 @@ fn the_user_whose_turn_never_came_is_closed_with_the_credential_and_not_with_one
 
     let mut machine = Machine::alternating();
     machine.ok(RaiseLevel { to: Level::NEWEST });
-    machine.ok(revoke(Subject::Version(name("orders-db"), 1), ReasonCode::KeyCompromise));
+    machine.ok(revoke(RevocationSubject::Version(name("orders-db"), 1), ReasonCode::KeyCompromise));
     assert_eq!(machine.rotation(machine.credential().rotation.unwrap()).inherited, [""; 0]);
 }
 
@@ -62,8 +62,9 @@ fn the_user_whose_turn_never_came_is_closed_with_the_credential_and_not_with_one
 fn a_user_that_cannot_be_closed_is_told_and_holds_up_nothing() {
     let mut machine = Machine::alternating();
     let id = lock(&mut machine).unwrap();
-    let at = AtPlace { place: "orders_b".into(), found: PlaceStatus::NotReached, note: "denied".into() };
-    let places = vec![Sight { version: INHERITED, at }];
+    let at =
+        PlaceObservation { place: "orders_b".into(), found: PlaceStatus::NotReached, note: "denied".into() };
+    let places = vec![VersionObservation { version: INHERITED_VERSION, at }];
     machine.attempt(Job::Rotation(id), Step::Retire, StepOutcome::Seen { note: String::new(), places });
     machine.run(id);
     assert_eq!(machine.standing(1), VersionState::Destroyed);

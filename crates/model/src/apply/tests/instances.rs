@@ -9,18 +9,18 @@ use super::{
 use crate::{
     caps,
     command::{
-        Acknowledge, Answer, PutConsumer, RaiseLevel, Receipt, RemoveInstance, ReportInstance, TakeTurn,
-        WaiveReceipt,
+        AcknowledgeEvents, ConsumerAck, PutConsumer, RaiseLevel, Receipt, RemoveInstance, ReportInstance,
+        TakeTurn, WaiveReceipt,
     },
     feed::{
-        event::{ReasonCode, Subject},
-        turn::MayMove,
+        event::{ReasonCode, RevocationSubject},
+        turn::SwitchPermission,
     },
     finding::Kind,
     level::Level,
     name::{CredentialName, RotationId},
-    process::{attempt::Step, rotation::Stage},
-    resource::schedule::OverlapEnd,
+    process::{attempt::Step, rotation::RotationStage},
+    resource::schedule::OverlapEndAction,
     time::Span,
 };
 
@@ -65,8 +65,9 @@ impl Rollout {
     }
 
     fn answer(&mut self, instance: &str, receipt: Receipt) {
-        let answer = Answer { consumer: name("edge"), receipt, ranges: vec![(1, self.revision())] };
-        self.machine.ok_by("edge", Acknowledge { answers: vec![answer], instances: vec![instance.into()] });
+        let answer = ConsumerAck { consumer: name("edge"), receipt, ranges: vec![(1, self.revision())] };
+        self.machine
+            .ok_by("edge", AcknowledgeEvents { answers: vec![answer], instances: vec![instance.into()] });
     }
 
     pub(super) fn enforce(&mut self, instance: &str) {
@@ -79,7 +80,8 @@ impl Rollout {
 
     pub(super) fn gets_turn(&mut self, instance: &str, revision: u64) -> bool {
         self.machine.ok(TakeTurn { consumer: name("edge"), instance: instance.into(), revision });
-        self.machine.state.may_move(&self.machine.consumer("edge"), instance, revision) == MayMove::Now
+        self.machine.state.switch_permission(&self.machine.consumer("edge"), instance, revision)
+            == SwitchPermission::Now
     }
 
     fn may_switch(&mut self, instance: &str) -> bool {
@@ -161,7 +163,7 @@ fn instances_switch_one_after_the_other_until_the_old_version_is_revoked() {
     assert!(rollout.may_switch("a") && rollout.may_switch("a") && !rollout.may_switch("b"));
     rollout.enforce("a");
     assert!(rollout.may_switch("b") && !rollout.may_switch("c"));
-    rollout.machine.ok(revoke(Subject::Version(name("orders-db"), 1), ReasonCode::KeyCompromise));
+    rollout.machine.ok(revoke(RevocationSubject::Version(name("orders-db"), 1), ReasonCode::KeyCompromise));
     assert!(rollout.gets_turn("c", revision));
 }
 
@@ -170,7 +172,7 @@ fn a_turn_expires_only_below_level_4() {
     for (level, expires) in [(Level::THIRD, true), (Level::FOURTH, false)] {
         let mut rollout = Rollout::start_with(Machine::alternating(), level, 2, &[]);
         assert!(rollout.may_switch("a"));
-        rollout.machine.wait(Span(caps::TURN.0 + 1));
+        rollout.machine.wait(Span(caps::TURN_TIMEOUT.0 + 1));
         assert_eq!((rollout.may_switch("b"), rollout.halted().is_empty()), (expires, expires));
     }
 }
@@ -196,12 +198,12 @@ fn a_failed_instance_halts_the_rollout_until_it_or_a_replacement_works() {
 fn a_halted_rollout_keeps_the_old_login_even_if_the_policy_retires_it() {
     let mut machine = Machine::alternating();
     let mut retiring = schedule("nightly", "orders-db");
-    retiring.policy.on_overlap_end = OverlapEnd::Retire;
+    retiring.policy.on_overlap_end = OverlapEndAction::Retire;
     machine.ok(retiring);
     let mut rollout = Rollout::start_with(machine, Level::NEWEST, 2, &["a", "b"]);
     rollout.fail("a");
     rollout.machine.wait(Span::hours(1));
-    assert_eq!(rollout.machine.stage(rollout.id), Stage::Quarantined);
+    assert_eq!(rollout.machine.stage(rollout.id), RotationStage::Quarantined);
     assert!(!rollout.may_switch("b"));
 }
 

@@ -7,12 +7,12 @@ use super::{
     name,
 };
 use crate::{
-    command::{PutConsumer, PutCredential, PutIdentity, RaiseLevel, RecordRead, RemoveConsumer},
+    command::{PutConsumer, PutCredential, PutIdentity, RaiseLevel, RecordSecretRead, RemoveConsumer},
     finding::Kind,
     level::Level,
     refusal::Code,
     resource::consumer::ConsumerSettings,
-    resource::{consumer::Subscription, credential::Exception},
+    resource::{consumer::Subscription, credential::RuleException},
     time::Span,
 };
 
@@ -141,8 +141,8 @@ fn naming(text: &str, environment: &str, credential: &str) -> PutConsumer {
     }
 }
 
-fn read(reader: &str, credential: &str, address: &str) -> RecordRead {
-    RecordRead {
+fn read(reader: &str, credential: &str, address: &str) -> RecordSecretRead {
+    RecordSecretRead {
         credential: name(credential),
         version: 1,
         reader: Some(name(reader)),
@@ -150,8 +150,8 @@ fn read(reader: &str, credential: &str, address: &str) -> RecordRead {
     }
 }
 
-fn exception() -> Exception {
-    Exception { owner: "team".into(), reason: "until the split".into(), ends: START.plus(Span::days(9)) }
+fn exception() -> RuleException {
+    RuleException { owner: "team".into(), reason: "until the split".into(), ends: START.plus(Span::days(9)) }
 }
 
 fn readers(machine: &Machine) -> Vec<String> {

@@ -8,19 +8,19 @@ use crate::{
     command::{
         AbortRotation, EndJob, PutConsumer, PutSchedule, RaiseLevel, RenewJob, StartJob, TriggerSchedule,
     },
-    feed::event::{ReasonCode, Subject},
+    feed::event::{ReasonCode, RevocationSubject},
     finding::{Finding, Kind},
     level::Level,
     name::RotationId,
     process::{
         attempt::{FailureClass, Job, Step},
-        rotation::Stage,
+        rotation::RotationStage,
     },
     refusal::Code,
     resource::{
         consumer::Subscription,
         credential::{Strategy, VersionState},
-        schedule::OverlapEnd,
+        schedule::OverlapEndAction,
     },
     time::Span,
 };
@@ -59,12 +59,15 @@ fn after_the_limit_both_versions_live_until_the_job_ends_and_due_rotations_are_l
         assert_eq!(machine.run(id), TO_PUBLISH);
         machine.refused(Code::RotationInFlight, TriggerSchedule { name: name("nightly") });
         machine.wait(Span::days(1));
-        assert_eq!((machine.stage(id), machine.standing(1)), (Stage::Drain, VersionState::Tainted));
+        assert_eq!((machine.stage(id), machine.standing(1)), (RotationStage::Drain, VersionState::Tainted));
         assert_eq!((machine.audited("schedule.due"), machine.state.rotations().len()), (1, 1));
         assert!(machine.state.next_due() > Some(machine.now));
         machine.ok(end("import"));
         machine.run(id);
-        assert_eq!((machine.stage(id), machine.standing(1)), (Stage::Settled, VersionState::Destroyed));
+        assert_eq!(
+            (machine.stage(id), machine.standing(1)),
+            (RotationStage::Settled, VersionState::Destroyed)
+        );
     }
 }
 
@@ -82,8 +85,10 @@ fn another_limit_applies_to_a_rotation_that_waits() {
 
 #[test]
 fn a_job_outlasts_the_receipts_and_whatever_follows_the_overlap() {
-    for on_end in [None, Some(OverlapEnd::Retire), Some(OverlapEnd::Hold), Some(OverlapEnd::Abort)] {
-        let mut machine = with_required(alternating(), on_end.unwrap_or(OverlapEnd::Hold));
+    for on_end in
+        [None, Some(OverlapEndAction::Retire), Some(OverlapEndAction::Hold), Some(OverlapEndAction::Abort)]
+    {
+        let mut machine = with_required(alternating(), on_end.unwrap_or(OverlapEndAction::Hold));
         let id = machine.trigger();
         machine.perform(id, &TO_PUBLISH[..2]);
         machine.ok(start("import"));
@@ -93,12 +98,15 @@ fn a_job_outlasts_the_receipts_and_whatever_follows_the_overlap() {
         }
         assert_eq!(machine.run(id), []);
         machine.wait(Span::hours(2));
-        assert_eq!((machine.stage(id), awaited(&machine, id)), (Stage::Drain, vec!["import".to_owned()]));
+        assert_eq!(
+            (machine.stage(id), awaited(&machine, id)),
+            (RotationStage::Drain, vec!["import".to_owned()])
+        );
         machine.ok(end("import"));
         let expected = match on_end {
-            None | Some(OverlapEnd::Retire) => Stage::Retire,
-            Some(OverlapEnd::Hold) => Stage::Quarantined,
-            Some(OverlapEnd::Abort) => Stage::Rollback,
+            None | Some(OverlapEndAction::Retire) => RotationStage::Retire,
+            Some(OverlapEndAction::Hold) => RotationStage::Quarantined,
+            Some(OverlapEndAction::Abort) => RotationStage::Rollback,
         };
         assert_eq!(machine.stage(id), expected);
     }
@@ -112,7 +120,7 @@ fn the_only_value_is_replaced_after_the_limit_and_the_owners_are_told() {
     machine.wait(WAIT);
     machine.refused(Code::RotationInFlight, start("late"));
     machine.run(id);
-    assert_eq!(machine.stage(id), Stage::Settled);
+    assert_eq!(machine.stage(id), RotationStage::Settled);
     let [finding] = &found(&machine)[..] else { panic!("{:?}", found(&machine)) };
     assert_eq!(
         (finding.kind, &finding.owners[..]),
@@ -141,12 +149,12 @@ fn a_job_that_comes_just_before_the_candidate_defers_the_rotation() {
     assert_eq!(machine.rotation(id).progress.attempt, None);
     assert_eq!(machine.run(id), []);
     machine.ok(AbortRotation { id, reason: "not today".into() });
-    assert_eq!((machine.stage(id), machine.rotation(id).job_wait_until), (Stage::Aborted, None));
+    assert_eq!((machine.stage(id), machine.rotation(id).job_wait_until), (RotationStage::Aborted, None));
 }
 
 #[test]
 fn a_job_keeps_the_old_version_while_its_consumer_has_not_moved() {
-    let mut machine = with_required(alternating(), OverlapEnd::Hold);
+    let mut machine = with_required(alternating(), OverlapEndAction::Hold);
     let id = machine.trigger();
     machine.perform(id, &TO_PUBLISH);
     machine.ok(start("behind"));
@@ -161,20 +169,20 @@ fn a_job_keeps_the_old_version_while_its_consumer_has_not_moved() {
 #[test]
 fn a_job_with_the_new_version_is_waited_for_where_the_end_of_the_overlap_would_hit_it() {
     for (strategy, on_end, is_hit) in [
-        (overlapping(), OverlapEnd::Retire, true),
-        (single(), OverlapEnd::Retire, true),
-        (alternating(), OverlapEnd::Abort, true),
-        (alternating(), OverlapEnd::Retire, false),
+        (overlapping(), OverlapEndAction::Retire, true),
+        (single(), OverlapEndAction::Retire, true),
+        (alternating(), OverlapEndAction::Abort, true),
+        (alternating(), OverlapEndAction::Retire, false),
     ] {
         let mut machine = with_required(strategy, on_end);
         let id = machine.trigger();
         machine.perform(id, &TO_PUBLISH);
         machine.ok(StartJob { version: Some(2), ..start("import") });
         machine.wait(OVERLAP);
-        assert_eq!(machine.stage(id) == Stage::Drain, is_hit);
+        assert_eq!(machine.stage(id) == RotationStage::Drain, is_hit);
         machine.ok(start("next"));
         machine.ok(end("import"));
-        assert_ne!(machine.stage(id), Stage::Drain, "jobs that follow each other extend nothing");
+        assert_ne!(machine.stage(id), RotationStage::Drain, "jobs that follow each other extend nothing");
     }
 }
 
@@ -188,10 +196,13 @@ fn a_revocation_never_waits() {
             machine.wait(waited);
             machine.run(id);
         }
-        machine.ok(revoke(Subject::Version(name("orders-db"), 1), ReasonCode::KeyCompromise));
+        machine.ok(revoke(RevocationSubject::Version(name("orders-db"), 1), ReasonCode::KeyCompromise));
         let id = machine.credential().rotation.unwrap();
         assert_eq!(machine.run(id)[0], Step::Retire);
-        assert_eq!((machine.stage(id), machine.standing(1)), (Stage::Settled, VersionState::Destroyed));
+        assert_eq!(
+            (machine.stage(id), machine.standing(1)),
+            (RotationStage::Settled, VersionState::Destroyed)
+        );
         machine.refused(Code::NoSecret, renew("import"));
         let next = machine.trigger();
         assert_eq!(machine.run(next), TO_PUBLISH, "the job has nothing left to lose");
@@ -202,7 +213,7 @@ fn a_revocation_never_waits() {
 fn a_job_hears_of_a_hold() {
     let mut machine = machine(alternating());
     machine.ok(start("import"));
-    machine.ok(revoke(Subject::Credential(name("orders-db")), ReasonCode::Hold));
+    machine.ok(revoke(RevocationSubject::Credential(name("orders-db")), ReasonCode::Hold));
     machine.refused(Code::NoSecret, renew("import"));
     machine.refused(Code::NoSecret, start("export"));
 }
@@ -254,7 +265,7 @@ fn no_heartbeat_keeps_a_version_for_ever() {
     }
     assert_eq!(machine.rotation(id).job_wait_until, Some(deadline));
     machine.wait_until(deadline);
-    assert_eq!((machine.stage(id), found(&machine).len()), (Stage::Retire, 1));
+    assert_eq!((machine.stage(id), found(&machine).len()), (RotationStage::Retire, 1));
 }
 
 #[test]
@@ -274,7 +285,7 @@ fn jobs_are_bounded_and_belong_to_a_consumer_that_may_read_the_credential() {
         Code::OutOfRange,
         PutSchedule { job_wait: Span::days(8), ..schedule("nightly", "orders-db") },
     );
-    for number in 1..caps::JOBS_OF_CREDENTIAL {
+    for number in 1..caps::MAX_JOBS_PER_CREDENTIAL {
         machine.ok(start(&format!("job-{number}")));
     }
     machine.refused(Code::TooLong, start("one-more"));
@@ -289,7 +300,7 @@ fn machine(strategy: Strategy) -> Machine {
     machine
 }
 
-fn with_required(strategy: Strategy, on_overlap_end: OverlapEnd) -> Machine {
+fn with_required(strategy: Strategy, on_overlap_end: OverlapEndAction) -> Machine {
     let mut machine = machine(strategy);
     let mut put = schedule("nightly", "orders-db");
     put.policy.on_overlap_end = on_overlap_end;
@@ -323,7 +334,7 @@ fn awaited(machine: &Machine, id: RotationId) -> Vec<String> {
 }
 
 fn found(machine: &Machine) -> Vec<Finding> {
-    machine.state.found(
+    machine.state.findings_of_kinds(
         [Kind::JobExpired, Kind::JobInterrupted],
         &Default::default(),
         machine.now,

@@ -11,14 +11,14 @@ use crate::{
     State,
     cluster::key::{DataKeyState, RootKeyId, RootKeyState},
     command::{
-        AddDataKey, Adopt, AnnounceKeys, ApproveGrant, DestroyDataKey, Finish, FinishRootKey, PutCredential,
-        PutStore, PutTarget, RequestGrant, Reseal, ResealedValue, RewrapDataKeys,
+        AddDataKey, AdoptedSecret, AnnounceKeys, ApproveGrant, DestroyDataKey, FinishAttempt, FinishRootKey,
+        PutCredential, PutStore, PutTarget, RequestGrant, ResealValues, ResealedValue, RewrapDataKeys,
     },
     name::{GrantId, NodeId},
     outcome::CommandEffect,
     process::attempt::{Job, Step, StepOutcome},
     refusal::Code,
-    sealed::{Ciphertext, Place},
+    sealed::{Ciphertext, SecretLocation},
     time::Span,
 };
 
@@ -50,14 +50,14 @@ pub(super) fn rewrapped(state: &State, nodes: &[u64]) -> RewrapDataKeys {
 }
 
 /// Everything under `from`, resealed under `to`.
-pub(super) fn resealed(state: &State, from: u32, to: u32) -> Reseal {
-    let held = state.sealed_after(None).filter(|(_, sealed)| sealed.key() == Some(from));
+pub(super) fn resealed(state: &State, from: u32, to: u32) -> ResealValues {
+    let held = state.sealed_values_after(None).filter(|(_, sealed)| sealed.data_key_id() == Some(from));
     let values = held.map(|(place, sealed)| ResealedValue {
         place,
         was: sealed.digest(),
         sealed: under(to, sealed.as_bytes().last().copied().unwrap_or_default()),
     });
-    Reseal { from, values: values.collect() }
+    ResealValues { from, values: values.collect() }
 }
 
 fn states(machine: &Machine) -> Vec<(u32, DataKeyState)> {
@@ -71,7 +71,7 @@ fn machine() -> Machine {
     machine.ok(PutTarget { admin: Some(under(1, 10)), ..target("db") });
     let access = Some(under(1, 11));
     machine.ok(PutStore { name: name("files"), kind: "file".into(), params: [].into(), access });
-    let adopt = Adopt { sealed: under(1, 12), ..adopt(&alternating()) };
+    let adopt = AdoptedSecret { sealed: under(1, 12), ..adopt(&alternating()) };
     machine.ok(PutCredential { adopt: Some(adopt), ..credential("orders-db", alternating()) });
     machine.ok(schedule("nightly", "orders-db"));
     machine
@@ -80,7 +80,7 @@ fn machine() -> Machine {
 #[test]
 fn a_data_key_is_replaced_and_destroyed_when_nothing_is_under_it() {
     let mut machine = machine();
-    assert_eq!(machine.state.sealed_under(1), 3);
+    assert_eq!(machine.state.count_sealed_under(1), 3);
     machine.refused(Code::InUse, DestroyDataKey { id: 1 });
     machine.refused(Code::Conflict, resealed(&machine.state, 1, 1));
     machine.ok(added(2));
@@ -88,9 +88,9 @@ fn a_data_key_is_replaced_and_destroyed_when_nothing_is_under_it() {
     machine.refused(Code::KeyRotationInFlight, added(3));
     machine.refused(Code::InUse, DestroyDataKey { id: 1 });
     machine.ok(resealed(&machine.state, 1, 2));
-    assert_eq!((machine.state.sealed_under(1), machine.state.sealed_under(2)), (0, 3));
+    assert_eq!((machine.state.count_sealed_under(1), machine.state.count_sealed_under(2)), (0, 3));
     let contents: Vec<u8> =
-        machine.state.sealed_after(None).map(|(_, sealed)| sealed.as_bytes()[7]).collect();
+        machine.state.sealed_values_after(None).map(|(_, sealed)| sealed.as_bytes()[7]).collect();
     assert_eq!(contents, [10, 11, 12], "the values are what they were");
     assert_eq!(machine.ok(DestroyDataKey { id: 1 }), CommandEffect::Changed);
     assert_eq!(machine.ok(DestroyDataKey { id: 1 }), CommandEffect::Unchanged);
@@ -109,18 +109,18 @@ fn a_value_that_was_changed_meanwhile_is_left_alone() {
     let read = resealed(&machine.state, 1, 2);
     // Declared again, under the same old key, after it was read.
     machine.ok(PutTarget { admin: Some(under(1, 99)), ..target("db") });
-    let only = |place: &Place| Reseal {
+    let only = |place: &SecretLocation| ResealValues {
         from: 1,
         values: read.values.iter().filter(|value| value.place == *place).cloned().collect(),
     };
-    machine.refused(Code::Conflict, only(&Place::Target(name("db"))));
+    machine.refused(Code::Conflict, only(&SecretLocation::Target(name("db"))));
     machine.ok(read.clone());
-    let admin = machine.state.sealed_at(&Place::Target(name("db"))).unwrap();
+    let admin = machine.state.sealed_value_at(&SecretLocation::Target(name("db"))).unwrap();
     assert_eq!(*admin, under(1, 99), "the new value stands");
-    assert_eq!(machine.state.sealed_under(1), 1);
+    assert_eq!(machine.state.count_sealed_under(1), 1);
     machine.refused(Code::Conflict, read);
     machine.ok(resealed(&machine.state, 1, 2));
-    assert_eq!(machine.state.sealed_under(1), 0);
+    assert_eq!(machine.state.count_sealed_under(1), 0);
 }
 
 #[test]
@@ -130,8 +130,8 @@ fn only_the_active_key_seals_anew() {
     machine.refused(Code::StaleKey, resealed(&machine.state, 1, 1));
     machine.refused(Code::StaleKey, resealed(&machine.state, 1, 3));
     machine.refused(Code::Conflict, resealed(&machine.state, 2, 2));
-    let many = vec![resealed(&machine.state, 1, 2).values[0].clone(); crate::caps::RESEALED + 1];
-    machine.refused(Code::TooLong, Reseal { from: 1, values: many });
+    let many = vec![resealed(&machine.state, 1, 2).values[0].clone(); crate::caps::MAX_RESEALED_VALUES + 1];
+    machine.refused(Code::TooLong, ResealValues { from: 1, values: many });
 }
 
 #[test]
@@ -144,14 +144,14 @@ fn nothing_is_taken_that_is_sealed_under_a_destroyed_key() {
     machine.refused(Code::StaleKey, PutTarget { admin: admin.clone(), ..target("db") });
     let store = PutStore { name: name("late"), kind: "file".into(), params: [].into(), access: admin };
     machine.refused(Code::StaleKey, store);
-    let adopted = Adopt { sealed: under(1, 1), ..adopt(&single()) };
+    let adopted = AdoptedSecret { sealed: under(1, 1), ..adopt(&single()) };
     let late = PutCredential { adopt: Some(adopted), ..credential("late", single()) };
     machine.refused(Code::StaleKey, late);
     let id = machine.trigger();
     let fence = machine.begin(Job::Rotation(id), Step::Prepare);
     let StepOutcome::Prepared { principal, .. } = machine.prepared(id) else { panic!("a candidate") };
     let stale = StepOutcome::Prepared { principal: principal.clone(), sealed: under(1, 5) };
-    machine.refused(Code::StaleKey, Finish { job: Job::Rotation(id), fence, outcome: stale });
+    machine.refused(Code::StaleKey, FinishAttempt { job: Job::Rotation(id), fence, outcome: stale });
     let outcome = StepOutcome::Prepared { principal, sealed: under(2, 5) };
     machine.finish(Job::Rotation(id), fence, outcome);
 }
@@ -203,7 +203,7 @@ fn a_root_key_is_replaced_when_every_node_holds_the_new_one() {
     machine.ok(rewrapped(&machine.state, &[1, 2, 3]));
     let root = |id| machine.state.root_keys().get(&id).map(|row| row.state);
     assert_eq!((root(OLD), root(NEW)), (Some(RootKeyState::Leaving), Some(RootKeyState::Active)));
-    let key = machine.state.data_key().unwrap();
+    let key = machine.state.active_data_key().unwrap();
     assert_eq!((key.root, key.wrapped.as_slice()), (Some(NEW), &[8; 4][..]));
     machine.refused(Code::KeyRotationInFlight, rewrapped(&machine.state, &[1, 2, 3]));
     machine.refused(Code::Conflict, added(2));
@@ -265,7 +265,7 @@ fn places_are_gone_through_in_order_from_anywhere() {
     let id = GrantId(1);
     machine.ok_by("bob", ApproveGrant { id });
     machine.attempt(Job::Grant(id), Step::Prepare, prepared_for("bg_x"));
-    let all: Vec<Place> = machine.state.sealed_after(None).map(|(place, _)| place).collect();
+    let all: Vec<SecretLocation> = machine.state.sealed_values_after(None).map(|(place, _)| place).collect();
     let shown: Vec<String> = all.iter().map(ToString::to_string).collect();
     assert_eq!(
         shown,
@@ -278,9 +278,10 @@ fn places_are_gone_through_in_order_from_anywhere() {
         ]
     );
     for (number, place) in all.iter().enumerate() {
-        let rest: Vec<Place> = machine.state.sealed_after(Some(place)).map(|(place, _)| place).collect();
+        let rest: Vec<SecretLocation> =
+            machine.state.sealed_values_after(Some(place)).map(|(place, _)| place).collect();
         assert_eq!(rest, all[number + 1..]);
-        assert!(machine.state.sealed_at(place).is_some());
+        assert!(machine.state.sealed_value_at(place).is_some());
     }
-    assert_eq!(sealed(2).key(), None, "no header is no key");
+    assert_eq!(sealed(2).data_key_id(), None, "no header is no key");
 }

@@ -44,7 +44,7 @@ fn what_is_declared_has_labels_until_it_is_removed() {
     for (key, value) in [("", "x"), ("a=b", "x"), ("a", "x,y"), ("a", "x\ny"), ("a", &"x".repeat(200))] {
         machine.refused(Code::InvalidRequest, set("target/db", &[(key, value)]));
     }
-    let many: Labels = (0..=caps::LABELS).map(|n| (n.to_string(), String::new())).collect();
+    let many: Labels = (0..=caps::MAX_LABELS).map(|n| (n.to_string(), String::new())).collect();
     machine.refused(Code::TooLong, SetLabels { resource: "target/db".into(), labels: many });
 }
 

@@ -6,16 +6,16 @@ use super::machine::{
 };
 use crate::{
     command::{
-        Acknowledge, Answer, CheckedLogin, CheckedStores, PutConsumer, PutCredential, PutSchedule, PutTarget,
-        RaiseLevel, Receipt, RecordLoginChecks, ReleaseCredential, TriggerSchedule,
+        AcknowledgeEvents, ConsumerAck, LoginCheckResult, PutConsumer, PutCredential, PutSchedule, PutTarget,
+        RaiseLevel, Receipt, RecordLoginChecks, ReleaseCredential, StoreCheckResult, TriggerSchedule,
     },
-    feed::event::{ReasonCode, Subject},
+    feed::event::{ReasonCode, RevocationSubject},
     level::Level,
     name::{CredentialName, RotationId},
     outcome::CommandEffect,
     process::{
         attempt::{FailureClass, Job, Liveness, Step},
-        rotation::{Order, Stage},
+        rotation::{RotationOrder, RotationStage},
     },
     refusal::Code,
     resource::credential::{Strategy, VersionState},
@@ -37,12 +37,12 @@ fn where_nobody_is_registered_the_old_version_lives_for_the_whole_overlap() {
     let mut machine = machine(alternating());
     let id = machine.trigger();
     machine.perform(id, &TO_PUBLISH);
-    assert_eq!((machine.stage(id), machine.standing(1)), (Stage::Drain, VersionState::Tainted));
+    assert_eq!((machine.stage(id), machine.standing(1)), (RotationStage::Drain, VersionState::Tainted));
     machine.wait(Span(Span::hours(1).0 - 1));
-    assert_eq!(machine.stage(id), Stage::Drain);
+    assert_eq!(machine.stage(id), RotationStage::Drain);
     machine.wait(Span(1));
     assert_eq!(machine.run(id), TO_PROOF);
-    assert_eq!((machine.stage(id), machine.standing(1)), (Stage::Settled, VersionState::Destroyed));
+    assert_eq!((machine.stage(id), machine.standing(1)), (RotationStage::Settled, VersionState::Destroyed));
 }
 
 #[test]
@@ -50,7 +50,7 @@ fn one_user_has_no_overlap_to_wait_for() {
     let mut machine = machine(single());
     let id = machine.trigger();
     machine.run(id);
-    assert_eq!((machine.stage(id), machine.standing(1)), (Stage::Settled, VersionState::Destroyed));
+    assert_eq!((machine.stage(id), machine.standing(1)), (RotationStage::Settled, VersionState::Destroyed));
 }
 
 #[test]
@@ -59,13 +59,16 @@ fn the_next_rotation_may_begin_during_such_an_overlap_and_ends_it() {
     let first = machine.trigger();
     machine.perform(first, &TO_PUBLISH);
     let second = machine.trigger();
-    assert_eq!((machine.stage(first), machine.stage(second)), (Stage::Settled, Stage::Retire));
+    assert_eq!(
+        (machine.stage(first), machine.stage(second)),
+        (RotationStage::Settled, RotationStage::Retire)
+    );
     assert_eq!((machine.standing(1), machine.standing(2)), (VersionState::Tainted, VersionState::Active));
     machine.perform(second, &TO_PROOF);
     assert_eq!((machine.standing(1), machine.standing(2)), (VersionState::Destroyed, VersionState::Active));
     machine.perform(second, &TO_PUBLISH);
     assert_eq!(machine.version(3).principal, machine.version(1).principal);
-    assert_eq!((machine.stage(second), machine.standing(2)), (Stage::Drain, VersionState::Tainted));
+    assert_eq!((machine.stage(second), machine.standing(2)), (RotationStage::Drain, VersionState::Tainted));
     // A schedule that falls due does the same.
     machine.wait(Span::hours(1));
     machine.run(second);
@@ -76,7 +79,10 @@ fn the_next_rotation_may_begin_during_such_an_overlap_and_ends_it() {
         ..schedule("nightly", "orders-db")
     });
     machine.wait(Span::minutes(31));
-    assert_eq!((machine.stage(third), machine.credential().rotation), (Stage::Settled, Some(RotationId(4))));
+    assert_eq!(
+        (machine.stage(third), machine.credential().rotation),
+        (RotationStage::Settled, Some(RotationId(4)))
+    );
 }
 
 #[test]
@@ -110,17 +116,17 @@ fn the_least_overlap_lasts_though_everybody_has_moved() {
             machine.enforce("edge", news);
         }
         machine.wait(Span::minutes(9));
-        assert_eq!(machine.stage(id), Stage::Drain);
+        assert_eq!(machine.stage(id), RotationStage::Drain);
         machine.wait(Span::minutes(1));
         if answered {
             machine.perform(id, &[Step::Watch]);
         }
-        assert_eq!(machine.stage(id), if answered { Stage::Retire } else { Stage::Drain });
+        assert_eq!(machine.stage(id), if answered { RotationStage::Retire } else { RotationStage::Drain });
         if !answered {
             machine.enforce("edge", news);
         }
         machine.run(id);
-        assert_eq!(machine.stage(id), Stage::Settled);
+        assert_eq!(machine.stage(id), RotationStage::Settled);
     }
 }
 
@@ -144,7 +150,7 @@ fn after_the_change_a_step_is_repeated_until_it_succeeds() {
         }
         machine.perform(id, &[step]);
     }
-    assert_eq!(machine.stage(id), Stage::Settled);
+    assert_eq!(machine.stage(id), RotationStage::Settled);
 }
 
 #[test]
@@ -154,17 +160,17 @@ fn a_change_that_cannot_be_completed_is_taken_back_by_itself() {
     let job = Job::Rotation(id);
     machine.perform(id, &[Step::Prepare, Step::Install, Step::Verify]);
     for _ in 0..3 {
-        assert_eq!(machine.stage(id), Stage::Publish);
+        assert_eq!(machine.stage(id), RotationStage::Publish);
         machine.attempt(job, Step::Publish, failed(FailureClass::Permanent, Span::seconds(1)));
         machine.wait_out(id);
     }
-    assert_eq!(machine.stage(id), Stage::Rollback);
+    assert_eq!(machine.stage(id), RotationStage::Rollback);
     for _ in 0..20 {
         machine.attempt(job, Step::Rollback, failed(FailureClass::Permanent, Span::seconds(1)));
         machine.wait_out(id);
     }
     machine.perform(id, &[Step::Rollback]);
-    assert_eq!((machine.stage(id), machine.credential().current), (Stage::Aborted, Some(1)));
+    assert_eq!((machine.stage(id), machine.credential().current), (RotationStage::Aborted, Some(1)));
 }
 
 #[test]
@@ -174,16 +180,16 @@ fn before_the_change_a_rotation_is_still_given_up() {
     machine.perform(id, &[Step::Prepare]);
     let class = FailureClass::RejectedByTarget;
     machine.attempt(Job::Rotation(id), Step::Install, failed(class, Span::seconds(1)));
-    assert_eq!((machine.stage(id), machine.credential().current), (Stage::Quarantined, Some(1)));
+    assert_eq!((machine.stage(id), machine.credential().current), (RotationStage::Quarantined, Some(1)));
 }
 
 #[test]
 fn a_revocation_is_never_given_up() {
     let mut machine = machine(alternating());
-    machine.ok(revoke(Subject::Credential(name("orders-db")), ReasonCode::KeyCompromise));
+    machine.ok(revoke(RevocationSubject::Credential(name("orders-db")), ReasonCode::KeyCompromise));
     let id = machine.credential().rotation.unwrap();
     let job = Job::Rotation(id);
-    assert_eq!(machine.rotation(id).order, Order::RevokeFirst);
+    assert_eq!(machine.rotation(id).order, RotationOrder::RevokeFirst);
     for _ in 0..10 {
         machine.perform(id, &[Step::Retire, Step::Sever]);
         machine.attempt(job, Step::ProveRefused, still_live());
@@ -196,7 +202,7 @@ fn a_revocation_is_never_given_up() {
         machine.wait_out(id);
     }
     machine.run(id);
-    assert_eq!((machine.stage(id), machine.credential().current), (Stage::Settled, Some(2)));
+    assert_eq!((machine.stage(id), machine.credential().current), (RotationStage::Settled, Some(2)));
 }
 
 #[test]
@@ -207,7 +213,7 @@ fn a_released_credential_leaves_its_login_and_its_name() {
     machine.refused(Code::RotationInFlight, release());
     machine.perform(id, &TO_PUBLISH);
     machine.ok(release());
-    assert_eq!(machine.stage(id), Stage::Settled);
+    assert_eq!(machine.stage(id), RotationStage::Settled);
     assert!(machine.state.credentials().is_empty() && machine.state.schedules().is_empty());
     let version = machine.version(2);
     assert!(version.sealed.is_none() && version.refused.is_none(), "nobody says that it is dead");
@@ -249,18 +255,18 @@ fn a_consumer_has_moved_when_all_its_instances_have() {
     let news = machine.rotation(id).published_revision.unwrap();
     let enforce = |machine: &mut Machine, instance: &str| {
         let answer =
-            Answer { consumer: name("edge"), receipt: Receipt::Enforced, ranges: vec![(news, news)] };
-        machine.ok_by("edge", Acknowledge { answers: vec![answer], instances: vec![instance.into()] });
+            ConsumerAck { consumer: name("edge"), receipt: Receipt::Enforced, ranges: vec![(news, news)] };
+        machine.ok_by("edge", AcknowledgeEvents { answers: vec![answer], instances: vec![instance.into()] });
     };
     for _ in 0..3 {
         enforce(&mut machine, "pod-a");
-        assert_eq!(machine.stage(id), Stage::Drain, "the other one has not moved");
+        assert_eq!(machine.stage(id), RotationStage::Drain, "the other one has not moved");
     }
     let unnamed = machine.answer("edge", Receipt::Enforced, &[(news, news)]);
     assert_eq!(unnamed, [Code::TextRequired]);
     enforce(&mut machine, "pod-b");
     machine.perform(id, &[Step::Watch]);
-    assert_eq!(machine.stage(id), Stage::Retire);
+    assert_eq!(machine.stage(id), RotationStage::Retire);
     assert!(machine.consumer("edge").instance_enforced.is_empty(), "nothing is kept of what all have");
 }
 
@@ -269,21 +275,23 @@ fn a_store_that_is_not_as_it_has_to_be_is_told_and_looked_at_again_soon() {
     let mut machine = machine(single());
     let look = |machine: &mut Machine, wrong: &str, mended: &str| {
         let (credential, version, note) = (name::<CredentialName>("orders-db"), 1, String::new());
-        let stores = CheckedStores {
+        let stores = StoreCheckResult {
             credential: credential.clone(),
             version,
             wrong: wrong.into(),
             mended: mended.into(),
         };
-        let login = CheckedLogin { credential, version, found: Liveness::Live, note };
+        let login = LoginCheckResult { credential, version, found: Liveness::Live, note };
         machine.ok_by("system", RecordLoginChecks { login_checks: vec![login], stores: vec![stores] });
     };
-    let due = |machine: &Machine, span| machine.state.to_look_at(None, machine.now.plus(span)).count();
+    let due = |machine: &Machine, span| {
+        machine.state.versions_due_for_login_check(None, machine.now.plus(span)).count()
+    };
     look(&mut machine, "store `vault`: the token has ended", "");
-    assert_eq!((machine.state.wrong_stores().count(), machine.state.refused_logins().count()), (1, 0));
+    assert_eq!((machine.state.failed_store_checks().count(), machine.state.refused_logins().count()), (1, 0));
     assert_eq!((due(&machine, Span(0)), due(&machine, Span::minutes(10))), (0, 1));
     look(&mut machine, "", "store `vault`: it has version 1 again");
-    assert_eq!((machine.state.wrong_stores().count(), due(&machine, Span::hours(23))), (0, 0));
+    assert_eq!((machine.state.failed_store_checks().count(), due(&machine, Span::hours(23))), (0, 0));
     let last = machine.state.audit().values().next_back().unwrap();
     assert!(
         last.detail.ends_with("put right for `orders-db`: store `vault`: it has version 1 again"),
@@ -294,10 +302,11 @@ fn a_store_that_is_not_as_it_has_to_be_is_told_and_looked_at_again_soon() {
 #[test]
 fn what_holders_use_is_tried_once_a_day_and_sooner_when_it_was_refused() {
     let mut machine = machine(single());
-    let due = |machine: &Machine, now: Time| machine.state.to_look_at(None, now).count();
+    let due = |machine: &Machine, now: Time| machine.state.versions_due_for_login_check(None, now).count();
     assert_eq!(due(&machine, machine.now), 1, "an adopted version was never seen to log in");
     let look = |machine: &mut Machine, found| {
-        let looked = CheckedLogin { credential: name("orders-db"), version: 1, found, note: "why".into() };
+        let looked =
+            LoginCheckResult { credential: name("orders-db"), version: 1, found, note: "why".into() };
         machine.ok_by("system", RecordLoginChecks { login_checks: vec![looked], stores: vec![] });
     };
     look(&mut machine, Liveness::Refused);

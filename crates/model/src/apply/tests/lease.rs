@@ -3,14 +3,14 @@
 use super::machine::{START, identity, prepared_for, probed, revoke, unknown};
 use super::{Machine, name};
 use crate::{
-    access::token::{EXCHANGED, Role},
+    access::token::{EXCHANGED_TOKEN_PREFIX, Role},
     caps,
     command::{
         EndLeases, IssueLease, IssueToken, LiftRevocation, PutIdentity, PutLeaseTemplate, RaiseLevel,
         RemoveIdentity, RemoveLeaseTemplate, RemoveTarget, RenewLease, RenewToken, RequestGrant, RevealGrant,
-        ShowLease,
+        RevealLease,
     },
-    feed::event::{EventKind, ReasonCode, Subject},
+    feed::event::{EventKind, ReasonCode, RevocationSubject},
     level::Level,
     name::{GrantId, RevocationId, TokenName},
     outcome::CommandEffect,
@@ -112,15 +112,15 @@ fn it_is_made_at_once_dies_with_its_task_and_nobody_reviews_it() {
 fn a_login_that_nobody_was_shown_is_known() {
     let mut machine = machine();
     let (shown, lost) = (ask(&mut machine, issue("t")), ask(&mut machine, issue("t")));
-    machine.ok_by("report", ShowLease { id: shown });
-    let unshown = |machine: &Machine, then| machine.state.unshown_leases(then).collect::<Vec<_>>();
+    machine.ok_by("report", RevealLease { id: shown });
+    let unshown = |machine: &Machine, then| machine.state.unrevealed_leases(then).collect::<Vec<_>>();
     assert_eq!(unshown(&machine, machine.now), [], "its node may be about to show it");
     machine.wait(Span::seconds(1));
     assert_eq!(unshown(&machine, machine.now), [lost]);
     machine.refused_by("report", Code::AlreadyRevealed, RevealGrant { id: lost });
     machine.ok(EndLeases { id: Some(lost), ..by_task("") });
     assert_eq!(unshown(&machine, machine.now), []);
-    machine.refused_by("report", Code::WrongStage, ShowLease { id: lost });
+    machine.refused_by("report", Code::WrongStage, RevealLease { id: lost });
 }
 
 #[test]
@@ -188,13 +188,13 @@ fn an_identity_on_hold_or_past_its_review_has_no_lease() {
     let mut machine = machine();
     let id = ask(&mut machine, issue("nightly"));
     make(&mut machine, id);
-    let hold = revoke(Subject::Identity(name("report")), ReasonCode::Hold);
+    let hold = revoke(RevocationSubject::Identity(name("report")), ReasonCode::Hold);
     machine.ok(hold.clone());
     assert_eq!(lease(&machine, id).stage, GrantStage::Retire);
     machine.refused(Code::IdentityLocked, issue("nightly"));
     machine.ok(LiftRevocation { id: RevocationId(1), reason: "seen".into() });
     let id = ask(&mut machine, issue("nightly"));
-    machine.ok(revoke(Subject::Identity(name("report")), ReasonCode::KeyCompromise));
+    machine.ok(revoke(RevocationSubject::Identity(name("report")), ReasonCode::KeyCompromise));
     assert!(lease(&machine, id).ended.is_some());
 
     machine.ok(PutIdentity { review_by: machine.now.plus(Span::minutes(1)), ..identity("report") });
@@ -224,7 +224,7 @@ fn leases_and_the_grants_of_people_are_forgotten_apart() {
         id
     };
     let first = end_one(&mut machine);
-    let kept = u64::try_from(caps::ENDED_GRANTS).unwrap();
+    let kept = u64::try_from(caps::MAX_ENDED_GRANTS).unwrap();
     for number in (first.number() + 1)..(first.number() + kept) {
         let id = GrantId::lease(number);
         machine.state.grants.put(id, Grant { id, ..lease(&machine, first) });
@@ -232,7 +232,7 @@ fn leases_and_the_grants_of_people_are_forgotten_apart() {
     }
     end_one(&mut machine);
     assert_eq!(lease(&machine, lapsed).stage, GrantStage::Lapsed);
-    assert_eq!(machine.state.grants().len(), 1 + caps::ENDED_GRANTS);
+    assert_eq!(machine.state.grants().len(), 1 + caps::MAX_ENDED_GRANTS);
     assert!(!machine.state.grants().contains(&first));
 }
 
@@ -255,21 +255,24 @@ fn tokens_of_workloads_name_an_identity_and_go_when_they_have_ended() {
     let soon = machine.now.0 + 1_000;
     machine.refused(Code::IdentityBinding, IssueToken { identity: None, ..token("a", soon) });
     machine.refused(Code::IdentityBinding, IssueToken { role: Role::Auditor, ..token("a", soon) });
-    machine.ok(token(&format!("{EXCHANGED}1"), soon));
-    machine.ok(token(&format!("{EXCHANGED}2"), soon + 9_000));
+    machine.ok(token(&format!("{EXCHANGED_TOKEN_PREFIX}1"), soon));
+    machine.ok(token(&format!("{EXCHANGED_TOKEN_PREFIX}2"), soon + 9_000));
     machine.ok(token("kept", soon));
-    let of_a_person = format!("{EXCHANGED}0");
+    let of_a_person = format!("{EXCHANGED_TOKEN_PREFIX}0");
     machine.ok(IssueToken { role: Role::Auditor, identity: None, ..token(&of_a_person, soon) });
     machine.wait(Span(900));
     assert_eq!(machine.ok(RenewToken { name: name("kept") }), CommandEffect::Unchanged);
     assert_eq!(
-        machine.ok(RenewToken { name: format!("{EXCHANGED}2").parse().unwrap() }),
+        machine.ok(RenewToken { name: format!("{EXCHANGED_TOKEN_PREFIX}2").parse().unwrap() }),
         CommandEffect::Unchanged
     );
-    let renewed = machine.ok(RenewToken { name: format!("{EXCHANGED}1").parse().unwrap() });
+    let renewed = machine.ok(RenewToken { name: format!("{EXCHANGED_TOKEN_PREFIX}1").parse().unwrap() });
     assert_eq!(renewed, CommandEffect::Changed, "it works on while it is used");
     machine.wait(Span::seconds(2));
-    machine.ok(token(&format!("{EXCHANGED}3"), soon + 9_000));
+    machine.ok(token(&format!("{EXCHANGED_TOKEN_PREFIX}3"), soon + 9_000));
     let names: Vec<_> = machine.state.tokens().iter().map(|(name, _)| name.to_string()).collect();
-    assert_eq!(names, [&of_a_person, &format!("{EXCHANGED}2"), &format!("{EXCHANGED}3"), "kept"]);
+    assert_eq!(
+        names,
+        [&of_a_person, &format!("{EXCHANGED_TOKEN_PREFIX}2"), &format!("{EXCHANGED_TOKEN_PREFIX}3"), "kept"]
+    );
 }

@@ -10,25 +10,25 @@ use super::{
 use crate::{
     caps,
     command::{CloseFinding, PutCredential, PutNotification, RaiseLevel, RecordDeparture, ReleaseCredential},
-    feed::event::{ReasonCode, Subject},
+    feed::event::{ReasonCode, RevocationSubject},
     finding::Kind,
     level::Level,
     refusal::Code,
     resource::credential::CredentialSettings,
     resource::notification::NotificationSettings,
     resource::{
-        credential::{Controls, Exception},
-        notification::Selector,
+        credential::{CompensatingControls, RuleException},
+        notification::ResourceSelector,
     },
     time::Span,
-    watch::{Accounts, Session, Survey},
+    watch::{TargetAccounts, TargetSession, TargetSurvey},
 };
 
 const NONE: [&str; 0] = [];
 
-fn key(machine: &Machine, days: u64, controls: Option<Controls>) -> PutCredential {
+fn key(machine: &Machine, days: u64, controls: Option<CompensatingControls>) -> PutCredential {
     let ends = machine.now.plus(Span::days(days));
-    let unrotated = Some(Exception { owner: "erp-team".into(), reason: "compiled in".into(), ends });
+    let unrotated = Some(RuleException { owner: "erp-team".into(), reason: "compiled in".into(), ends });
     PutCredential {
         unrotated,
         settings: CredentialSettings { controls: controls.map(Box::new), ..Default::default() },
@@ -36,24 +36,25 @@ fn key(machine: &Machine, days: u64, controls: Option<Controls>) -> PutCredentia
     }
 }
 
-fn machine(controls: Option<Controls>) -> Machine {
+fn machine(controls: Option<CompensatingControls>) -> Machine {
     let mut machine = Machine::with_target();
     machine.ok(RaiseLevel { to: Level::NEWEST });
     machine.ok(PutCredential { adopt: Some(adopt(&single())), ..key(&machine, 100, controls) });
     machine
 }
 
-fn within(network: &str) -> Option<Controls> {
-    Some(Controls { networks: vec![network.into()], ..Controls::default() })
+fn within(network: &str) -> Option<CompensatingControls> {
+    Some(CompensatingControls { networks: vec![network.into()], ..CompensatingControls::default() })
 }
 
 /// Records what the target shows of the key's user, and returns whether that wrote anything.
 fn see(machine: &mut Machine, clients: &[&str], rights: &[&str]) -> bool {
-    let user = single().successor_of(None).to_owned();
-    let session = |client: &&str| Session { user: user.clone(), client: (*client).into(), idle: Span(0) };
+    let user = single().next_username(None).to_owned();
+    let session =
+        |client: &&str| TargetSession { user: user.clone(), client: (*client).into(), idle: Span(0) };
     let rights = [(user.clone(), rights.iter().map(ToString::to_string).collect())].into();
-    let accounts = Some(Accounts { rights, ..Accounts::default() });
-    let survey = Survey { sessions: clients.iter().map(session).collect(), accounts };
+    let accounts = Some(TargetAccounts { rights, ..TargetAccounts::default() });
+    let survey = TargetSurvey { sessions: clients.iter().map(session).collect(), accounts };
     let commands = machine.state.account_changes(&name("db"), &survey, machine.now);
     for command in &commands {
         machine.ok_by("system", command.clone());
@@ -75,7 +76,7 @@ fn controls_need_an_exception_an_exit_within_a_year_and_a_real_network() {
     let mut machine = machine(None);
     let good = key(&machine, 100, within("10.2.0.0/16"));
     machine.refused(Code::ExceptionRequired, PutCredential { unrotated: None, ..good.clone() });
-    machine.refused(Code::ExceptionRequired, key(&machine, 100, Some(Controls::default())));
+    machine.refused(Code::ExceptionRequired, key(&machine, 100, Some(CompensatingControls::default())));
     machine.refused(Code::OutOfRange, key(&machine, 400, within("10.2.0.0/16")));
     for network in ["0.0.0.0/0", "::/0", "10.2.0.0/33", "office"] {
         machine.refused(Code::OutOfRange, key(&machine, 100, within(network)));
@@ -90,7 +91,7 @@ fn what_a_released_declaration_lacks_is_a_warning() {
     let mut machine = machine(None);
     let warnings = |machine: &Machine| machine.state.legacy_warnings(&name("erp")).join("\n");
     assert!(warnings(&machine).contains("`compensatingControls`\nnobody is paged"));
-    let to = |owner: &str| Selector { owners: vec![owner.to_owned()], ..Selector::default() };
+    let to = |owner: &str| ResourceSelector { owners: vec![owner.to_owned()], ..ResourceSelector::default() };
     machine.ok(key(&machine, 100, within("10.2.0.0/16")));
     machine.ok(PutNotification {
         settings: NotificationSettings { selector: to("others"), ..Default::default() },
@@ -118,7 +119,7 @@ fn the_exit_date_warns_ahead_and_pages_until_the_key_is_revoked() {
         assert_eq!(counts(&machine), expected);
     }
     assert!(found(&machine, Kind::LegacyKeyOverdue)[0].owners.contains(&"erp-team".to_owned()));
-    machine.ok(revoke(Subject::Credential(name("erp")), ReasonCode::CessationOfOperation));
+    machine.ok(revoke(RevocationSubject::Credential(name("erp")), ReasonCode::CessationOfOperation));
     assert_eq!(counts(&machine), [0, 0]);
 }
 
@@ -145,22 +146,29 @@ fn use_from_outside_is_found_at_the_first_look_and_again_after_it_was_closed() {
 
 #[test]
 fn each_address_is_reported_once_and_many_fill_neither_the_row_nor_the_log() {
-    let mut machine = machine(Some(Controls { report_use: true, ..Controls::default() }));
+    let mut machine =
+        machine(Some(CompensatingControls { report_use: true, ..CompensatingControls::default() }));
     see(&mut machine, &["a"], &[]);
     assert_eq!(texts(&machine, Kind::LegacyKeyUsed), ["`erp` at `db` is used from a new address: a"]);
     close(&mut machine, Kind::LegacyKeyUsed);
     assert!(!see(&mut machine, &["a"], &[]));
-    let many: Vec<String> = (0..2 * caps::CONTROL_ENTRIES).map(|it| format!("host-{it}")).collect();
+    let many: Vec<String> = (0..2 * caps::MAX_CONTROL_ENTRIES).map(|it| format!("host-{it}")).collect();
     let many: Vec<&str> = many.iter().map(String::as_str).collect();
     assert!((0..many.len()).any(|_| !see(&mut machine, &many, &[])));
-    assert_eq!(machine.state.control_watches.get(&name("erp")).unwrap().clients.len(), caps::CONTROL_ENTRIES);
+    assert_eq!(
+        machine.state.control_watches.get(&name("erp")).unwrap().clients.len(),
+        caps::MAX_CONTROL_ENTRIES
+    );
     machine.ok(ReleaseCredential { name: name("erp"), reason: "sold".into() });
     assert!(machine.state.control_watches.is_empty());
 }
 
 #[test]
 fn rights_beyond_the_privileges_are_found_while_the_target_shows_them() {
-    let mut machine = machine(Some(Controls { privileges: vec!["read".into()], ..Controls::default() }));
+    let mut machine = machine(Some(CompensatingControls {
+        privileges: vec!["read".into()],
+        ..CompensatingControls::default()
+    }));
     see(&mut machine, &[], &["read", "write"]);
     assert_eq!(
         texts(&machine, Kind::ControlBreached),
@@ -174,16 +182,16 @@ fn rights_beyond_the_privileges_are_found_while_the_target_shows_them() {
 fn a_control_is_unseen_until_the_target_shows_it_and_when_it_stops() {
     let mut machine = machine(within("10.2.0.0/16"));
     let is_unseen = |machine: &Machine| !found(machine, Kind::ControlUnseen).is_empty();
-    let accounts = Some(Accounts { are_sessions_hidden: true, ..Accounts::default() });
+    let accounts = Some(TargetAccounts { are_sessions_hidden: true, ..TargetAccounts::default() });
     for command in
-        machine.state.account_changes(&name("db"), &Survey { sessions: vec![], accounts }, machine.now)
+        machine.state.account_changes(&name("db"), &TargetSurvey { sessions: vec![], accounts }, machine.now)
     {
         machine.ok_by("system", command);
     }
     assert!(is_unseen(&machine), "no sessions are no proof where they are hidden");
     for _ in 0..5 {
         assert!(see(&mut machine, &[], &[]) && !see(&mut machine, &[], &[]));
-        machine.wait(caps::CONTROL_SEEN_EVERY);
+        machine.wait(caps::CONTROL_RECORD_INTERVAL);
         assert!(!is_unseen(&machine));
     }
     machine.wait(caps::CONTROL_UNSEEN_AFTER);

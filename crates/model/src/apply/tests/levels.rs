@@ -7,7 +7,7 @@ use crate::{
     command::{Command, DecodeError, IssueToken, RaiseLevel, StampedCommand},
     level::{FeatureLevel, Level},
     outcome::CommandEffect,
-    table::{LoadError, Record, Row as _},
+    table::{LoadError, Row as _, RowRecord},
     time::Time,
 };
 
@@ -35,7 +35,7 @@ fn raise() -> RaiseLevel {
     RaiseLevel { to: Level::NEWEST }
 }
 
-fn row_of(state: &State, table: u8) -> Vec<Record> {
+fn row_of(state: &State, table: u8) -> Vec<RowRecord> {
     state.records().filter(|record| record.table == table).collect()
 }
 
@@ -81,7 +81,7 @@ fn a_build_that_is_too_old_for_the_cluster_says_so() {
     assert_eq!(StampedCommand::decode(&raised.encode()), Err(DecodeError::UnknownLevel(newer)));
     let row = FeatureLevel { level: newer, since: Time(1) };
     let record =
-        Record { table: FeatureLevel::TAG, key: vec![0], value: Some(postcard::to_stdvec(&row).unwrap()) };
+        RowRecord { table: FeatureLevel::TAG, key: vec![0], value: Some(postcard::to_stdvec(&row).unwrap()) };
     assert_eq!(State::load([Ok(record)]).err(), Some(LoadError::NewerLevel(newer)));
 }
 

@@ -12,13 +12,13 @@ use crate::{
         LiftRevocation, LockIdentity, PutCredential, PutIdentity, PutLeaseTemplate, RecordDeparture,
         ReviewIdentity, SetRisk, TriggerSchedule, UnlockIdentity,
     },
-    feed::event::{ReasonCode, Subject},
+    feed::event::{ReasonCode, RevocationSubject},
     name::IdentityName,
     outcome::CommandEffect,
-    process::rotation::Stage,
+    process::rotation::RotationStage,
     refusal::Code,
     resource::{
-        activity::{Answers, Risk},
+        activity::{ReviewAnswers, RiskLevel},
         credential::VersionState,
         identity::Autonomy,
     },
@@ -47,7 +47,7 @@ fn a_lock_ends_leases_and_logins_at_once_and_unlocking_gives_new_ones() {
     assert_eq!(machine.standing(1), VersionState::Revoked);
     let ending = machine.credential().rotation.unwrap();
     machine.run(ending);
-    assert_eq!((machine.stage(ending), machine.credential().current), (Stage::Settled, None));
+    assert_eq!((machine.stage(ending), machine.credential().current), (RotationStage::Settled, None));
 
     machine.refused(Code::IdentityLocked, TriggerSchedule { name: name("nightly") });
     machine.wait(Span::days(40));
@@ -65,7 +65,7 @@ fn a_lock_ends_leases_and_logins_at_once_and_unlocking_gives_new_ones() {
 fn a_schedule_waits_for_the_end_of_a_hold_and_a_person_does_not_have_to() {
     let mut machine = Machine::alternating();
     machine.ok(crate::command::RaiseLevel { to: crate::level::Level::NEWEST });
-    let held = machine.ok(revoke(Subject::Credential(name("orders-db")), ReasonCode::Hold));
+    let held = machine.ok(revoke(RevocationSubject::Credential(name("orders-db")), ReasonCode::Hold));
     let CommandEffect::Revoked { id, .. } = held else { panic!("{held:?}") };
     machine.wait(Span::days(40));
     machine.tick();
@@ -107,19 +107,19 @@ fn a_review_answers_all_questions_and_sets_the_next_one() {
     let mut machine = machine();
     let review =
         |answers| ReviewIdentity { name: name("report"), answers, next: START.plus(Span::days(700)) };
-    let answers = Answers {
+    let answers = ReviewAnswers {
         may: "read orders".into(),
         when: "at night".into(),
         ends: "after an hour".into(),
         owner: "payments".into(),
         used: "yesterday".into(),
     };
-    machine.refused(Code::ReviewIncomplete, review(Answers { used: " ".into(), ..answers.clone() }));
+    machine.refused(Code::ReviewIncomplete, review(ReviewAnswers { used: " ".into(), ..answers.clone() }));
     machine.wait(Span::days(365));
     machine.refused(Code::ReviewOverdue, issue("t"));
     machine.ok(review(answers));
     ask(&mut machine, issue("t"));
-    let standing = machine.state.standing_of(&name("report"));
+    let standing = machine.state.identity_activity(&name("report"));
     assert_eq!((standing.review.unwrap().by, standing.used), ("alice".into(), Some(machine.now)));
 }
 
@@ -130,7 +130,7 @@ fn an_identity_whose_owner_has_left_is_suspended_unless_another_takes_it() {
     machine.ok(left(true));
     assert_eq!(machine.ok(left(true)), CommandEffect::Unchanged);
     ask(&mut machine, issue("t"));
-    machine.wait(caps::ORPHANED_FOR);
+    machine.wait(caps::ORPHANED_IDENTITY_GRACE);
     machine.refused(Code::ReviewOverdue, issue("t"));
     machine.ok(PutIdentity { owner: "ledger".into(), ..identity("report") });
     ask(&mut machine, issue("t"));
@@ -145,10 +145,13 @@ fn an_identity_whose_owner_has_left_is_suspended_unless_another_takes_it() {
 fn risk_is_known_by_name() {
     let mut machine = machine();
     let report: IdentityName = name("report");
-    machine.ok(SetRisk { name: report.clone(), risk: Risk::High, reason: "odd hours".into() });
-    let standing = machine.state.standing_of(&report);
-    assert_eq!((standing.risk, standing.risk_reason.as_str()), (Risk::High, "alice: odd hours"));
-    machine.refused(Code::UnknownIdentity, SetRisk { name: name("x"), risk: Risk::Low, reason: "r".into() });
+    machine.ok(SetRisk { name: report.clone(), risk: RiskLevel::High, reason: "odd hours".into() });
+    let standing = machine.state.identity_activity(&report);
+    assert_eq!((standing.risk, standing.risk_reason.as_str()), (RiskLevel::High, "alice: odd hours"));
+    machine.refused(
+        Code::UnknownIdentity,
+        SetRisk { name: name("x"), risk: RiskLevel::Low, reason: "r".into() },
+    );
 }
 
 #[test]
@@ -161,7 +164,7 @@ fn the_more_an_identity_decides_itself_the_shorter_are_its_leases() {
     machine.refused(Code::LeaseTooLong, hour.clone());
     machine.refused(Code::NotLeased, PutLeaseTemplate { autonomy: Autonomy::Scripted, ..hour.clone() });
     let exception = |ends| {
-        Some(crate::resource::credential::Exception {
+        Some(crate::resource::credential::RuleException {
             owner: "ann".into(),
             reason: "moves data".into(),
             ends,
@@ -182,7 +185,10 @@ fn a_login_that_was_retired_before_a_lock_stays_so() {
     let mut machine = Machine::alternating();
     machine.ok(crate::command::RaiseLevel { to: crate::level::Level::NEWEST });
     let retired = crate::feed::event::ReasonCode::CessationOfOperation;
-    machine.ok(super::machine::revoke(crate::feed::event::Subject::Credential(name("orders-db")), retired));
+    machine.ok(super::machine::revoke(
+        crate::feed::event::RevocationSubject::Credential(name("orders-db")),
+        retired,
+    ));
     let ending = machine.credential().rotation.unwrap();
     machine.run(ending);
     machine.wait(Span::seconds(1));

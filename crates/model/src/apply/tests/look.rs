@@ -3,7 +3,7 @@
 use super::{Machine, name};
 use crate::{
     caps,
-    command::{BackupTaken, CheckedLogin, ConfirmRestore, RecordLoginChecks, RecordRestore},
+    command::{ConfirmRestore, LoginCheckResult, RecordBackupCompleted, RecordLoginChecks, RecordRestore},
     ledger::LedgerHead,
     outcome::CommandEffect,
     process::attempt::Liveness,
@@ -11,12 +11,13 @@ use crate::{
     time::{Span, Time},
 };
 
-fn taken(at: u64) -> BackupTaken {
-    BackupTaken { at: Time(at), applied: 7, revision: 3, ledger: 2, reason: "nightly".into() }
+fn taken(at: u64) -> RecordBackupCompleted {
+    RecordBackupCompleted { at: Time(at), applied: 7, revision: 3, ledger: 2, reason: "nightly".into() }
 }
 
 fn looks(found: Liveness, note: &str) -> RecordLoginChecks {
-    let looked = |version| CheckedLogin { credential: name("orders-db"), version, found, note: note.into() };
+    let looked =
+        |version| LoginCheckResult { credential: name("orders-db"), version, found, note: note.into() };
     RecordLoginChecks { login_checks: vec![looked(1), looked(9)], stores: vec![] }
 }
 
@@ -30,12 +31,12 @@ fn observing() -> Machine {
 #[test]
 fn the_newest_backup_is_remembered_and_an_older_one_that_comes_later_is_not() {
     let mut machine = Machine::alternating();
-    assert!(machine.state.last_backup().is_none() && machine.state.founded() > Time(0));
+    assert!(machine.state.last_backup().is_none() && machine.state.founded_at() > Time(0));
     machine.ok_by("alice", taken(20));
     assert_eq!(machine.ok_by("bob", taken(10)), CommandEffect::Unchanged);
     let last = machine.state.last_backup().unwrap();
     assert_eq!((last.at, last.by.as_str(), last.applied), (Time(20), "alice", 7));
-    machine.refused(Code::TextRequired, BackupTaken { reason: String::new(), ..taken(30) });
+    machine.refused(Code::TextRequired, RecordBackupCompleted { reason: String::new(), ..taken(30) });
     assert_eq!(machine.audited("cluster.snapshot.taken"), 3);
 }
 
@@ -47,7 +48,7 @@ fn what_was_found_is_kept_of_versions_there_are_until_it_is_confirmed() {
     let look = machine.state.login_checks().get(&(name("orders-db"), 1)).unwrap().clone();
     assert_eq!((look.found, look.note.len()), (Liveness::Refused, caps::LOGIN_CHECK_NOTE_BYTES));
     let many = RecordLoginChecks {
-        login_checks: vec![looks(Liveness::Live, "").login_checks[0].clone(); caps::LOGIN_CHECKS + 1],
+        login_checks: vec![looks(Liveness::Live, "").login_checks[0].clone(); caps::MAX_LOGIN_CHECKS + 1],
         stores: vec![],
     };
     machine.refused(Code::TooLong, many);
@@ -59,15 +60,22 @@ fn what_was_found_is_kept_of_versions_there_are_until_it_is_confirmed() {
 #[test]
 fn a_version_is_looked_at_once_and_again_only_when_it_could_not_be_asked() {
     let mut machine = observing();
-    let due = |machine: &Machine| machine.state.to_look_at(None, machine.now).count();
-    assert_eq!((due(&machine), machine.state.looked_at()), (1, 1));
+    let due = |machine: &Machine| machine.state.versions_due_for_login_check(None, machine.now).count();
+    assert_eq!((due(&machine), machine.state.restore_check_count()), (1, 1));
     machine.ok(looks(Liveness::Unknown, "away"));
     assert_eq!(due(&machine), 0);
-    machine.wait(caps::LOOK_AGAIN_AFTER);
+    machine.wait(caps::LOGIN_RECHECK_DELAY);
     assert_eq!(due(&machine), 1);
     machine.ok(looks(Liveness::Live, ""));
     machine.wait(Span::days(1));
-    assert_eq!((due(&machine), machine.state.looked_at()), (0, 1));
-    assert_eq!(machine.state.to_look_at(Some(&(name("orders-db"), 1)), machine.now).count(), 0);
-    assert_eq!(Machine::alternating().state.to_look_at(None, machine.now).count(), 0, "nothing is observed");
+    assert_eq!((due(&machine), machine.state.restore_check_count()), (0, 1));
+    assert_eq!(
+        machine.state.versions_due_for_login_check(Some(&(name("orders-db"), 1)), machine.now).count(),
+        0
+    );
+    assert_eq!(
+        Machine::alternating().state.versions_due_for_login_check(None, machine.now).count(),
+        0,
+        "nothing is observed"
+    );
 }

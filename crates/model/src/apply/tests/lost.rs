@@ -3,11 +3,11 @@
 use super::Machine;
 use super::machine::{begin, failed, prepared_for, probed, unknown};
 use crate::{
-    command::{AbortRotation, Finish, RetryRotation},
+    command::{AbortRotation, FinishAttempt, RetryRotation},
     name::RotationId,
     process::{
         attempt::{FailureClass, Job, Liveness, Step},
-        rotation::Stage,
+        rotation::RotationStage,
     },
     refusal::Code,
     time::Span,
@@ -32,11 +32,11 @@ fn an_install_without_outcome_before_its_deadline_is_probed() {
     let deadline = machine.rotation(id).progress.attempt.unwrap().deadline;
     assert_eq!(machine.state.next_due(), Some(deadline));
     machine.wait(Span(deadline.since(machine.now).0 - 1));
-    assert_eq!(machine.stage(id), Stage::Install);
+    assert_eq!(machine.stage(id), RotationStage::Install);
     machine.wait(Span(1));
-    assert_eq!(machine.stage(id), Stage::Uncertain);
+    assert_eq!(machine.stage(id), RotationStage::Uncertain);
     assert_eq!(machine.audited("attempt.lost"), 1);
-    let late = Finish { job: Job::Rotation(id), fence, outcome: unknown() };
+    let late = FinishAttempt { job: Job::Rotation(id), fence, outcome: unknown() };
     machine.refused(Code::StaleAttempt, late);
 }
 
@@ -45,11 +45,11 @@ fn a_probe_that_finds_the_candidate_alive_goes_on_with_it() {
     let (mut machine, id, fence) = installing();
     let job = Job::Rotation(id);
     machine.finish(job, fence, unknown());
-    assert_eq!(machine.stage(id), Stage::Uncertain);
+    assert_eq!(machine.stage(id), RotationStage::Uncertain);
     machine.attempt(job, Step::Probe, probed(Liveness::Live));
-    assert_eq!((machine.stage(id), machine.rotation(id).progress.retry.count), (Stage::Verify, 0));
+    assert_eq!((machine.stage(id), machine.rotation(id).progress.retry.count), (RotationStage::Verify, 0));
     machine.run(id);
-    assert_eq!((machine.stage(id), candidates(&machine)), (Stage::Settled, 1));
+    assert_eq!((machine.stage(id), candidates(&machine)), (RotationStage::Settled, 1));
 }
 
 #[test]
@@ -59,10 +59,10 @@ fn a_probe_that_finds_it_refused_installs_the_same_candidate_again() {
         let job = Job::Rotation(id);
         machine.finish(job, fence, unknown());
         machine.attempt(job, Step::Probe, probed(liveness));
-        assert_eq!(machine.stage(id), Stage::Install);
+        assert_eq!(machine.stage(id), RotationStage::Install);
         machine.wait(Span::minutes(1));
         machine.run(id);
-        assert_eq!((machine.stage(id), candidates(&machine)), (Stage::Settled, 1));
+        assert_eq!((machine.stage(id), candidates(&machine)), (RotationStage::Settled, 1));
     }
 }
 
@@ -73,14 +73,14 @@ fn a_probe_that_cannot_tell_is_repeated_after_a_wait() {
     machine.finish(job, fence, unknown());
     for _ in 0..20 {
         machine.attempt(job, Step::Probe, probed(Liveness::Unknown));
-        assert_eq!(machine.stage(id), Stage::Uncertain);
+        assert_eq!(machine.stage(id), RotationStage::Uncertain);
         machine.refused(Code::NotYet, begin(job, Step::Probe));
         machine.wait(Span::seconds(5));
     }
     machine.attempt(job, Step::Probe, unknown());
     machine.wait_until(machine.rotation(id).progress.retry.not_before);
     machine.attempt(job, Step::Probe, probed(Liveness::Live));
-    assert_eq!(machine.stage(id), Stage::Verify);
+    assert_eq!(machine.stage(id), RotationStage::Verify);
 }
 
 #[test]
@@ -124,14 +124,14 @@ fn a_lost_attempt_of_any_other_step_is_simply_made_again() {
         }
         machine.perform(id, &[step]);
     }
-    assert_eq!((machine.stage(id), candidates(&machine)), (Stage::Settled, 1));
+    assert_eq!((machine.stage(id), candidates(&machine)), (RotationStage::Settled, 1));
 }
 
 #[test]
 fn there_is_never_a_second_candidate() {
     let (mut machine, id, fence) = installing();
     let job = Job::Rotation(id);
-    machine.refused(Code::OutcomeMismatch, Finish { job, fence, outcome: prepared_for("orders_b") });
+    machine.refused(Code::OutcomeMismatch, FinishAttempt { job, fence, outcome: prepared_for("orders_b") });
     machine.finish(job, fence, unknown());
     machine.refused(Code::WrongStep, begin(job, Step::Prepare));
     assert_eq!(candidates(&machine), 1);
@@ -143,9 +143,9 @@ fn a_quarantined_doubt_is_probed_when_it_goes_on() {
     let job = Job::Rotation(id);
     machine.finish(job, fence, unknown());
     machine.attempt(job, Step::Probe, failed(FailureClass::WrongCredential, Span(0)));
-    assert_eq!(machine.stage(id), Stage::Quarantined);
+    assert_eq!(machine.stage(id), RotationStage::Quarantined);
     machine.ok(RetryRotation { id });
-    assert_eq!(machine.stage(id), Stage::Uncertain, "not installed again without looking");
+    assert_eq!(machine.stage(id), RotationStage::Uncertain, "not installed again without looking");
 }
 
 #[test]
@@ -156,5 +156,5 @@ fn a_doubt_can_be_taken_back() {
     machine.refused(Code::NotYet, begin(Job::Rotation(id), Step::Rollback));
     machine.wait_out(id);
     assert_eq!(machine.run(id), [Step::Rollback]);
-    assert_eq!((machine.stage(id), machine.credential().current), (Stage::Aborted, Some(1)));
+    assert_eq!((machine.stage(id), machine.credential().current), (RotationStage::Aborted, Some(1)));
 }

@@ -5,22 +5,23 @@ use std::{collections::BTreeMap, fmt::Debug, str::FromStr};
 use crate::{
     State, audit,
     command::{
-        Acknowledge, Adopt, Answer, Begin, Command, Deliver, Finish, PutConsumer, PutCredential, PutIdentity,
-        PutSchedule, PutTarget, Receipt, Revoke, StampedCommand, Tick, TriggerSchedule,
+        AcknowledgeEvents, AdoptedSecret, BeginAttempt, Command, ConsumerAck, CreateRevocation,
+        FinishAttempt, PutConsumer, PutCredential, PutIdentity, PutSchedule, PutTarget, Receipt,
+        RecordDelivery, StampedCommand, Tick, TriggerSchedule,
     },
-    feed::event::{Event, EventKind, EventSubject, ReasonCode, Subject},
+    feed::event::{Event, EventKind, EventSubject, ReasonCode, RevocationSubject},
     name::{NodeId, RotationId},
-    outcome::{CommandEffect, Outcome},
+    outcome::{CommandEffect, CommandOutcome},
     process::{
-        attempt::{Failure, FailureClass, Job, Liveness, ProbeResult, Step, StepOutcome},
-        rotation::{Rotation, Stage},
+        attempt::{FailureClass, Job, Liveness, ProbeResult, Step, StepFailure, StepOutcome},
+        rotation::{Rotation, RotationStage},
     },
     refusal::Code,
     resource::{
         consumer::{Channel, Consumer, Subscription},
         credential::{Credential, Strategy, Version, VersionState},
         identity::Autonomy,
-        schedule::{Misfire, RotationPolicy},
+        schedule::{MisfirePolicy, RotationPolicy},
         target::SecretPolicy,
     },
     sealed::Ciphertext,
@@ -41,7 +42,7 @@ pub(super) fn sealed(byte: u8) -> Ciphertext {
 }
 
 pub(super) fn failed(class: FailureClass, retry_after: Span) -> StepOutcome {
-    StepOutcome::Failed { failure: Failure { class, message: "it failed".into() }, retry_after }
+    StepOutcome::Failed { failure: StepFailure { class, message: "it failed".into() }, retry_after }
 }
 
 pub(super) fn unknown() -> StepOutcome {
@@ -68,7 +69,7 @@ pub(super) struct Machine {
 impl Drop for Machine {
     fn drop(&mut self) {
         if !std::thread::panicking() {
-            audit::verify(self.state.audit().values(), self.state.audit_head()).unwrap();
+            audit::verify_audit_chain(self.state.audit().values(), self.state.audit_head()).unwrap();
         }
     }
 }
@@ -98,7 +99,7 @@ impl Machine {
         Self::with_credential(alternating())
     }
 
-    pub(super) fn send(&mut self, actor: &str, command: impl Into<Command>) -> Outcome {
+    pub(super) fn send(&mut self, actor: &str, command: impl Into<Command>) -> CommandOutcome {
         let stamped = StampedCommand { at: self.now, actor: actor.to_owned(), command: command.into() };
         let (content, records) = (self.state.content_digest(), self.state.audit_head().sequence);
         let outcome = self.state.apply(&stamped);
@@ -165,7 +166,7 @@ impl Machine {
     }
 
     pub(super) fn finish(&mut self, job: Job, fence: u64, outcome: StepOutcome) {
-        self.ok_by("node-1", Finish { job, fence, outcome });
+        self.ok_by("node-1", FinishAttempt { job, fence, outcome });
     }
 
     /// Begins the step and reports the outcome.
@@ -201,14 +202,15 @@ impl Machine {
         let credential = self.state.credentials().get(&rotation.credential).unwrap();
         let key = |number| (rotation.credential.clone(), number);
         let before = rotation.from.and_then(|from| self.state.versions().get(&key(from)));
-        let principal = credential.strategy.successor_of(before.map(|row| row.principal.as_str())).to_owned();
+        let principal =
+            credential.strategy.next_username(before.map(|row| row.principal.as_str())).to_owned();
         StepOutcome::Prepared { principal, sealed: sealed(2) }
     }
 
     /// Performs whatever is owed for `id` with success until it waits or has ended.
     pub(super) fn run(&mut self, id: RotationId) -> Vec<Step> {
         let mut steps = Vec::new();
-        while let Some((step, _)) = self.state.owed_step(Job::Rotation(id)) {
+        while let Some((step, _)) = self.state.pending_step(Job::Rotation(id)) {
             self.perform(id, &[step]);
             steps.push(step);
             assert!(steps.len() < 50, "goes round in circles: {steps:?}");
@@ -220,7 +222,7 @@ impl Machine {
         self.state.rotations().get(&id).unwrap().clone()
     }
 
-    pub(super) fn stage(&self, id: RotationId) -> Stage {
+    pub(super) fn stage(&self, id: RotationId) -> RotationStage {
         self.rotation(id).stage
     }
 
@@ -252,12 +254,13 @@ impl Machine {
     /// Hands everything there is to `consumer`.
     pub(super) fn deliver(&mut self, consumer: &str) {
         let upto = BTreeMap::from([(name(consumer), self.state.revision())]);
-        self.ok_by("system", Deliver { upto });
+        self.ok_by("system", RecordDelivery { upto });
     }
 
     pub(super) fn answer(&mut self, consumer: &str, receipt: Receipt, ranges: &[(u64, u64)]) -> Vec<Code> {
-        let answer = Answer { consumer: name(consumer), receipt, ranges: ranges.to_vec() };
-        let applied = self.ok_by(consumer, Acknowledge { answers: vec![answer], instances: Vec::new() });
+        let answer = ConsumerAck { consumer: name(consumer), receipt, ranges: ranges.to_vec() };
+        let applied =
+            self.ok_by(consumer, AcknowledgeEvents { answers: vec![answer], instances: Vec::new() });
         let CommandEffect::Answered { refused } = applied else { panic!("{applied:?}") };
         refused.into_iter().map(|(_, refusal)| refusal.code).collect()
     }
@@ -271,12 +274,12 @@ impl Machine {
     }
 }
 
-pub(super) fn begin(job: Job, step: Step) -> Begin {
-    Begin { job, step, node: NodeId(1), measured: None }
+pub(super) fn begin(job: Job, step: Step) -> BeginAttempt {
+    BeginAttempt { job, step, node: NodeId(1), measured: None }
 }
 
-pub(super) fn revoke(subject: Subject, code: ReasonCode) -> Revoke {
-    Revoke { subject, code, reason: "found in a public place".into(), ack_within: Span::minutes(5) }
+pub(super) fn revoke(subject: RevocationSubject, code: ReasonCode) -> CreateRevocation {
+    CreateRevocation { subject, code, reason: "found in a public place".into(), ack_within: Span::minutes(5) }
 }
 
 pub(super) fn identity(text: &str) -> PutIdentity {
@@ -320,8 +323,8 @@ pub(super) fn overlapping() -> Strategy {
     Strategy::Overlapping { username: "orders".into() }
 }
 
-pub(super) fn adopt(strategy: &Strategy) -> Adopt {
-    Adopt { username: strategy.successor_of(None).to_owned(), version: 1, sealed: sealed(1) }
+pub(super) fn adopt(strategy: &Strategy) -> AdoptedSecret {
+    AdoptedSecret { username: strategy.next_username(None).to_owned(), version: 1, sealed: sealed(1) }
 }
 
 pub(super) fn credential(text: &str, strategy: Strategy) -> PutCredential {
@@ -346,7 +349,7 @@ pub(super) fn schedule(text: &str, credential: &str) -> PutSchedule {
         credential: name(credential),
         timing: Timing::Every { period: Span::days(1), phase: Span(0) },
         jitter: Span(0),
-        misfire: Misfire::RunOnce,
+        misfire: MisfirePolicy::RunOnce,
         policy: RotationPolicy { overlap_max: Span::hours(1), max_attempts: 3, ..RotationPolicy::default() },
         settings: Default::default(),
         job_wait: Span(0),
@@ -399,6 +402,6 @@ impl Machine {
 impl State {
     /// Lets an event leave the history.
     pub(super) fn forget_events(&mut self, revision: u64) {
-        self.timed(Timer::Event(revision), |state| state.events.remove(&revision));
+        self.write_with_timer(Timer::Event(revision), |state| state.events.remove(&revision));
     }
 }

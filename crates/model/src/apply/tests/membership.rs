@@ -69,13 +69,13 @@ fn a_join_token_lives_for_a_day_at_most_and_says_why_it_was_made() {
 #[test]
 fn dead_join_tokens_make_room_and_open_ones_do_not() {
     let mut machine = Machine::new();
-    for number in 0..caps::JOIN_TOKENS {
+    for number in 0..caps::MAX_JOIN_TOKENS {
         machine.ok(token(&format!("t{number}")));
     }
     machine.refused(Code::TooLong, token("more"));
     machine.ok(RevokeJoinToken { name: name("t7"), reason: "not needed".into() });
     machine.ok(token("more"));
-    assert_eq!(machine.state.join_tokens().len(), caps::JOIN_TOKENS);
+    assert_eq!(machine.state.join_tokens().len(), caps::MAX_JOIN_TOKENS);
     assert!(!machine.state.join_tokens().contains(&name("t7")));
 }
 

@@ -4,7 +4,7 @@ use super::{Machine, access::token, keys, machine::sealed, name};
 use crate::{
     access::{
         person::{Person, ProviderAccount},
-        token::{Role, Terms},
+        token::{Role, TokenTerms},
     },
     caps,
     command::{
@@ -14,8 +14,8 @@ use crate::{
     name::GrantId,
     outcome::CommandEffect,
     refusal::Code,
-    resource::sign_in::Flow,
-    sealed::Place,
+    resource::sign_in::SignInFlow,
+    sealed::SecretLocation,
     time::{Span, Time},
 };
 
@@ -34,7 +34,7 @@ pub(super) fn account(subject: &str, address: &str) -> ProviderAccount {
 fn issue(machine: &Machine, account: ProviderAccount) -> IssueToken {
     IssueToken {
         principal: machine.state.principal_of(&account),
-        terms: Terms::SignedIn { account: Some(account), groups: Vec::new() },
+        terms: TokenTerms::SignedIn { account: Some(account), groups: Vec::new() },
         ..token(&format!("t-{}", machine.state.tokens().len()), Role::Operator)
     }
 }
@@ -111,7 +111,7 @@ fn two_accounts_that_sign_in_at_once_do_not_share_a_name() {
 #[test]
 fn an_account_has_few_addresses() {
     let mut machine = machine();
-    for number in 0..caps::ADDRESSES {
+    for number in 0..caps::MAX_ACCOUNT_ADDRESSES {
         sign_in(&mut machine, account("1", &format!("ada-{number}@corp")));
     }
     machine.refused(Code::TooLong, issue(&machine, account("1", "more@corp")));
@@ -130,9 +130,9 @@ fn a_person_leaves_and_returns_with_all_their_names() {
         assert_eq!(signed_in(&machine), ["bob@corp"]);
         assert!(machine.state.grants().get(&ID).unwrap().ended.is_some());
         assert!(machine.state.has_left("ada@corp") && machine.state.has_left("lovelace@corp"));
-        assert!(machine.state.left_as(&account("1", "third@corp")).is_some());
+        assert!(machine.state.departure_name_of(&account("1", "third@corp")).is_some());
         machine.ok(departure(said, false));
-        assert_eq!(machine.state.left_as(&account("1", "third@corp")), None);
+        assert_eq!(machine.state.departure_name_of(&account("1", "third@corp")), None);
     }
 }
 
@@ -163,7 +163,7 @@ fn corp() -> PutSignIn {
 
 #[test]
 fn a_client_secret_is_kept_for_its_own_client_alone() {
-    let place = Place::SignIn(name("corp"));
+    let place = SecretLocation::SignIn(name("corp"));
     let with_secret = || PutSignIn { client_secret: Some(sealed(7)), ..corp() };
     assert_eq!(Command::from(corp()).level(), Level::SECOND);
     assert_eq!(Command::from(with_secret()).level(), Level::THIRD);
@@ -174,9 +174,9 @@ fn a_client_secret_is_kept_for_its_own_client_alone() {
         let mut machine = machine();
         machine.ok(with_secret());
         assert_eq!(machine.ok(corp()), CommandEffect::Unchanged);
-        assert_eq!(machine.state.sealed_at(&place), Some(&sealed(7)));
+        assert_eq!(machine.state.sealed_value_at(&place), Some(&sealed(7)));
         machine.ok(other);
-        assert_eq!(machine.state.sealed_at(&place), None);
+        assert_eq!(machine.state.sealed_value_at(&place), None);
     }
 }
 
@@ -186,19 +186,19 @@ fn a_client_secret_is_sealed_anew_with_all_others() {
     machine.ok(keys::added(1));
     machine.ok(PutSignIn { client_secret: Some(keys::under(1, 5)), ..corp() });
     machine.ok(keys::added(2));
-    assert_eq!(machine.state.sealed_under(1), 1);
+    assert_eq!(machine.state.count_sealed_under(1), 1);
     let reseal = Command::from(keys::resealed(&machine.state, 1, 2));
     assert_eq!(reseal.level(), Level::THIRD);
     machine.ok(reseal);
-    assert_eq!((machine.state.sealed_under(1), machine.state.sealed_under(2)), (0, 1));
+    assert_eq!((machine.state.count_sealed_under(1), machine.state.count_sealed_under(2)), (0, 1));
 }
 
 #[test]
 fn what_is_stored_keeps_its_form() {
-    let terms = Terms::SignedIn { account: Some(account("1", "a")), groups: vec!["g".into()] };
+    let terms = TokenTerms::SignedIn { account: Some(account("1", "a")), groups: vec!["g".into()] };
     assert_eq!(postcard::to_stdvec(&terms).unwrap(), b"\x03\x01\x04corp\x011\x01a\x01\x01g");
     let accounts = [("corp".to_owned(), "1".to_owned())].into();
     let person = Person { address: "a".into(), holder: 2, accounts, seen: Time(5) };
     assert_eq!(postcard::to_stdvec(&person).unwrap(), b"\x01a\x02\x01\x04corp\x011\x05");
-    assert_eq!(postcard::to_stdvec(&[Flow::Device, Flow::Browser]).unwrap(), [0, 1]);
+    assert_eq!(postcard::to_stdvec(&[SignInFlow::Device, SignInFlow::Browser]).unwrap(), [0, 1]);
 }

@@ -17,7 +17,7 @@ use crate::{
     name::{FindingId, GrantId},
     process::grant::Grant,
     refusal::Code,
-    resource::{credential::Exception, identity::Autonomy, permissions::Permissions},
+    resource::{credential::RuleException, identity::Autonomy, permissions::LeasePermissions},
     time::Span,
 };
 
@@ -25,15 +25,15 @@ use crate::{
 fn what_would_not_limit_as_it_says_is_refused() {
     let mut machine = machine();
     machine.ok(PutTarget { provider: "redis".into(), ..target("cache") });
-    let many: Vec<String> = (0..=caps::MAY_OBJECTS).map(|n| format!("shop.t{n}")).collect();
+    let many: Vec<String> = (0..=caps::MAX_PERMISSION_OBJECTS).map(|n| format!("shop.t{n}")).collect();
     let long = (0..20).map(|n| format!("shop.{n}{}", "x".repeat(240))).collect();
     for (at, may, says) in [
-        ("db", Permissions::default(), "names nothing"),
+        ("db", LeasePermissions::default(), "names nothing"),
         ("db", reads(&["orders"]), "`orders` is not of the form"),
         ("db", reads(&["shop."]), "is not of the form"),
         ("db", reads(&["shop.a\nb"]), "line break"),
-        ("db", Permissions { read: many.into_iter().collect(), ..reads(&[]) }, "65 entries"),
-        ("db", Permissions { read: long, ..reads(&[]) }, "more than 4096"),
+        ("db", LeasePermissions { read: many.into_iter().collect(), ..reads(&[]) }, "65 entries"),
+        ("db", LeasePermissions { read: long, ..reads(&[]) }, "more than 4096"),
         ("db", columns(reads(&["shop.items"]), &["id"]), "neither in `read` nor in `write`"),
         ("db", columns(reads(&["shop.orders"]), &[]), "names no column"),
         ("db", rows(reads(&["shop.orders", "shop.*"]), "eu"), "beside `shop.*`"),
@@ -55,7 +55,7 @@ fn may_waits_until_every_node_knows_it() {
 
 #[test]
 fn more_than_one_action_on_one_data_set_needs_an_exception_and_ends_with_it() {
-    let both = Permissions { write: ["shop.items".to_owned()].into(), ..reads(&["shop.orders"]) };
+    let both = LeasePermissions { write: ["shop.items".to_owned()].into(), ..reads(&["shop.orders"]) };
     for (at, may, is_wide) in [
         ("db", reads(&["shop.orders", "shop.items"]), false),
         ("db", reads(&["shop.orders", "hr.people"]), true),
@@ -95,7 +95,8 @@ fn a_wider_template_is_found_and_a_narrower_one_ends_the_leases_that_have_more()
     ] {
         let mut machine = machine();
         let exception = Some(exception(&machine));
-        let put = |may: &Permissions| PutLeaseTemplate { exception: exception.clone(), ..with(may.clone()) };
+        let put =
+            |may: &LeasePermissions| PutLeaseTemplate { exception: exception.clone(), ..with(may.clone()) };
         let by_role = ask(&mut machine, issue("t"));
         machine.ok(put(&narrow));
         assert!(lease(&machine, by_role).ended.is_some());
@@ -119,23 +120,23 @@ fn the_login_of_a_lease_is_watched_in_place_of_a_role() {
     let mut machine = machine();
     machine.ok(PutTarget { break_glass_roles: Vec::new(), ..target("db") });
     machine.ok(with(reads(&["shop.orders"])));
-    assert!(machine.state.watched_at(&name("db")).is_empty());
+    assert!(machine.state.watched_principals_at(&name("db")).is_empty());
     let id = ask(&mut machine, issue("t"));
     make(&mut machine, id);
-    assert_eq!(machine.state.watched_at(&name("db")), ["revolve_bg_1_x".to_owned()].into());
+    assert_eq!(machine.state.watched_principals_at(&name("db")), ["revolve_bg_1_x".to_owned()].into());
 }
 
 #[test]
 fn an_identity_that_becomes_autonomous_loses_what_is_not_for_such() {
     let mut machine = machine();
     let before = ask(&mut machine, issue("t"));
-    assert!(!machine.state.is_lease_confined(&lease(&machine, before)));
+    assert!(!machine.state.lease_requires_narrow_role(&lease(&machine, before)));
     machine.ok(PutIdentity { autonomy: Autonomy::Autonomous, ..identity("report") });
-    assert!(machine.state.is_lease_confined(&lease(&machine, before)));
+    assert!(machine.state.lease_requires_narrow_role(&lease(&machine, before)));
 
     machine.ok(PutLeaseTemplate { exception: Some(exception(&machine)), ..template() });
     let excused = ask(&mut machine, issue("t"));
-    assert!(!machine.state.is_lease_confined(&lease(&machine, excused)));
+    assert!(!machine.state.lease_requires_narrow_role(&lease(&machine, excused)));
     assert_eq!(lease(&machine, excused).expires, Some(exception(&machine).ends));
     machine.ok(PutLeaseTemplate { max_ttl: Span::minutes(15), ..template() });
     assert!(lease(&machine, excused).ended.is_some(), "the exception was withdrawn");
@@ -172,32 +173,39 @@ fn a_policy_that_may_allow_more_is_found() {
 /// A template and a grant with every field of `may`.
 pub(super) fn write_golden_rows(machine: &mut Machine) {
     let read = rows(columns(reads(&["shop.orders"]), &["id"]), "eu");
-    let may = Permissions { write: ["shop.items".to_owned()].into(), ..read };
+    let may = LeasePermissions { write: ["shop.items".to_owned()].into(), ..read };
     let grant = Grant { id: GrantId(9), may: Some(Box::new(may.clone())), ..lease(machine, GrantId(1)) };
     machine.state.grants.put(grant.id, grant);
     machine.state.templates.put(name("shop"), PutLeaseTemplate { name: name("shop"), ..with(may) });
 }
 
-fn reads(objects: &[&str]) -> Permissions {
-    Permissions { read: objects.iter().map(|it| (*it).to_owned()).collect(), ..Permissions::default() }
+fn reads(objects: &[&str]) -> LeasePermissions {
+    LeasePermissions {
+        read: objects.iter().map(|it| (*it).to_owned()).collect(),
+        ..LeasePermissions::default()
+    }
 }
 
-fn columns(may: Permissions, names: &[&str]) -> Permissions {
+fn columns(may: LeasePermissions, names: &[&str]) -> LeasePermissions {
     let names = names.iter().map(|it| (*it).to_owned()).collect();
-    Permissions { columns: [("shop.orders".to_owned(), names)].into(), ..may }
+    LeasePermissions { columns: [("shop.orders".to_owned(), names)].into(), ..may }
 }
 
-fn rows(may: Permissions, region: &str) -> Permissions {
+fn rows(may: LeasePermissions, region: &str) -> LeasePermissions {
     let values = [("region".to_owned(), region.to_owned())].into();
-    Permissions { rows: [("shop.orders".to_owned(), values)].into(), ..may }
+    LeasePermissions { rows: [("shop.orders".to_owned(), values)].into(), ..may }
 }
 
-fn with(may: Permissions) -> PutLeaseTemplate {
+fn with(may: LeasePermissions) -> PutLeaseTemplate {
     PutLeaseTemplate { may: Some(may), ..template() }
 }
 
-fn exception(machine: &Machine) -> Exception {
-    Exception { owner: "ann".into(), reason: "moves data".into(), ends: machine.now.plus(Span::minutes(5)) }
+fn exception(machine: &Machine) -> RuleException {
+    RuleException {
+        owner: "ann".into(),
+        reason: "moves data".into(),
+        ends: machine.now.plus(Span::minutes(5)),
+    }
 }
 
 fn grown(machine: &Machine) -> Vec<String> {

@@ -2,22 +2,25 @@
 
 use super::{Machine, lease::machine, name};
 use crate::{
-    access::decision::{Decision, Verdict},
+    access::decision::{DecisionVerdict, PolicyDecision},
     caps,
-    command::{PutPolicy, RemovePolicy, once},
+    command::{PutPolicy, RemovePolicy, with_idempotency_key},
     outcome::CommandEffect,
     refusal::Code,
     time::Span,
 };
 
-fn judged(machine: &Machine, verdict: Verdict) -> String {
-    let decision =
-        Decision { policies: machine.state.policy_version(), verdict, request: r#"{"a":1}"#.into() };
+fn judged(machine: &Machine, verdict: DecisionVerdict) -> String {
+    let decision = PolicyDecision {
+        policy_version: machine.state.policy_version(),
+        verdict,
+        request: r#"{"a":1}"#.into(),
+    };
     decision.attach("alice")
 }
 
-fn denied() -> Verdict {
-    Verdict::Denied { why: "policy `night` forbids it".into() }
+fn denied() -> DecisionVerdict {
+    DecisionVerdict::Denied { why: "policy `night` forbids it".into() }
 }
 
 fn policy(text: &str) -> PutPolicy {
@@ -42,7 +45,7 @@ fn a_refusal_by_policy_names_it_and_changes_nothing() {
     assert_eq!(last.detail, "policy `night` forbids it");
     assert!(machine.state.asked().values().all(|row| row.denied && row.request == r#"{"a":1}"#));
 
-    let allowed = judged(&machine, Verdict::Allowed { by: "policy `day`".into() });
+    let allowed = judged(&machine, DecisionVerdict::Allowed { by: "policy `day`".into() });
     machine.ok_by(&allowed, stamped);
     let last = machine.state.audit().values().next_back().unwrap();
     assert_eq!(last.detail, "role reader at db for task nightly; lease-1; policy `day`");
@@ -51,17 +54,17 @@ fn a_refusal_by_policy_names_it_and_changes_nothing() {
 #[test]
 fn what_other_policies_have_allowed_is_judged_anew() {
     let mut machine = machine();
-    let allowed = judged(&machine, Verdict::Allowed { by: String::new() });
+    let allowed = judged(&machine, DecisionVerdict::Allowed { by: String::new() });
     machine.ok(policy("forbid (principal, action, resource);"));
     let stale = machine.state.apply(&crate::command::StampedCommand {
         at: machine.now,
-        actor: once(&allowed, "k1"),
+        actor: with_idempotency_key(&allowed, "k1"),
         command: super::lease::issue("nightly").into(),
     });
     assert_eq!(stale.unwrap_err().code, Code::PoliciesChanged);
-    let allowed = judged(&machine, Verdict::Allowed { by: String::new() });
+    let allowed = judged(&machine, DecisionVerdict::Allowed { by: String::new() });
     for _ in 0..2 {
-        let applied = machine.ok_by(&once(&allowed, "k1"), super::lease::issue("nightly"));
+        let applied = machine.ok_by(&with_idempotency_key(&allowed, "k1"), super::lease::issue("nightly"));
         assert_eq!(applied.to_owned(), CommandEffect::Requested(crate::name::GrantId::lease(1)));
     }
 }
@@ -81,7 +84,7 @@ fn policies_have_a_text_within_the_limit() {
 fn requests_are_kept_once_an_hour() {
     let mut machine = machine();
     let ask = |machine: &mut Machine| {
-        let allowed = judged(machine, Verdict::Allowed { by: String::new() });
+        let allowed = judged(machine, DecisionVerdict::Allowed { by: String::new() });
         machine.ok_by(&allowed, super::lease::by_task("nightly"));
     };
     ask(&mut machine);

@@ -5,7 +5,7 @@ use crate::{
     access::token::{Role, Token},
     command::{
         ApproveGrant, Command, IssueToken, PutIdentity, PutStore, RaiseLevel, RecordCertificate,
-        RequestGrant, SetZones, StampedCommand, TriggerSchedule, acting, who,
+        RequestGrant, SetZones, StampedCommand, TriggerSchedule, actor_with_token, split_actor,
     },
     level::Level,
     name::GrantId,
@@ -54,7 +54,7 @@ fn a_limited_token_changes_what_is_within_its_limits_alone() {
     let mut machine = machine();
     let owner = identity("orders").owner;
     let token = token(&mut machine, limited(&[&identity("orders").environment], &[&owner]));
-    let beyond = |machine: &Machine, command: Command| machine.state.beyond(&token, &command);
+    let beyond = |machine: &Machine, command: Command| machine.state.scope_violation(&token, &command);
     let within: [Command; 4] = [
         identity("orders").into(),
         identity("new").into(),
@@ -98,14 +98,14 @@ fn one_person_is_one_whatever_token_they_use_and_however_they_spell_their_name()
     let (role, reason) = ("reader".to_owned(), "stuck".to_owned());
     let request =
         RequestGrant { target: name("db"), role, duration: Span::minutes(5), ticket: "t".into(), reason };
-    machine.ok_by(&acting("alice", &name("alice-operator")), request);
+    machine.ok_by(&actor_with_token("alice", &name("alice-operator")), request);
     let approve = ApproveGrant { id: GrantId(1) };
-    for same in ["alice", "Alice", &acting("ALICE", &name("alice-approver"))] {
+    for same in ["alice", "Alice", &actor_with_token("ALICE", &name("alice-approver"))] {
         machine.refused_by(same, Code::OwnGrant, approve.clone());
     }
     machine.ok_by("bob", approve);
     let asked = machine.state.audit().values().find(|record| record.action == "breakglass.request").unwrap();
-    assert_eq!(who(&asked.actor), ("alice", Some("alice-operator")));
+    assert_eq!(split_actor(&asked.actor), ("alice", Some("alice-operator")));
     assert_eq!(machine.state.grants().get(&GrantId(1)).unwrap().requester, "alice");
 }
 
@@ -116,7 +116,7 @@ fn newer_rules_of_a_zone_move_what_is_to_come() {
     let put = crate::command::PutSchedule { timing, ..schedule("sa", "a") };
     machine.ok(put);
     let next = |machine: &Machine| machine.state.schedules().get(&name("sa")).unwrap().next.unwrap();
-    assert_eq!(machine.state.zones_behind("2026f").collect::<Vec<_>>(), ["Europe/Prague"]);
+    assert_eq!(machine.state.outdated_zones("2026f").collect::<Vec<_>>(), ["Europe/Prague"]);
     let before = next(&machine);
     let rules = |release: &str, hours: i8| SetZones {
         release: release.into(),
@@ -127,7 +127,7 @@ fn newer_rules_of_a_zone_move_what_is_to_come() {
     assert!(nine(next(&machine), 5) && !nine(before, 5));
     machine.ok(rules("2026a", 3));
     assert!(nine(next(&machine), 5), "older rules change nothing");
-    assert_eq!(machine.state.zones_behind("2026f").count(), 0);
+    assert_eq!(machine.state.outdated_zones("2026f").count(), 0);
     machine.state.assert_derived();
 }
 
@@ -142,5 +142,5 @@ fn fixed(hours: i8) -> Vec<u8> {
 #[test]
 fn below_its_level_a_command_names_no_token() {
     let stamped = StampedCommand { at: START, actor: "alice".into(), command: identity("orders").into() };
-    assert_eq!(who(&stamped.actor), ("alice", None));
+    assert_eq!(split_actor(&stamped.actor), ("alice", None));
 }

@@ -3,7 +3,7 @@
 use super::machine::{consumer, target};
 use super::{Machine, name};
 use crate::{
-    command::{Acknowledge, Answer, PutConsumer, Receipt, WaiveReceipt},
+    command::{AcknowledgeEvents, ConsumerAck, PutConsumer, Receipt, WaiveReceipt},
     outcome::CommandEffect,
     refusal::Code,
     resource::consumer::Subscription,
@@ -37,7 +37,7 @@ fn out_of_order_answers_are_kept_as_ranges_and_repeats_change_nothing() {
     assert_eq!(machine.answer("edge", Receipt::Enforced, &[(4, 5), (2, 2)]), []);
     let edge = machine.consumer("edge");
     assert_eq!((edge.enforced.cursor(), edge.enforced.ranges()), (0, &[(2, 2), (4, 5)][..]));
-    assert_eq!(machine.state.outstanding_of(&edge).map(|row| row.revision).collect::<Vec<_>>(), [1, 3]);
+    assert_eq!(machine.state.outstanding_events(&edge).map(|row| row.revision).collect::<Vec<_>>(), [1, 3]);
     machine.answer("edge", Receipt::Enforced, &[(4, 5)]);
     assert_eq!(machine.consumer("edge").enforced, edge.enforced);
     machine.answer("edge", Receipt::Enforced, &[(1, 3)]);
@@ -91,13 +91,13 @@ fn an_answer_that_cannot_be_true_is_refused_and_audited_under_its_consumer() {
 #[test]
 fn one_refused_answer_does_not_hold_up_the_others() {
     let mut machine = five_events();
-    let answer = |consumer: &str, ranges: &[(u64, u64)]| Answer {
+    let answer = |consumer: &str, ranges: &[(u64, u64)]| ConsumerAck {
         consumer: name(consumer),
         receipt: Receipt::Enforced,
         ranges: ranges.to_vec(),
     };
     let answers = vec![answer("core", &[(1, 1)]), answer("edge", &[(1, 5)]), answer("nobody", &[(1, 1)])];
-    let applied = machine.ok(Acknowledge { answers, instances: Vec::new() });
+    let applied = machine.ok(AcknowledgeEvents { answers, instances: Vec::new() });
     let CommandEffect::Answered { refused } = applied else { panic!("{applied:?}") };
     let codes: Vec<_> = refused.iter().map(|(place, refusal)| (*place, refusal.code)).collect();
     assert_eq!(codes, [(0, Code::NeverDelivered), (2, Code::UnknownConsumer)]);
@@ -114,7 +114,8 @@ fn a_waiver_excuses_one_consumer_from_one_event() {
         lasts: Span(0),
     };
     machine.ok(waive("core", 1));
-    let missing: Vec<_> = machine.state.missing_receipts(1).map(|row| row.name.to_string()).collect();
+    let missing: Vec<_> =
+        machine.state.consumers_missing_receipt(1).map(|row| row.name.to_string()).collect();
     assert_eq!(missing, ["edge"]);
     machine.refused(Code::UnknownRevision, waive("core", 9));
     machine.refused(Code::UnknownConsumer, waive("nobody", 1));
@@ -130,6 +131,6 @@ fn a_failed_receipt_of_endless_words_is_refused() {
     let mut machine = five_events();
     let detail = "x".repeat(crate::caps::TEXT_BYTES + 1);
     assert_eq!(machine.answer("edge", Receipt::Failed { detail }, &[(1, 1)]), [Code::TooLong]);
-    let ranges = vec![(1, 1); crate::caps::ACK_RANGES + 1];
+    let ranges = vec![(1, 1); crate::caps::MAX_ACK_RANGES + 1];
     assert_eq!(machine.answer("edge", Receipt::Received, &ranges), [Code::TooLong]);
 }

@@ -7,7 +7,7 @@ use crate::{
     name::{NodeId, RotationId},
     process::{
         attempt::{FailureClass, Job, Liveness, Step},
-        rotation::Stage,
+        rotation::RotationStage,
     },
     refusal::Code,
     resource::credential::VersionState,
@@ -32,11 +32,11 @@ fn a_retryable_failure_waits_is_counted_and_ends_in_quarantine() {
         assert_eq!(machine.rotation(id).progress.retry.count, count);
         if count < 3 {
             machine.refused(Code::NotYet, begin(job, Step::Install));
-            assert_eq!(machine.state.next_work(machine.now), Some(machine.now.plus(Span::seconds(10))));
+            assert_eq!(machine.state.next_work_at(machine.now), Some(machine.now.plus(Span::seconds(10))));
             machine.wait(Span::seconds(10));
         }
     }
-    assert_eq!((machine.stage(id), machine.standing(1)), (Stage::Quarantined, VersionState::Active));
+    assert_eq!((machine.stage(id), machine.standing(1)), (RotationStage::Quarantined, VersionState::Active));
     assert_eq!(machine.rotation(id).progress.retry.last.unwrap().message, "it failed");
     machine.refused(Code::WrongStep, begin(job, Step::Install));
 }
@@ -71,11 +71,14 @@ fn an_unreachable_target_is_tried_for_ever() {
             Step::Install,
             failed(FailureClass::Unreachable, Span::seconds(1)),
         );
-        assert_eq!((machine.stage(id), machine.rotation(id).progress.retry.count), (Stage::Install, count));
+        assert_eq!(
+            (machine.stage(id), machine.rotation(id).progress.retry.count),
+            (RotationStage::Install, count)
+        );
         machine.wait(Span::seconds(1));
     }
     machine.run(id);
-    assert_eq!(machine.stage(id), Stage::Settled);
+    assert_eq!(machine.stage(id), RotationStage::Settled);
 }
 
 #[test]
@@ -90,10 +93,10 @@ fn attempts_at_an_unreachable_target_are_not_held_against_those_that_reach_it() 
     machine.wait_until(machine.rotation(id).progress.retry.not_before);
     for _ in 0..2 {
         machine.attempt(job, Step::Install, failed(FailureClass::Retryable, Span(0)));
-        assert_eq!(machine.stage(id), Stage::Install);
+        assert_eq!(machine.stage(id), RotationStage::Install);
     }
     machine.attempt(job, Step::Install, failed(FailureClass::Retryable, Span(0)));
-    assert_eq!(machine.stage(id), Stage::Quarantined);
+    assert_eq!(machine.stage(id), RotationStage::Quarantined);
 }
 
 #[test]
@@ -106,7 +109,7 @@ fn a_failure_that_no_try_can_mend_is_quarantined_at_once() {
                 machine.perform(id, &[machine.stage(id).step().unwrap()]);
             }
             machine.attempt(Job::Rotation(id), step, failed(class, Span(0)));
-            assert_eq!(machine.stage(id), Stage::Quarantined);
+            assert_eq!(machine.stage(id), RotationStage::Quarantined);
             assert!(machine.standing(1).is_live(), "the old version is untouched");
             machine.refused(Code::WrongStep, begin(Job::Rotation(id), step));
             machine.ok(RetryRotation { id });
@@ -133,10 +136,10 @@ fn a_way_back_that_is_quarantined_goes_on_going_back() {
     machine.perform(id, &[Step::Install]);
     machine.ok(AbortRotation { id, reason: "enough".into() });
     machine.attempt(Job::Rotation(id), Step::Rollback, failed(FailureClass::Permanent, Span(0)));
-    assert_eq!(machine.stage(id), Stage::Quarantined);
+    assert_eq!(machine.stage(id), RotationStage::Quarantined);
     machine.ok(RetryRotation { id });
     assert_eq!(machine.run(id), [Step::Rollback]);
-    assert_eq!(machine.stage(id), Stage::Aborted);
+    assert_eq!(machine.stage(id), RotationStage::Aborted);
 }
 
 #[test]
@@ -156,8 +159,10 @@ fn work_is_given_to_one_reachable_node_and_moves_on_when_it_fails() {
     machine.ok_by("system", crate::command::ReportReachable { nodes });
     let mut tried = std::collections::BTreeSet::new();
     for _ in 0..12 {
-        let owners: Vec<NodeId> =
-            (1..=3).map(NodeId).filter(|node| !machine.state.work(*node, machine.now).is_empty()).collect();
+        let owners: Vec<NodeId> = (1..=3)
+            .map(NodeId)
+            .filter(|node| !machine.state.collect_ready_work(*node, machine.now).is_empty())
+            .collect();
         assert_eq!(owners.len(), 1);
         tried.extend(owners);
         machine.attempt(Job::Rotation(id), Step::Install, failed(FailureClass::Unreachable, Span(0)));
@@ -166,5 +171,5 @@ fn work_is_given_to_one_reachable_node_and_moves_on_when_it_fails() {
     machine.begin(Job::Rotation(id), Step::Install);
     assert_eq!(machine.state.attempts_of(NodeId(1)).len(), 1);
     assert!(machine.state.attempts_of(NodeId(2)).is_empty());
-    assert!((1..=3).all(|node| machine.state.work(NodeId(node), machine.now).is_empty()));
+    assert!((1..=3).all(|node| machine.state.collect_ready_work(NodeId(node), machine.now).is_empty()));
 }

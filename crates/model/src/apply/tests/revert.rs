@@ -10,12 +10,12 @@ use crate::{
     command::{AbortRotation, RetryRotation},
     feed::event::{
         EventKind::{CredentialRestored, CredentialRevoked, CredentialRotated},
-        ReasonCode, Subject,
+        ReasonCode, RevocationSubject,
     },
     level::Level,
     outcome::CommandEffect,
-    process::{attempt::Step, rotation::Stage},
-    resource::{credential::VersionState, schedule::OverlapEnd},
+    process::{attempt::Step, rotation::RotationStage},
+    resource::{credential::VersionState, schedule::OverlapEndAction},
     time::Span,
 };
 
@@ -47,7 +47,7 @@ fn the_aborted_version_works_until_every_instance_has_switched_back() {
     let (machine, id) = (&mut rollout.machine, rollout.id);
     assert_eq!(machine.run(id), [Step::Watch, Step::Retire, Step::Sever, Step::ProveRefused]);
     let rotation = machine.rotation(id);
-    assert_eq!((rotation.stage, rotation.from, rotation.to), (Stage::Aborted, Some(1), Some(2)));
+    assert_eq!((rotation.stage, rotation.from, rotation.to), (RotationStage::Aborted, Some(1), Some(2)));
     assert_eq!((machine.credential().current, machine.standing(2)), (Some(1), VersionState::Destroyed));
     assert!(machine.version(2).refused.is_some());
     assert_eq!(machine.feed(), [CredentialRotated, CredentialRestored, CredentialRevoked]);
@@ -72,37 +72,37 @@ fn a_version_that_no_consumer_has_taken_ends_at_once() {
     let mut rollout = Rollout::start(1, &[]);
     abort(&mut rollout);
     assert_eq!(rollout.machine.run(rollout.id), [Step::Rollback]);
-    assert_eq!(rollout.machine.stage(rollout.id), Stage::Aborted);
+    assert_eq!(rollout.machine.stage(rollout.id), RotationStage::Aborted);
 }
 
 #[test]
 fn revoking_the_aborted_version_ends_it_without_waiting() {
     let Rollout { machine, id } = &mut reverted();
-    machine.ok(revoke(Subject::Version(name("orders-db"), 2), ReasonCode::Superseded));
+    machine.ok(revoke(RevocationSubject::Version(name("orders-db"), 2), ReasonCode::Superseded));
     assert_eq!(machine.run(*id), [Step::Retire, Step::Sever, Step::ProveRefused]);
-    assert_eq!((machine.stage(*id), machine.credential().current), (Stage::Aborted, Some(1)));
+    assert_eq!((machine.stage(*id), machine.credential().current), (RotationStage::Aborted, Some(1)));
 }
 
 #[test]
 fn revoking_the_restored_version_replaces_it() {
     let Rollout { machine, id } = &mut reverted();
-    machine.ok(revoke(Subject::Version(name("orders-db"), 1), ReasonCode::KeyCompromise));
+    machine.ok(revoke(RevocationSubject::Version(name("orders-db"), 1), ReasonCode::KeyCompromise));
     machine.run(*id);
     assert_eq!((machine.credential().current, machine.standing(1)), (Some(3), VersionState::Destroyed));
-    assert_eq!((machine.stage(*id), machine.standing(2)), (Stage::Drain, VersionState::Tainted));
+    assert_eq!((machine.stage(*id), machine.standing(2)), (RotationStage::Drain, VersionState::Tainted));
 }
 
 #[test]
 fn an_abort_by_policy_is_not_aborted_again() {
     let mut machine = Machine::alternating();
     let mut aborting = schedule("nightly", "orders-db");
-    aborting.policy.on_overlap_end = OverlapEnd::Abort;
+    aborting.policy.on_overlap_end = OverlapEndAction::Abort;
     machine.ok(aborting);
     let Rollout { machine, id } = &mut Rollout::start_with(machine, Level::NEWEST, 1, &["a"]);
     machine.wait(Span::hours(1));
     assert_eq!(machine.run(*id), [Step::Rollback]);
     machine.wait(Span::hours(1));
-    assert_eq!((machine.stage(*id), machine.credential().current), (Stage::Quarantined, Some(1)));
+    assert_eq!((machine.stage(*id), machine.credential().current), (RotationStage::Quarantined, Some(1)));
     machine.ok(RetryRotation { id: *id });
-    assert_eq!(machine.stage(*id), Stage::Drain);
+    assert_eq!(machine.stage(*id), RotationStage::Drain);
 }

@@ -5,14 +5,14 @@ use super::machine::{
 };
 use super::{Machine, name};
 use crate::{
-    command::{AbortRotation, Command, Finish, LiftRevocation, PutCredential, Revoke},
-    feed::event::{EventKind, ReasonCode, Subject},
+    command::{AbortRotation, Command, CreateRevocation, FinishAttempt, LiftRevocation, PutCredential},
+    feed::event::{EventKind, ReasonCode, RevocationSubject},
     level::Level,
     name::{RevocationId, RotationId},
     outcome::CommandEffect,
     process::{
         attempt::{FailureClass, Job, Liveness, Step},
-        rotation::{Order, Stage},
+        rotation::{RotationOrder, RotationStage},
     },
     refusal::Code,
     resource::credential::{Strategy, VersionState},
@@ -22,12 +22,12 @@ use crate::{
 const DEATH: [Step; 3] = [Step::Retire, Step::Sever, Step::ProveRefused];
 const BIRTH: [Step; 4] = [Step::Prepare, Step::Install, Step::Verify, Step::Publish];
 
-fn whole() -> Subject {
-    Subject::Credential(name("orders-db"))
+fn whole() -> RevocationSubject {
+    RevocationSubject::Credential(name("orders-db"))
 }
 
-fn version(number: u32) -> Subject {
-    Subject::Version(name("orders-db"), number)
+fn version(number: u32) -> RevocationSubject {
+    RevocationSubject::Version(name("orders-db"), number)
 }
 
 fn revoked(applied: CommandEffect) -> (RevocationId, Vec<u64>) {
@@ -43,9 +43,9 @@ fn a_compromised_credential_dies_first_and_is_then_replaced() {
     assert_eq!(machine.feed(), [EventKind::CredentialRevoked], "told before the target is touched");
     assert_eq!(machine.event(1).deadline, START.plus(Span::minutes(5)));
     let id = RotationId(1);
-    assert_eq!(machine.rotation(id).order, Order::RevokeFirst);
+    assert_eq!(machine.rotation(id).order, RotationOrder::RevokeFirst);
     assert_eq!(machine.run(id), [&DEATH[..], &BIRTH].concat());
-    assert_eq!((machine.stage(id), machine.credential().current), (Stage::Settled, Some(2)));
+    assert_eq!((machine.stage(id), machine.credential().current), (RotationStage::Settled, Some(2)));
     assert_eq!(machine.standing(1), VersionState::Destroyed);
     assert_eq!(machine.feed(), [EventKind::CredentialRevoked, EventKind::CredentialRotated], "told once");
 }
@@ -54,7 +54,7 @@ fn a_compromised_credential_dies_first_and_is_then_replaced() {
 fn a_set_of_credentials_is_revoked_by_one_statement() {
     let mut machine = Machine::alternating();
     machine.ok(credential("mail-db", Strategy::SingleUser { username: "mail".into() }));
-    let set = |names: &[&str]| Subject::Credentials(names.iter().map(|it| name(it)).collect());
+    let set = |names: &[&str]| RevocationSubject::Credentials(names.iter().map(|it| name(it)).collect());
     machine.refused(Code::UnknownCredential, revoke(set(&["orders-db", "none"]), ReasonCode::KeyCompromise));
     let both = || revoke(set(&["mail-db", "orders-db"]), ReasonCode::KeyCompromise);
     assert_eq!(Command::from(both()).level(), Level::SECOND);
@@ -76,8 +76,8 @@ fn only_some_reasons_ask_for_a_new_version() {
         let mut machine = Machine::alternating();
         machine.ok(revoke(whole(), code));
         machine.run(RotationId(1));
-        assert_eq!(machine.stage(RotationId(1)), Stage::Settled);
-        let current = code.asks_for_repair().then_some(2);
+        assert_eq!(machine.stage(RotationId(1)), RotationStage::Settled);
+        let current = code.needs_replacement().then_some(2);
         assert_eq!(machine.credential().current, current, "{code:?}");
     }
 }
@@ -87,7 +87,7 @@ fn an_identity_takes_all_its_credentials_along() {
     let mut machine = Machine::alternating();
     let other = Strategy::SingleUser { username: "other".into() };
     machine.ok(PutCredential { adopt: Some(adopt(&other)), ..credential("other-db", other) });
-    let subject = Subject::Identity(name("orders"));
+    let subject = RevocationSubject::Identity(name("orders"));
     let (id, revisions) = revoked(machine.ok(revoke(subject.clone(), ReasonCode::CessationOfOperation)));
     assert_eq!(revisions, [1, 2]);
     assert_eq!(machine.state.rotations().len(), 2);
@@ -109,15 +109,15 @@ fn a_repeat_is_answered_with_the_same_revocation() {
 #[test]
 fn what_does_not_exist_or_has_no_reason_is_refused() {
     let mut machine = Machine::alternating();
-    let missing = Subject::Credential(name("nothing"));
+    let missing = RevocationSubject::Credential(name("nothing"));
     machine.refused(Code::UnknownCredential, revoke(missing, ReasonCode::KeyCompromise));
     machine.refused(Code::UnknownVersion, revoke(version(7), ReasonCode::KeyCompromise));
-    let missing = Subject::Identity(name("nobody"));
+    let missing = RevocationSubject::Identity(name("nobody"));
     machine.refused(Code::UnknownIdentity, revoke(missing, ReasonCode::KeyCompromise));
-    let silent = Revoke { reason: String::new(), ..revoke(whole(), ReasonCode::KeyCompromise) };
+    let silent = CreateRevocation { reason: String::new(), ..revoke(whole(), ReasonCode::KeyCompromise) };
     machine.refused(Code::TextRequired, silent);
     machine.refused(Code::OutOfRange, revoke(whole(), ReasonCode::BreakGlassEnded));
-    let hasty = Revoke { ack_within: Span(0), ..revoke(whole(), ReasonCode::KeyCompromise) };
+    let hasty = CreateRevocation { ack_within: Span(0), ..revoke(whole(), ReasonCode::KeyCompromise) };
     machine.refused(Code::OutOfRange, hasty);
 }
 
@@ -132,10 +132,13 @@ fn in_every_stage_a_revocation_of_everything_turns_the_rotation_around() {
             let fence = in_flight.then(|| machine.begin(Job::Rotation(id), all[done]));
             machine.ok(revoke(whole(), ReasonCode::KeyCompromise));
             assert_eq!(machine.credential().rotation, Some(id), "the same rotation, turned around");
-            assert_eq!((machine.stage(id), machine.rotation(id).order), (Stage::Retire, Order::RevokeFirst));
+            assert_eq!(
+                (machine.stage(id), machine.rotation(id).order),
+                (RotationStage::Retire, RotationOrder::RevokeFirst)
+            );
             if let Some(fence) = fence {
-                let late = Finish { job: Job::Rotation(id), fence, outcome: unknown() };
-                if all[done].is_lasting() {
+                let late = FinishAttempt { job: Job::Rotation(id), fence, outcome: unknown() };
+                if all[done].has_side_effects() {
                     machine.refused(Code::NotYet, begin(Job::Rotation(id), Step::Retire));
                     machine.ok_by("node-1", late);
                     machine.wait_out(id);
@@ -163,7 +166,7 @@ fn a_revocation_of_the_old_version_goes_on_with_the_candidate() {
         machine.perform(id, &BIRTH[..done]);
         machine.ok(revoke(version(1), ReasonCode::KeyCompromise));
         assert_eq!(machine.run(id), [&DEATH[..], &BIRTH[done..]].concat());
-        assert_eq!((machine.stage(id), machine.credential().current), (Stage::Settled, Some(2)));
+        assert_eq!((machine.stage(id), machine.credential().current), (RotationStage::Settled, Some(2)));
     }
 }
 
@@ -178,7 +181,7 @@ fn a_revoked_candidate_takes_nothing_healthy_along() {
         assert_eq!(machine.rotation(id).retiring, [2]);
         assert_eq!(machine.run(id), [&DEATH[..], &BIRTH].concat());
         assert_eq!((machine.standing(2), machine.credential().current), (VersionState::Destroyed, Some(3)));
-        assert_eq!(machine.stage(id), Stage::Drain, "the healthy old version goes the ordinary way");
+        assert_eq!(machine.stage(id), RotationStage::Drain, "the healthy old version goes the ordinary way");
         assert_eq!(
             (machine.standing(1), machine.rotation(id).retiring.clone()),
             (VersionState::Tainted, vec![1])
@@ -186,7 +189,10 @@ fn a_revoked_candidate_takes_nothing_healthy_along() {
         machine.deliver("edge");
         machine.enforce("edge", machine.rotation(id).published_revision.unwrap());
         assert_eq!(machine.run(id), DEATH);
-        assert_eq!((machine.stage(id), machine.standing(1)), (Stage::Settled, VersionState::Destroyed));
+        assert_eq!(
+            (machine.stage(id), machine.standing(1)),
+            (RotationStage::Settled, VersionState::Destroyed)
+        );
     }
 }
 
@@ -219,7 +225,7 @@ fn a_way_back_to_a_revoked_version_becomes_a_way_forward() {
         machine.attempt(Job::Rotation(id), Step::Probe, probed(Liveness::Refused));
         machine.wait_out(id);
         assert_eq!(machine.run(id), BIRTH[1..]);
-        assert_eq!((machine.stage(id), machine.credential().current), (Stage::Settled, Some(2)));
+        assert_eq!((machine.stage(id), machine.credential().current), (RotationStage::Settled, Some(2)));
     }
 }
 
@@ -231,9 +237,9 @@ fn a_privilege_withdrawn_during_repair_ends_in_nothing_alive() {
     machine.perform(id, &DEATH);
     machine.perform(id, &BIRTH[..2]);
     machine.ok(revoke(whole(), ReasonCode::PrivilegeWithdrawn));
-    assert_eq!(machine.rotation(id).order, Order::RevokeOnly);
+    assert_eq!(machine.rotation(id).order, RotationOrder::RevokeOnly);
     assert_eq!(machine.run(id), DEATH);
-    assert_eq!((machine.stage(id), machine.credential().current), (Stage::Settled, None));
+    assert_eq!((machine.stage(id), machine.credential().current), (RotationStage::Settled, None));
     let mut machine = Machine::alternating();
     machine.ok(revoke(whole(), ReasonCode::KeyCompromise));
     machine.perform(id, &DEATH);
@@ -249,7 +255,7 @@ fn a_stronger_reason_before_the_repair_stops_the_repair() {
     assert_ne!(first.0, second.0, "another statement, which leaves nothing to be made");
     assert_eq!(second.1, first.1, "there is nothing more to tell");
     assert_eq!(machine.run(RotationId(1)), DEATH[1..]);
-    assert_eq!((machine.stage(RotationId(1)), machine.credential().current), (Stage::Settled, None));
+    assert_eq!((machine.stage(RotationId(1)), machine.credential().current), (RotationStage::Settled, None));
 }
 
 #[test]

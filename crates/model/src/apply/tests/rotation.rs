@@ -13,7 +13,7 @@ use super::{
 use crate::{
     caps,
     command::{
-        AbortRotation, Command, Finish, PutConsumer, PutSchedule, RemoveConsumer, RemoveCredential,
+        AbortRotation, Command, FinishAttempt, PutConsumer, PutSchedule, RemoveConsumer, RemoveCredential,
         RemoveSchedule, RetryRotation, TriggerSchedule, WaiveReceipt,
     },
     feed::event::EventKind,
@@ -22,12 +22,12 @@ use crate::{
     outcome::CommandEffect,
     process::{
         attempt::{FailureClass, Job, Step, StepOutcome},
-        rotation::Stage,
+        rotation::RotationStage,
     },
     refusal::Code,
     resource::{
         credential::{Strategy, VersionState},
-        schedule::{OverlapEnd, RotationPolicy},
+        schedule::{OverlapEndAction, RotationPolicy},
     },
     time::Span,
 };
@@ -47,7 +47,7 @@ fn every_strategy_rotates_through_all_stages_and_proves_the_old_version_dead() {
         assert_eq!(machine.rotation(id).from, Some(1));
         assert_eq!(machine.run(id), [&TO_PUBLISH[..], &TO_PROOF].concat(), "nobody has to acknowledge");
         let rotation = machine.rotation(id);
-        assert_eq!((rotation.stage, rotation.ended), (Stage::Settled, Some(START)));
+        assert_eq!((rotation.stage, rotation.ended), (RotationStage::Settled, Some(START)));
         assert_eq!(machine.credential().current, Some(2));
         assert_eq!(machine.credential().rotation, None);
         let (old, new) = (machine.version(1), machine.version(2));
@@ -77,7 +77,7 @@ fn a_first_rotation_has_nothing_to_drain_or_retire() {
         let mut machine = first(strategy);
         let id = machine.trigger();
         assert_eq!(machine.run(id), TO_PUBLISH);
-        assert_eq!((machine.credential().current, machine.stage(id)), (Some(1), Stage::Settled));
+        assert_eq!((machine.credential().current, machine.stage(id)), (Some(1), RotationStage::Settled));
     }
 }
 
@@ -96,7 +96,7 @@ fn a_first_rotation_can_be_aborted_in_every_stage() {
         machine.perform(id, &TO_PUBLISH[..done]);
         machine.ok(abort(id));
         machine.run(id);
-        assert_eq!(machine.stage(id), Stage::Aborted);
+        assert_eq!(machine.stage(id), RotationStage::Aborted);
         assert_eq!(machine.credential().current, None);
     }
 }
@@ -132,12 +132,12 @@ fn attempts_are_made_one_by_one_in_order_and_under_growing_numbers() {
     let first = machine.begin(job, Step::Prepare);
     machine.refused(Code::AttemptInFlight, begin(job, Step::Prepare));
     let outcome = prepared_for("orders_b");
-    machine.refused(Code::StaleAttempt, Finish { job, fence: first + 1, outcome: outcome.clone() });
-    machine.refused(Code::OutcomeMismatch, Finish { job, fence: first, outcome: still_live() });
-    let foreign = Finish { job, fence: first, outcome: prepared_for("orders_a") };
+    machine.refused(Code::StaleAttempt, FinishAttempt { job, fence: first + 1, outcome: outcome.clone() });
+    machine.refused(Code::OutcomeMismatch, FinishAttempt { job, fence: first, outcome: still_live() });
+    let foreign = FinishAttempt { job, fence: first, outcome: prepared_for("orders_a") };
     machine.refused(Code::OutcomeMismatch, foreign);
     machine.finish(job, first, outcome.clone());
-    machine.refused(Code::StaleAttempt, Finish { job, fence: first, outcome });
+    machine.refused(Code::StaleAttempt, FinishAttempt { job, fence: first, outcome });
     assert!(machine.begin(job, Step::Install) > first);
     machine.refused(Code::UnknownRotation, begin(Job::Rotation(RotationId(77)), Step::Prepare));
 }
@@ -148,7 +148,7 @@ fn before_anything_is_prepared_an_abort_is_the_end() {
     let id = machine.trigger();
     machine.begin(Job::Rotation(id), Step::Prepare);
     machine.ok(abort(id));
-    assert_eq!((machine.stage(id), machine.credential().rotation), (Stage::Aborted, None));
+    assert_eq!((machine.stage(id), machine.credential().rotation), (RotationStage::Aborted, None));
     machine.refused(Code::RotationEnded, abort(id));
 }
 
@@ -161,7 +161,7 @@ fn an_abort_before_publication_leaves_the_old_version_as_it_was() {
         machine.ok(abort(id));
         assert_eq!(machine.ok(abort(id)), CommandEffect::Unchanged);
         assert_eq!(machine.run(id), [Step::Rollback]);
-        assert_eq!(machine.stage(id), Stage::Aborted);
+        assert_eq!(machine.stage(id), RotationStage::Aborted);
         assert_eq!(
             (machine.standing(1), machine.standing(2)),
             (VersionState::Active, VersionState::Destroyed)
@@ -177,10 +177,10 @@ fn an_abort_after_publication_tells_consumers_to_go_back() {
     machine.ok(consumer("edge", true));
     let id = machine.trigger();
     machine.perform(id, &TO_PUBLISH);
-    assert_eq!(machine.stage(id), Stage::Drain);
+    assert_eq!(machine.stage(id), RotationStage::Drain);
     machine.ok(abort(id));
     machine.perform(id, &[Step::Rollback]);
-    assert_eq!(machine.stage(id), Stage::Aborted);
+    assert_eq!(machine.stage(id), RotationStage::Aborted);
     assert_eq!((machine.standing(1), machine.standing(2)), (VersionState::Active, VersionState::Destroyed));
     assert_eq!(machine.credential().current, Some(1));
     let announced =
@@ -197,7 +197,7 @@ fn from_retire_on_there_is_no_way_back() {
         machine.perform(id, &TO_PROOF[..done]);
         machine.refused(Code::PastAbort, abort(id));
         machine.attempt(Job::Rotation(id), TO_PROOF[done], failed(FailureClass::Permanent, Span(0)));
-        assert_eq!(machine.stage(id), Stage::Quarantined);
+        assert_eq!(machine.stage(id), RotationStage::Quarantined);
         machine.refused(Code::PastAbort, abort(id));
     }
 }
@@ -215,10 +215,10 @@ fn an_aborted_install_may_still_be_at_work_so_the_way_back_waits_for_its_end_or_
         let deadline = machine.rotation(id).progress.attempt.unwrap().deadline;
         machine.ok(abort(id));
         machine.refused(Code::NotYet, begin(job, Step::Rollback));
-        let late = Finish { job, fence, outcome };
-        machine.refused(Code::StaleAttempt, Finish { fence: fence - 1, ..late.clone() });
+        let late = FinishAttempt { job, fence, outcome };
+        machine.refused(Code::StaleAttempt, FinishAttempt { fence: fence - 1, ..late.clone() });
         machine.ok_by("node-1", late.clone());
-        assert_eq!(machine.stage(id), Stage::Rollback, "its outcome does not count");
+        assert_eq!(machine.stage(id), RotationStage::Rollback, "its outcome does not count");
         if !is_over {
             machine.refused(Code::NotYet, begin(job, Step::Rollback));
             machine.wait_until(deadline);
@@ -226,7 +226,7 @@ fn an_aborted_install_may_still_be_at_work_so_the_way_back_waits_for_its_end_or_
         let rollback = machine.begin(job, Step::Rollback);
         machine.refused(Code::StaleAttempt, late);
         machine.finish(job, rollback, StepOutcome::Done { note: String::new() });
-        assert_eq!(machine.stage(id), Stage::Aborted);
+        assert_eq!(machine.stage(id), RotationStage::Aborted);
     }
 }
 
@@ -241,15 +241,15 @@ fn draining_ends_when_every_required_consumer_has_enforced() {
     machine.deliver("edge");
     machine.deliver("core");
     machine.enforce("edge", 1);
-    assert_eq!((machine.stage(id), machine.standing(1)), (Stage::Drain, VersionState::Tainted));
+    assert_eq!((machine.stage(id), machine.standing(1)), (RotationStage::Drain, VersionState::Tainted));
     machine.answer("core", crate::command::Receipt::Received, &[(1, 1)]);
-    assert_eq!(machine.stage(id), Stage::Drain, "receipt is not enforcement");
+    assert_eq!(machine.stage(id), RotationStage::Drain, "receipt is not enforcement");
     machine.enforce("core", 1);
-    assert_eq!(machine.stage(id), Stage::Retire);
+    assert_eq!(machine.stage(id), RotationStage::Retire);
     assert_eq!(machine.audited("rotation.drain"), 1);
 }
 
-fn draining(on_overlap_end: OverlapEnd) -> (Machine, RotationId) {
+fn draining(on_overlap_end: OverlapEndAction) -> (Machine, RotationId) {
     let mut machine = Machine::alternating();
     machine.ok(consumer("edge", true));
     let put = schedule("nightly", "orders-db");
@@ -263,33 +263,33 @@ fn draining(on_overlap_end: OverlapEnd) -> (Machine, RotationId) {
 #[test]
 fn without_answers_the_old_version_lives_for_the_overlap_and_then_policy_decides() {
     for (policy, stage) in [
-        (OverlapEnd::Retire, Stage::Retire),
-        (OverlapEnd::Hold, Stage::Quarantined),
-        (OverlapEnd::Abort, Stage::Rollback),
+        (OverlapEndAction::Retire, RotationStage::Retire),
+        (OverlapEndAction::Hold, RotationStage::Quarantined),
+        (OverlapEndAction::Abort, RotationStage::Rollback),
     ] {
         let (mut machine, id) = draining(policy);
         machine.wait(Span(Span::hours(1).0 - 1));
-        assert_eq!(machine.stage(id), Stage::Drain);
+        assert_eq!(machine.stage(id), RotationStage::Drain);
         assert!(machine.state.next_due().unwrap() <= machine.now.plus(Span(1)));
         machine.wait(Span(1));
         assert_eq!(machine.stage(id), stage);
         machine.run(id);
-        let current = if policy == OverlapEnd::Abort { 1 } else { 2 };
+        let current = if policy == OverlapEndAction::Abort { 1 } else { 2 };
         assert_eq!(machine.credential().current, Some(current));
     }
 }
 
 #[test]
 fn a_held_rotation_goes_on_draining_or_back_as_a_person_says() {
-    let (mut machine, id) = draining(OverlapEnd::Hold);
+    let (mut machine, id) = draining(OverlapEndAction::Hold);
     machine.wait(Span::hours(1));
     machine.ok(RetryRotation { id });
-    assert_eq!(machine.stage(id), Stage::Drain);
+    assert_eq!(machine.stage(id), RotationStage::Drain);
     assert_eq!(machine.rotation(id).drain_until, Some(machine.now.plus(Span::hours(1))));
     machine.wait(Span::hours(1));
     machine.ok(abort(id));
     machine.run(id);
-    assert_eq!((machine.stage(id), machine.credential().current), (Stage::Aborted, Some(1)));
+    assert_eq!((machine.stage(id), machine.credential().current), (RotationStage::Aborted, Some(1)));
 }
 
 #[test]
@@ -309,19 +309,19 @@ fn a_waiver_a_removal_or_a_change_of_the_last_consumer_ends_the_wait() {
         |machine| drop(machine.ok(PutConsumer { required: false, ..consumer("edge", true) })),
     ];
     for end in ends {
-        let (mut machine, id) = draining(OverlapEnd::Hold);
+        let (mut machine, id) = draining(OverlapEndAction::Hold);
         end(&mut machine);
-        assert_eq!(machine.stage(id), Stage::Retire);
+        assert_eq!(machine.stage(id), RotationStage::Retire);
     }
 }
 
 #[test]
 fn a_consumer_that_comes_during_the_drain_is_not_waited_for() {
-    let (mut machine, id) = draining(OverlapEnd::Hold);
+    let (mut machine, id) = draining(OverlapEndAction::Hold);
     machine.ok(consumer("late", true));
     machine.deliver("edge");
     machine.enforce("edge", 1);
-    assert_eq!(machine.stage(id), Stage::Retire);
+    assert_eq!(machine.stage(id), RotationStage::Retire);
 }
 
 #[test]
@@ -337,16 +337,16 @@ fn an_old_version_that_still_logs_in_is_retired_again_until_the_attempts_are_use
         machine.refused(if round < 3 { Code::NotYet } else { Code::WrongStep }, begin(job, Step::Retire));
         machine.wait(Span::seconds(3));
     }
-    assert_eq!((machine.stage(id), machine.standing(1)), (Stage::Quarantined, VersionState::Revoked));
+    assert_eq!((machine.stage(id), machine.standing(1)), (RotationStage::Quarantined, VersionState::Revoked));
     machine.ok(RetryRotation { id });
     assert_eq!(machine.run(id), TO_PROOF);
-    assert_eq!(machine.stage(id), Stage::Settled);
+    assert_eq!(machine.stage(id), RotationStage::Settled);
 }
 
 #[test]
 fn ended_rotations_are_forgotten_beyond_the_newest() {
     let mut machine = Machine::alternating();
-    let rounds = u64::try_from(caps::ENDED_ROTATIONS).unwrap() + 3;
+    let rounds = u64::try_from(caps::MAX_ENDED_ROTATIONS).unwrap() + 3;
     for _ in 0..rounds {
         let id = machine.trigger();
         machine.run(id);
@@ -359,7 +359,7 @@ fn ended_rotations_are_forgotten_beyond_the_newest() {
 fn a_credential_is_removed_once_nothing_of_it_is_honoured() {
     let mut machine = Machine::alternating();
     machine.refused(Code::InUse, RemoveCredential { name: name("orders-db") });
-    let subject = crate::feed::event::Subject::Credential(name("orders-db"));
+    let subject = crate::feed::event::RevocationSubject::Credential(name("orders-db"));
     let code = crate::feed::event::ReasonCode::CessationOfOperation;
     machine.ok(super::machine::revoke(subject, code));
     machine.run(RotationId(1));
@@ -385,8 +385,8 @@ fn a_value_that_the_target_issues_is_recorded_when_it_is_there() {
     assert_eq!((candidate(&machine).state, candidate(&machine).sealed), (VersionState::Prepared, None));
     let fence = machine.begin(job, Step::Install);
     let issued = StepOutcome::Issued { principal: "key-7".into(), sealed: sealed.clone() };
-    assert_eq!(Command::from(Finish { job, fence, outcome: issued.clone() }).level(), Level::SECOND);
+    assert_eq!(Command::from(FinishAttempt { job, fence, outcome: issued.clone() }).level(), Level::SECOND);
     machine.finish(job, fence, issued);
     assert_eq!((candidate(&machine).principal.as_str(), candidate(&machine).sealed), ("key-7", Some(sealed)));
-    assert_eq!(machine.rotation(id).stage, Stage::Verify);
+    assert_eq!(machine.rotation(id).stage, RotationStage::Verify);
 }

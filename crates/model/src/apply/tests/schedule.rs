@@ -6,9 +6,9 @@ use crate::{
     command::{PauseSchedule, PutSchedule, RemoveSchedule, ResumeSchedule, TriggerSchedule},
     name::RotationId,
     outcome::CommandEffect,
-    process::{attempt::Job, rotation::Cause},
+    process::{attempt::Job, rotation::RotationCause},
     refusal::Code,
-    resource::schedule::{Misfire, RotationPolicy, Schedule},
+    resource::schedule::{MisfirePolicy, RotationPolicy, Schedule},
     time::{Span, Time},
     timing::{Timing, jitter},
 };
@@ -30,7 +30,7 @@ fn a_due_schedule_starts_one_rotation_and_waits_for_the_next_instant() {
     machine.wait(Span(DAY.0 - 1));
     assert_eq!(rotations(&machine), 0);
     machine.wait(Span(1));
-    let cause = Cause::Due { schedule: name("nightly"), at: START.plus(DAY) };
+    let cause = RotationCause::Due { schedule: name("nightly"), at: START.plus(DAY) };
     assert_eq!(machine.rotation(RotationId(1)).cause, cause);
     let due = nightly(&machine);
     assert_eq!((due.last, due.next), (Some(START.plus(DAY)), Some(START.plus(Span::days(2)))));
@@ -57,7 +57,7 @@ fn a_paused_schedule_does_not_fire_and_owes_nothing_afterwards() {
 
 #[test]
 fn missed_instants_become_one_rotation_or_none() {
-    for (misfire, started) in [(Misfire::RunOnce, 1), (Misfire::Skip, 0)] {
+    for (misfire, started) in [(MisfirePolicy::RunOnce, 1), (MisfirePolicy::Skip, 0)] {
         let mut machine = Machine::alternating();
         machine.ok(PutSchedule { misfire, ..schedule("nightly", "orders-db") });
         machine.wait(Span(DAY.0 * 3 + Span::hours(1).0));
@@ -69,7 +69,7 @@ fn missed_instants_become_one_rotation_or_none() {
 #[test]
 fn an_instant_that_is_barely_late_is_not_missed() {
     let mut machine = Machine::alternating();
-    machine.ok(PutSchedule { misfire: Misfire::Skip, ..schedule("nightly", "orders-db") });
+    machine.ok(PutSchedule { misfire: MisfirePolicy::Skip, ..schedule("nightly", "orders-db") });
     machine.wait(Span(DAY.0 + crate::caps::MISFIRE_GRACE.0));
     assert_eq!(rotations(&machine), 1);
 }
@@ -90,11 +90,11 @@ fn a_trigger_starts_one_now_and_leaves_the_plan_alone() {
     let mut machine = Machine::alternating();
     let next = nightly(&machine).next;
     let id = machine.trigger();
-    assert_eq!(machine.rotation(id).cause, Cause::Triggered { schedule: name("nightly") });
+    assert_eq!(machine.rotation(id).cause, RotationCause::Triggered { schedule: name("nightly") });
     assert_eq!(nightly(&machine).next, next);
     machine.refused(Code::UnknownSchedule, TriggerSchedule { name: name("weekly") });
     machine.ok(RemoveSchedule { name: name("nightly") });
-    assert!(machine.state.owed_step(Job::Rotation(id)).is_some(), "what is under way goes on");
+    assert!(machine.state.pending_step(Job::Rotation(id)).is_some(), "what is under way goes on");
 }
 
 #[test]

@@ -13,25 +13,26 @@ use crate::{
     caps,
     command::{
         ApproveGrant, EnterStep, IssueLease, IssueToken, LockIdentity, PutCredential, PutIdentity,
-        PutLeaseTemplate, RaiseLevel, RecordDeparture, RecordRead, RequestGrant, ReviewGrant, StartTask,
+        PutLeaseTemplate, RaiseLevel, RecordDeparture, RecordSecretRead, RequestGrant, ReviewGrant,
+        StartTask,
     },
-    feed::event::{ReasonCode, Subject},
+    feed::event::{ReasonCode, RevocationSubject},
     finding::Kind,
     level::Level,
     name::GrantId,
     process::{
         attempt::{Job, Step},
         grant::GrantStage,
-        rotation::Stage,
+        rotation::RotationStage,
         task::{TaskLogin, TaskStep},
     },
     refusal::Code,
-    resource::credential::{Exception, VersionState},
+    resource::credential::{RuleException, VersionState},
     time::{Span, Time},
 };
 
-fn exception(ends: Time) -> Exception {
-    Exception {
+fn exception(ends: Time) -> RuleException {
+    RuleException {
         owner: "ann".into(),
         reason: "the vendor knows no other way; the network is pinned".into(),
         ends,
@@ -69,7 +70,7 @@ fn the_owner_leaves_and_their_identity_is_orphaned_told_of_and_suspended() {
     let mut machine = machine();
     machine.ok(RecordDeparture { owner: "payments".into(), has_left: true, reason: "directory".into() });
     assert_eq!(objects(&machine, Kind::OwnerGone), ["identity/orders", "identity/report"]);
-    machine.wait(caps::ORPHANED_FOR);
+    machine.wait(caps::ORPHANED_IDENTITY_GRACE);
     machine.refused(Code::ReviewOverdue, issue("t"));
 }
 
@@ -85,7 +86,7 @@ fn nothing_is_for_ever() {
         for applied in asked.into_iter().flatten() {
             let crate::outcome::CommandEffect::Requested(id) = applied else { panic!("{applied:?}") };
             // What was only asked for lapses.
-            let ends = lease(&machine, id).ends_by_itself().expect("it ends by itself");
+            let ends = lease(&machine, id).stage_expires_at().expect("it ends by itself");
             assert!(ends.since(machine.now) <= caps::LEASE_MAX, "{ttl}");
         }
         machine.ok(by_task("t"));
@@ -150,7 +151,7 @@ fn shared_credentials_are_refused_or_found_and_each_consumer_moves_alone_once_th
     machine.ok(RaiseLevel { to: Level::NEWEST });
     for reader in ["api", "batch"] {
         machine.ok(consumer(reader, false));
-        machine.ok(RecordRead {
+        machine.ok(RecordSecretRead {
             credential: name("orders-db"),
             version: 1,
             reader: Some(name(reader)),
@@ -169,7 +170,7 @@ fn shared_credentials_are_refused_or_found_and_each_consumer_moves_alone_once_th
 fn a_third_party_that_never_confirms_keeps_no_leaked_login_alive() {
     let mut machine = Machine::alternating();
     machine.ok(consumer("vendor", true));
-    machine.ok(revoke(Subject::Credential(name("orders-db")), ReasonCode::KeyCompromise));
+    machine.ok(revoke(RevocationSubject::Credential(name("orders-db")), ReasonCode::KeyCompromise));
     let rotation = machine.credential().rotation.unwrap();
     let leaked = machine.now;
     machine.perform(rotation, &[Step::Retire, Step::Sever, Step::ProveRefused]);
@@ -186,7 +187,7 @@ fn a_key_that_cannot_be_exchanged_has_an_exit_date() {
     let key = |unrotated| PutCredential { unrotated, ..credential("legacy", single()) };
     machine.refused(Code::ExceptionRequired, key(Some(exception(START))));
     machine.ok(PutCredential { adopt, ..key(None) });
-    machine.wait(caps::UNROTATED_FOR);
+    machine.wait(caps::UNSCHEDULED_CREDENTIAL_GRACE);
     assert_eq!(objects(&machine, Kind::RotationMissing), ["credential/legacy"]);
     machine.ok(key(Some(exception(machine.now.plus(Span::days(30))))));
     assert_eq!(found(&machine, Kind::RotationMissing), []);
@@ -200,12 +201,12 @@ fn no_job_meets_a_dead_credential() {
     machine.ok(consumer("job", true));
     let rotation = machine.trigger();
     machine.perform(rotation, &[Step::Prepare, Step::Install, Step::Verify, Step::Publish]);
-    assert_eq!(machine.stage(rotation), Stage::Drain);
+    assert_eq!(machine.stage(rotation), RotationStage::Drain);
     machine.wait(Span::minutes(10));
     assert_eq!(machine.standing(1), VersionState::Tainted, "it works on until the job has moved");
     machine.deliver("job");
     machine.enforce("job", 1);
-    assert_eq!(machine.stage(rotation), Stage::Retire);
+    assert_eq!(machine.stage(rotation), RotationStage::Retire);
     machine.run(rotation);
     assert_eq!(machine.standing(1), VersionState::Destroyed);
 }
@@ -237,14 +238,14 @@ fn tokens_for_a_proof_last_minutes_and_a_lock_leaves_nothing() {
     let id = ask(&mut machine, issue("t"));
     machine.ok(LockIdentity { name: name("report"), reason: "odd".into() });
     assert!(lease(&machine, id).ended.is_some());
-    assert!(caps::EXCHANGED_TOKEN <= Span::minutes(10));
+    assert!(caps::EXCHANGED_TOKEN_TTL <= Span::minutes(10));
     let token = IssueToken {
         name: name("exchanged.1"),
         principal: "report".into(),
         role: Role::Workload,
         consumer: None,
         hash: [1; 32],
-        expires: Some(machine.now.plus(caps::EXCHANGED_TOKEN)),
+        expires: Some(machine.now.plus(caps::EXCHANGED_TOKEN_TTL)),
         reason: String::new(),
         environments: Vec::new(),
         owners: Vec::new(),

@@ -4,7 +4,7 @@ use super::machine::{Machine, consumer, name};
 use crate::{
     access::token::Role,
     command::{IssueToken, PutConsumer, RaiseLevel, RenewToken, WaiveReceipt},
-    feed::silence::Silence,
+    feed::silence::SilencePolicy,
     level::Level,
     outcome::CommandEffect,
     refusal::Code,
@@ -19,11 +19,11 @@ fn waive(revision: u64, lasts: Span) -> WaiveReceipt {
 fn silent() -> Machine {
     let mut machine = Machine::alternating();
     machine.ok(RaiseLevel { to: Level::NEWEST });
-    let silence = Silence {
+    let silence = SilencePolicy {
         rotated_within: Span::minutes(10),
         revoked_within: Span::minutes(10),
         suspend_after: Span::hours(1),
-        ..Silence::default()
+        ..SilencePolicy::default()
     };
     machine.ok(PutConsumer { silence, ..consumer("edge", true) });
     machine.append_events(2);
@@ -32,7 +32,7 @@ fn silent() -> Machine {
 }
 
 fn outstanding(machine: &Machine) -> usize {
-    machine.state.outstanding_of(&machine.consumer("edge")).count()
+    machine.state.outstanding_events(&machine.consumer("edge")).count()
 }
 
 #[test]
@@ -40,7 +40,7 @@ fn whoever_is_silent_for_too_long_is_suspended_until_it_acts() {
     let mut machine = silent();
     let suspended = |machine: &Machine| {
         let row = machine.consumer("edge");
-        machine.state.suspended_for(&row, machine.now).map(|event| event.revision)
+        machine.state.suspending_event(&row, machine.now).map(|event| event.revision)
     };
     machine.wait(Span::minutes(69));
     assert_eq!(suspended(&machine), None);

@@ -14,9 +14,9 @@ use crate::{
     refusal::Code,
     resource::{
         consumer::{Channel, Subscription, Webhook},
-        signals::{Delivery, Stream, StreamChange, StreamSettings, StreamStatus},
+        signals::{SignalsStream, StreamChange, StreamDelivery, StreamSettings, StreamStatus},
     },
-    sealed::Place,
+    sealed::SecretLocation,
     time::Span,
 };
 
@@ -29,7 +29,7 @@ fn polled() -> StreamSettings {
         issuer: "https://revolve.example".into(),
         events: Vec::new(),
         description: String::new(),
-        delivery: Delivery::Poll,
+        delivery: StreamDelivery::Poll,
     }
 }
 
@@ -44,7 +44,7 @@ fn with_stream() -> Machine {
     machine
 }
 
-fn stream(machine: &Machine) -> Stream {
+fn stream(machine: &Machine) -> SignalsStream {
     machine.consumer("partner").channel.stream().unwrap().clone()
 }
 
@@ -68,9 +68,9 @@ fn a_stream_outlives_a_declaration_and_gives_way_to_a_webhook() {
 fn what_was_paused_goes_on_and_what_was_disabled_is_told_the_whole_state() {
     let mut machine = with_stream();
     machine.ok(status(StreamStatus::Paused));
-    assert_eq!(machine.consumer("partner").why_untold(), "its stream is paused: drill");
+    assert_eq!(machine.consumer("partner").delivery_problem(), "its stream is paused: drill");
     machine.ok(status(StreamStatus::Enabled));
-    assert_eq!(machine.consumer("partner").why_untold(), "");
+    assert_eq!(machine.consumer("partner").delivery_problem(), "");
     assert!(!machine.consumer("partner").needs_snapshot);
     machine.ok(status(StreamStatus::Disabled));
     machine.refused(Code::InvalidRequest, change(StreamChange::Verify { state: None }));
@@ -116,7 +116,7 @@ fn a_stream_whose_receiver_is_gone_rests_until_either_side_resumes_it() {
 #[test]
 fn verifications_wait_for_their_answers_and_their_numbers_are_not_used_twice() {
     let mut machine = with_stream();
-    for number in 0..caps::VERIFICATIONS {
+    for number in 0..caps::MAX_PENDING_VERIFICATIONS {
         machine.ok(change(StreamChange::Verify { state: Some(number.to_string()) }));
     }
     machine.refused(Code::TooLong, change(StreamChange::Verify { state: None }));
@@ -153,15 +153,15 @@ fn secrets_of_streams_and_signing_keys_move_to_a_new_data_key() {
     let mut machine = with_stream();
     machine.ok(added(1));
     let delivery =
-        Delivery::Push { url: "https://partner.example/".into(), authorization: Some(under(1, 5)) };
+        StreamDelivery::Push { url: "https://partner.example/".into(), authorization: Some(under(1, 5)) };
     machine.ok(change(StreamChange::Put(StreamSettings { delivery, ..polled() })));
     machine.ok(AddSigningKey { sealed: under(1, 6) });
     assert_eq!(machine.ok(AddSigningKey { sealed: under(1, 7) }), CommandEffect::Unchanged);
     machine.ok(added(2));
     let reseal = resealed(&machine.state, 1, 2);
     machine.ok(reseal);
-    for place in [Place::Stream(name("partner")), Place::SigningKey(1)] {
-        assert_eq!(machine.state.sealed_at(&place).unwrap().key(), Some(2), "{place}");
+    for place in [SecretLocation::Stream(name("partner")), SecretLocation::SigningKey(1)] {
+        assert_eq!(machine.state.sealed_value_at(&place).unwrap().data_key_id(), Some(2), "{place}");
     }
-    assert_eq!(machine.state.sealed_under(1), 0);
+    assert_eq!(machine.state.count_sealed_under(1), 0);
 }

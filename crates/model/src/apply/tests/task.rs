@@ -8,7 +8,7 @@ use super::{
 };
 use crate::{
     command::{EnterStep, IssueLease, PutLeaseTemplate, StartTask},
-    feed::event::{ReasonCode, Subject},
+    feed::event::{ReasonCode, RevocationSubject},
     outcome::CommandEffect,
     process::{
         grant::GrantStage,
@@ -112,7 +112,7 @@ fn what_is_handed_on_is_no_more_than_there_is_and_ends_with_it() {
     machine.refused(Code::BeyondParent, part("deeper", "part-1", vec![step("s", "db")]));
 
     let records = machine.state.audit_head().sequence;
-    machine.ok(revoke(Subject::Identity(name("report")), ReasonCode::Hold));
+    machine.ok(revoke(RevocationSubject::Identity(name("report")), ReasonCode::Hold));
     assert_eq!(machine.state.audit_head().sequence, records + 1, "all of it is one entry");
     assert!(lease(&machine, lent).ended.is_some());
     machine.refused(Code::TaskOver, at("db", "agent", "sum"));

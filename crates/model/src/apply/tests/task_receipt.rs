@@ -11,26 +11,26 @@ use crate::{
     command::{IssueLease, PutLeaseTemplate, StartTask},
     name::GrantId,
     process::{
-        attempt::{AtPlace, Job, PlaceStatus, Sight, Step, StepOutcome},
+        attempt::{Job, PlaceObservation, PlaceStatus, Step, StepOutcome, VersionObservation},
         grant::{Grant, GrantEnd},
         lease::Lease,
         task::TaskStep,
-        task_receipt::{KeptRecord, LoginRecord, Retention, TaskRecord, TriedPlaces},
+        task_receipt::{ArchivedRecord, LoginRecord, ReceiptRetention, TaskRecord, TestedPlaces},
     },
     table::Row,
     time::{Span, Time},
 };
 
-fn at(place: &str, found: PlaceStatus) -> AtPlace {
-    AtPlace { place: place.into(), found, note: String::new() }
+fn at(place: &str, found: PlaceStatus) -> PlaceObservation {
+    PlaceObservation { place: place.into(), found, note: String::new() }
 }
 
-fn use_once(machine: &mut Machine, command: IssueLease, places: Vec<AtPlace>) -> GrantId {
+fn use_once(machine: &mut Machine, command: IssueLease, places: Vec<PlaceObservation>) -> GrantId {
     let end = by_task(&command.task);
     let id = ask(machine, command);
     make(machine, id);
     machine.ok(end);
-    let places = places.into_iter().map(|at| Sight { version: 0, at }).collect();
+    let places = places.into_iter().map(|at| VersionObservation { version: 0, at }).collect();
     machine.attempt(Job::Grant(id), Step::Retire, done());
     machine.attempt(Job::Grant(id), Step::Sever, done());
     machine.attempt(Job::Grant(id), Step::ProveRefused, StepOutcome::Seen { note: String::new(), places });
@@ -45,7 +45,7 @@ fn logins_of(machine: &Machine, task: &str) -> Vec<LoginRecord> {
 /// So many later leases end that those before are forgotten.
 fn crowd_out(machine: &mut Machine) {
     let first = use_once(machine, issue("filler"), Vec::new());
-    for number in (first.number() + 1)..(first.number() + caps::ENDED_GRANTS as u64 - 1) {
+    for number in (first.number() + 1)..(first.number() + caps::MAX_ENDED_GRANTS as u64 - 1) {
         let id = GrantId::lease(number);
         machine.state.grants.put(id, Grant { id, ..lease(machine, first) });
         machine.state.counters.leases = number;
@@ -64,17 +64,17 @@ fn the_record_of_a_login_outlasts_its_lease_unchanged() {
     crowd_out(&mut machine);
     assert!(!machine.state.grants().contains(&id) && !machine.state.tried_places.contains(&id));
     assert_eq!(logins_of(&machine, "nightly"), before);
-    assert_eq!(machine.state.receipts_forgotten_until(&name("report")), None);
+    assert_eq!(machine.state.receipts_evicted_until(&name("report")), None);
 }
 
 #[test]
 fn of_too_many_places_those_that_did_not_refuse_stay() {
     let mut machine = machine();
-    let mut places = vec![at("db", PlaceStatus::Refused); caps::PLACES];
+    let mut places = vec![at("db", PlaceStatus::Refused); caps::MAX_PLACES];
     places.push(at("last", PlaceStatus::CannotBeAsked));
     use_once(&mut machine, issue("nightly"), places);
     let places = &logins_of(&machine, "nightly")[0].places;
-    assert_eq!((places.len(), places[0].place.as_str()), (caps::PLACES, "last"));
+    assert_eq!((places.len(), places[0].place.as_str()), (caps::MAX_PLACES, "last"));
 }
 
 #[test]
@@ -112,22 +112,22 @@ fn a_busy_identity_pushes_out_only_its_own_records_and_that_is_known() {
     crowd_out(&mut machine);
     let bytes = |machine: &Machine| machine.state.retentions.values().map(|row| row.bytes).sum::<u64>();
     let room = bytes(&machine) * 7 / 10;
-    machine.state.forget_records(room);
+    machine.state.evict_archived_records(room);
     assert!(bytes(&machine) <= room);
     assert_eq!(logins_of(&machine, "quiet").len(), 1);
     assert_eq!(logins_of(&machine, "noisy").iter().map(|it| it.issued).collect::<Vec<_>>(), issued[2..]);
-    let forgotten = ["report", "agent"].map(|it| machine.state.receipts_forgotten_until(&name(it)));
+    let forgotten = ["report", "agent"].map(|it| machine.state.receipts_evicted_until(&name(it)));
     assert_eq!(forgotten, [None, Some(issued[1])]);
 }
 
 #[test]
 fn records_keep_their_numbers_and_fields() {
-    assert_eq!([TriedPlaces::TAG, KeptRecord::TAG, Retention::TAG], [145, 146, 147]);
-    let retention = Retention { bytes: 1, forgotten_until: Some(Time(2)) };
+    assert_eq!([TestedPlaces::TAG, ArchivedRecord::TAG, ReceiptRetention::TAG], [145, 146, 147]);
+    let retention = ReceiptRetention { bytes: 1, forgotten_until: Some(Time(2)) };
     assert_eq!(postcard::to_stdvec(&retention).unwrap(), b"\x01\x01\x02");
     let places = vec![at("p", PlaceStatus::Refused)];
-    assert_eq!(postcard::to_stdvec(&TriedPlaces { places: places.clone() }).unwrap(), b"\x01\x01p\x01\x00");
-    let task = KeptRecord::Task(Box::new(TaskRecord {
+    assert_eq!(postcard::to_stdvec(&TestedPlaces { places: places.clone() }).unwrap(), b"\x01\x01p\x01\x00");
+    let task = ArchivedRecord::Task(Box::new(TaskRecord {
         name: name("t"),
         identity: name("i"),
         steps: vec!["s".into()],
@@ -139,7 +139,7 @@ fn records_keep_their_numbers_and_fields() {
     }));
     assert_eq!(postcard::to_stdvec(&task).unwrap(), b"\x00\x01t\x01i\x01\x01s\x01\x01p\x01o\x00\x03\x04");
     let (task, step, issued_to) = ("t".into(), "s".into(), "h".into());
-    let login = KeptRecord::Login(Box::new(LoginRecord {
+    let login = ArchivedRecord::Login(Box::new(LoginRecord {
         id: GrantId(7),
         lease: Lease { identity: name("i"), template: name("m"), task, step, issued_to },
         target: name("g"),

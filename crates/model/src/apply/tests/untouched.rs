@@ -8,13 +8,13 @@ use super::{
 };
 use crate::{
     command::{AbortRotation, RaiseLevel, RemoveFreeze, RetryRotation},
-    feed::event::{ReasonCode, Subject},
+    feed::event::{ReasonCode, RevocationSubject},
     level::Level,
     name::RotationId,
     outcome::CommandEffect,
     process::{
         attempt::{FailureClass, Job, Liveness, Step, StepOutcome},
-        rotation::{Stage, TargetChange},
+        rotation::{RotationStage, TargetChange},
     },
     time::Span,
 };
@@ -55,7 +55,7 @@ fn a_rotation_that_has_changed_nothing_waits_for_the_end_of_a_freeze() {
     assert_eq!(machine.rotation(id).deferred_until, Some(machine.now.plus(FREEZE)));
     machine.wait(FREEZE);
     machine.run(id);
-    assert_eq!(machine.stage(id), Stage::Settled);
+    assert_eq!(machine.stage(id), RotationStage::Settled);
 }
 
 #[test]
@@ -63,14 +63,16 @@ fn removing_the_freeze_a_retry_and_a_revocation_each_end_the_wait() {
     let endings: [fn(&mut Machine, RotationId) -> CommandEffect; 3] = [
         |machine, _| machine.ok(RemoveFreeze { name: name("sale") }),
         |machine, id| machine.ok(RetryRotation { id }),
-        |machine, _| machine.ok(revoke(Subject::Version(name("orders-db"), 1), ReasonCode::KeyCompromise)),
+        |machine, _| {
+            machine.ok(revoke(RevocationSubject::Version(name("orders-db"), 1), ReasonCode::KeyCompromise))
+        },
     ];
     for end_wait in endings {
         let (mut machine, id) = deferred();
         end_wait(&mut machine, id);
         machine.wait_out(id);
         machine.run(id);
-        assert_eq!(machine.stage(id), Stage::Settled);
+        assert_eq!(machine.stage(id), RotationStage::Settled);
     }
 }
 
@@ -82,7 +84,7 @@ fn a_rotation_that_may_have_changed_its_target_goes_on_during_a_freeze() {
     machine.attempt(Job::Rotation(id), Step::Probe, probed(Liveness::Refused));
     machine.wait_out(id);
     machine.run(id);
-    assert_eq!(machine.stage(id), Stage::Settled);
+    assert_eq!(machine.stage(id), RotationStage::Settled);
 }
 
 #[test]

@@ -12,8 +12,8 @@ use super::{
 use crate::{
     caps,
     command::{
-        Begin, Command, PutLeaseTemplate, RaiseLevel, RecordUsage, RemoveIdentity, RemoveLeaseTemplate,
-        ShowLease,
+        BeginAttempt, Command, PutLeaseTemplate, RaiseLevel, RecordUsage, RemoveIdentity,
+        RemoveLeaseTemplate, RevealLease,
     },
     finding::Kind,
     level::Level,
@@ -21,16 +21,16 @@ use crate::{
     outcome::CommandEffect,
     process::attempt::{FailureClass, Job, Step},
     refusal::{Code, Refusal},
-    resource::permissions::Permissions,
+    resource::permissions::LeasePermissions,
     table::Row,
     time::{Span, Time},
     usage::{
-        Access, Action, Coverage, LoginUsage, Measurement, Right, Suggestion, Threshold, Usage,
-        UsageCounters, UsageSum,
+        AccessAction, AccessRight, AccessSource, LoginUsage, ObservedUsage, SuggestedTemplate,
+        UnusedThreshold, UsageCounters, UsageCoverage, UsageMeasurement, UsageSum,
     },
 };
 
-const THREE: Threshold = Threshold { runs: 3, age: Span(0) };
+const THREE: UnusedThreshold = UnusedThreshold { runs: 3, age: Span(0) };
 
 #[test]
 fn a_measurement_comes_with_the_first_removal_and_is_never_overwritten() {
@@ -57,7 +57,7 @@ fn below_the_third_level_nothing_is_measured() {
     let job = Job::Grant(refused_lease(&mut machine));
     assert!(machine.state.lease_to_measure(job).is_none());
     assert_eq!(Command::from(begin(job, Step::Remove)).level(), Level::FIRST);
-    let with = Begin { measured: Some(Box::default()), ..begin(job, Step::Remove) };
+    let with = BeginAttempt { measured: Some(Box::default()), ..begin(job, Step::Remove) };
     assert_eq!(Command::from(with).level(), Level::THIRD);
 }
 
@@ -66,7 +66,7 @@ fn sums_outlive_grants_and_end_with_their_identity() {
     let mut machine = machine();
     let first = run(&mut machine, whole(&["s.a"], &[("s.a", 2)]));
     let ended = machine.state.grants.get(&first).unwrap().clone();
-    for _ in 0..caps::ENDED_GRANTS {
+    for _ in 0..caps::MAX_ENDED_GRANTS {
         machine.state.counters.leases += 1;
         let id = GrantId::lease(machine.state.counters.leases);
         machine.state.grants.put(id, crate::process::grant::Grant { id, ..ended.clone() });
@@ -109,9 +109,9 @@ fn what_the_last_release_called_whole_leads_to_no_suggestion() {
     let verdicts: Vec<_> = sum(&machine).verdicts(Time(0)).map(|(.., verdict)| verdict.as_str()).collect();
     assert_eq!(verdicts, ["used", "unknown"]);
 
-    assert_eq!(measured.usage.clone().corrected().coverage, Coverage::Whole);
+    assert_eq!(measured.usage.clone().downgrade_legacy_coverage().coverage, UsageCoverage::Whole);
     measured.usage.source = "pg_stat_statements".into();
-    assert_eq!(measured.usage.corrected().coverage, Coverage::Partial);
+    assert_eq!(measured.usage.downgrade_legacy_coverage().coverage, UsageCoverage::Partial);
 }
 
 #[test]
@@ -124,7 +124,7 @@ fn a_role_becomes_what_was_used_after_enough_tasks_without_a_gap() {
     }
     assert!(suggest(&machine, THREE).unwrap_err().message.contains("since the last gap (no answer)"));
     run(&mut machine, usual());
-    assert!(suggest(&machine, Threshold { age: Span::days(1), ..THREE }).is_err());
+    assert!(suggest(&machine, UnusedThreshold { age: Span::days(1), ..THREE }).is_err());
     let found = suggest(&machine, THREE).unwrap();
     assert_eq!(found.template.may, Some(may(&["s.orders"])));
     assert_eq!(found.dropped, [read("s.*"), read("t.a")].into());
@@ -138,7 +138,7 @@ fn a_suggestion_keeps_young_rights_limits_and_what_other_identities_may_need() {
     let columns =
         |tables: &[&str]| tables.iter().map(|it| ((*it).to_owned(), ["id".to_owned()].into())).collect();
     let with = |tables: &[&str]| PutLeaseTemplate {
-        may: Some(Permissions { columns: columns(tables), ..may(tables) }),
+        may: Some(LeasePermissions { columns: columns(tables), ..may(tables) }),
         ..template()
     };
     machine.ok(with(&["s.a", "s.b"]));
@@ -160,7 +160,7 @@ fn a_burst_is_found_where_use_is_seen_in_part_but_nothing_is_called_new() {
     let mut machine = machine();
     for used in [("s.a", 3); 5].into_iter().chain([("s.b", 30)]) {
         let mut measured = whole(&[], &[used]);
-        measured.usage.note_gap("not by table");
+        measured.usage.record_gap("not by table");
         run(&mut machine, measured);
     }
     assert_eq!([Kind::UseBurst, Kind::UseNew].map(|kind| texts(&machine, kind).len()), [1, 0]);
@@ -213,7 +213,8 @@ fn of_a_standing_login_only_what_has_grown_counts_and_a_reset_is_a_gap() {
         machine.now = machine.now.plus(Span::days(1));
         machine
             .ok(RecordUsage { credential: name("orders-db"), measured: whole(&["s.a"], &[("s.a", count)]) });
-        let sum = machine.state.usage_sum(&name("orders"), &Access::Credential(name("orders-db"))).unwrap();
+        let sum =
+            machine.state.usage_sum(&name("orders"), &AccessSource::Credential(name("orders-db"))).unwrap();
         let right = &sum.rights[&read("s.a")];
         (right.used, right.last_used == Some(machine.now), sum.streak.map(|(runs, _)| runs))
     };
@@ -228,25 +229,25 @@ fn of_a_standing_login_only_what_has_grown_counts_and_a_reset_is_a_gap() {
 fn what_is_cut_off_is_never_called_unused() {
     let tables: Vec<String> = (0..2_000).map(|number| format!("s.t{number:04}")).collect();
     let granted: Vec<&str> = tables.iter().map(String::as_str).collect();
-    let wide = whole(&granted, &[("s.t1999", 1)]).bounded();
+    let wide = whole(&granted, &[("s.t1999", 1)]).truncated();
     assert!(wide.granted.contains(&read("s.t1999")));
     assert_eq!((wide.granted.len(), wide.unlisted), (256, 1_744));
-    assert_eq!(wide.usage.coverage, Coverage::Whole);
-    assert_eq!(wide.clone().bounded(), wide);
+    assert_eq!(wide.usage.coverage, UsageCoverage::Whole);
+    assert_eq!(wide.clone().truncated(), wide);
 
     let used: Vec<(&str, u64)> = granted.iter().map(|it| (*it, 1)).collect();
-    assert_eq!(whole(&[], &used).bounded().usage.coverage, Coverage::Partial);
+    assert_eq!(whole(&[], &used).truncated().usage.coverage, UsageCoverage::Partial);
     let mut machine = machine();
     for part in used.chunks(200).take(3) {
         run(&mut machine, whole(&[], part));
     }
-    assert_eq!((sum(&machine).rights.len(), sum(&machine).streak), (caps::RIGHTS_SUMMED, None));
+    assert_eq!((sum(&machine).rights.len(), sum(&machine).streak), (caps::MAX_ACCUMULATED_RIGHTS, None));
 }
 
 #[test]
 fn rows_keep_their_numbers_and_fields() {
     assert_eq!([LoginUsage::TAG, UsageSum::TAG, UsageCounters::TAG], [135, 136, 137]);
-    let Measurement { granted, unlisted, usage } = golden();
+    let UsageMeasurement { granted, unlisted, usage } = golden();
     let login = LoginUsage { granted, usage, at: Time(9), unlisted };
     assert_eq!(
         postcard::to_stdvec(&login).unwrap(),
@@ -278,19 +279,27 @@ fn rows_keep_their_numbers_and_fields() {
     };
     let bytes = b"\x01t\x01r\x01\x02\x03\x04\x01\x05\x06\x01s\x01\x01g\x07\x08\x09\x0a\x01\0\x01a\x01\x01\x02\x01\x03\x04\x01\x05\x06";
     assert_eq!(postcard::to_stdvec(&sum).unwrap(), bytes);
-    let keys = [Access::Template(name("t")), Access::Credential(name("c"))];
+    let keys = [AccessSource::Template(name("t")), AccessSource::Credential(name("c"))];
     assert_eq!(postcard::to_stdvec(&keys).unwrap(), b"\0\x01t\x01\x01c");
 }
 
-pub(super) fn golden() -> Measurement {
-    let (used, refused) =
-        (vec![(Right::new(Action::Write, "b"), 3)], vec![(Right::new(Action::Other, "c"), 4)]);
-    let usage = Usage { coverage: Coverage::Partial, source: "s".into(), gap: "g".into(), used, refused };
-    Measurement { granted: [read("a")].into(), unlisted: 2, usage }
+pub(super) fn golden() -> UsageMeasurement {
+    let (used, refused) = (
+        vec![(AccessRight::new(AccessAction::Write, "b"), 3)],
+        vec![(AccessRight::new(AccessAction::Other, "c"), 4)],
+    );
+    let usage = ObservedUsage {
+        coverage: UsageCoverage::Partial,
+        source: "s".into(),
+        gap: "g".into(),
+        used,
+        refused,
+    };
+    UsageMeasurement { granted: [read("a")].into(), unlisted: 2, usage }
 }
 
 /// For the generator of the property tests.
-pub(super) fn arbitrary(choice: u8, count: u8) -> Measurement {
+pub(super) fn arbitrary(choice: u8, count: u8) -> UsageMeasurement {
     match choice % 4 {
         0 => unmeasured(),
         1 => golden(),
@@ -298,29 +307,34 @@ pub(super) fn arbitrary(choice: u8, count: u8) -> Measurement {
     }
 }
 
-fn read(object: &str) -> Right {
-    Right::new(Action::Read, object)
+fn read(object: &str) -> AccessRight {
+    AccessRight::new(AccessAction::Read, object)
 }
 
-fn may(tables: &[&str]) -> Permissions {
-    Permissions { read: tables.iter().map(ToString::to_string).collect(), ..Permissions::default() }
+fn may(tables: &[&str]) -> LeasePermissions {
+    LeasePermissions { read: tables.iter().map(ToString::to_string).collect(), ..LeasePermissions::default() }
 }
 
-fn whole(granted: &[&str], used: &[(&str, u64)]) -> Measurement {
+fn whole(granted: &[&str], used: &[(&str, u64)]) -> UsageMeasurement {
     let used = used.iter().map(|(object, count)| (read(object), *count)).collect();
-    let usage = Usage { coverage: Coverage::Whole, source: "counters".into(), used, ..Usage::default() };
-    Measurement { granted: granted.iter().map(|it| read(it)).collect(), unlisted: 0, usage }
+    let usage = ObservedUsage {
+        coverage: UsageCoverage::Whole,
+        source: "counters".into(),
+        used,
+        ..ObservedUsage::default()
+    };
+    UsageMeasurement { granted: granted.iter().map(|it| read(it)).collect(), unlisted: 0, usage }
 }
 
-fn unmeasured() -> Measurement {
-    Measurement { usage: Usage::unmeasured("no answer"), ..Measurement::default() }
+fn unmeasured() -> UsageMeasurement {
+    UsageMeasurement { usage: ObservedUsage::unmeasured("no answer"), ..UsageMeasurement::default() }
 }
 
 /// A lease that is proven to be refused, and not yet removed.
 fn refused_lease(machine: &mut Machine) -> GrantId {
     let id = ask(machine, issue("t"));
     make(machine, id);
-    machine.ok(ShowLease { id });
+    machine.ok(RevealLease { id });
     machine.ok(by_task("t"));
     for step in [Step::Retire, Step::Sever, Step::ProveRefused] {
         machine.attempt(Job::Grant(id), step, done());
@@ -328,14 +342,14 @@ fn refused_lease(machine: &mut Machine) -> GrantId {
     id
 }
 
-fn begin_removal(machine: &mut Machine, id: GrantId, measured: Measurement) -> u64 {
-    let begun =
-        machine.ok(Begin { measured: Some(Box::new(measured)), ..begin(Job::Grant(id), Step::Remove) });
+fn begin_removal(machine: &mut Machine, id: GrantId, measured: UsageMeasurement) -> u64 {
+    let begun = machine
+        .ok(BeginAttempt { measured: Some(Box::new(measured)), ..begin(Job::Grant(id), Step::Remove) });
     let CommandEffect::Begun { fence } = begun else { panic!("{begun:?}") };
     fence
 }
 
-fn run(machine: &mut Machine, measured: Measurement) -> GrantId {
+fn run(machine: &mut Machine, measured: UsageMeasurement) -> GrantId {
     let id = refused_lease(machine);
     let fence = begin_removal(machine, id, measured);
     machine.finish(Job::Grant(id), fence, done());
@@ -343,11 +357,11 @@ fn run(machine: &mut Machine, measured: Measurement) -> GrantId {
 }
 
 fn sum(machine: &Machine) -> &UsageSum {
-    machine.state.usage_sum(&name("report"), &Access::Template(name("read-db"))).unwrap()
+    machine.state.usage_sum(&name("report"), &AccessSource::Template(name("read-db"))).unwrap()
 }
 
-fn suggest(machine: &Machine, threshold: Threshold) -> Result<Suggestion, Refusal> {
-    machine.state.suggest(&name("read-db"), threshold, machine.now)
+fn suggest(machine: &Machine, threshold: UnusedThreshold) -> Result<SuggestedTemplate, Refusal> {
+    machine.state.suggest_template(&name("read-db"), threshold, machine.now)
 }
 
 fn texts(machine: &Machine, kind: Kind) -> Vec<String> {

@@ -10,7 +10,7 @@ use super::{
     name,
 };
 use crate::{
-    access::token::{Role, Terms},
+    access::token::{Role, TokenTerms},
     command::{
         ApproveGrant, IssueToken, PutConsumer, PutIdentity, PutLeaseTemplate, PutTarget, RaiseLevel,
         RevealGrant,
@@ -18,10 +18,10 @@ use crate::{
     finding::Kind,
     level::Level,
     name::GrantId,
-    resource::identity::{Authentication, KeySource},
+    resource::identity::{KeySource, WorkloadAuthentication},
     time::Span,
     timing::Timing,
-    watch::{Accounts, Session, Survey},
+    watch::{TargetAccounts, TargetSession, TargetSurvey},
 };
 
 fn machine() -> Machine {
@@ -31,23 +31,24 @@ fn machine() -> Machine {
 }
 
 /// Records a survey. The same one again must write nothing.
-fn see(machine: &mut Machine, survey: &Survey) {
+fn see(machine: &mut Machine, survey: &TargetSurvey) {
     for command in machine.state.account_changes(&name("db"), survey, machine.now) {
         machine.ok_by("system", command);
     }
     assert_eq!(machine.state.account_changes(&name("db"), survey, machine.now), []);
 }
 
-fn sessions(user: &str, clients: &[&str], idle: Span) -> Survey {
-    let sessions = clients.iter().map(|client| Session { user: user.into(), client: (*client).into(), idle });
-    Survey { sessions: sessions.collect(), accounts: None }
+fn sessions(user: &str, clients: &[&str], idle: Span) -> TargetSurvey {
+    let sessions =
+        clients.iter().map(|client| TargetSession { user: user.into(), client: (*client).into(), idle });
+    TargetSurvey { sessions: sessions.collect(), accounts: None }
 }
 
-fn accounts(logins: &[&str], rights: &[&str]) -> Survey {
+fn accounts(logins: &[&str], rights: &[&str]) -> TargetSurvey {
     let set = |texts: &[&str]| texts.iter().map(ToString::to_string).collect();
     let rights = [("reader".into(), set(rights))].into();
-    let accounts = Accounts { logins: set(logins), rights, are_sessions_hidden: false };
-    Survey { sessions: vec![], accounts: Some(accounts) }
+    let accounts = TargetAccounts { logins: set(logins), rights, are_sessions_hidden: false };
+    TargetSurvey { sessions: vec![], accounts: Some(accounts) }
 }
 
 fn texts(machine: &Machine, kind: Kind) -> Vec<String> {
@@ -113,9 +114,9 @@ fn the_use_of_break_glass_is_told_and_so_is_the_lack_of_a_second_channel() {
     machine.ok_by("bob", ApproveGrant { id });
     make(&mut machine, id);
     machine.ok(RevealGrant { id });
-    assert!(machine.state.awaits_use_at(&name("db")));
+    assert!(machine.state.has_unused_break_glass_at(&name("db")));
     see(&mut machine, &sessions("revolve_bg_1_x", &["laptop"], Span(0)));
-    assert!(!machine.state.awaits_use_at(&name("db")));
+    assert!(!machine.state.has_unused_break_glass_at(&name("db")));
     assert_eq!(
         texts(&machine, Kind::BreakglassUsed).pop().unwrap(),
         format!("alice uses the login of {id} at `db` from laptop")
@@ -178,7 +179,7 @@ fn a_second_target_at_a_server_is_growth_if_it_adds_break_glass_roles() {
 
 #[test]
 fn an_identity_grows_when_it_accepts_more_proofs() {
-    let by = Authentication {
+    let by = WorkloadAuthentication {
         issuer: String::new(),
         audience: String::new(),
         claims: [].into(),
@@ -187,7 +188,7 @@ fn an_identity_grows_when_it_accepts_more_proofs() {
         authorities: "ours".into(),
     };
     let mut machine = lease::machine();
-    for by in [by.clone(), Authentication { authorities: "theirs".into(), ..by }] {
+    for by in [by.clone(), WorkloadAuthentication { authorities: "theirs".into(), ..by }] {
         machine.ok_by("ann", PutIdentity { authentication: Some(by), ..identity("report") });
     }
     let both = "ann gives identity `report` a proof with which workloads get its leases; \
@@ -197,7 +198,7 @@ fn an_identity_grows_when_it_accepts_more_proofs() {
 
 #[test]
 fn keys_from_another_place_need_the_third_level_and_are_found() {
-    let authentication = Some(Authentication {
+    let authentication = Some(WorkloadAuthentication {
         issuer: "https://issuer.example".into(),
         audience: "revolve".into(),
         claims: [("sub".to_owned(), "job".to_owned())].into(),
@@ -220,7 +221,7 @@ fn one_proof_from_two_addresses_is_found() {
     let mut machine = lease::machine();
     for (number, (proof, from)) in [(1, "a"), (1, "a"), (2, "b"), (1, "b")].into_iter().enumerate() {
         assert!(machine.state.findings().is_empty());
-        let terms = Terms::Exchanged { proof: [proof; 32], from: from.into(), claims: [].into() };
+        let terms = TokenTerms::Exchanged { proof: [proof; 32], from: from.into(), claims: [].into() };
         machine.ok(IssueToken {
             identity: Some(name("report")),
             terms,

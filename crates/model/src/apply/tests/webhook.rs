@@ -5,7 +5,7 @@ use crate::{
     access::token::Role,
     caps,
     command::{
-        Acknowledge, Answer, Command, IssueToken, PutConsumer, PutIdentity, RaiseLevel, Receipt,
+        AcknowledgeEvents, Command, ConsumerAck, IssueToken, PutConsumer, PutIdentity, RaiseLevel, Receipt,
         ReleaseCredential, RemoveCredential, ReplayConsumer,
     },
     finding::Kind,
@@ -62,8 +62,8 @@ fn why_a_webhook_takes_nothing_is_kept_until_it_answers_and_moves_nothing() {
     machine.ok(consumer("core", true));
     machine.answer("core", away.clone(), &[]);
     assert_eq!(machine.consumer("core").undelivered, "", "it asks by itself");
-    let answer = Answer { consumer: name("partner"), receipt: away, ranges: Vec::new() };
-    let command = Command::from(Acknowledge { answers: vec![answer], instances: Vec::new() });
+    let answer = ConsumerAck { consumer: name("partner"), receipt: away, ranges: Vec::new() };
+    let command = Command::from(AcknowledgeEvents { answers: vec![answer], instances: Vec::new() });
     assert_eq!(command.level().0, 2);
 }
 
@@ -71,7 +71,9 @@ fn why_a_webhook_takes_nothing_is_kept_until_it_answers_and_moves_nothing() {
 fn a_webhook_that_is_gone_is_a_finding_until_somebody_resumes_it() {
     let mut machine = five_events();
     machine.ok(RaiseLevel { to: Level::THIRD });
-    let found = |it: &Machine| it.state.found([Kind::ConsumerGone], &Default::default(), it.now, &[].into());
+    let found = |it: &Machine| {
+        it.state.findings_of_kinds([Kind::ConsumerGone], &Default::default(), it.now, &[].into())
+    };
     let away = |detail: &str| Receipt::Undelivered { detail: detail.into() };
     machine.answer("partner", away("HTTP 503"), &[]);
     let since = machine.consumer("partner").undelivered_since.unwrap();
@@ -81,9 +83,9 @@ fn a_webhook_that_is_gone_is_a_finding_until_somebody_resumes_it() {
 
     machine.answer("partner", Receipt::Gone { detail: "HTTP 410".into(), said_so: true }, &[]);
     machine.answer("partner", Receipt::Received, &[(1, 2)]);
-    assert_eq!(machine.consumer("partner").why_untold(), "posting has stopped: HTTP 410");
+    assert_eq!(machine.consumer("partner").delivery_problem(), "posting has stopped: HTTP 410");
     let [finding] = found(&machine).try_into().unwrap();
-    assert_eq!(finding.next, "revolve consumer replay partner --after 2");
+    assert_eq!(finding.next_step, "revolve consumer replay partner --after 2");
     assert_eq!((finding.since, finding.owners), (since, vec![machine.consumer("partner").owner]));
     machine.ok(replay(2));
     assert_eq!((machine.consumer("partner").undelivered_since, found(&machine)), (None, vec![]));
@@ -117,7 +119,7 @@ fn a_replay_goes_back_and_never_forward() {
 fn a_webhook_that_lost_events_is_owed_the_whole_state() {
     let mut machine = five_events();
     machine.answer("partner", Receipt::Received, &[(1, 4)]);
-    machine.append_events(caps::FEED_EVENTS - 1);
+    machine.append_events(caps::MAX_FEED_EVENTS - 1);
     assert!(!machine.consumer("partner").needs_snapshot, "4 has left the history, and was received");
     machine.append_events(1);
     assert!(machine.consumer("partner").needs_snapshot);
@@ -188,7 +190,7 @@ fn a_limited_token_signs_with_what_is_within_its_limits_alone() {
             subscription: subscription.clone(),
             ..signed_with(credential)
         };
-        machine.state.beyond(&token, &put.into())
+        machine.state.scope_violation(&token, &put.into())
     };
     assert_eq!(beyond("orders-db"), None);
     assert!(beyond("theirs").unwrap().contains("`theirs`"));

@@ -9,20 +9,20 @@ use crate::{
         Command, PauseSchedule, PutCredential, PutFreeze, PutIdentity, PutSchedule, RaiseLevel, RemoveFreeze,
         ResumeSchedule, SetLabels, StampedCommand,
     },
-    feed::event::{ReasonCode, Subject},
+    feed::event::{ReasonCode, RevocationSubject},
     finding::Kind,
     level::Level,
     name::RotationId,
     outcome::CommandEffect,
-    process::{attempt::Job, rotation::Cause},
+    process::{attempt::Job, rotation::RotationCause},
     refusal::Code,
     resource::schedule::ScheduleSettings,
     resource::{
-        notification::Selector,
-        schedule::{DeferredBy, Horizon, Misfire, Stagger},
+        notification::ResourceSelector,
+        schedule::{DeferredBy, ForecastHorizon, MisfirePolicy, Stagger},
     },
     time::{Span, Time},
-    timing::{Dates, Timing},
+    timing::{DateRange, Timing},
 };
 
 /// `START` is Friday, 2024-10-04, and `nightly` is due at each midnight of UTC.
@@ -49,9 +49,9 @@ pub(super) fn freeze(text: &str, from: &str, to: &str) -> PutFreeze {
         name: name(text),
         owner: "shop".into(),
         reason: "the sale".into(),
-        dates: vec![Dates { from: from.into(), to: to.into() }],
+        dates: vec![DateRange { from: from.into(), to: to.into() }],
         zone: "UTC".into(),
-        selector: Selector::default(),
+        selector: ResourceSelector::default(),
         labels: BTreeMap::new(),
     }
 }
@@ -81,7 +81,7 @@ fn run_until(machine: &mut Machine, end: Time) -> Vec<(Time, String)> {
         for job in machine.state.open_jobs().collect::<Vec<_>>() {
             let Job::Rotation(id) = job else { continue };
             let rotation = machine.rotation(id);
-            if let Cause::Due { schedule, .. } = rotation.cause
+            if let RotationCause::Due { schedule, .. } = rotation.cause
                 && !machine.run(id).is_empty()
                 && rotation.to.is_none()
                 && rotation.started == machine.now
@@ -100,7 +100,8 @@ fn starts_until(machine: &mut Machine, end: Time) -> Vec<Time> {
 }
 
 fn findings(machine: &Machine, kind: Kind) -> Vec<String> {
-    let found = machine.state.found([kind], &Selector::default(), machine.now, &BTreeMap::new());
+    let found =
+        machine.state.findings_of_kinds([kind], &ResourceSelector::default(), machine.now, &BTreeMap::new());
     found.into_iter().map(|it| it.text).collect()
 }
 
@@ -133,7 +134,7 @@ fn a_rotation_starts_when_the_window_opens_by_the_clock_of_its_zone() {
 #[test]
 fn a_freeze_defers_to_its_end_once_and_is_neither_overdue_nor_missed() {
     let mut machine = machine();
-    machine.ok(PutSchedule { misfire: Misfire::Skip, ..nightly() });
+    machine.ok(PutSchedule { misfire: MisfirePolicy::Skip, ..nightly() });
     machine.ok(PutFreeze { zone: "America/New_York".into(), ..freeze("sale", "2024-10-04", "2024-10-07") });
     // The leader comes late for the due instant, and for the end of the freeze.
     machine.wait_until(day(1, 5));
@@ -141,7 +142,7 @@ fn a_freeze_defers_to_its_end_once_and_is_neither_overdue_nor_missed() {
     assert_eq!((machine.state.rotations().len(), machine.state.next_due()), (0, Some(day(4, 4))));
     assert_eq!(findings(&machine, Kind::ScheduleOverdue), [""; 0]);
     machine.wait_until(day(4, 9));
-    let cause = Cause::Due { schedule: name("nightly"), at: day(1, 0) };
+    let cause = RotationCause::Due { schedule: name("nightly"), at: day(1, 0) };
     assert_eq!((machine.state.rotations().len(), machine.rotation(RotationId(1)).cause), (1, cause));
     assert_eq!((machine.audited("schedule.defer"), machine.audited("schedule.due")), (1, 1));
 }
@@ -170,7 +171,7 @@ fn triggers_and_revocations_do_not_wait() {
     let id = machine.trigger();
     machine.run(id);
     assert_eq!(machine.credential().current, Some(2));
-    machine.ok(revoke(Subject::Credential(name("orders-db")), ReasonCode::KeyCompromise));
+    machine.ok(revoke(RevocationSubject::Credential(name("orders-db")), ReasonCode::KeyCompromise));
     machine.run(machine.credential().rotation.unwrap());
     assert_eq!(machine.credential().current, Some(3));
 }
@@ -179,9 +180,10 @@ fn triggers_and_revocations_do_not_wait() {
 fn what_no_longer_holds_a_rotation_back_lets_it_start_at_once() {
     let labels = |value: &str| BTreeMap::from([("tier".to_owned(), value.to_owned())]);
     let labelled = |value| SetLabels { resource: "identity/orders".into(), labels: labels(value) };
-    let selector = Selector { environments: vec!["production".into()], ..Selector::default() };
+    let selector =
+        ResourceSelector { environments: vec!["production".into()], ..ResourceSelector::default() };
     let sale = PutFreeze { selector, labels: labels("shop"), ..freeze_between(START, day(9, 0)) };
-    let elsewhere = Selector { targets: [name("other")].into(), ..Selector::default() };
+    let elsewhere = ResourceSelector { targets: [name("other")].into(), ..ResourceSelector::default() };
     let changes: [Command; 5] = [
         RemoveFreeze { name: name("sale") }.into(),
         freeze_between(START, day(1, 0)).into(),
@@ -302,7 +304,7 @@ fn the_forecast_is_what_happens() {
     }
     machine.ok(PauseSchedule { name: name("app-3"), reason: "a move".into(), until: Some(day(4, 0)) });
     let (state, end) = (machine.state.clone(), day(7, 12));
-    let horizon = Horizon { from: START, until: end, each: 100 };
+    let horizon = ForecastHorizon { from: START, until: end, max_per_schedule: 100 };
     let planned = state.forecast(state.clock(), START, horizon, state.schedules().values());
     for by in [DeferredBy::Window, DeferredBy::Stagger, DeferredBy::Freeze(name("sale"))] {
         assert!(planned.iter().any(|it| it.deferred_by.as_ref() == Some(&by)), "nothing waits for {by}");
@@ -387,7 +389,7 @@ mod suite_scale {
         }
 
         let begun = std::time::Instant::now();
-        let horizon = Horizon { from: START, until: day(31, 0), each: 100 };
+        let horizon = ForecastHorizon { from: START, until: day(31, 0), max_per_schedule: 100 };
         let planned = state.forecast(state.clock(), START, horizon, state.schedules().values());
         let took = begun.elapsed();
         println!("{} rotations planned in {took:?}", planned.len());

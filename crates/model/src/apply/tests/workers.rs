@@ -4,16 +4,16 @@ use std::collections::BTreeMap;
 
 use super::{Machine, access::token, machine::target, name};
 use crate::{
-    Restore, State,
-    access::token::{Role, Terms},
+    RestoreParams, State,
+    access::token::{Role, TokenTerms},
     caps,
     command::*,
     finding::Kind,
-    ledger::{BrokenLedger, FeedRecord},
+    ledger::{FeedRecord, LedgerChainError},
     level::Level,
     name::NodeId,
     refusal::Code,
-    resource::notification::Selector,
+    resource::notification::ResourceSelector,
     time::Span,
 };
 
@@ -24,7 +24,7 @@ fn upgraded() -> Machine {
 }
 
 fn invitation(machine: &Machine, worker: &str, ttl: Span) -> IssueToken {
-    let terms = Terms::Invitation { network: name("dmz") };
+    let terms = TokenTerms::Invitation { network: name("dmz") };
     IssueToken { expires: Some(machine.now.plus(ttl)), terms, ..token(worker, Role::Worker) }
 }
 
@@ -45,12 +45,12 @@ fn an_invitation_is_spent_once_and_leaves_a_token_that_use_renews() {
     machine.refused(Code::TokenDead, enroll("late"));
     machine.ok(RenewToken { name: name("one") });
     let row = machine.state.tokens.get(&name("one")).unwrap();
-    assert_eq!((row.hash, &row.terms), ([9; 32], &Terms::Worker { network: name("dmz") }));
-    assert_eq!(row.expires, Some(machine.state.now().plus(caps::TOKEN_IDLE)));
+    assert_eq!((row.hash, &row.terms), ([9; 32], &TokenTerms::Worker { network: name("dmz") }));
+    assert_eq!(row.expires, Some(machine.state.now().plus(caps::TOKEN_IDLE_TIMEOUT)));
 }
 
 fn reusable(machine: &Machine, text: &str, max_workers: u32) -> IssueToken {
-    let terms = Terms::ReusableInvitation { network: name("dmz"), max_workers };
+    let terms = TokenTerms::ReusableInvitation { network: name("dmz"), max_workers };
     IssueToken { terms, ..invitation(machine, text, Span::days(30)) }
 }
 
@@ -71,8 +71,15 @@ fn backup(machine: &mut Machine) -> State {
 /// The backup, with the ledger entries that were made since.
 fn restored(mut backup: State, machine: &mut Machine) -> State {
     let (at, seen) = (machine.now, FeedRecord::default());
-    let how = Restore { at, by: "alice".into(), backup_at: at, accepted_loss: None, gap: 0, seen };
-    backup.restore(machine.state.drain_ledger().into_iter().map(Ok::<_, BrokenLedger>), &how).unwrap();
+    let how = RestoreParams {
+        at,
+        by: "alice".into(),
+        backup_at: at,
+        accepted_loss: None,
+        skipped_revisions: 0,
+        consumer_records: seen,
+    };
+    backup.restore(machine.state.drain_ledger().into_iter().map(Ok::<_, LedgerChainError>), &how).unwrap();
     backup
 }
 
@@ -159,8 +166,12 @@ fn revoking_or_replacing_a_reusable_invitation_revokes_its_workers() {
 fn a_network_is_a_finding_until_each_node_that_answers_has_a_worker_of_it() {
     let mut machine = upgraded();
     let found = |machine: &Machine| {
-        let all =
-            machine.state.found([Kind::WorkerMissing], &Selector::default(), machine.now, &BTreeMap::new());
+        let all = machine.state.findings_of_kinds(
+            [Kind::WorkerMissing],
+            &ResourceSelector::default(),
+            machine.now,
+            &BTreeMap::new(),
+        );
         all.into_iter().map(|finding| finding.text).collect::<Vec<_>>()
     };
     let report = |node, network| ReportWorkers {
@@ -173,7 +184,7 @@ fn a_network_is_a_finding_until_each_node_that_answers_has_a_worker_of_it() {
     machine.ok(ReportReachable { nodes: [NodeId(1), NodeId(2)].into() });
     let private = PutTarget { network: Some(name("dmz")), ..target("db") };
     assert_eq!(Command::from(private.clone()).level(), Level::THIRD);
-    assert_ne!(private.server(), target("db").server(), "the same address is another server there");
+    assert_ne!(private.server_key(), target("db").server_key(), "the same address is another server there");
     machine.ok(private);
     machine.ok(report(1, "office"));
     assert_eq!(found(&machine), ["network `dmz` has no worker"]);

@@ -7,15 +7,15 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     State,
-    apply::{Apply, check, list, refuse},
+    apply::{Apply, check, join_with_spaces, refuse},
     caps,
     cluster::key::{DataKey, DataKeyState, RootKey, RootKeyId, RootKeyState},
     level::Level,
     name::NodeId,
-    outcome::{CommandEffect, Outcome},
+    outcome::{CommandEffect, CommandOutcome},
     process::attempt::Step,
     refusal::{Code, Refusal},
-    sealed::{Ciphertext, Place},
+    sealed::{Ciphertext, SecretLocation},
 };
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -30,7 +30,7 @@ pub struct AddDataKey {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Reseal {
+pub struct ResealValues {
     /// The retiring key that the values are sealed under.
     pub from: u32,
     /// The resealed values. A value is skipped if the stored ciphertext has changed since it was read.
@@ -39,7 +39,7 @@ pub struct Reseal {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ResealedValue {
-    pub place: Place,
+    pub place: SecretLocation,
     /// The digest of the ciphertext that was read.
     pub was: [u8; 32],
     /// The same value, sealed under the active key for the same location.
@@ -88,8 +88,8 @@ impl Apply for AddDataKey {
         self.reason.clone()
     }
 
-    fn apply(&self, state: &mut State, _: &str) -> Outcome {
-        check::text("reason", &self.reason, Code::TextRequired)?;
+    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
+        check::required_text("reason", &self.reason, Code::TextRequired)?;
         check_wrapped(&self.wrapped)?;
         if let Some(old) = state.retiring_data_key() {
             let message = format!("data key {} is still being replaced", old.id);
@@ -99,9 +99,9 @@ impl Apply for AddDataKey {
         if next != Some(self.id) {
             return refuse(Code::Conflict, format!("data key {} is not the next one", self.id));
         }
-        state.check_root(self.root)?;
+        state.check_active_root_key(self.root)?;
         let (now, fence) = (state.now(), state.counters.fence);
-        if let Some(old) = state.data_key().map(|key| key.id) {
+        if let Some(old) = state.active_data_key().map(|key| key.id) {
             state.data_keys.update(&old, |row| {
                 (row.state, row.since, row.fence) = (DataKeyState::Retiring, now, fence);
             });
@@ -116,18 +116,21 @@ impl Apply for AddDataKey {
             fence: 0,
         };
         state.data_keys.put(self.id, row);
-        state.set_root_key(self.root, RootKeyState::Active);
+        state.set_root_key_state(self.root, RootKeyState::Active);
         Ok(CommandEffect::Changed)
     }
 }
 
-impl Apply for Reseal {
+impl Apply for ResealValues {
     fn level(&self) -> Level {
-        if self.values.iter().any(|value| matches!(value.place, Place::SignIn(_))) {
+        if self.values.iter().any(|value| matches!(value.place, SecretLocation::SignIn(_))) {
             return Level::THIRD;
         }
         let is_new = |value: &ResealedValue| {
-            matches!(value.place, Place::Notification(_) | Place::Stream(_) | Place::SigningKey(_))
+            matches!(
+                value.place,
+                SecretLocation::Notification(_) | SecretLocation::Stream(_) | SecretLocation::SigningKey(_)
+            )
         };
         if self.values.iter().any(is_new) { Level::SECOND } else { Level::FIRST }
     }
@@ -140,13 +143,13 @@ impl Apply for Reseal {
         format!("{} values sealed anew", self.values.len())
     }
 
-    fn apply(&self, state: &mut State, _: &str) -> Outcome {
-        check::count("values", self.values.len(), caps::RESEALED)?;
+    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
+        check::max_count("values", self.values.len(), caps::MAX_RESEALED_VALUES)?;
         if state.retiring_data_key().map(|key| key.id) != Some(self.from) {
             return refuse(Code::Conflict, format!("data key {} is not being replaced", self.from));
         }
-        let active = state.data_key().map(|key| key.id);
-        if let Some(mismatched) = self.values.iter().find(|value| value.sealed.key() != active) {
+        let active = state.active_data_key().map(|key| key.id);
+        if let Some(mismatched) = self.values.iter().find(|value| value.sealed.data_key_id() != active) {
             let message = format!("{} is not sealed under the active data key", mismatched.place);
             return refuse(Code::StaleKey, message);
         }
@@ -166,7 +169,7 @@ impl Apply for DestroyDataKey {
         format!("data-key/{}", self.id)
     }
 
-    fn apply(&self, state: &mut State, _: &str) -> Outcome {
+    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
         let id = self.id;
         let Some(key) = state.data_keys.get(&id) else {
             return refuse(Code::Conflict, format!("data key {id} is not being replaced"));
@@ -178,7 +181,7 @@ impl Apply for DestroyDataKey {
             }
             DataKeyState::Retiring => {}
         }
-        let sealed = state.sealed_under(id);
+        let sealed = state.count_sealed_under(id);
         if sealed > 0 {
             return refuse(Code::InUse, format!("{sealed} values are sealed under data key {id}"));
         }
@@ -203,14 +206,14 @@ impl Apply for RewrapDataKeys {
         format!("in place of {}: {}", self.from, self.reason)
     }
 
-    fn apply(&self, state: &mut State, _: &str) -> Outcome {
-        check::text("reason", &self.reason, Code::TextRequired)?;
+    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
+        check::required_text("reason", &self.reason, Code::TextRequired)?;
         self.keys.iter().try_for_each(|(_, wrapped)| check_wrapped(wrapped))?;
         if let Some(old) = state.leaving_root_key() {
             let message = format!("the replacement of root key {} is not finished", old.id);
             return refuse(Code::KeyRotationInFlight, message);
         }
-        state.check_root(self.from)?;
+        state.check_active_root_key(self.from)?;
         if self.to == self.from {
             return refuse(Code::Conflict, format!("{} is the root key already", self.to));
         }
@@ -221,15 +224,15 @@ impl Apply for RewrapDataKeys {
         if live_ids.is_empty() || given != live_ids || given.len() != self.keys.len() {
             return refuse(Code::Conflict, "the data keys are not those that were wrapped anew");
         }
-        state.check_held(self.to, &self.nodes)?;
+        state.check_root_key_held(self.to, &self.nodes)?;
         for (id, wrapped) in &self.keys {
             state.data_keys.update(id, |row| {
                 row.wrapped.clone_from(wrapped);
                 row.root = Some(self.to);
             });
         }
-        state.set_root_key(self.from, RootKeyState::Leaving);
-        state.set_root_key(self.to, RootKeyState::Active);
+        state.set_root_key_state(self.from, RootKeyState::Leaving);
+        state.set_root_key_state(self.to, RootKeyState::Active);
         Ok(CommandEffect::Changed)
     }
 }
@@ -240,16 +243,16 @@ impl Apply for AnnounceKeys {
     }
 
     fn detail(&self) -> String {
-        format!("holds root keys {}", list(self.held.iter()))
+        format!("holds root keys {}", join_with_spaces(self.held.iter()))
     }
 
-    fn apply(&self, state: &mut State, _: &str) -> Outcome {
-        check::count("held", self.held.len(), caps::ROOT_KEYS)?;
+    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
+        check::max_count("held", self.held.len(), caps::MAX_ROOT_KEYS)?;
         let stored = state.root_keys.iter().map(|(id, _)| *id).collect::<BTreeSet<_>>();
         let mut effect = CommandEffect::Unchanged;
         for id in stored.union(&self.held) {
             let holds = self.held.contains(id);
-            let row = state.root_key(*id);
+            let row = state.root_key_or_default(*id);
             if row.holders.contains(&self.node) == holds {
                 continue;
             }
@@ -280,8 +283,8 @@ impl Apply for FinishRootKey {
         self.reason.clone()
     }
 
-    fn apply(&self, state: &mut State, _: &str) -> Outcome {
-        check::text("reason", &self.reason, Code::TextRequired)?;
+    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
+        check::required_text("reason", &self.reason, Code::TextRequired)?;
         let (Some(leaving), Some(active)) = (state.leaving_root_key(), state.active_root_key()) else {
             return refuse(Code::Conflict, "no root key is being replaced");
         };
@@ -289,16 +292,16 @@ impl Apply for FinishRootKey {
         if leaving != self.id {
             return refuse(Code::Conflict, format!("the root key being replaced is {leaving}"));
         }
-        state.check_held(active, &self.nodes)?;
-        state.set_root_key(leaving, RootKeyState::Retired);
+        state.check_root_key_held(active, &self.nodes)?;
+        state.set_root_key_state(leaving, RootKeyState::Retired);
         Ok(CommandEffect::Changed)
     }
 }
 
 impl State {
     /// Refuses a secret that is sealed under a destroyed data key, because it could never be decrypted.
-    pub(crate) fn check_key(&self, sealed: Option<&Ciphertext>) -> Result<(), Refusal> {
-        let key = sealed.and_then(Ciphertext::key).and_then(|id| self.data_keys.get(&id));
+    pub(crate) fn check_data_key_usable(&self, sealed: Option<&Ciphertext>) -> Result<(), Refusal> {
+        let key = sealed.and_then(Ciphertext::data_key_id).and_then(|id| self.data_keys.get(&id));
         match key.filter(|key| key.state == DataKeyState::Destroyed) {
             Some(key) => refuse(Code::StaleKey, format!("data key {} is destroyed", key.id)),
             None => Ok(()),
@@ -307,7 +310,8 @@ impl State {
 
     /// Whether a running attempt began before `key` was retired, and so may still return a value sealed under it.
     fn may_seal_under(&self, key: &DataKey) -> bool {
-        let attempts = self.begun.iter().filter_map(|job| self.process(*job)?.progress().attempt.as_ref());
+        let attempts =
+            self.begun.iter().filter_map(|job| self.job_process(*job)?.progress().attempt.as_ref());
         // A target may issue a value while it is installed.
         let install_may_seal = self.level() >= Level::SECOND;
         let seals = |step: Step| step == Step::Prepare || install_may_seal && step == Step::Install;
@@ -316,31 +320,33 @@ impl State {
 
     /// Replaces a stored ciphertext with its resealed form. Returns `false` if it has changed since it was read.
     fn replace_sealed(&mut self, from: u32, value: &ResealedValue) -> bool {
-        let stored = self.sealed_at(&value.place);
-        if !stored.is_some_and(|stored| stored.key() == Some(from) && stored.digest() == value.was) {
+        let stored = self.sealed_value_at(&value.place);
+        if !stored.is_some_and(|stored| stored.data_key_id() == Some(from) && stored.digest() == value.was) {
             return false;
         }
         let resealed = &value.sealed;
         let sealed = Some(resealed.clone());
         match &value.place {
-            Place::Target(name) => self.targets.update(name, |row| row.admin = sealed),
-            Place::Store(name) => self.stores.update(name, |row| row.access = sealed),
-            Place::Version(name, number) => {
+            SecretLocation::Target(name) => self.targets.update(name, |row| row.admin = sealed),
+            SecretLocation::Store(name) => self.stores.update(name, |row| row.access = sealed),
+            SecretLocation::Version(name, number) => {
                 self.versions.update(&(name.clone(), *number), |row| row.sealed = sealed)
             }
-            Place::Grant(id) => self.grants.update(id, |row| row.sealed = sealed),
-            Place::Notification(name) => self.notifications.update(name, |row| row.access = sealed),
-            Place::Stream(consumer) => {
+            SecretLocation::Grant(id) => self.grants.update(id, |row| row.sealed = sealed),
+            SecretLocation::Notification(name) => self.notifications.update(name, |row| row.access = sealed),
+            SecretLocation::Stream(consumer) => {
                 self.consumers.update(consumer, |row| row.channel.replace_sealed(resealed))
             }
-            Place::SignIn(name) => self.sign_ins.update(name, |row| row.client_secret = sealed),
-            Place::SigningKey(id) => self.signing_keys.update(id, |row| row.sealed = resealed.clone()),
+            SecretLocation::SignIn(name) => self.sign_ins.update(name, |row| row.client_secret = sealed),
+            SecretLocation::SigningKey(id) => {
+                self.signing_keys.update(id, |row| row.sealed = resealed.clone())
+            }
         }
         .is_some()
     }
 
     /// Checks that `id` is not retired and is the active root key, if one is recorded.
-    fn check_root(&self, id: RootKeyId) -> Result<(), Refusal> {
+    fn check_active_root_key(&self, id: RootKeyId) -> Result<(), Refusal> {
         self.check_not_retired(id)?;
         match self.active_root_key().filter(|active| active.id != id) {
             Some(active) => refuse(Code::Conflict, format!("the root key is {}, not {id}", active.id)),
@@ -358,8 +364,8 @@ impl State {
     }
 
     /// Checks that all `nodes` have reported holding the root key.
-    fn check_held(&self, id: RootKeyId, nodes: &BTreeSet<NodeId>) -> Result<(), Refusal> {
-        let holders = self.root_key(id).holders;
+    fn check_root_key_held(&self, id: RootKeyId, nodes: &BTreeSet<NodeId>) -> Result<(), Refusal> {
+        let holders = self.root_key_or_default(id).holders;
         let missing: Vec<_> = nodes.difference(&holders).map(ToString::to_string).collect();
         if nodes.is_empty() || !missing.is_empty() {
             let message = format!("root key {id} is not held by: {}", missing.join(", "));
@@ -368,14 +374,14 @@ impl State {
         Ok(())
     }
 
-    fn root_key(&self, id: RootKeyId) -> RootKey {
+    fn root_key_or_default(&self, id: RootKeyId) -> RootKey {
         let unknown =
             || RootKey { id, state: RootKeyState::Held, since: self.now(), holders: BTreeSet::new() };
         self.root_keys.get(&id).cloned().unwrap_or_else(unknown)
     }
 
-    fn set_root_key(&mut self, id: RootKeyId, state: RootKeyState) {
-        let row = self.root_key(id);
+    fn set_root_key_state(&mut self, id: RootKeyId, state: RootKeyState) {
+        let row = self.root_key_or_default(id);
         if row.state != state {
             self.root_keys.put(id, RootKey { state, since: self.now(), ..row });
         }

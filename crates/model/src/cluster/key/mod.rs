@@ -14,7 +14,7 @@ use crate::{
 };
 
 pub use commands::{
-    AddDataKey, AnnounceKeys, DestroyDataKey, FinishRootKey, Reseal, ResealedValue, RewrapDataKeys,
+    AddDataKey, AnnounceKeys, DestroyDataKey, FinishRootKey, ResealValues, ResealedValue, RewrapDataKeys,
 };
 
 /// A one-way fingerprint of a root key, displayed in hexadecimal.
@@ -47,7 +47,7 @@ impl FromStr for RootKeyId {
             .filter(|_| rest.is_empty())
             .and_then(|bytes| bytes.try_into().ok())
             .map(Self)
-            .ok_or_else(|| IdError::of(text, "00f1e2d3c4b5a697"))
+            .ok_or_else(|| IdError::new(text, "00f1e2d3c4b5a697"))
     }
 }
 

@@ -6,9 +6,9 @@ use crate::{
     State,
     apply::{Apply, check, refuse},
     caps,
-    cluster::membership::{Admission, JoinToken, Membership, Removal},
+    cluster::membership::{JoinToken, Membership, NodeAdmission, NodeRemoval},
     name::{JoinTokenName, NodeId},
-    outcome::{CommandEffect, Outcome},
+    outcome::{CommandEffect, CommandOutcome},
     refusal::{Code, Refusal},
     time::Span,
 };
@@ -75,24 +75,24 @@ impl Apply for AdmitNode {
     }
 
     /// A node that retries because it missed the response gets the same id.
-    fn apply(&self, state: &mut State, _: &str) -> Outcome {
-        check::text("peerAddress", &self.peer_address, Code::InvalidRequest)?;
+    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
+        check::required_text("peerAddress", &self.peer_address, Code::InvalidRequest)?;
         let has_same_storage = |row: &&Membership| {
             row.admission.as_ref().is_some_and(|admission| admission.storage == self.storage)
         };
         let existing =
             state.memberships.values().find(has_same_storage).map(|row| (row.id, row.removal.is_some()));
         if let Some(existing) = existing {
-            return state.admit_again(existing, self);
+            return state.readmit_node(existing, self);
         }
         if let Some(invitation) = &self.invitation {
             state.check_invitation(invitation)?;
         }
-        let Some(id) = state.highest_node(self.highest).0.checked_add(1).map(NodeId) else {
+        let Some(id) = state.highest_node_id(self.highest).0.checked_add(1).map(NodeId) else {
             return refuse(Code::OutOfRange, "there is no id left");
         };
         let token = self.invitation.as_ref().map(|invitation| invitation.token.clone());
-        let admission = Admission {
+        let admission = NodeAdmission {
             at: state.now(),
             storage: self.storage,
             peer_address: self.peer_address.clone(),
@@ -117,10 +117,10 @@ impl Apply for RemoveNode {
     }
 
     /// No leader counts the node from now on, and the current one removes it from Raft.
-    fn apply(&self, state: &mut State, _: &str) -> Outcome {
-        check::text("reason", &self.reason, Code::TextRequired)?;
+    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
+        check::required_text("reason", &self.reason, Code::TextRequired)?;
         let id = self.node;
-        if id == NodeId(0) || id > state.highest_node(self.highest) {
+        if id == NodeId(0) || id > state.highest_node_id(self.highest) {
             return refuse(Code::UnknownNode, format!("there is no `{id}`"));
         }
         let row = state.memberships.get(&id).cloned();
@@ -128,7 +128,7 @@ impl Apply for RemoveNode {
         if row.removal.is_some() {
             return Ok(CommandEffect::Unchanged);
         }
-        row.removal = Some(Removal { at: state.now(), reason: self.reason.clone() });
+        row.removal = Some(NodeRemoval { at: state.now(), reason: self.reason.clone() });
         state.memberships.put(id, row);
         state.nodes.remove(&id);
         Ok(CommandEffect::Changed)
@@ -144,9 +144,9 @@ impl Apply for CreateJoinToken {
         format!("for {}: {}", self.ttl, self.reason)
     }
 
-    fn apply(&self, state: &mut State, actor: &str) -> Outcome {
-        check::text("reason", &self.reason, Code::TextRequired)?;
-        check::span("expires", self.ttl, caps::JOIN_TOKEN_MIN, caps::JOIN_TOKEN_MAX)?;
+    fn apply(&self, state: &mut State, actor: &str) -> CommandOutcome {
+        check::required_text("reason", &self.reason, Code::TextRequired)?;
+        check::span_in_range("expires", self.ttl, caps::JOIN_TOKEN_MIN, caps::JOIN_TOKEN_MAX)?;
         if state.join_tokens.contains(&self.name) {
             let message = format!("a join token named `{}` exists or existed", self.name);
             return refuse(Code::AlreadyExists, message);
@@ -175,8 +175,8 @@ impl Apply for RevokeJoinToken {
         self.reason.clone()
     }
 
-    fn apply(&self, state: &mut State, _: &str) -> Outcome {
-        check::text("reason", &self.reason, Code::TextRequired)?;
+    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
+        check::required_text("reason", &self.reason, Code::TextRequired)?;
         let now = state.now();
         let Some(token) = state.join_tokens.get(&self.name) else {
             return refuse(Code::JoinToken, format!("there is no join token `{}`", self.name));
@@ -196,19 +196,19 @@ impl Apply for RevokeJoinToken {
 impl State {
     /// At the limit, drops the oldest used, revoked or expired token.
     fn make_room_for_join_token(&mut self) -> Result<(), Refusal> {
-        if self.join_tokens.len() < caps::JOIN_TOKENS {
+        if self.join_tokens.len() < caps::MAX_JOIN_TOKENS {
             return Ok(());
         }
         let now = self.now();
         let dead = self.join_tokens.values().filter(|token| !token.is_live(now));
         let Some(oldest) = dead.min_by_key(|token| token.issued).map(|token| token.name.clone()) else {
-            return refuse(Code::TooLong, format!("{} join tokens are open already", caps::JOIN_TOKENS));
+            return refuse(Code::TooLong, format!("{} join tokens are open already", caps::MAX_JOIN_TOKENS));
         };
         self.join_tokens.remove(&oldest);
         Ok(())
     }
 
-    fn admit_again(&mut self, (id, removed): (NodeId, bool), command: &AdmitNode) -> Outcome {
+    fn readmit_node(&mut self, (id, removed): (NodeId, bool), command: &AdmitNode) -> CommandOutcome {
         if removed {
             let message = format!("the data folder is that of `{id}`, which was removed");
             return refuse(Code::NodeRemoved, message);
@@ -245,7 +245,7 @@ impl State {
     }
 
     /// The highest node id ever used, including removed nodes and `member`, the highest id in Raft's membership.
-    fn highest_node(&self, member: NodeId) -> NodeId {
+    fn highest_node_id(&self, member: NodeId) -> NodeId {
         let announced = self.nodes.iter().next_back().map(|(id, _)| *id);
         let decided = self.memberships.iter().next_back().map(|(id, _)| *id);
         member.max(announced.unwrap_or_default()).max(decided.unwrap_or_default())

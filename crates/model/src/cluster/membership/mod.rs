@@ -19,8 +19,8 @@ pub use commands::{AdmitNode, CreateJoinToken, Invitation, RemoveNode, RevokeJoi
 pub struct Membership {
     pub id: NodeId,
     /// `None` for a founding node.
-    pub admission: Option<Admission>,
-    pub removal: Option<Removal>,
+    pub admission: Option<NodeAdmission>,
+    pub removal: Option<NodeRemoval>,
 }
 
 impl Row for Membership {
@@ -29,7 +29,7 @@ impl Row for Membership {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Admission {
+pub struct NodeAdmission {
     pub at: Time,
     /// The UUID of the storage that the node joined with.
     pub storage: [u8; 16],
@@ -42,7 +42,7 @@ pub struct Admission {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Removal {
+pub struct NodeRemoval {
     pub at: Time,
     pub reason: String,
 }
@@ -75,18 +75,18 @@ impl JoinToken {
 
 impl State {
     /// Removal is permanent, and the ids are never reused.
-    pub fn removed_nodes(&self) -> impl Iterator<Item = (NodeId, &Removal)> {
+    pub fn removed_nodes(&self) -> impl Iterator<Item = (NodeId, &NodeRemoval)> {
         self.memberships.values().filter_map(|row| Some((row.id, row.removal.as_ref()?)))
     }
 
     #[must_use]
-    pub fn removal_of(&self, node: NodeId) -> Option<&Removal> {
+    pub fn removal_of(&self, node: NodeId) -> Option<&NodeRemoval> {
         self.memberships.get(&node)?.removal.as_ref()
     }
 
     /// `None` for founding and removed nodes.
     #[must_use]
-    pub fn admission_of(&self, node: NodeId) -> Option<&Admission> {
+    pub fn admission_of(&self, node: NodeId) -> Option<&NodeAdmission> {
         let row = self.memberships.get(&node)?;
         row.admission.as_ref().filter(|_| row.removal.is_none())
     }

@@ -5,12 +5,12 @@ use serde::{Deserialize, Serialize};
 use super::{Approval, ApprovalStage, GatedCall};
 use crate::{
     State,
-    access::scope::Scope,
+    access::scope::ChangeScope,
     apply::{Apply, check, refuse},
     caps,
     level::Level,
     name::{ApprovalId, ConsumerName},
-    outcome::{CommandEffect, Outcome},
+    outcome::{CommandEffect, CommandOutcome},
     refusal::{Code, Refusal},
     time::Time,
 };
@@ -44,31 +44,31 @@ impl RequestApproval {
     /// Validates the request. Nodes call this before proposing it, so that a retrying caller does not fill the log.
     pub fn check(&self, state: &State, now: Time) -> Result<(), Refusal> {
         let GatedCall { identity, task, listener, target, what, text } = &self.call;
-        state.check_confirmed("approvals")?;
-        state.known_identity(identity)?;
+        state.check_restore_confirmed("approvals")?;
+        state.require_identity(identity)?;
         if state.is_locked(identity) {
             return refuse(Code::IdentityLocked, format!("identity `{identity}` is locked"));
         }
         for (field, value) in [("task", task), ("listener", listener), ("target", target), ("what", what)] {
-            check::text(field, value, Code::TextRequired)?;
+            check::required_text(field, value, Code::TextRequired)?;
         }
-        check::at_most("call", text, caps::APPROVAL_CALL_BYTES)?;
+        check::max_length("call", text, caps::APPROVAL_CALL_BYTES)?;
         // Other characters can be invisible, resemble different ones, or change the reading order of a line.
         if text.is_empty() || !text.bytes().all(|byte| matches!(byte, b' '..=b'~' | b'\n')) {
             return refuse(Code::InvalidRequest, "`call` must be lines of printable ASCII");
         }
-        if state.approval_of(&self.call, now).is_some() {
+        if state.open_approval_for(&self.call, now).is_some() {
             return Ok(());
         }
         let unexpired = state.approvals.values().filter(|row| now < row.expires);
         let own = unexpired.clone().filter(|row| row.is_open(now) && row.call.identity == *identity).count();
-        if own >= caps::APPROVALS_OF_IDENTITY {
+        if own >= caps::MAX_APPROVALS_PER_IDENTITY {
             let message =
                 format!("identity `{identity}` has {own} calls that wait, are approved or were denied");
             return refuse(Code::TooManyApprovals, message);
         }
-        if unexpired.count() >= caps::APPROVALS {
-            let message = format!("{} approvals were asked for and have not expired", caps::APPROVALS);
+        if unexpired.count() >= caps::MAX_APPROVALS {
+            let message = format!("{} approvals were asked for and have not expired", caps::MAX_APPROVALS);
             return refuse(Code::TooManyApprovals, message);
         }
         Ok(())
@@ -82,19 +82,19 @@ impl Apply for RequestApproval {
         format!("identity/{}", self.call.identity)
     }
 
-    fn scopes<'a>(&'a self, _: &'a State) -> Vec<Scope<'a>> {
-        vec![Scope::Identity(&self.call.identity)]
+    fn scopes<'a>(&'a self, _: &'a State) -> Vec<ChangeScope<'a>> {
+        vec![ChangeScope::Identity(&self.call.identity)]
     }
 
     fn context(&self, state: &State) -> String {
-        let row = state.approval_of(&self.call, state.now());
-        row.map(|row| format!("{}: {}", row.id, described(&row.call))).unwrap_or_default()
+        let row = state.open_approval_for(&self.call, state.now());
+        row.map(|row| format!("{}: {}", row.id, describe_call(&row.call))).unwrap_or_default()
     }
 
-    fn apply(&self, state: &mut State, _: &str) -> Outcome {
+    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
         let now = state.now();
         self.check(state, now)?;
-        if state.approval_of(&self.call, now).is_some() {
+        if state.open_approval_for(&self.call, now).is_some() {
             return Ok(CommandEffect::Unchanged);
         }
         // The id is derived from the time instead of a counter, so that a restored state does not reuse ids.
@@ -127,15 +127,15 @@ impl Apply for ApproveCall {
         format!("approval/{}", self.id)
     }
 
-    fn scopes<'a>(&'a self, state: &'a State) -> Vec<Scope<'a>> {
+    fn scopes<'a>(&'a self, state: &'a State) -> Vec<ChangeScope<'a>> {
         state.scopes_of_approval(self.id)
     }
 
     fn context(&self, state: &State) -> String {
-        state.approvals.get(&self.id).map(|row| described(&row.call)).unwrap_or_default()
+        state.approvals.get(&self.id).map(|row| describe_call(&row.call)).unwrap_or_default()
     }
 
-    fn apply(&self, state: &mut State, actor: &str) -> Outcome {
+    fn apply(&self, state: &mut State, actor: &str) -> CommandOutcome {
         state.check_approval(self.id, &[ApprovalStage::Waiting])?;
         Ok(state.decide_approval(self.id, ApprovalStage::Approved, actor, ""))
     }
@@ -152,12 +152,12 @@ impl Apply for DenyCall {
         self.reason.clone()
     }
 
-    fn scopes<'a>(&'a self, state: &'a State) -> Vec<Scope<'a>> {
+    fn scopes<'a>(&'a self, state: &'a State) -> Vec<ChangeScope<'a>> {
         state.scopes_of_approval(self.id)
     }
 
-    fn apply(&self, state: &mut State, actor: &str) -> Outcome {
-        check::text("reason", &self.reason, Code::TextRequired)?;
+    fn apply(&self, state: &mut State, actor: &str) -> CommandOutcome {
+        check::required_text("reason", &self.reason, Code::TextRequired)?;
         state.check_approval(self.id, &[ApprovalStage::Waiting, ApprovalStage::Approved])?;
         Ok(state.decide_approval(self.id, ApprovalStage::Denied, actor, &self.reason))
     }
@@ -170,7 +170,7 @@ impl Apply for UseApproval {
         format!("approval/{}", self.id)
     }
 
-    fn scopes<'a>(&'a self, state: &'a State) -> Vec<Scope<'a>> {
+    fn scopes<'a>(&'a self, state: &'a State) -> Vec<ChangeScope<'a>> {
         state.scopes_of_approval(self.id)
     }
 
@@ -178,7 +178,7 @@ impl Apply for UseApproval {
         state.approvals.get(&self.id).map(|row| format!("approved by {}", row.decided_by)).unwrap_or_default()
     }
 
-    fn apply(&self, state: &mut State, _: &str) -> Outcome {
+    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
         state.check_approval(self.id, &[ApprovalStage::Approved])?;
         state.close_approval(self.id);
         Ok(CommandEffect::Changed)
@@ -186,8 +186,8 @@ impl Apply for UseApproval {
 }
 
 impl State {
-    fn scopes_of_approval(&self, id: ApprovalId) -> Vec<Scope<'_>> {
-        self.approvals.get(&id).map(|row| Scope::Identity(&row.call.identity)).into_iter().collect()
+    fn scopes_of_approval(&self, id: ApprovalId) -> Vec<ChangeScope<'_>> {
+        self.approvals.get(&id).map(|row| ChangeScope::Identity(&row.call.identity)).into_iter().collect()
     }
 
     fn check_approval(&self, id: ApprovalId, stages: &[ApprovalStage]) -> Result<(), Refusal> {
@@ -219,7 +219,7 @@ impl State {
     }
 }
 
-fn described(call: &GatedCall) -> String {
+fn describe_call(call: &GatedCall) -> String {
     let GatedCall { identity, task, listener, what, .. } = call;
     format!("{what} by {identity} at {listener}, task {task}, sha256 {}", call.digest())
 }

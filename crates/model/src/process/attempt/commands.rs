@@ -3,51 +3,51 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Attempt, Failure, Step, StepOutcome};
-use crate::process::{Job, Process};
+use super::{Attempt, Step, StepFailure, StepOutcome};
+use crate::process::{Job, JobProcess};
 use crate::{
     State,
-    apply::{Apply, clip, refuse},
+    apply::{Apply, refuse, truncate_str},
     caps,
     level::Level,
     mutations::{Mutation, is_mutated},
     name::NodeId,
-    outcome::{CommandEffect, Outcome},
+    outcome::{CommandEffect, CommandOutcome},
     refusal::Code,
-    usage::Measurement,
+    usage::UsageMeasurement,
 };
 
 /// Records a worker's intent to attempt a step.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Begin {
+pub struct BeginAttempt {
     pub job: Job,
     pub step: Step,
     pub node: NodeId,
     /// The usage of a lease's login. It is committed with the intent to remove the login, so a crash cannot lose it.
-    pub measured: Option<Box<Measurement>>,
+    pub measured: Option<Box<UsageMeasurement>>,
 }
 
 /// Records the outcome of an attempt.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Finish {
+pub struct FinishAttempt {
     pub job: Job,
     /// The fencing number that was assigned when the attempt began.
     pub fence: u64,
     pub outcome: StepOutcome,
 }
 
-impl Apply for Begin {
+impl Apply for BeginAttempt {
     fn object(&self) -> String {
-        self.job.object()
+        self.job.audit_object()
     }
 
     fn detail(&self) -> String {
         format!("{} on {}", self.step.as_str(), self.node)
     }
 
-    fn apply(&self, state: &mut State, _: &str) -> Outcome {
+    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
         let job = self.job;
-        let process = state.process(job).ok_or_else(|| State::unknown_job(job))?;
+        let process = state.job_process(job).ok_or_else(|| State::unknown_job(job))?;
         let Some(step) = process.step() else {
             return refuse(Code::WrongStep, format!("{job} needs no work now"));
         };
@@ -55,8 +55,8 @@ impl Apply for Begin {
             let (wanted, given) = (step.as_str(), self.step.as_str());
             return refuse(Code::WrongStep, format!("{job} needs `{wanted}` now, not `{given}`"));
         }
-        if !step.only_looks() {
-            state.check_confirmed(step.as_str())?;
+        if !step.is_check_only() {
+            state.check_restore_confirmed(step.as_str())?;
         }
         let progress = process.progress();
         if let Some(attempt) = &progress.attempt {
@@ -66,12 +66,12 @@ impl Apply for Begin {
         if progress.retry.not_before > state.now() {
             return refuse(Code::NotYet, format!("{job} waits until {}", progress.retry.not_before));
         }
-        if step.is_lasting() && state.is_shut_out(job) {
+        if step.has_side_effects() && state.is_blocked_by_other_rotation(job) {
             let message = format!("another rotation of the same credential is at work beside {job}");
             return refuse(Code::AttemptInFlight, message);
         }
         let deadline = state.now().plus(process.step_timeout()).plus(caps::ATTEMPT_GRACE);
-        if state.defer_untouched(job) {
+        if state.defer_if_untouched(job) {
             return Ok(CommandEffect::Changed);
         }
         if let (Some(measured), Some(id)) = (&self.measured, state.lease_to_measure(job).map(|it| it.id)) {
@@ -80,13 +80,13 @@ impl Apply for Begin {
         state.counters.fence += 1;
         let fence = state.counters.fence;
         let attempt = Attempt { fence, step, node: self.node, begun: state.now(), deadline };
-        state.change_progress(job, |progress| progress.attempt = Some(attempt));
+        state.update_progress(job, |progress| progress.attempt = Some(attempt));
         state.record_attempt_begun(job, step, fence);
         Ok(CommandEffect::Begun { fence })
     }
 }
 
-impl Apply for Finish {
+impl Apply for FinishAttempt {
     fn level(&self) -> Level {
         match self.outcome {
             StepOutcome::Reserved { .. } | StepOutcome::Issued { .. } => Level::SECOND,
@@ -101,23 +101,23 @@ impl Apply for Finish {
     }
 
     fn object(&self) -> String {
-        self.job.object()
+        self.job.audit_object()
     }
 
     fn detail(&self) -> String {
         format!("attempt {}: {}", self.fence, self.outcome)
     }
 
-    fn apply(&self, state: &mut State, _: &str) -> Outcome {
-        let process = state.process(self.job).filter(|process| process.step().is_some());
-        let progress = process.map(Process::progress).cloned().unwrap_or_default();
+    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
+        let process = state.job_process(self.job).filter(|process| process.step().is_some());
+        let progress = process.map(JobProcess::progress).cloned().unwrap_or_default();
         if progress.attempt.is_none() && progress.retry.called_off == Some(self.fence) {
             let is_recorded = state.record_attempt_ended(self.job, self.fence, &self.outcome);
             // A failed request may still reach the target or store, so wait for the deadline.
-            return Ok(match (self.outcome.is_in_doubt(), is_recorded) {
+            return Ok(match (self.outcome.is_uncertain(), is_recorded) {
                 (true, false) => CommandEffect::Unchanged,
                 (true, true) => CommandEffect::Changed,
-                (false, _) => state.release(self.job),
+                (false, _) => state.release_cancelled_attempt(self.job),
             });
         }
         let matches_fence =
@@ -126,11 +126,11 @@ impl Apply for Finish {
             let message = format!("attempt {} is not the one in flight for {}", self.fence, self.job);
             return refuse(Code::StaleAttempt, message);
         };
-        if !self.outcome.fits(attempt.step) {
+        if !self.outcome.is_valid_for(attempt.step) {
             let message = format!("that is not an outcome of `{}`", attempt.step.as_str());
             return refuse(Code::OutcomeMismatch, message);
         }
-        state.check_key(self.outcome.sealed())?;
+        state.check_data_key_usable(self.outcome.sealed())?;
         let effect = state.finish_step(self.job, &self.outcome)?;
         state.record_attempt_ended(self.job, self.fence, &self.outcome);
         Ok(effect)
@@ -139,9 +139,9 @@ impl Apply for Finish {
 
 impl State {
     /// Handles the end of a cancelled attempt. Its outcome is ignored, but a new attempt may now begin.
-    fn release(&mut self, job: Job) -> CommandEffect {
+    fn release_cancelled_attempt(&mut self, job: Job) -> CommandEffect {
         let now = self.now();
-        self.change_progress(job, |progress| {
+        self.update_progress(job, |progress| {
             let retry = &mut progress.retry;
             retry.called_off = None;
             retry.not_before = retry.not_before.min(now).max(retry.settled_by);
@@ -150,16 +150,16 @@ impl State {
     }
 
     /// Finishes an attempt that has passed its deadline with an unknown outcome.
-    pub(in crate::process) fn lose_attempt(&mut self, job: Job) {
+    pub(in crate::process) fn time_out_attempt(&mut self, job: Job) {
         let before = self.content_digest();
         let message = "no outcome before the deadline".to_owned();
         let finished = self.finish_step(job, &StepOutcome::Unknown { message: message.clone() });
         debug_assert!(finished.is_ok(), "every stage with an attempt can lose it: {finished:?}");
-        self.record_effect(before, "attempt.lost", job.object(), message);
+        self.audit_system_change(before, "attempt.lost", job.audit_object(), message);
     }
 }
 
 /// Truncates the failure message, which comes from the target.
-pub(in crate::process) fn bearable(failure: &Failure) -> Failure {
-    Failure { class: failure.class, message: clip(&failure.message, caps::TEXT_BYTES).to_owned() }
+pub(in crate::process) fn truncate_failure(failure: &StepFailure) -> StepFailure {
+    StepFailure { class: failure.class, message: truncate_str(&failure.message, caps::TEXT_BYTES).to_owned() }
 }

@@ -5,7 +5,7 @@ pub(super) mod commands;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    apply::clip,
+    apply::truncate_str,
     caps,
     level::Level,
     name::NodeId,
@@ -13,10 +13,10 @@ use crate::{
     time::{Span, Time},
 };
 
-pub use super::{Begin, Finish, Job, Progress};
+pub use super::{BeginAttempt, FinishAttempt, Job, StepProgress};
 
 /// The prefix of the note for [`StepOutcome::StillLive`].
-pub(crate) const STILL_LIVE: &str = "still live: ";
+pub(crate) const STILL_LIVE_PREFIX: &str = "still live: ";
 
 /// One action that a worker performs at a target or store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -64,13 +64,13 @@ impl Step {
 impl Step {
     /// Whether the step only checks logins and changes nothing.
     #[must_use]
-    pub const fn only_looks(self) -> bool {
+    pub const fn is_check_only(self) -> bool {
         matches!(self, Self::Probe | Self::Verify | Self::ProveRefused | Self::Watch)
     }
 
     /// Whether the step changes something at a target or in a store.
     #[must_use]
-    pub const fn is_lasting(self) -> bool {
+    pub const fn has_side_effects(self) -> bool {
         match self {
             Self::Install | Self::Publish | Self::Retire | Self::Sever | Self::Rollback | Self::Remove => {
                 true
@@ -94,7 +94,7 @@ pub struct Attempt {
 
 /// The retry state of a step. It is replicated, so that a new leader continues instead of starting over.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Retry {
+pub struct RetryState {
     /// Attempts of the current step that did not succeed.
     pub count: u32,
     /// The attempts that count against the policy's limit. Excludes unreachable targets and unknown outcomes.
@@ -102,7 +102,7 @@ pub struct Retry {
     /// The earliest time for the next attempt.
     pub not_before: Time,
     /// Why the last attempt failed.
-    pub last: Option<Failure>,
+    pub last: Option<StepFailure>,
     /// The fencing number of a cancelled attempt that may still be running. `not_before` is its deadline, and a
     /// conclusive outcome ends the wait early.
     pub called_off: Option<u64>,
@@ -110,11 +110,11 @@ pub struct Retry {
     pub settled_by: Time,
 }
 
-impl Retry {
+impl RetryState {
     /// Resets the retry state when the job changes direction. The next attempt waits until `attempt` and earlier
     /// attempts can no longer change anything.
-    pub(crate) fn after_calling_off(&self, attempt: Option<Attempt>) -> Self {
-        let (until, called_off) = match attempt.filter(|attempt| attempt.step.is_lasting()) {
+    pub(crate) fn after_cancelling(&self, attempt: Option<Attempt>) -> Self {
+        let (until, called_off) = match attempt.filter(|attempt| attempt.step.has_side_effects()) {
             Some(attempt) => (attempt.deadline, Some(attempt.fence)),
             None if self.called_off.is_some() => (self.not_before, self.called_off),
             None => (self.settled_by, None),
@@ -128,13 +128,13 @@ impl Retry {
 
     /// Records that `attempt` may take effect until its deadline, if it has side effects and `outcome` is uncertain.
     pub(crate) fn with_uncertain_until(mut self, attempt: Option<&Attempt>, outcome: &StepOutcome) -> Self {
-        let in_doubt = attempt.filter(|attempt| attempt.step.is_lasting() && outcome.is_in_doubt());
+        let in_doubt = attempt.filter(|attempt| attempt.step.has_side_effects() && outcome.is_uncertain());
         self.settled_by = in_doubt.map_or(self.settled_by, |attempt| self.settled_by.max(attempt.deadline));
         self
     }
 
     /// Resets the retry state and delays the next attempt by `after`.
-    pub(crate) fn waiting(&self, now: Time, after: Span) -> Self {
+    pub(crate) fn reset_with_delay(&self, now: Time, after: Span) -> Self {
         Self { not_before: now.plus(after.min(caps::RETRY_MAX)), ..self.reset() }
     }
 
@@ -144,7 +144,7 @@ impl Retry {
     }
 
     /// Counts a failed attempt.
-    pub(crate) fn failed(&self, failure: &Failure, now: Time, after: Span) -> Self {
+    pub(crate) fn after_failure(&self, failure: &StepFailure, now: Time, after: Span) -> Self {
         let spent = match failure.class {
             FailureClass::Unreachable => self.spent,
             FailureClass::Retryable
@@ -152,26 +152,28 @@ impl Retry {
             | FailureClass::WrongCredential
             | FailureClass::Permanent => self.spent.saturating_add(1),
         };
-        Self { spent, last: Some(failure.clone()), ..self.inconclusive(now, after) }
+        Self { spent, last: Some(failure.clone()), ..self.after_inconclusive(now, after) }
     }
 
     /// Counts an attempt without spending the policy's budget.
-    pub(crate) fn inconclusive(&self, now: Time, after: Span) -> Self {
+    pub(crate) fn after_inconclusive(&self, now: Time, after: Span) -> Self {
         let not_before = now.plus(after.min(caps::RETRY_MAX));
         Self { count: self.count.saturating_add(1), not_before, called_off: None, ..self.clone() }
     }
 
     /// Backoff for lost attempts, where no worker supplies one: zero at first, then doubling.
-    pub(crate) fn lost_wait(&self) -> Span {
+    pub(crate) fn lost_attempt_backoff(&self) -> Span {
         match self.count.checked_sub(1) {
             None => Span(0),
-            Some(doublings) => Span(caps::LOST_WAIT.0 << doublings.min(16)).min(caps::LOST_WAIT_MAX),
+            Some(doublings) => {
+                Span(caps::LOST_ATTEMPT_BACKOFF.0 << doublings.min(16)).min(caps::LOST_ATTEMPT_BACKOFF_MAX)
+            }
         }
     }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Failure {
+pub struct StepFailure {
     /// The kind of failure, which determines what happens next.
     pub class: FailureClass,
     /// A human-readable description. Contains no secret.
@@ -195,7 +197,7 @@ pub enum FailureClass {
 impl FailureClass {
     /// Whether a retry may succeed without manual intervention.
     #[must_use]
-    pub const fn may_pass(self) -> bool {
+    pub const fn is_transient(self) -> bool {
         match self {
             Self::Retryable | Self::Unreachable => true,
             Self::RejectedByTarget | Self::WrongCredential | Self::Permanent => false,
@@ -227,7 +229,7 @@ pub enum StepOutcome {
     },
     /// The step did not take effect.
     Failed {
-        failure: Failure,
+        failure: StepFailure,
         /// How long to wait before the next attempt.
         retry_after: Span,
     },
@@ -257,7 +259,7 @@ pub enum StepOutcome {
     Seen {
         note: String,
         /// The status of the versions at each place. For `Sever`, only the places where no session was terminated.
-        places: Vec<Sight>,
+        places: Vec<VersionObservation>,
     },
     /// An old version is still in use.
     InUse {
@@ -269,24 +271,24 @@ pub enum StepOutcome {
 
 /// The observed status of one version at one place.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Sight {
+pub struct VersionObservation {
     pub version: u32,
-    pub at: AtPlace,
+    pub at: PlaceObservation,
 }
 
 /// A place and the status of a version there.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct AtPlace {
+pub struct PlaceObservation {
     /// A human-readable name, such as `db-2:5432` or `app@10.%`.
     pub place: String,
     pub found: PlaceStatus,
     pub note: String,
 }
 
-impl AtPlace {
+impl PlaceObservation {
     /// Truncates the texts, which come from the target.
-    pub(crate) fn clipped(&self) -> Self {
-        let truncate = |text: &str| clip(text, caps::PLACE_BYTES).to_owned();
+    pub(crate) fn truncated(&self) -> Self {
+        let truncate = |text: &str| truncate_str(text, caps::PLACE_BYTES).to_owned();
         Self { place: truncate(&self.place), found: self.found, note: truncate(&self.note) }
     }
 }
@@ -314,7 +316,7 @@ impl PlaceStatus {
 impl StepOutcome {
     /// Whether the step may still take effect after this outcome was reported.
     #[must_use]
-    pub const fn is_in_doubt(&self) -> bool {
+    pub const fn is_uncertain(&self) -> bool {
         match self {
             Self::Unknown { .. } => true,
             Self::Failed { failure, .. } => matches!(failure.class, FailureClass::Unreachable),
@@ -332,14 +334,14 @@ impl StepOutcome {
     /// Downgrades the outcome to the cluster's feature level. At a level without places, an unreachable place fails
     /// the step.
     #[must_use]
-    pub fn at(self, level: Level) -> Self {
+    pub fn downgrade_to(self, level: Level) -> Self {
         match self {
             Self::Seen { note, places } if level < Level::THIRD => {
                 match places.into_iter().find(|observation| observation.at.found == PlaceStatus::NotReached) {
                     None => Self::Done { note },
-                    Some(Sight { at, .. }) => {
+                    Some(VersionObservation { at, .. }) => {
                         let message = format!("{}: {}", at.place, at.note);
-                        let failure = Failure { class: FailureClass::Unreachable, message };
+                        let failure = StepFailure { class: FailureClass::Unreachable, message };
                         Self::Failed { failure, retry_after: Span::seconds(5) }
                     }
                 }
@@ -358,7 +360,7 @@ impl StepOutcome {
     }
 
     /// Whether `step` can produce this outcome.
-    pub(crate) const fn fits(&self, step: Step) -> bool {
+    pub(crate) const fn is_valid_for(&self, step: Step) -> bool {
         match self {
             Self::Prepared { .. } | Self::Reserved { .. } => matches!(step, Step::Prepare),
             Self::Issued { .. } => matches!(step, Step::Install),
@@ -402,7 +404,7 @@ impl std::fmt::Display for StepOutcome {
             Self::Probed(probed) => {
                 write!(f, "candidate {}, current {}", probed.candidate.as_str(), probed.current.as_str())
             }
-            Self::StillLive { message, .. } => write!(f, "{STILL_LIVE}{message}"),
+            Self::StillLive { message, .. } => write!(f, "{STILL_LIVE_PREFIX}{message}"),
             Self::Seen { note, .. } => write!(f, "done: {note}"),
             Self::InUse { by, .. } => write!(f, "still in use: {by}"),
         }

@@ -2,15 +2,15 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{ConsumerJob, object};
+use super::{ConsumerJob, job_object};
 use crate::{
     State,
-    access::scope::Scope,
+    access::scope::ChangeScope,
     apply::{Apply, check, refuse},
     caps,
     level::Level,
     name::{ConsumerName, CredentialName, JobName},
-    outcome::{CommandEffect, Outcome},
+    outcome::{CommandEffect, CommandOutcome},
     refusal::{Code, Refusal},
     resource::credential::Credential,
     time::Span,
@@ -49,7 +49,7 @@ impl Apply for StartJob {
     const SINCE: Level = Level::THIRD;
 
     fn object(&self) -> String {
-        object(&self.credential, &self.name)
+        job_object(&self.credential, &self.name)
     }
 
     fn context(&self, state: &State) -> String {
@@ -58,10 +58,10 @@ impl Apply for StartJob {
             .unwrap_or_default()
     }
 
-    fn apply(&self, state: &mut State, _: &str) -> Outcome {
+    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
         let ttl = if self.ttl == Span(0) { caps::JOB_TTL } else { self.ttl };
-        check::span("ttl", ttl, Span::seconds(1), caps::JOB_MAX)?;
-        let credential = state.subscribed(&self.consumer, &self.credential)?;
+        check::span_in_range("ttl", ttl, Span::seconds(1), caps::JOB_MAX)?;
+        let credential = state.subscribed_credential(&self.consumer, &self.credential)?;
         let old = state.consumer_jobs.get(&(self.credential.clone(), self.name.to_string()));
         if old.is_some_and(|old| old.consumer != self.consumer) {
             let message = format!("another consumer runs a job `{}` with `{}`", self.name, self.credential);
@@ -69,12 +69,13 @@ impl Apply for StartJob {
         }
         if old.is_none() {
             let running = state.jobs_of(&self.credential).count();
-            check::count("jobs of one credential", running + 1, caps::JOBS_OF_CREDENTIAL)?;
-            check::count("jobs", state.consumer_jobs.len() + 1, caps::JOBS)?;
+            check::max_count("jobs of one credential", running + 1, caps::MAX_JOBS_PER_CREDENTIAL)?;
+            check::max_count("jobs", state.consumer_jobs.len() + 1, caps::MAX_JOBS)?;
         }
         let now = state.now();
-        let is_repeated =
-            |old: &&ConsumerJob| state.has_login(old) && self.version.is_none_or(|it| it == old.version);
+        let is_repeated = |old: &&ConsumerJob| {
+            state.is_job_version_live(old) && self.version.is_none_or(|it| it == old.version)
+        };
         let (version, started) = match old.filter(is_repeated) {
             Some(old) => (old.version, old.started),
             None => (state.version_for_job(credential, &self.consumer, self.version)?, now),
@@ -83,7 +84,7 @@ impl Apply for StartJob {
         let job = ConsumerJob { credential, name, consumer, version, started, ttl, expires: now };
         state.check_job_login(&job)?;
         state.write_job(job.renewed(now));
-        state.check_jobs_of(&self.credential);
+        state.on_jobs_changed(&self.credential);
         Ok(CommandEffect::Changed)
     }
 }
@@ -92,7 +93,7 @@ impl Apply for RenewJob {
     const SINCE: Level = Level::THIRD;
 
     fn object(&self) -> String {
-        object(&self.credential, &self.name)
+        job_object(&self.credential, &self.name)
     }
 
     /// Heartbeats would fill the audit log.
@@ -100,8 +101,8 @@ impl Apply for RenewJob {
         false
     }
 
-    fn apply(&self, state: &mut State, _: &str) -> Outcome {
-        state.subscribed(&self.consumer, &self.credential)?;
+    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
+        state.subscribed_credential(&self.consumer, &self.credential)?;
         let job = state.known_job(&self.credential, &self.name, Some(&self.consumer))?.clone();
         state.check_job_login(&job)?;
         state.write_job(job.renewed(state.now()));
@@ -113,33 +114,37 @@ impl Apply for EndJob {
     const SINCE: Level = Level::THIRD;
 
     fn object(&self) -> String {
-        object(&self.credential, &self.name)
+        job_object(&self.credential, &self.name)
     }
 
     fn detail(&self) -> String {
         self.reason.clone()
     }
 
-    fn scopes<'a>(&'a self, _: &'a State) -> Vec<Scope<'a>> {
-        vec![Scope::Credential(&self.credential)]
+    fn scopes<'a>(&'a self, _: &'a State) -> Vec<ChangeScope<'a>> {
+        vec![ChangeScope::Credential(&self.credential)]
     }
 
-    fn apply(&self, state: &mut State, _: &str) -> Outcome {
+    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
         match self.consumer {
             Some(_) => check::optional_text("reason", &self.reason)?,
-            None => check::text("reason", &self.reason, Code::TextRequired)?,
+            None => check::required_text("reason", &self.reason, Code::TextRequired)?,
         }
         let job = state.known_job(&self.credential, &self.name, self.consumer.as_ref())?.clone();
         state.remove_job(&job);
-        state.check_jobs_of(&self.credential);
+        state.on_jobs_changed(&self.credential);
         Ok(CommandEffect::Changed)
     }
 }
 
 impl State {
     /// Returns the credential if the consumer may read it. A forbidden and a missing credential get the same refusal.
-    fn subscribed(&self, consumer: &ConsumerName, name: &CredentialName) -> Result<&Credential, Refusal> {
-        let subscription = &self.known_consumer(consumer)?.subscription;
+    fn subscribed_credential(
+        &self,
+        consumer: &ConsumerName,
+        name: &CredentialName,
+    ) -> Result<&Credential, Refusal> {
+        let subscription = &self.require_consumer(consumer)?.subscription;
         let is_readable = |row: &&Credential| {
             row.settings.access_for.is_none() && subscription.covers_credential(name, &row.target)
         };
@@ -164,7 +169,7 @@ impl State {
 
     fn check_job_login(&self, job: &ConsumerJob) -> Result<(), Refusal> {
         let ConsumerJob { credential, version, .. } = job;
-        if !self.has_login(job) {
+        if !self.is_job_version_live(job) {
             return refuse(Code::NoSecret, format!("version {version} of `{credential}` has ended"));
         }
         if self.is_held(credential, *version) {

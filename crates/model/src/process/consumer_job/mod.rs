@@ -17,7 +17,7 @@ use crate::{
 pub use commands::{EndJob, RenewJob, StartJob};
 
 /// The credential, and the name of the job.
-pub type JobKey = (CredentialName, String);
+pub type ConsumerJobKey = (CredentialName, String);
 
 /// A running job. Its row is removed when it ends.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -35,7 +35,7 @@ pub struct ConsumerJob {
 }
 
 impl Row for ConsumerJob {
-    type Key = JobKey;
+    type Key = ConsumerJobKey;
     const TAG: u8 = 105;
 }
 
@@ -46,7 +46,7 @@ impl ConsumerJob {
         self.started.plus(caps::JOB_MAX)
     }
 
-    fn key(&self) -> JobKey {
+    fn key(&self) -> ConsumerJobKey {
         (self.credential.clone(), self.name.to_string())
     }
 
@@ -70,12 +70,12 @@ impl State {
 
     /// Whether the job's version is still live. A job whose version was revoked does not delay rotations.
     #[must_use]
-    pub fn has_login(&self, job: &ConsumerJob) -> bool {
+    pub fn is_job_version_live(&self, job: &ConsumerJob) -> bool {
         self.versions.get(&(job.credential.clone(), job.version)).is_some_and(|row| row.state.is_live())
     }
 
     /// Expires a job that has sent no heartbeat within its `ttl`.
-    pub(crate) fn expire_job(&mut self, key: &JobKey) {
+    pub(crate) fn expire_job(&mut self, key: &ConsumerJobKey) {
         let now = self.now();
         let Some(job) = self.consumer_jobs.get(key).filter(|row| row.expires <= now).cloned() else { return };
         let is_too_old = job.deadline() <= now;
@@ -89,33 +89,39 @@ impl State {
             false => format!("was neither renewed nor ended within {}", job.ttl),
         };
         let text = format!("{job} {why}: rotations of `{}` do not wait for it any more", job.credential);
-        self.drop_job(&job, Kind::JobExpired, "job.expire", text);
-        self.check_jobs_of(&job.credential);
+        self.abandon_job(&job, Kind::JobExpired, "job.expire", text);
+        self.on_jobs_changed(&job.credential);
     }
 
     /// Removes a job that did not end by itself, and notifies its owners.
-    pub(in crate::process) fn drop_job(&mut self, job: &ConsumerJob, kind: Kind, action: &str, text: String) {
+    pub(in crate::process) fn abandon_job(
+        &mut self,
+        job: &ConsumerJob,
+        kind: Kind,
+        action: &str,
+        text: String,
+    ) {
         let before = self.content_digest();
         self.remove_job(job);
-        if self.has_login(job) {
+        if self.is_job_version_live(job) {
             let mut owners = self.owners_of(self.credentials.get(&job.credential).map(|row| &row.identity));
             owners.extend(self.consumers.get(&job.consumer).map(|row| row.owner.clone()));
             // Each run may have a different name. The object omits it, so that all runs share one finding.
             let object = format!("consumer/{}/{}", job.consumer, job.credential);
-            self.note_finding(kind, object, text.clone(), owners);
+            self.record_finding(kind, object, text.clone(), owners);
         }
-        self.record_effect(before, action, object(&job.credential, &job.name), text);
+        self.audit_system_change(before, action, job_object(&job.credential, &job.name), text);
     }
 
     fn write_job(&mut self, job: ConsumerJob) {
-        self.timed(Timer::ConsumerJob(job.key()), |state| state.consumer_jobs.put(job.key(), job));
+        self.write_with_timer(Timer::ConsumerJob(job.key()), |state| state.consumer_jobs.put(job.key(), job));
     }
 
     fn remove_job(&mut self, job: &ConsumerJob) {
-        self.timed(Timer::ConsumerJob(job.key()), |state| state.consumer_jobs.remove(&job.key()));
+        self.write_with_timer(Timer::ConsumerJob(job.key()), |state| state.consumer_jobs.remove(&job.key()));
     }
 }
 
-fn object(credential: &CredentialName, name: &JobName) -> String {
+fn job_object(credential: &CredentialName, name: &JobName) -> String {
     format!("job/{credential}/{name}")
 }

@@ -5,18 +5,21 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     State,
-    access::scope::Scope,
-    apply::{Apply, check, clip, refuse},
+    access::scope::ChangeScope,
+    apply::{Apply, check, refuse, truncate_str},
     caps,
-    command::who,
-    feed::event::{EventKind, EventSubject, ReasonCode, Revoke},
+    command::split_actor,
+    feed::event::{CreateRevocation, EventKind, EventSubject, ReasonCode},
     finding::Kind,
     level::Level,
     name::{GrantId, TargetName},
-    outcome::{CommandEffect, Outcome},
+    outcome::{CommandEffect, CommandOutcome},
     process::{
-        attempt::{Job, Liveness, ProbeResult, Retry, STILL_LIVE, StepOutcome, commands::bearable},
-        grant::{Grant, GrantEnd, GrantEvent, GrantStage, Review, transition},
+        attempt::{
+            Job, Liveness, ProbeResult, RetryState, STILL_LIVE_PREFIX, StepOutcome,
+            commands::truncate_failure,
+        },
+        grant::{Grant, GrantEnd, GrantEvent, GrantReview, GrantStage, transition},
     },
     refusal::{Code, Refusal},
     resource::schedule::RotationPolicy,
@@ -71,22 +74,22 @@ impl Apply for RequestGrant {
         format!("role {} for {}, ticket {}: {}", self.role, self.duration, self.ticket, self.reason)
     }
 
-    fn scopes<'a>(&'a self, _: &'a State) -> Vec<Scope<'a>> {
-        vec![Scope::Target(&self.target)]
+    fn scopes<'a>(&'a self, _: &'a State) -> Vec<ChangeScope<'a>> {
+        vec![ChangeScope::Target(&self.target)]
     }
 
-    fn apply(&self, state: &mut State, actor: &str) -> Outcome {
-        state.check_confirmed("break-glass")?;
-        check::text("ticket", &self.ticket, Code::TextRequired)?;
-        check::text("reason", &self.reason, Code::TextRequired)?;
+    fn apply(&self, state: &mut State, actor: &str) -> CommandOutcome {
+        state.check_restore_confirmed("break-glass")?;
+        check::required_text("ticket", &self.ticket, Code::TextRequired)?;
+        check::required_text("reason", &self.reason, Code::TextRequired)?;
         state.check_role(&self.target, &self.role)?;
         if self.duration < caps::GRANT_MIN || self.duration > caps::GRANT_MAX {
             let message = format!("{} is outside {} to {}", self.duration, caps::GRANT_MIN, caps::GRANT_MAX);
             return refuse(Code::DurationOutOfBounds, message);
         }
-        state.check_reviewed(actor)?;
-        let id = state.next_grant();
-        let base = Grant::asked(id, actor, &self.target, &self.role, self.duration, state.now());
+        state.check_no_overdue_review(actor)?;
+        let id = state.next_grant_id();
+        let base = Grant::new_request(id, actor, &self.target, &self.role, self.duration, state.now());
         let grant = Grant { ticket: self.ticket.clone(), reason: self.reason.clone(), ..base };
         state.write_grant(grant);
         Ok(CommandEffect::Requested(id))
@@ -98,17 +101,17 @@ impl Apply for ApproveGrant {
         format!("grant/{}", self.id)
     }
 
-    fn scopes<'a>(&'a self, state: &'a State) -> Vec<Scope<'a>> {
+    fn scopes<'a>(&'a self, state: &'a State) -> Vec<ChangeScope<'a>> {
         state.scopes_of_grant(self.id)
     }
 
-    fn apply(&self, state: &mut State, actor: &str) -> Outcome {
-        state.check_confirmed("break-glass")?;
-        let mut grant = state.others_grant(actor, self.id, "approves")?;
+    fn apply(&self, state: &mut State, actor: &str) -> CommandOutcome {
+        state.check_restore_confirmed("break-glass")?;
+        let mut grant = state.grant_of_other_requester(actor, self.id, "approves")?;
         if grant.stage == GrantStage::Requested {
-            state.check_request(&grant)?;
+            state.check_grant_request(&grant)?;
         }
-        state.move_grant(&mut grant, GrantEvent::Approved)?;
+        state.transition_grant(&mut grant, GrantEvent::Approved)?;
         grant.decided = Some((actor.to_owned(), state.now()));
         grant.expires = Some(state.now().plus(grant.duration));
         state.write_grant(grant);
@@ -125,16 +128,16 @@ impl Apply for DenyGrant {
         self.reason.clone()
     }
 
-    fn scopes<'a>(&'a self, state: &'a State) -> Vec<Scope<'a>> {
+    fn scopes<'a>(&'a self, state: &'a State) -> Vec<ChangeScope<'a>> {
         state.scopes_of_grant(self.id)
     }
 
-    fn apply(&self, state: &mut State, actor: &str) -> Outcome {
-        check::text("reason", &self.reason, Code::TextRequired)?;
-        let mut grant = state.others_grant(actor, self.id, "denies")?;
-        state.move_grant(&mut grant, GrantEvent::Refused)?;
+    fn apply(&self, state: &mut State, actor: &str) -> CommandOutcome {
+        check::required_text("reason", &self.reason, Code::TextRequired)?;
+        let mut grant = state.grant_of_other_requester(actor, self.id, "denies")?;
+        state.transition_grant(&mut grant, GrantEvent::Denied)?;
         grant.decided = Some((actor.to_owned(), state.now()));
-        state.note_grant(&mut grant, &format!("denied: {}", self.reason));
+        state.add_grant_note(&mut grant, &format!("denied: {}", self.reason));
         state.write_grant(grant);
         Ok(CommandEffect::Changed)
     }
@@ -149,15 +152,15 @@ impl Apply for EndGrant {
         self.reason.clone()
     }
 
-    fn scopes<'a>(&'a self, state: &'a State) -> Vec<Scope<'a>> {
+    fn scopes<'a>(&'a self, state: &'a State) -> Vec<ChangeScope<'a>> {
         state.scopes_of_grant(self.id)
     }
 
-    fn apply(&self, state: &mut State, actor: &str) -> Outcome {
-        check::text("reason", &self.reason, Code::TextRequired)?;
+    fn apply(&self, state: &mut State, actor: &str) -> CommandOutcome {
+        check::required_text("reason", &self.reason, Code::TextRequired)?;
         let mut grant = state.known_grant(self.id)?.clone();
-        state.note_grant(&mut grant, &format!("ended: {}", self.reason));
-        state.finish_early(grant, GrantEnd::Ended { by: actor.to_owned() })
+        state.add_grant_note(&mut grant, &format!("ended: {}", self.reason));
+        state.end_grant_early(grant, GrantEnd::Ended { by: actor.to_owned() })
     }
 }
 
@@ -166,16 +169,17 @@ impl Apply for RevealGrant {
         format!("grant/{}", self.id)
     }
 
-    fn scopes<'a>(&'a self, state: &'a State) -> Vec<Scope<'a>> {
+    fn scopes<'a>(&'a self, state: &'a State) -> Vec<ChangeScope<'a>> {
         state.scopes_of_grant(self.id)
     }
 
     /// Records the one permitted reveal. The caller decrypts the secret after this command is committed.
-    fn apply(&self, state: &mut State, actor: &str) -> Outcome {
-        state.check_confirmed("break-glass")?;
+    fn apply(&self, state: &mut State, actor: &str) -> CommandOutcome {
+        state.check_restore_confirmed("break-glass")?;
         let mut grant = state.known_grant(self.id)?.clone();
         if let Some(envelope) = &grant.envelope {
-            let message = format!("{} is an envelope, which only {} open", grant.id, envelope.quorum());
+            let message =
+                format!("{} is an envelope, which only {} open", grant.id, envelope.describe_quorum());
             return refuse(Code::WrongStage, message);
         }
         if !state.is_same_person(&grant.requester, actor) {
@@ -200,10 +204,10 @@ impl Apply for RevealGrant {
     }
 
     /// A second reveal suggests a lost secret or an impostor.
-    fn record_more(&self, state: &mut State, actor: &str, outcome: &Outcome) {
+    fn record_more(&self, state: &mut State, actor: &str, outcome: &CommandOutcome) {
         if outcome.as_ref().is_err_and(|refusal| refusal.code == Code::AlreadyRevealed) {
-            let text = format!("{} asked for the secret of {} once more", who(actor).0, self.id);
-            state.note_finding(Kind::CredentialReused, self.object(), text, Vec::new());
+            let text = format!("{} asked for the secret of {} once more", split_actor(actor).0, self.id);
+            state.record_finding(Kind::CredentialReused, self.object(), text, Vec::new());
         }
     }
 }
@@ -217,13 +221,13 @@ impl Apply for ReviewGrant {
         self.note.clone()
     }
 
-    fn scopes<'a>(&'a self, state: &'a State) -> Vec<Scope<'a>> {
+    fn scopes<'a>(&'a self, state: &'a State) -> Vec<ChangeScope<'a>> {
         state.scopes_of_grant(self.id)
     }
 
-    fn apply(&self, state: &mut State, actor: &str) -> Outcome {
-        check::text("note", &self.note, Code::TextRequired)?;
-        let mut grant = state.others_grant(actor, self.id, "reviews")?;
+    fn apply(&self, state: &mut State, actor: &str) -> CommandOutcome {
+        check::required_text("note", &self.note, Code::TextRequired)?;
+        let mut grant = state.grant_of_other_requester(actor, self.id, "reviews")?;
         let mut holders = grant.envelope.iter().flat_map(|it| &it.holders);
         if grant.opened_at().is_some() && holders.any(|it| state.may_be_same_person(&it.name, actor)) {
             return refuse(
@@ -231,36 +235,41 @@ impl Apply for ReviewGrant {
                 format!("`{actor}` holds {}; no holder reviews its opening", self.id),
             );
         }
-        state.move_grant(&mut grant, GrantEvent::Reviewed)?;
-        grant.review = Some(Review { by: actor.to_owned(), at: state.now(), note: self.note.clone() });
+        state.transition_grant(&mut grant, GrantEvent::Reviewed)?;
+        grant.review = Some(GrantReview { by: actor.to_owned(), at: state.now(), note: self.note.clone() });
         state.write_grant(grant);
-        state.forget_use_of(self.id);
+        state.clear_grant_use_finding(self.id);
         Ok(CommandEffect::Changed)
     }
 }
 
 impl State {
     /// Checks that the request has not lapsed and that the target still offers the role.
-    fn check_request(&self, grant: &Grant) -> Result<(), Refusal> {
-        if let Some(end) = grant.ends_by_itself().filter(|end| *end <= self.now()) {
+    fn check_grant_request(&self, grant: &Grant) -> Result<(), Refusal> {
+        if let Some(end) = grant.stage_expires_at().filter(|end| *end <= self.now()) {
             return refuse(Code::WrongStage, format!("{} lapsed at {end}, undecided", grant.id));
         }
         self.check_role(&grant.target, &grant.role)
     }
 
-    pub(in crate::process) const fn next_grant(&mut self) -> GrantId {
+    pub(in crate::process) const fn next_grant_id(&mut self) -> GrantId {
         self.counters.grants += 1;
         GrantId(self.counters.grants)
     }
 
     pub(in crate::process) fn check_role(&self, target: &TargetName, role: &str) -> Result<(), Refusal> {
-        if self.known_target(target)?.break_glass_roles.iter().any(|allowed| allowed == role) {
+        if self.require_target(target)?.break_glass_roles.iter().any(|allowed| allowed == role) {
             return Ok(());
         }
         refuse(Code::RoleNotAllowed, format!("target `{target}` does not hand out the role `{role}`"))
     }
 
-    pub(crate) fn revoke_grant(&mut self, id: GrantId, actor: &str, command: &Revoke) -> Outcome {
+    pub(crate) fn revoke_grant(
+        &mut self,
+        id: GrantId,
+        actor: &str,
+        command: &CreateRevocation,
+    ) -> CommandOutcome {
         if command.code == ReasonCode::Hold {
             return refuse(Code::OutOfRange, "a grant is ended, not held");
         }
@@ -268,10 +277,10 @@ impl State {
         if let Some(existing) = grant.revocation.and_then(|existing| self.revocations.get(&existing)) {
             return Ok(CommandEffect::Revoked { id: existing.id, revisions: existing.revisions.clone() });
         }
-        if transition(grant.stage, GrantEvent::Over).is_err() || grant.ended.is_some() {
+        if transition(grant.stage, GrantEvent::Ended).is_err() || grant.ended.is_some() {
             return refuse(Code::NothingToRevoke, format!("{id} is `{}`", grant.stage.as_str()));
         }
-        let revocation = self.next_revocation();
+        let revocation = self.next_revocation_id();
         let about = EventSubject::Grant(id);
         let revision = self.append_event(
             EventKind::GrantEnded,
@@ -282,7 +291,7 @@ impl State {
         );
         grant.ended_revision = revision;
         grant.revocation = Some(revocation);
-        self.finish_early(grant, GrantEnd::Revoked)?;
+        self.end_grant_early(grant, GrantEnd::Revoked)?;
         let revisions: Vec<u64> = revision.into_iter().collect();
         self.put_revocation(revocation, actor, command, revisions.clone());
         Ok(CommandEffect::Revoked { id: revocation, revisions })
@@ -292,21 +301,21 @@ impl State {
     pub(crate) fn expire_grant(&mut self, id: GrantId) {
         let Some(grant) = self.grants.get(&id).cloned() else { return };
         let before = self.content_digest();
-        let event = if grant.stage == GrantStage::Requested { GrantEvent::Lapsed } else { GrantEvent::Over };
+        let event = if grant.stage == GrantStage::Requested { GrantEvent::Lapsed } else { GrantEvent::Ended };
         let Ok(stage) = transition(grant.stage, event) else { return };
         let mut grant = Grant { stage, ..grant };
-        grant.progress.call_off();
-        if event == GrantEvent::Over {
+        grant.progress.cancel_attempt();
+        if event == GrantEvent::Ended {
             let end = if grant.opened.is_some() { GrantEnd::Opened } else { GrantEnd::Expired };
             grant.ended = Some((end, self.now()));
         }
         self.write_grant(grant);
         let (action, kind) =
             if id.is_lease() { ("lease.expire", "lease") } else { ("breakglass.expire", "grant") };
-        self.record_effect(before, action, format!("{kind}/{id}"), format!("now `{}`", stage.as_str()));
+        self.audit_system_change(before, action, format!("{kind}/{id}"), format!("now `{}`", stage.as_str()));
     }
 
-    pub(crate) fn finish_grant(&mut self, id: GrantId, outcome: &StepOutcome) -> Outcome {
+    pub(crate) fn finish_grant_step(&mut self, id: GrantId, outcome: &StepOutcome) -> CommandOutcome {
         let mut grant = self.known_grant(id)?.clone();
         if let StepOutcome::Prepared { principal, .. } | StepOutcome::Reserved { principal } = outcome
             && !(1..=caps::USERNAME_BYTES).contains(&principal.len())
@@ -333,9 +342,9 @@ impl State {
             }
         };
         let stage = grant.stage;
-        self.move_grant(&mut grant, event)?;
+        self.transition_grant(&mut grant, event)?;
         if grant.lease.is_some() && grant.stage == GrantStage::AwaitingReview {
-            self.move_grant(&mut grant, GrantEvent::Reviewed)?;
+            self.transition_grant(&mut grant, GrantEvent::Reviewed)?;
         }
         let attempt = grant.progress.attempt.take();
         grant.progress.retry =
@@ -353,38 +362,40 @@ impl State {
         {
             grant.ended = Some((GrantEnd::ActivationFailed, self.now()));
             if let StepOutcome::Failed { failure, .. } = outcome {
-                self.note_grant(&mut grant, &failure.message);
+                self.add_grant_note(&mut grant, &failure.message);
             }
         }
         if matches!(outcome, StepOutcome::StillLive { .. }) {
-            self.note_still_live(&mut grant, outcome);
+            self.add_still_live_note(&mut grant, outcome);
         }
         if let (GrantStage::Remove, StepOutcome::Done { note }) = (stage, outcome) {
-            self.note_grant(&mut grant, note);
+            self.add_grant_note(&mut grant, note);
         }
         if matches!(outcome, StepOutcome::Done { .. }) && stage == GrantStage::ProveRefused {
-            self.prove_ended(&mut grant);
+            self.mark_grant_refused(&mut grant);
         }
         self.write_grant(grant);
         Ok(CommandEffect::Changed)
     }
 
     /// Adds a note for the requester and the reviewer.
-    pub(in crate::process) fn note_grant(&self, grant: &mut Grant, note: &str) {
-        if self.level() >= Level::SECOND && grant.notes.len() < caps::GRANT_NOTES {
-            grant.notes.push(clip(note, caps::TEXT_BYTES).to_owned());
+    pub(in crate::process) fn add_grant_note(&self, grant: &mut Grant, note: &str) {
+        if self.level() >= Level::SECOND && grant.notes.len() < caps::MAX_GRANT_NOTES {
+            grant.notes.push(truncate_str(note, caps::TEXT_BYTES).to_owned());
         }
     }
 
     /// Records the first report that an ended login still works. The note raises a finding.
-    fn note_still_live(&self, grant: &mut Grant, outcome: &StepOutcome) {
-        if self.level() >= Level::FOURTH && !grant.notes.iter().any(|note| note.starts_with(STILL_LIVE)) {
-            self.note_grant(grant, &outcome.to_string());
+    fn add_still_live_note(&self, grant: &mut Grant, outcome: &StepOutcome) {
+        if self.level() >= Level::FOURTH
+            && !grant.notes.iter().any(|note| note.starts_with(STILL_LIVE_PREFIX))
+        {
+            self.add_grant_note(grant, &outcome.to_string());
         }
     }
 
     /// Erases the secret and notifies consumers, unless a revocation already did.
-    fn prove_ended(&mut self, grant: &mut Grant) {
+    fn mark_grant_refused(&mut self, grant: &mut Grant) {
         grant.refused = Some(self.now());
         grant.sealed = None;
         if grant.ended_revision.is_none() {
@@ -398,21 +409,23 @@ impl State {
         }
     }
 
-    fn grant_retry(&self, grant: &Grant, before: GrantStage, outcome: &StepOutcome) -> Retry {
+    fn grant_retry(&self, grant: &Grant, before: GrantStage, outcome: &StepOutcome) -> RetryState {
         let (old, now) = (&grant.progress.retry, self.now());
         match outcome {
             StepOutcome::Failed { failure, retry_after } if grant.stage == before => {
-                old.failed(&bearable(failure), now, *retry_after)
+                old.after_failure(&truncate_failure(failure), now, *retry_after)
             }
-            StepOutcome::Failed { failure, .. } => Retry { last: Some(bearable(failure)), ..old.reset() },
-            StepOutcome::StillLive { retry_after, .. } => old.inconclusive(now, *retry_after),
-            StepOutcome::Unknown { .. } if grant.stage != before => old.inconclusive(now, Span(0)),
-            StepOutcome::Unknown { .. } => old.inconclusive(now, old.lost_wait()),
+            StepOutcome::Failed { failure, .. } => {
+                RetryState { last: Some(truncate_failure(failure)), ..old.reset() }
+            }
+            StepOutcome::StillLive { retry_after, .. } => old.after_inconclusive(now, *retry_after),
+            StepOutcome::Unknown { .. } if grant.stage != before => old.after_inconclusive(now, Span(0)),
+            StepOutcome::Unknown { .. } => old.after_inconclusive(now, old.lost_attempt_backoff()),
             StepOutcome::Probed(probed) => match probed.candidate {
                 Liveness::Live => old.reset(),
-                Liveness::Unknown => old.inconclusive(now, probed.retry_after),
+                Liveness::Unknown => old.after_inconclusive(now, probed.retry_after),
                 Liveness::Refused | Liveness::Absent => {
-                    Retry { not_before: now.plus(old.lost_wait()), ..old.clone() }
+                    RetryState { not_before: now.plus(old.lost_attempt_backoff()), ..old.clone() }
                 }
             },
             StepOutcome::Prepared { .. }
@@ -425,7 +438,7 @@ impl State {
     }
 
     /// Refuses a requester whose earlier grant is overdue for review.
-    fn check_reviewed(&self, actor: &str) -> Result<(), Refusal> {
+    fn check_no_overdue_review(&self, actor: &str) -> Result<(), Refusal> {
         if self.level() < Level::THIRD {
             return Ok(());
         }
@@ -435,7 +448,7 @@ impl State {
                 && row
                     .ended
                     .as_ref()
-                    .is_some_and(|(_, at)| at.plus(caps::GRANT_REVIEWED_WITHIN) <= self.now())
+                    .is_some_and(|(_, at)| at.plus(caps::GRANT_REVIEW_DEADLINE) <= self.now())
         };
         let overdue =
             self.grants.values().filter(is_overdue).find(|row| self.is_same_person(&row.requester, actor));
@@ -445,18 +458,22 @@ impl State {
         })
     }
 
-    pub(crate) fn finish_early(&mut self, mut grant: Grant, end: GrantEnd) -> Outcome {
+    pub(crate) fn end_grant_early(&mut self, mut grant: Grant, end: GrantEnd) -> CommandOutcome {
         if grant.ended.is_some() {
             return refuse(Code::WrongStage, format!("{} is ending already", grant.id));
         }
-        self.move_grant(&mut grant, GrantEvent::Over)?;
-        grant.progress.call_off();
+        self.transition_grant(&mut grant, GrantEvent::Ended)?;
+        grant.progress.cancel_attempt();
         grant.ended = Some((end, self.now()));
         self.write_grant(grant);
         Ok(CommandEffect::Changed)
     }
 
-    pub(in crate::process) fn move_grant(&self, grant: &mut Grant, event: GrantEvent) -> Result<(), Refusal> {
+    pub(in crate::process) fn transition_grant(
+        &self,
+        grant: &mut Grant,
+        event: GrantEvent,
+    ) -> Result<(), Refusal> {
         match transition(grant.stage, event) {
             Ok(stage) => {
                 grant.stage = stage;
@@ -466,7 +483,7 @@ impl State {
         }
     }
 
-    fn others_grant(&self, actor: &str, id: GrantId, verb: &str) -> Result<Grant, Refusal> {
+    fn grant_of_other_requester(&self, actor: &str, id: GrantId, verb: &str) -> Result<Grant, Refusal> {
         let grant = self.known_grant(id)?;
         if self.may_be_same_person(&grant.requester, actor) {
             return refuse(
@@ -485,18 +502,18 @@ impl State {
 
     pub(in crate::process) fn write_grant(&mut self, grant: Grant) {
         let (id, ended) = (grant.id, grant.stage.is_terminal());
-        self.timed(Timer::Job(Job::Grant(id)), |state| state.grants.put(id, grant));
+        self.write_with_timer(Timer::Job(Job::Grant(id)), |state| state.grants.put(id, grant));
         if ended {
-            self.forget_grants(id.is_lease());
+            self.prune_finished_grants(id.is_lease());
         }
     }
 
-    /// Removes the oldest finished grants beyond [`caps::ENDED_GRANTS`]. Leases are counted separately.
-    fn forget_grants(&mut self, leases: bool) {
+    /// Removes the oldest finished grants beyond [`caps::MAX_ENDED_GRANTS`]. Leases are counted separately.
+    fn prune_finished_grants(&mut self, leases: bool) {
         let is_over = |row: &&Grant| row.id.is_lease() == leases && row.stage.is_terminal();
         let ended: Vec<GrantId> = self.grants.values().filter(is_over).map(|row| row.id).collect();
-        for oldest in ended.iter().take(ended.len().saturating_sub(caps::ENDED_GRANTS)) {
-            self.keep_login(*oldest);
+        for oldest in ended.iter().take(ended.len().saturating_sub(caps::MAX_ENDED_GRANTS)) {
+            self.archive_login(*oldest);
             self.grants.remove(oldest);
             self.login_usages.remove(oldest);
             self.origins.remove(oldest);

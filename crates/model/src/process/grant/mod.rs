@@ -8,12 +8,12 @@ use crate::{
     caps,
     name::{GrantId, RevocationId, TargetName},
     process::{
-        Process,
-        attempt::{FailureClass, Liveness, Progress, Step},
+        JobProcess,
+        attempt::{FailureClass, Liveness, Step, StepProgress},
         envelope::{Envelope, ExpiringKey},
         lease::Lease,
     },
-    resource::permissions::Permissions,
+    resource::permissions::LeasePermissions,
     sealed::Ciphertext,
     stored,
     table::Row,
@@ -49,7 +49,7 @@ pub struct Grant {
     pub sealed: Option<Ciphertext>,
     /// When the secret was revealed to the requester, which happens at most once.
     pub revealed: Option<Time>,
-    pub progress: Progress,
+    pub progress: StepProgress,
     /// Why the grant ended, and when its teardown began.
     pub ended: Option<(GrantEnd, Time)>,
     /// When a test login was refused.
@@ -58,7 +58,7 @@ pub struct Grant {
     pub ended_revision: Option<u64>,
     /// The revocation that ended the grant, if any.
     pub revocation: Option<RevocationId>,
-    pub review: Option<Review>,
+    pub review: Option<GrantReview>,
     /// Why activation failed, and what was left behind at the target. The list is bounded.
     pub notes: Vec<String>,
     /// Set if the grant is a workload's lease and not a person's grant.
@@ -66,7 +66,7 @@ pub struct Grant {
     /// Set if the login is split into shares among holders and never revealed.
     pub envelope: Option<Box<Envelope>>,
     /// The permissions that the template allowed when the lease was issued. They are used instead of a role.
-    pub may: Option<Box<Permissions>>,
+    pub may: Option<Box<LeasePermissions>>,
     /// When the target reported that the envelope was opened. The login works for another [`caps::ENVELOPE_GRACE`].
     #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_4")]
     pub opened: Option<Time>,
@@ -80,17 +80,17 @@ impl Row for Grant {
     const TAG: u8 = 11;
     const IN_LEDGER: bool = true;
 
-    fn sealed(&self) -> Option<&Ciphertext> {
+    fn sealed_secret(&self) -> Option<&Ciphertext> {
         self.sealed.as_ref()
     }
 }
 
-impl Process for Grant {
-    fn progress(&self) -> &Progress {
+impl JobProcess for Grant {
+    fn progress(&self) -> &StepProgress {
         &self.progress
     }
 
-    fn progress_mut(&mut self) -> &mut Progress {
+    fn progress_mut(&mut self) -> &mut StepProgress {
         &mut self.progress
     }
 
@@ -102,21 +102,21 @@ impl Process for Grant {
         STEP_TIMEOUT
     }
 
-    fn is_over(&self) -> bool {
+    fn is_finished(&self) -> bool {
         self.stage.is_terminal()
     }
 
-    fn is_pressing(&self) -> bool {
+    fn is_urgent(&self) -> bool {
         true
     }
 
-    fn changes_at(&self, _: bool) -> Option<Time> {
-        self.ends_by_itself()
+    fn next_change_at(&self, _: bool) -> Option<Time> {
+        self.stage_expires_at()
     }
 }
 
 impl Grant {
-    pub(super) fn asked(
+    pub(super) fn new_request(
         id: GrantId,
         requester: &str,
         target: &TargetName,
@@ -139,7 +139,7 @@ impl Grant {
             principal: None,
             sealed: None,
             revealed: None,
-            progress: Progress::default(),
+            progress: StepProgress::default(),
             ended: None,
             refused: None,
             ended_revision: None,
@@ -177,9 +177,9 @@ impl Grant {
 
     /// When the current stage expires.
     #[must_use]
-    pub fn ends_by_itself(&self) -> Option<Time> {
+    pub fn stage_expires_at(&self) -> Option<Time> {
         match self.stage {
-            GrantStage::Requested => Some(self.requested.plus(caps::REQUEST_LAPSES_AFTER)),
+            GrantStage::Requested => Some(self.requested.plus(caps::GRANT_REQUEST_TTL)),
             GrantStage::Prepare | GrantStage::Install | GrantStage::Uncertain | GrantStage::Active => {
                 self.expires
             }
@@ -208,7 +208,7 @@ pub enum GrantEnd {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Review {
+pub struct GrantReview {
     /// The reviewer, who is never the requester.
     pub by: String,
     pub at: Time,
@@ -288,7 +288,7 @@ impl GrantStage {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum GrantEvent {
     Approved,
-    Refused,
+    Denied,
     Lapsed,
     /// The stage's step took effect.
     Done,
@@ -301,7 +301,7 @@ pub enum GrantEvent {
     /// The retired user can still log in.
     StillLive,
     /// The grant expired, or was ended or revoked.
-    Over,
+    Ended,
     /// The grant was reviewed, or needs no review.
     Reviewed,
     /// The grant was extended, so the target must be updated.
@@ -311,18 +311,18 @@ pub enum GrantEvent {
 /// The state machine of a grant. Teardown is never abandoned: its steps are retried indefinitely.
 ///
 /// # Errors
-/// [`crate::process::rotation::Illegal`] when the pair is not in the table.
+/// [`crate::process::rotation::IllegalTransitionError`] when the pair is not in the table.
 pub fn transition(
     stage: GrantStage,
     event: GrantEvent,
-) -> Result<GrantStage, crate::process::rotation::Illegal> {
+) -> Result<GrantStage, crate::process::rotation::IllegalTransitionError> {
     use GrantEvent as E;
     use GrantStage as S;
 
     match (stage, event) {
         (S::Requested, E::Approved) => Ok(S::Prepare),
-        (S::Requested, E::Refused) => Ok(S::Denied),
-        (S::Requested, E::Lapsed | E::Over) => Ok(S::Lapsed),
+        (S::Requested, E::Denied) => Ok(S::Denied),
+        (S::Requested, E::Lapsed | E::Ended) => Ok(S::Lapsed),
 
         (S::Prepare, E::Done) => Ok(S::Install),
         (S::Install, E::Done) => Ok(S::Active),
@@ -341,18 +341,18 @@ pub fn transition(
             S::Prepare | S::Install | S::Uncertain,
             E::Failed(FailureClass::Retryable | FailureClass::Unreachable),
         ) => Ok(stage),
-        (S::Prepare | S::Install | S::Uncertain | S::Active, E::Over) => Ok(S::Retire),
+        (S::Prepare | S::Install | S::Uncertain | S::Active, E::Ended) => Ok(S::Retire),
 
         (S::Retire, E::Done) => Ok(S::Sever),
         (S::Sever, E::Done) => Ok(S::ProveRefused),
         (S::ProveRefused, E::Done) => Ok(S::Remove),
         (S::ProveRefused, E::StillLive) => Ok(S::Retire),
         (S::Remove, E::Done) => Ok(S::AwaitingReview),
-        (S::Retire | S::Sever | S::ProveRefused | S::Remove, E::Failed(_) | E::Lost | E::Over) => Ok(stage),
+        (S::Retire | S::Sever | S::ProveRefused | S::Remove, E::Failed(_) | E::Lost | E::Ended) => Ok(stage),
         (S::Prepare | S::Uncertain, E::Lost) => Ok(stage),
 
         (S::AwaitingReview, E::Reviewed) => Ok(S::Reviewed),
-        _ => Err(crate::process::rotation::Illegal),
+        _ => Err(crate::process::rotation::IllegalTransitionError),
     }
 }
 

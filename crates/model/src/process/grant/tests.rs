@@ -22,7 +22,7 @@ const STAGES: [GrantStage; 13] = [
 
 const COLUMNS: [(&str, GrantEvent); 18] = [
     ("approved", GrantEvent::Approved),
-    ("refused", GrantEvent::Refused),
+    ("refused", GrantEvent::Denied),
     ("lapsed", GrantEvent::Lapsed),
     ("done", GrantEvent::Done),
     ("retryable", GrantEvent::Failed(FailureClass::Retryable)),
@@ -36,7 +36,7 @@ const COLUMNS: [(&str, GrantEvent); 18] = [
     ("absent", GrantEvent::Probed(Liveness::Absent)),
     ("unknown", GrantEvent::Probed(Liveness::Unknown)),
     ("still", GrantEvent::StillLive),
-    ("over", GrantEvent::Over),
+    ("over", GrantEvent::Ended),
     ("reviewed", GrantEvent::Reviewed),
     ("renewed", GrantEvent::Renewed),
 ];
@@ -54,7 +54,7 @@ fn transitions_match_the_table() {
             let next = match transition(stage, event) {
                 Ok(next) if next == stage => "=",
                 Ok(next) => next.as_str(),
-                Err(crate::process::rotation::Illegal) => ".",
+                Err(crate::process::rotation::IllegalTransitionError) => ".",
             };
             write!(text, " {next:<15}").unwrap();
         }

@@ -4,47 +4,47 @@ use crate::{
     State, caps,
     feed::event::{EventKind, EventSubject, ReasonCode},
     process::{
-        attempt::{Job, PlaceStatus, Sight},
-        rotation::{Rotation, Stage},
+        attempt::{Job, PlaceStatus, VersionObservation},
+        rotation::{Rotation, RotationStage},
     },
     resource::credential::{Version, VersionState},
 };
 
 impl State {
-    pub(super) fn take_effect(&mut self, rotation: &mut Rotation, stage: Stage) {
+    pub(super) fn apply_stage_effects(&mut self, rotation: &mut Rotation, stage: RotationStage) {
         let now = self.now();
         match stage {
-            Stage::Verify => {
-                self.change_versions(rotation, rotation.to, |version| version.verified = Some(now))
+            RotationStage::Verify => {
+                self.update_versions(rotation, rotation.to, |version| version.verified = Some(now))
             }
-            Stage::Publish => self.publish(rotation),
-            Stage::Retire => self.change_versions(rotation, rotation.retiring.clone(), |version| {
+            RotationStage::Publish => self.publish_candidate(rotation),
+            RotationStage::Retire => self.update_versions(rotation, rotation.retiring.clone(), |version| {
                 version.state = version.state.max(VersionState::Revoked);
                 version.revoked.get_or_insert(now);
             }),
-            Stage::ProveRefused => {
-                self.finish_inherited(rotation);
-                self.destroy_retired(rotation);
-                self.owe_ends(rotation);
+            RotationStage::ProveRefused => {
+                self.mark_inherited_untested(rotation);
+                self.destroy_retired_versions(rotation);
+                self.schedule_pending_retirements(rotation);
             }
-            Stage::Rollback if rotation.reverting.is_some() => self.start_reverse_overlap(rotation),
-            Stage::Rollback => self.roll_back(rotation),
-            Stage::Prepare
-            | Stage::Install
-            | Stage::Uncertain
-            | Stage::Drain
-            | Stage::Sever
-            | Stage::Quarantined
-            | Stage::Settled
-            | Stage::Aborted => {}
+            RotationStage::Rollback if rotation.reverting.is_some() => self.start_reverse_overlap(rotation),
+            RotationStage::Rollback => self.roll_back_versions(rotation),
+            RotationStage::Prepare
+            | RotationStage::Install
+            | RotationStage::Uncertain
+            | RotationStage::Drain
+            | RotationStage::Sever
+            | RotationStage::Quarantined
+            | RotationStage::Settled
+            | RotationStage::Aborted => {}
         }
     }
 
-    fn publish(&mut self, rotation: &mut Rotation) {
+    fn publish_candidate(&mut self, rotation: &mut Rotation) {
         let Some(to) = rotation.to else { return };
         self.interrupt_jobs(rotation);
-        self.change_versions(rotation, Some(to), |version| version.state = VersionState::Active);
-        self.change_versions(rotation, rotation.from, |version| {
+        self.update_versions(rotation, Some(to), |version| version.state = VersionState::Active);
+        self.update_versions(rotation, rotation.from, |version| {
             if version.state == VersionState::Active {
                 version.state = VersionState::Tainted;
             }
@@ -58,13 +58,13 @@ impl State {
     }
 
     /// Erases the secrets of the old versions and notifies consumers, once the versions are proven to be refused.
-    fn destroy_retired(&mut self, rotation: &Rotation) {
+    fn destroy_retired_versions(&mut self, rotation: &Rotation) {
         let now = self.now();
         // A person's confirmation does not count as proof.
         let is_probed = self.target_of_job(Job::Rotation(rotation.id)).is_none_or(|it| !it.is_manual());
         for number in &rotation.retiring {
             let key = (rotation.credential.clone(), *number);
-            if self.versions.get(&key).is_some_and(Version::is_owed_an_end) {
+            if self.versions.get(&key).is_some_and(Version::needs_cleanup) {
                 continue;
             }
             let is_announced =
@@ -88,14 +88,14 @@ impl State {
 
     /// Restores the old version in the model after the target and the stores were rolled back. Notifies consumers if
     /// the new version had been published.
-    fn roll_back(&mut self, rotation: &mut Rotation) {
+    fn roll_back_versions(&mut self, rotation: &mut Rotation) {
         let now = self.now();
-        self.change_versions(rotation, rotation.to, |version| {
+        self.update_versions(rotation, rotation.to, |version| {
             version.state = VersionState::Destroyed;
             version.sealed = None;
             version.revoked.get_or_insert(now);
         });
-        self.change_versions(rotation, rotation.from, |version| {
+        self.update_versions(rotation, rotation.from, |version| {
             if version.state == VersionState::Tainted {
                 version.state = VersionState::Active;
             }
@@ -113,7 +113,7 @@ impl State {
                     None,
                     within,
                 );
-                self.change_versions(rotation, Some(to), |version| version.revoked_revision = announced_at);
+                self.update_versions(rotation, Some(to), |version| version.revoked_revision = announced_at);
             }
             if let Some(from) = rotation.from {
                 self.append_event(
@@ -128,15 +128,17 @@ impl State {
     }
 
     /// Records the status per place. A refused login counts as ended only where its sessions were terminated.
-    pub(super) fn note_places(&mut self, rotation: &Rotation, places: &[Sight]) {
+    pub(super) fn record_place_statuses(&mut self, rotation: &Rotation, places: &[VersionObservation]) {
         let numbers =
-            if rotation.stage == Stage::Verify { rotation.to.as_slice() } else { &rotation.retiring };
-        let is_proof = rotation.stage == Stage::ProveRefused;
-        self.change_versions(rotation, numbers.to_vec(), |version| {
+            if rotation.stage == RotationStage::Verify { rotation.to.as_slice() } else { &rotation.retiring };
+        let is_proof = rotation.stage == RotationStage::ProveRefused;
+        self.update_versions(rotation, numbers.to_vec(), |version| {
             let previous = std::mem::take(&mut version.places);
-            let observed =
-                places.iter().filter(|observation| observation.version == version.number).take(caps::PLACES);
-            version.places = observed.map(|observation| observation.at.clipped()).collect();
+            let observed = places
+                .iter()
+                .filter(|observation| observation.version == version.number)
+                .take(caps::MAX_PLACES);
+            version.places = observed.map(|observation| observation.at.truncated()).collect();
             for at in version.places.iter_mut().filter(|at| is_proof && at.found == PlaceStatus::Refused) {
                 if let Some(previous) =
                     previous.iter().find(|it| it.place == at.place && it.found == PlaceStatus::NotReached)
@@ -147,7 +149,7 @@ impl State {
         });
     }
 
-    pub(crate) fn change_versions(
+    pub(crate) fn update_versions(
         &mut self,
         rotation: &Rotation,
         numbers: impl IntoIterator<Item = u32>,

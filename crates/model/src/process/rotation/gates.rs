@@ -5,11 +5,11 @@ use crate::{
     State,
     level::Level,
     name::RotationId,
-    process::rotation::{Rotation, Stage},
+    process::rotation::{Rotation, RotationStage},
     resource::{
         consumer::Consumer,
         credential::{Credential, Version},
-        schedule::OverlapEnd,
+        schedule::OverlapEndAction,
     },
     time::Span,
 };
@@ -22,7 +22,7 @@ impl State {
     #[must_use]
     pub fn overdue_versions_of(&self, credential: &Credential) -> &[u32] {
         let is_overdue = |rotation: &&Rotation| {
-            rotation.stage == Stage::Drain && rotation.is_closing_gate_connections
+            rotation.stage == RotationStage::Drain && rotation.is_closing_gate_connections
                 || is_held_in_drain(rotation) && rotation.drain_until.is_some_and(|end| end <= self.now())
         };
         self.open_rotation_of(credential).filter(is_overdue).map_or(&[], |rotation| &rotation.retiring)
@@ -33,7 +33,7 @@ impl State {
     pub fn replaced_version_of(&self, credential: &Credential) -> Option<&Version> {
         let rotation = self.open_rotation_of(credential)?;
         let overlaps = credential.strategy.has_overlap()
-            && (rotation.stage == Stage::Drain || is_held_in_drain(rotation));
+            && (rotation.stage == RotationStage::Drain || is_held_in_drain(rotation));
         let number =
             self.version_in_use(rotation).filter(|it| overlaps && !self.is_held(&credential.name, *it))?;
         self.versions.get(&(credential.name.clone(), number))
@@ -41,8 +41,8 @@ impl State {
 
     /// Extends an expired overlap once, if it waits only for gates that can use the new version. Returns whether it
     /// was extended.
-    pub(super) fn let_gates_close(&mut self, id: RotationId) -> bool {
-        let Some(rotation) = self.rotations.get(&id).filter(|row| row.stage == Stage::Drain) else {
+    pub(super) fn extend_overlap_for_gates(&mut self, id: RotationId) -> bool {
+        let Some(rotation) = self.rotations.get(&id).filter(|row| row.stage == RotationStage::Drain) else {
             return false;
         };
         let can_close = |consumer: &Consumer| {
@@ -52,19 +52,19 @@ impl State {
         let is_due = self.level() >= Level::FOURTH
             && !rotation.is_closing_gate_connections
             && rotation.drain_until.is_some_and(|end| end <= self.now())
-            && self.overlap_end_of(rotation) != OverlapEnd::Retire
-            && self.awaited_by(rotation).next().is_some()
-            && self.awaited_by(rotation).all(can_close);
+            && self.overlap_end_of(rotation) != OverlapEndAction::Retire
+            && self.awaited_consumers(rotation).next().is_some()
+            && self.awaited_consumers(rotation).all(can_close);
         if is_due {
             let mut rotation = rotation.clone();
-            self.note(
+            self.add_history_entry(
                 &mut rotation,
                 "`overlapMax` has passed: gates close the connections that could not move".to_owned(),
             );
             rotation.drain_until = Some(self.now().plus(GATE_CLOSE_WAIT));
             (rotation.is_closing_gate_connections, rotation.is_acknowledged, rotation.held_until) =
                 (true, false, None);
-            rotation.progress.call_off();
+            rotation.progress.cancel_attempt();
             self.write_rotation(rotation);
         }
         is_due
@@ -76,5 +76,6 @@ impl State {
 }
 
 fn is_held_in_drain(rotation: &Rotation) -> bool {
-    rotation.stage == Stage::Quarantined && rotation.order.next(rotation.passed) == Stage::Drain
+    rotation.stage == RotationStage::Quarantined
+        && rotation.order.next_stage(rotation.passed) == RotationStage::Drain
 }

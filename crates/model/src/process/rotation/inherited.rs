@@ -3,31 +3,38 @@
 
 use crate::{
     State,
-    feed::event::{ReasonCode, Revoke, Subject},
+    feed::event::{CreateRevocation, ReasonCode, RevocationSubject},
     finding::Kind,
     level::Level,
     name::CredentialName,
     process::{
-        attempt::{AtPlace, PlaceStatus, Sight},
+        attempt::{PlaceObservation, PlaceStatus, VersionObservation},
         rotation::Rotation,
     },
     resource::credential::{Credential, Version, VersionState},
 };
 
 /// The version number under which a worker reports an inherited login that it could not disable.
-pub const INHERITED: u32 = 0;
+pub const INHERITED_VERSION: u32 = 0;
 
 impl State {
     /// The inherited users of each credential that `command` revokes as a whole.
-    pub(crate) fn inherited_by(&self, command: &Revoke) -> Vec<(CredentialName, Vec<String>)> {
+    pub(crate) fn inherited_users_revoked_by(
+        &self,
+        command: &CreateRevocation,
+    ) -> Vec<(CredentialName, Vec<String>)> {
         if self.level() < Level::THIRD || command.code == ReasonCode::Hold {
             return Vec::new();
         }
         let rows: Vec<&Credential> = match &command.subject {
-            Subject::Credential(name) => self.credentials.get(name).into_iter().collect(),
-            Subject::Credentials(names) => names.iter().filter_map(|it| self.credentials.get(it)).collect(),
-            Subject::Identity(name) => self.credentials.values().filter(|it| it.identity == *name).collect(),
-            Subject::Version(..) | Subject::Grant(_) => Vec::new(),
+            RevocationSubject::Credential(name) => self.credentials.get(name).into_iter().collect(),
+            RevocationSubject::Credentials(names) => {
+                names.iter().filter_map(|it| self.credentials.get(it)).collect()
+            }
+            RevocationSubject::Identity(name) => {
+                self.credentials.values().filter(|it| it.identity == *name).collect()
+            }
+            RevocationSubject::Version(..) | RevocationSubject::Grant(_) => Vec::new(),
         };
         let found = rows.into_iter().map(|row| (row.name.clone(), self.inherited_users(row)));
         found.filter(|(_, users)| !users.is_empty()).collect()
@@ -50,9 +57,9 @@ impl State {
     }
 
     /// Whether the last version was revoked with the whole credential, which also disabled the inherited users.
-    pub(crate) fn was_ended_as_a_whole(&self, name: &CredentialName) -> bool {
+    pub(crate) fn was_revoked_entirely(&self, name: &CredentialName) -> bool {
         self.versions_of(name).next_back().is_some_and(|last| {
-            let version_only = Subject::Version(name.clone(), last.number);
+            let version_only = RevocationSubject::Version(name.clone(), last.number);
             last.revoked_revision.is_some()
                 && !self.revocations.values().any(|row| row.subject == version_only)
         })
@@ -68,7 +75,7 @@ impl State {
     }
 
     /// Makes the rotation that retires the revoked versions also disable these users.
-    pub(crate) fn close_inherited(&mut self, credential: &CredentialName, users: Vec<String>) {
+    pub(crate) fn queue_inherited_users(&mut self, credential: &CredentialName, users: Vec<String>) {
         let id = self.credentials.get(credential).and_then(|row| row.rotation);
         let Some(mut rotation) = id.and_then(|id| self.rotations.get(&id)).cloned() else { return };
         rotation.inherited.extend(users);
@@ -78,27 +85,32 @@ impl State {
     }
 
     /// Raises a finding for each inherited login that a worker could not disable.
-    pub(in crate::process) fn note_unclosed(&mut self, rotation: &Rotation, observations: &[Sight]) {
+    pub(in crate::process) fn raise_inherited_login_findings(
+        &mut self,
+        rotation: &Rotation,
+        observations: &[VersionObservation],
+    ) {
         let Some(row) = self.credentials.get(&rotation.credential).cloned() else { return };
-        for observation in observations.iter().filter(|observation| observation.version == INHERITED) {
-            let AtPlace { place, note, .. } = observation.at.clipped();
+        for observation in observations.iter().filter(|observation| observation.version == INHERITED_VERSION)
+        {
+            let PlaceObservation { place, note, .. } = observation.at.truncated();
             let text = format!("`{place}` may still log in at `{}`, end it there: {note}", row.target);
             let object = format!("credential/{}/{place}", row.name);
-            self.note_finding_at(&row.target, Some(&row.identity), Kind::EndOutstanding, &object, text);
+            self.record_finding_at(&row.target, Some(&row.identity), Kind::EndOutstanding, &object, text);
         }
     }
 
     /// Records that the versions without a secret could not be tested.
-    pub(in crate::process) fn finish_inherited(&mut self, rotation: &mut Rotation) {
+    pub(in crate::process) fn mark_inherited_untested(&mut self, rotation: &mut Rotation) {
         let users = std::mem::take(&mut rotation.inherited);
         if users.is_empty() {
             return;
         }
-        self.change_versions(rotation, rotation.retiring.clone(), |version| {
+        self.update_versions(rotation, rotation.retiring.clone(), |version| {
             if version.sealed.is_none() && users.contains(&version.principal) {
                 let note = "Revolve never had its password, and cannot try it".to_owned();
                 let place = version.principal.clone();
-                version.places = vec![AtPlace { place, found: PlaceStatus::CannotBeAsked, note }];
+                version.places = vec![PlaceObservation { place, found: PlaceStatus::CannotBeAsked, note }];
             }
         });
     }

@@ -10,10 +10,10 @@ use crate::{
     process::{
         Job,
         consumer_job::ConsumerJob,
-        rotation::{Cause, Rotation, Stage},
+        rotation::{Rotation, RotationCause, RotationStage},
     },
     refusal::{Code, Refusal},
-    resource::{credential::Credential, schedule::OverlapEnd},
+    resource::{credential::Credential, schedule::OverlapEndAction},
     time::{Span, Time},
 };
 
@@ -21,21 +21,21 @@ impl State {
     /// The jobs that keep a rotation in its current stage.
     pub fn jobs_awaited_by<'a>(&'a self, rotation: &'a Rotation) -> impl Iterator<Item = &'a ConsumerJob> {
         self.jobs_of(&rotation.credential).filter(move |job| {
-            let is_awaited = if rotation.stage == Stage::Prepare {
+            let is_awaited = if rotation.stage == RotationStage::Prepare {
                 let current = self.credentials.get(&job.credential).and_then(|row| row.current);
-                current == Some(job.version) && self.may_be_deferred(rotation)
+                current == Some(job.version) && self.may_wait_for_jobs(rotation)
             } else {
-                rotation.stage == Stage::Drain && self.is_hit_by_end_of_overlap(rotation, job)
+                rotation.stage == RotationStage::Drain && self.is_affected_by_overlap_end(rotation, job)
             };
-            is_awaited && self.has_login(job)
+            is_awaited && self.is_job_version_live(job)
         })
     }
 
-    fn may_be_deferred(&self, rotation: &Rotation) -> bool {
-        rotation.cause != Cause::Revoked && self.now() < self.deferred_until(rotation)
+    fn may_wait_for_jobs(&self, rotation: &Rotation) -> bool {
+        rotation.cause != RotationCause::Revoked && self.now() < self.job_wait_deadline(rotation)
     }
 
-    fn deferred_until(&self, rotation: &Rotation) -> Time {
+    fn job_wait_deadline(&self, rotation: &Rotation) -> Time {
         let declared = self.schedule_of(&rotation.credential).map(|row| row.job_wait);
         rotation.started.plus(declared.filter(|wait| *wait > Span(0)).unwrap_or(caps::JOB_WAIT))
     }
@@ -43,13 +43,14 @@ impl State {
     /// Whether ending the overlap would break `job`. A job on the new version is also affected if sessions are
     /// terminated by user or if the rotation rolls back. It counts only if it started before the overlap expired,
     /// because consecutive jobs would otherwise extend the overlap forever.
-    fn is_hit_by_end_of_overlap(&self, rotation: &Rotation, job: &ConsumerJob) -> bool {
+    fn is_affected_by_overlap_end(&self, rotation: &Rotation, job: &ConsumerJob) -> bool {
         if rotation.retiring.contains(&job.version) {
             return true;
         }
         let Some(end) = rotation.drain_until.filter(|end| job.started < *end) else { return false };
-        let is_unfinished = || self.awaited_by(rotation).next().is_some() || !rotation.used_by.is_empty();
-        let rolls_back = self.overlap_end_of(rotation) == OverlapEnd::Abort && end <= self.now();
+        let is_unfinished =
+            || self.awaited_consumers(rotation).next().is_some() || !rotation.used_by.is_empty();
+        let rolls_back = self.overlap_end_of(rotation) == OverlapEndAction::Abort && end <= self.now();
         rolls_back && is_unfinished() || self.retires_user_of(rotation, job.version)
     }
 
@@ -60,49 +61,50 @@ impl State {
     }
 
     /// Must be called after the jobs of a credential have changed.
-    pub(in crate::process) fn check_jobs_of(&mut self, credential: &CredentialName) {
+    pub(in crate::process) fn on_jobs_changed(&mut self, credential: &CredentialName) {
         if let Some(id) = self.credentials.get(credential).and_then(|row| row.rotation) {
-            self.check_waits(id);
+            self.recheck_rotation_waits(id);
         }
     }
 
     /// Must be called after `jobWait` may have changed.
-    pub(crate) fn review_job_wait(&mut self, credential: &CredentialName) {
+    pub(crate) fn recheck_job_wait(&mut self, credential: &CredentialName) {
         let rotation = self.credentials.get(credential).and_then(|row| self.rotations.get(&row.rotation?));
-        if let Some(id) = rotation.filter(|row| row.stage == Stage::Prepare).map(|row| row.id) {
-            self.wait_for_jobs(id);
+        if let Some(id) = rotation.filter(|row| row.stage == RotationStage::Prepare).map(|row| row.id) {
+            self.update_job_wait(id);
         }
     }
 
     /// Rechecks whether a rotation must wait for jobs or consumers, and advances it if not.
-    pub(in crate::process) fn check_waits(&mut self, id: RotationId) {
-        if self.rotations.get(&id).is_some_and(|row| row.stage == Stage::Drain) {
+    pub(in crate::process) fn recheck_rotation_waits(&mut self, id: RotationId) {
+        if self.rotations.get(&id).is_some_and(|row| row.stage == RotationStage::Drain) {
             self.check_drain(id);
         } else {
-            self.wait_for_jobs(id);
+            self.update_job_wait(id);
         }
     }
 
     /// Records until when a rotation waits for jobs. Returns whether it is waiting.
-    pub(super) fn wait_for_jobs(&mut self, id: RotationId) -> bool {
+    pub(super) fn update_job_wait(&mut self, id: RotationId) -> bool {
         let Some(rotation) = self.rotations.get(&id) else { return false };
         let last = self.jobs_awaited_by(rotation).max_by_key(|job| job.deadline());
-        let is_deferred = rotation.stage == Stage::Prepare;
-        let until = last.map(|job| if is_deferred { self.deferred_until(rotation) } else { job.deadline() });
+        let is_deferred = rotation.stage == RotationStage::Prepare;
+        let until =
+            last.map(|job| if is_deferred { self.job_wait_deadline(rotation) } else { job.deadline() });
         if until == rotation.job_wait_until {
             return until.is_some();
         }
         let mut rotation = rotation.clone();
         match (rotation.job_wait_until, last) {
             (None, Some(job)) => {
-                self.note(&mut rotation, format!("waits for {job}"));
-                rotation.progress.call_off();
+                self.add_history_entry(&mut rotation, format!("waits for {job}"));
+                rotation.progress.cancel_attempt();
                 rotation.is_acknowledged = false;
             }
-            (Some(_), None) if is_deferred && !self.may_be_deferred(&rotation) => {
-                self.note(&mut rotation, "`jobWait` is over".to_owned());
+            (Some(_), None) if is_deferred && !self.may_wait_for_jobs(&rotation) => {
+                self.add_history_entry(&mut rotation, "`jobWait` is over".to_owned());
             }
-            (Some(_), None) => self.note(&mut rotation, "waits for no job any more".to_owned()),
+            (Some(_), None) => self.add_history_entry(&mut rotation, "waits for no job any more".to_owned()),
             (None, None) | (Some(_), Some(_)) => {}
         }
         rotation.job_wait_until = until;
@@ -112,7 +114,7 @@ impl State {
 
     /// Drops the jobs that still run with the old version of a credential without overlap. They have lost their login.
     pub(super) fn interrupt_jobs(&mut self, rotation: &Rotation) {
-        if !self.credentials.get(&rotation.credential).is_some_and(has_one_value) {
+        if !self.credentials.get(&rotation.credential).is_some_and(has_no_overlap) {
             return;
         }
         let jobs = self.jobs_of(&rotation.credential).filter(|job| Some(job.version) == rotation.from);
@@ -121,7 +123,7 @@ impl State {
                 "{job} has lost its login: {} has replaced the only value of `{}`. Raise `jobWait`, or alternate two users",
                 rotation.id, job.credential
             );
-            self.drop_job(&job, Kind::JobInterrupted, "job.interrupt", text);
+            self.abandon_job(&job, Kind::JobInterrupted, "job.interrupt", text);
         }
     }
 
@@ -136,10 +138,10 @@ impl State {
         let rotation = credential.rotation.and_then(|id| self.rotations.get(&id));
         let overlaps = |row: &&Rotation| {
             let has_time = row.drain_until.is_some_and(|end| self.now() < end);
-            row.stage == Stage::Drain && has_time && !has_one_value(credential)
+            row.stage == RotationStage::Drain && has_time && !has_no_overlap(credential)
         };
         let overlap = rotation.filter(overlaps);
-        let is_behind = |row: &&Rotation| self.awaited_by(row).any(|it| it.name == *consumer);
+        let is_behind = |row: &&Rotation| self.awaited_consumers(row).any(|it| it.name == *consumer);
         let used = overlap.filter(is_behind).and_then(|row| self.version_in_use(row)).or(credential.current);
         let Some(version) = read.or(used) else {
             return refuse(Code::NoSecret, format!("credential `{name}` has no active version"));
@@ -149,7 +151,7 @@ impl State {
             let message = format!("version {version} of `{name}` is not in use: read the current one");
             return refuse(Code::NoSecret, message);
         }
-        if let Some(row) = rotation.filter(|row| self.is_about_to_hit(credential, row, version)) {
+        if let Some(row) = rotation.filter(|row| self.is_about_to_interrupt(credential, row, version)) {
             let message = format!("{} is changing the login of `{name}`: start the job in a moment", row.id);
             return refuse(Code::RotationInFlight, message);
         }
@@ -158,24 +160,29 @@ impl State {
 
     /// Whether a rotation has stopped waiting and is about to retire this version or terminate its sessions. A rotation
     /// that is failing or needs a person may take days, so it must not block jobs.
-    fn is_about_to_hit(&self, credential: &Credential, rotation: &Rotation, version: u32) -> bool {
+    fn is_about_to_interrupt(&self, credential: &Credential, rotation: &Rotation, version: u32) -> bool {
         let interrupts = match rotation.stage {
-            Stage::Prepare => has_one_value(credential) && !self.may_be_deferred(rotation),
-            Stage::Install | Stage::Uncertain | Stage::Verify | Stage::Publish => has_one_value(credential),
-            Stage::Retire | Stage::Sever => self.retires_user_of(rotation, version),
-            Stage::Rollback => rotation.to == Some(version) || has_one_value(credential),
-            Stage::Drain | Stage::ProveRefused | Stage::Quarantined | Stage::Settled | Stage::Aborted => {
-                false
-            }
+            RotationStage::Prepare => has_no_overlap(credential) && !self.may_wait_for_jobs(rotation),
+            RotationStage::Install
+            | RotationStage::Uncertain
+            | RotationStage::Verify
+            | RotationStage::Publish => has_no_overlap(credential),
+            RotationStage::Retire | RotationStage::Sever => self.retires_user_of(rotation, version),
+            RotationStage::Rollback => rotation.to == Some(version) || has_no_overlap(credential),
+            RotationStage::Drain
+            | RotationStage::ProveRefused
+            | RotationStage::Quarantined
+            | RotationStage::Settled
+            | RotationStage::Aborted => false,
         };
         let is_stuck = rotation.progress.retry.count > 0
             || rotation.refuted > 0
             || rotation.deferred_until.is_some()
             || self.is_observing();
-        interrupts && !is_stuck && self.waits_for_person(Job::Rotation(rotation.id)).is_none()
+        interrupts && !is_stuck && self.pending_manual_step(Job::Rotation(rotation.id)).is_none()
     }
 }
 
-const fn has_one_value(credential: &Credential) -> bool {
+const fn has_no_overlap(credential: &Credential) -> bool {
     !credential.strategy.has_overlap()
 }

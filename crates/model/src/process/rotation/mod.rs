@@ -5,17 +5,17 @@
 //!                    └ outcome unknown → probe → install again, or continue with verify
 //! any step → retry → quarantined        any stage before retire → rollback → aborted
 //! ```
-//! A revocation reverses the order ([`Order::RevokeFirst`]): retire, sever and prove come first, then prepare through
+//! A revocation reverses the order ([`RotationOrder::RevokeFirst`]): retire, sever and prove come first, then prepare through
 //! publish. If an unrevoked older version is still accepted after that, the rotation continues from drain with it.
 
-pub mod by_hand;
 pub(super) mod commands;
 mod effects;
 mod gates;
 pub(super) mod inherited;
 mod jobs;
+pub mod manual;
 pub(super) mod overlap;
-pub(super) mod owed;
+pub(super) mod pending_retirement;
 mod revert;
 mod untouched;
 
@@ -27,8 +27,8 @@ use crate::{
     mutations::{Mutation, is_mutated},
     name::{ConsumerName, CredentialName, RotationId, ScheduleName},
     process::{
-        Process,
-        attempt::{FailureClass, Liveness, Progress, Step},
+        JobProcess,
+        attempt::{FailureClass, Liveness, Step, StepProgress},
     },
     resource::schedule::RotationPolicy,
     stored,
@@ -36,8 +36,8 @@ use crate::{
     time::{Span, Time},
 };
 
-pub use by_hand::ConfirmStep;
 pub use commands::{AbortRotation, RetryRotation};
+pub use manual::ConfirmStep;
 pub use untouched::TargetChange;
 
 /// One run of a schedule, or one repair after a revocation.
@@ -45,16 +45,16 @@ pub use untouched::TargetChange;
 pub struct Rotation {
     pub id: RotationId,
     pub credential: CredentialName,
-    pub cause: Cause,
-    pub order: Order,
+    pub cause: RotationCause,
+    pub order: RotationOrder,
     pub from: Option<u32>,
     /// The candidate, once prepared.
     pub to: Option<u32>,
     /// The versions to retire.
     pub retiring: Vec<u32>,
-    pub stage: Stage,
+    pub stage: RotationStage,
     pub passed: CompletedStages,
-    pub progress: Progress,
+    pub progress: StepProgress,
     /// How often a retired version was found to still log in.
     pub refuted: u32,
     /// The revision of the event that announced the candidate.
@@ -105,22 +105,22 @@ impl Row for Rotation {
 impl Rotation {
     /// When the rotation entered its current stage.
     #[must_use]
-    pub fn last_moved(&self) -> Time {
+    pub fn stage_entered_at(&self) -> Time {
         self.history.last().map_or(self.started, |entry| entry.at)
     }
 }
 
-impl Process for Rotation {
-    fn progress(&self) -> &Progress {
+impl JobProcess for Rotation {
+    fn progress(&self) -> &StepProgress {
         &self.progress
     }
 
-    fn progress_mut(&mut self) -> &mut Progress {
+    fn progress_mut(&mut self) -> &mut StepProgress {
         &mut self.progress
     }
 
     fn step(&self) -> Option<Step> {
-        let is_watched = self.stage == Stage::Drain && self.is_acknowledged;
+        let is_watched = self.stage == RotationStage::Drain && self.is_acknowledged;
         let step = if is_watched { Some(Step::Watch) } else { self.stage.step() };
         step.filter(|_| self.job_wait_until.is_none() && self.deferred_until.is_none())
     }
@@ -129,24 +129,24 @@ impl Process for Rotation {
         self.policy.step_timeout
     }
 
-    fn is_over(&self) -> bool {
+    fn is_finished(&self) -> bool {
         self.stage.is_terminal()
     }
 
-    fn is_pressing(&self) -> bool {
-        self.cause == Cause::Revoked
+    fn is_urgent(&self) -> bool {
+        self.cause == RotationCause::Revoked
     }
 
-    fn changes_at(&self, is_observing: bool) -> Option<Time> {
+    fn next_change_at(&self, is_observing: bool) -> Option<Time> {
         let overlap = self.held_until.into_iter().chain(self.drain_until).min();
         let waits_until = self.job_wait_until.into_iter().chain(self.deferred_until).min();
-        let next = waits_until.or(overlap.filter(|_| self.stage == Stage::Drain));
-        next.filter(|_| !is_observing && !self.is_over())
+        let next = waits_until.or(overlap.filter(|_| self.stage == RotationStage::Drain));
+        next.filter(|_| !is_observing && !self.is_finished())
     }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Cause {
+pub enum RotationCause {
     /// A schedule became due at this time.
     Due {
         schedule: ScheduleName,
@@ -162,7 +162,7 @@ pub enum Cause {
 
 /// The order in which a rotation goes through its stages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Order {
+pub enum RotationOrder {
     /// Create the new version first, and retire the old one after the overlap.
     OverlapFirst,
     /// Retire the old version now, then create a new one.
@@ -171,9 +171,9 @@ pub enum Order {
     RevokeOnly,
 }
 
-impl Order {
-    fn stages(self) -> &'static [Stage] {
-        use Stage::{Drain, Install, Prepare, ProveRefused, Publish, Retire, Sever, Verify};
+impl RotationOrder {
+    fn stages(self) -> &'static [RotationStage] {
+        use RotationStage::{Drain, Install, Prepare, ProveRefused, Publish, Retire, Sever, Verify};
         match self {
             Self::OverlapFirst if is_mutated(Mutation::RetiredUnverified) => {
                 &[Prepare, Install, Drain, Retire, Sever, ProveRefused, Verify, Publish]
@@ -186,18 +186,20 @@ impl Order {
 
     /// The first stage not yet passed, or `Settled`. An install of unknown outcome is probed before it is repeated.
     #[must_use]
-    pub fn next(self, passed: CompletedStages) -> Stage {
-        let skipped = |stage| stage == Stage::Sever && is_mutated(Mutation::SessionsKept);
+    pub fn next_stage(self, passed: CompletedStages) -> RotationStage {
+        let skipped = |stage| stage == RotationStage::Sever && is_mutated(Mutation::SessionsKept);
         match self.stages().iter().copied().find(|stage| !passed.contains(*stage) && !skipped(*stage)) {
-            Some(Stage::Install) if passed.contains(Stage::Uncertain) => Stage::Uncertain,
+            Some(RotationStage::Install) if passed.contains(RotationStage::Uncertain) => {
+                RotationStage::Uncertain
+            }
             Some(stage) => stage,
-            None => Stage::Settled,
+            None => RotationStage::Settled,
         }
     }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum Stage {
+pub enum RotationStage {
     /// A candidate must be generated and sealed.
     Prepare,
     /// The target must be made to accept the candidate.
@@ -223,7 +225,7 @@ pub enum Stage {
     Aborted,
 }
 
-impl Stage {
+impl RotationStage {
     crate::enum_names! {
         Prepare = "prepare",
         Install = "install",
@@ -270,23 +272,23 @@ pub struct CompletedStages(u16);
 
 impl CompletedStages {
     #[must_use]
-    pub const fn with(self, stage: Stage) -> Self {
+    pub const fn with(self, stage: RotationStage) -> Self {
         Self(self.0 | 1 << stage as u16)
     }
 
     #[must_use]
-    pub const fn without(self, stage: Stage) -> Self {
+    pub const fn without(self, stage: RotationStage) -> Self {
         Self(self.0 & !(1 << stage as u16))
     }
 
     #[must_use]
-    pub const fn contains(self, stage: Stage) -> bool {
+    pub const fn contains(self, stage: RotationStage) -> bool {
         self.0 & (1 << stage as u16) != 0
     }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Event {
+pub enum RotationEvent {
     /// The stage's step took effect.
     Done,
     /// The step did not take effect. `exhausted` means that the policy's attempts are used up.
@@ -308,28 +310,28 @@ pub enum Event {
     /// A version was revoked, so the order was reversed.
     Reordered,
     /// A place with a pending retirement is still unreachable.
-    Unreached,
+    PlaceUnreachable,
     /// The old version is still in use.
     InUse,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Illegal;
+pub struct IllegalTransitionError;
 
 /// The state machine of a rotation. Returns the stage that follows `stage` on `event`, and the stages passed by then.
 ///
 /// # Errors
-/// [`Illegal`] when the pair is not in the table; the rotation stays as it is.
+/// [`IllegalTransitionError`] when the pair is not in the table; the rotation stays as it is.
 pub fn transition(
-    stage: Stage,
-    event: Event,
-    order: Order,
+    stage: RotationStage,
+    event: RotationEvent,
+    order: RotationOrder,
     passed: CompletedStages,
-) -> Result<(Stage, CompletedStages), Illegal> {
-    use Event as E;
-    use Stage as S;
+) -> Result<(RotationStage, CompletedStages), IllegalTransitionError> {
+    use RotationEvent as E;
+    use RotationStage as S;
 
-    let advance = |passed: CompletedStages| Ok((order.next(passed), passed));
+    let advance = |passed: CompletedStages| Ok((order.next_stage(passed), passed));
     match (stage, event) {
         (
             S::Prepare | S::Install | S::Verify | S::Publish | S::Retire | S::Sever | S::ProveRefused,
@@ -346,14 +348,16 @@ pub fn transition(
         (S::Uncertain, E::Probed(Liveness::Unknown)) => Ok((S::Uncertain, passed)),
 
         (working, E::Failed { class, exhausted }) if working.step().is_some() => {
-            Ok((if gives_up(class, exhausted) { S::Quarantined } else { stage }, passed))
+            Ok((if should_quarantine(class, exhausted) { S::Quarantined } else { stage }, passed))
         }
         (S::ProveRefused, E::StillLive { exhausted }) => Ok((
             if exhausted { S::Quarantined } else { S::Retire },
             passed.without(S::Retire).without(S::Sever),
         )),
 
-        (S::ProveRefused, E::Unreached) => Ok((S::Retire, passed.without(S::Retire).without(S::Sever))),
+        (S::ProveRefused, E::PlaceUnreachable) => {
+            Ok((S::Retire, passed.without(S::Retire).without(S::Sever)))
+        }
 
         (S::Drain, E::Drained) => advance(passed.with(S::Drain)),
         (S::Drain, E::InUse | E::Lost | E::Failed { .. }) => Ok((S::Drain, passed)),
@@ -362,7 +366,7 @@ pub fn transition(
         (
             S::Prepare | S::Install | S::Uncertain | S::Verify | S::Publish | S::Drain | S::Quarantined,
             E::AbortRequested,
-        ) if can_go_back(stage, order, passed) => Ok(if passed.contains(S::Prepare) {
+        ) if can_roll_back(stage, order, passed) => Ok(if passed.contains(S::Prepare) {
             (S::Rollback, passed.with(S::Rollback))
         } else {
             (S::Aborted, passed)
@@ -370,46 +374,50 @@ pub fn transition(
         (S::Quarantined, E::RetryRequested) if passed.contains(S::Rollback) => Ok((S::Rollback, passed)),
         (S::Quarantined, E::RetryRequested) => advance(passed),
         (open, E::Reordered) if !open.is_terminal() => {
-            advance(if passed.contains(S::Rollback) { turned_again(passed) } else { passed })
+            advance(if passed.contains(S::Rollback) { after_interrupted_rollback(passed) } else { passed })
         }
-        _ => Err(Illegal),
+        _ => Err(IllegalTransitionError),
     }
 }
 
 /// Whether the old version is still intact, so that a rollback is possible.
-fn can_go_back(stage: Stage, order: Order, passed: CompletedStages) -> bool {
+fn can_roll_back(stage: RotationStage, order: RotationOrder, passed: CompletedStages) -> bool {
     let upcoming = match stage {
-        Stage::Quarantined if passed.contains(Stage::Rollback) => Stage::Rollback,
-        Stage::Quarantined => order.next(passed),
-        Stage::Prepare
-        | Stage::Install
-        | Stage::Uncertain
-        | Stage::Verify
-        | Stage::Publish
-        | Stage::Drain
-        | Stage::Retire
-        | Stage::Sever
-        | Stage::ProveRefused
-        | Stage::Rollback
-        | Stage::Settled
-        | Stage::Aborted => stage,
+        RotationStage::Quarantined if passed.contains(RotationStage::Rollback) => RotationStage::Rollback,
+        RotationStage::Quarantined => order.next_stage(passed),
+        RotationStage::Prepare
+        | RotationStage::Install
+        | RotationStage::Uncertain
+        | RotationStage::Verify
+        | RotationStage::Publish
+        | RotationStage::Drain
+        | RotationStage::Retire
+        | RotationStage::Sever
+        | RotationStage::ProveRefused
+        | RotationStage::Rollback
+        | RotationStage::Settled
+        | RotationStage::Aborted => stage,
     };
-    let is_retiring = matches!(upcoming, Stage::Retire | Stage::Sever | Stage::ProveRefused);
-    matches!(order, Order::OverlapFirst) && !is_retiring
+    let is_retiring =
+        matches!(upcoming, RotationStage::Retire | RotationStage::Sever | RotationStage::ProveRefused);
+    matches!(order, RotationOrder::OverlapFirst) && !is_retiring
 }
 
 /// The passed stages after a revocation has interrupted a rollback. The state of the target is unknown, so the install
 /// becomes uncertain and the stages after it are repeated.
-const fn turned_again(passed: CompletedStages) -> CompletedStages {
-    let passed = passed.without(Stage::Rollback).without(Stage::Verify).without(Stage::Publish);
-    if passed.contains(Stage::Prepare) {
-        passed.without(Stage::Install).with(Stage::Uncertain)
+const fn after_interrupted_rollback(passed: CompletedStages) -> CompletedStages {
+    let passed = passed
+        .without(RotationStage::Rollback)
+        .without(RotationStage::Verify)
+        .without(RotationStage::Publish);
+    if passed.contains(RotationStage::Prepare) {
+        passed.without(RotationStage::Install).with(RotationStage::Uncertain)
     } else {
         passed
     }
 }
 
-const fn gives_up(class: FailureClass, exhausted: bool) -> bool {
+const fn should_quarantine(class: FailureClass, exhausted: bool) -> bool {
     match class {
         FailureClass::Retryable => exhausted,
         FailureClass::Unreachable => false,
@@ -420,7 +428,7 @@ const fn gives_up(class: FailureClass, exhausted: bool) -> bool {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HistoryEntry {
     pub at: Time,
-    pub stage: Stage,
+    pub stage: RotationStage,
     pub note: String,
 }
 

@@ -6,14 +6,14 @@ use crate::{
     name::{CredentialName, RotationId},
     process::{
         attempt::Job,
-        rotation::{Cause, Event, Order, Rotation, Stage, transition},
+        rotation::{Rotation, RotationCause, RotationEvent, RotationOrder, RotationStage, transition},
     },
-    resource::schedule::{OverlapEnd, RotationPolicy},
+    resource::schedule::{OverlapEndAction, RotationPolicy},
     state::Timer,
     time::Span,
 };
 
-const MOVED: &str = "every required consumer has moved";
+const ALL_SWITCHED_NOTE: &str = "every required consumer has moved";
 
 impl State {
     pub(crate) fn overlap_min_of(&self, credential: &CredentialName) -> Span {
@@ -35,49 +35,60 @@ impl State {
     }
 
     /// What happens at `overlapMax`. A halted rollout never loses its old login, and an abort is not aborted again.
-    pub(crate) fn overlap_end_of(&self, rotation: &Rotation) -> OverlapEnd {
+    pub(crate) fn overlap_end_of(&self, rotation: &Rotation) -> OverlapEndAction {
         match rotation.policy.on_overlap_end {
-            OverlapEnd::Retire if self.halting_instances(rotation, self.now()).next().is_some() => {
-                OverlapEnd::Hold
+            OverlapEndAction::Retire if self.halting_instances(rotation, self.now()).next().is_some() => {
+                OverlapEndAction::Hold
             }
-            OverlapEnd::Abort if rotation.is_reverted() => OverlapEnd::Hold,
-            declared @ (OverlapEnd::Retire | OverlapEnd::Hold | OverlapEnd::Abort) => declared,
+            OverlapEndAction::Abort if rotation.is_reverted() => OverlapEndAction::Hold,
+            declared @ (OverlapEndAction::Retire | OverlapEndAction::Hold | OverlapEndAction::Abort) => {
+                declared
+            }
         }
     }
 
     /// Ends the drain when all required consumers have acknowledged or the overlap has expired, unless a consumer job
     /// still needs it.
     pub(crate) fn check_drain(&mut self, id: RotationId) {
-        if self.wait_for_jobs(id) || self.let_gates_close(id) {
+        if self.update_job_wait(id) || self.extend_overlap_for_gates(id) {
             return;
         }
-        let Some(rotation) = self.rotations.get(&id).filter(|row| row.stage == Stage::Drain) else { return };
+        let Some(rotation) = self.rotations.get(&id).filter(|row| row.stage == RotationStage::Drain) else {
+            return;
+        };
         let missing: Vec<String> =
-            self.awaited_by(rotation).map(|consumer| consumer.name.to_string()).collect();
+            self.awaited_consumers(rotation).map(|consumer| consumer.name.to_string()).collect();
         let is_expired = rotation.drain_until.is_some_and(|end| end <= self.now());
         if rotation.held_until.is_some_and(|end| end > self.now()) {
             return;
         }
-        let has_no_consumers = self.level() >= Level::SECOND && self.is_waited_out(rotation);
+        let has_no_consumers = self.level() >= Level::SECOND && self.runs_full_overlap(rotation);
         if has_no_consumers && !is_expired {
-            return self.end_least_overlap(id);
+            return self.end_min_overlap(id);
         }
         let is_used = !rotation.used_by.is_empty();
-        if missing.is_empty() && !has_no_consumers && !is_expired && self.tells_use(rotation) {
-            return self.ask_for_use(id);
+        if missing.is_empty() && !has_no_consumers && !is_expired && self.can_detect_old_version_use(rotation)
+        {
+            return self.start_watching_old_version(id);
         }
         let (event, note) = match (missing.is_empty(), is_expired, self.overlap_end_of(rotation)) {
-            (true, _, _) if has_no_consumers => (Event::Drained, "the overlap is over".to_owned()),
-            (true, _, _) if !is_used => (Event::Drained, MOVED.to_owned()),
-            (false, false, _) => return self.end_least_overlap(id),
+            (true, _, _) if has_no_consumers => (RotationEvent::Drained, "the overlap is over".to_owned()),
+            (true, _, _) if !is_used => (RotationEvent::Drained, ALL_SWITCHED_NOTE.to_owned()),
+            (false, false, _) => return self.end_min_overlap(id),
             (_, _, policy) => {
                 let (event, verdict) = match policy {
-                    OverlapEnd::Retire => (Event::Drained, "retired all the same, as its policy says"),
-                    OverlapEnd::Hold if policy == rotation.policy.on_overlap_end => {
-                        (Event::Held, "held for a decision, as its policy says")
+                    OverlapEndAction::Retire => {
+                        (RotationEvent::Drained, "retired all the same, as its policy says")
                     }
-                    OverlapEnd::Hold => (Event::Held, "held for a decision, to keep applications running"),
-                    OverlapEnd::Abort => (Event::AbortRequested, "rolled back, as its policy says"),
+                    OverlapEndAction::Hold if policy == rotation.policy.on_overlap_end => {
+                        (RotationEvent::Held, "held for a decision, as its policy says")
+                    }
+                    OverlapEndAction::Hold => {
+                        (RotationEvent::Held, "held for a decision, to keep applications running")
+                    }
+                    OverlapEndAction::Abort => {
+                        (RotationEvent::AbortRequested, "rolled back, as its policy says")
+                    }
                 };
                 let why = match missing.is_empty() {
                     true => format!("overlap over while the old version is in use ({})", rotation.used_by),
@@ -91,69 +102,69 @@ impl State {
         let Ok((next, passed)) = transition(rotation.stage, event, rotation.order, rotation.passed) else {
             return;
         };
-        self.note(&mut rotation, note.clone());
-        rotation.progress.call_off();
+        self.add_history_entry(&mut rotation, note.clone());
+        rotation.progress.cancel_attempt();
         (rotation.is_acknowledged, rotation.used_by) = (false, String::new());
         rotation.passed = passed;
-        let rolls_back = event == Event::AbortRequested;
+        let rolls_back = event == RotationEvent::AbortRequested;
         rotation.progress.retry = if rolls_back {
-            rotation.progress.retry.after_calling_off(None)
+            rotation.progress.retry.after_cancelling(None)
         } else {
             rotation.progress.retry.reset()
         };
-        self.enter(rotation, next);
-        self.record_effect(before, "rotation.drain", format!("rotation/{id}"), note);
+        self.enter_rotation_stage(rotation, next);
+        self.audit_system_change(before, "rotation.drain", format!("rotation/{id}"), note);
     }
 
     /// Whether the old version can still be in use, so that the target may be able to report its users.
-    fn tells_use(&self, rotation: &Rotation) -> bool {
+    fn can_detect_old_version_use(&self, rotation: &Rotation) -> bool {
         self.level() >= Level::THIRD
             && self.credentials.get(&rotation.credential).is_some_and(|row| row.strategy.has_overlap())
     }
 
     /// Starts querying the target for users of the old version, once every required consumer has acknowledged.
-    fn ask_for_use(&mut self, id: RotationId) {
+    fn start_watching_old_version(&mut self, id: RotationId) {
         let Some(mut rotation) = self.rotations.get(&id).filter(|row| !row.is_acknowledged).cloned() else {
             return;
         };
-        self.note(&mut rotation, MOVED.to_owned());
+        self.add_history_entry(&mut rotation, ALL_SWITCHED_NOTE.to_owned());
         (rotation.is_acknowledged, rotation.held_until) = (true, None);
         self.write_rotation(rotation);
     }
 
     /// Clears the minimum overlap after it has passed, while something else keeps the overlap going.
-    fn end_least_overlap(&mut self, id: RotationId) {
+    fn end_min_overlap(&mut self, id: RotationId) {
         let has_changed = |row: &&Rotation| row.held_until.is_some() || row.is_acknowledged;
         if let Some(mut rotation) = self.rotations.get(&id).filter(has_changed).cloned() {
             rotation.held_until = None;
             if std::mem::take(&mut rotation.is_acknowledged) {
-                rotation.progress.call_off();
+                rotation.progress.cancel_attempt();
             }
             self.write_rotation(rotation);
         }
     }
 
     /// Whether the overlap runs its full length because no consumer is registered to acknowledge.
-    fn is_waited_out(&self, rotation: &Rotation) -> bool {
+    fn runs_full_overlap(&self, rotation: &Rotation) -> bool {
         let Some(credential) = self.credentials.get(&rotation.credential) else { return false };
         credential.strategy.has_overlap()
             && !rotation.is_reverted()
-            && self.asked_of(rotation).next().is_none()
+            && self.required_consumers_of(rotation).next().is_none()
     }
 
     /// Starts the next rotation of a credential. If the previous one is only waiting for its overlap to expire, the new
     /// rotation takes over its old version and retires that first.
-    pub(crate) fn next_rotation(
+    pub(crate) fn start_next_rotation(
         &mut self,
         credential: &CredentialName,
-        cause: Cause,
+        cause: RotationCause,
         policy: RotationPolicy,
     ) -> RotationId {
         let Some(retiring) = self.close_overlap(credential, "the next rotation ends the old version") else {
-            return self.start_rotation(credential, cause, Order::OverlapFirst, policy);
+            return self.start_rotation(credential, cause, RotationOrder::OverlapFirst, policy);
         };
-        let id = self.start_rotation(credential, cause, Order::RevokeFirst, policy);
-        self.timed(Timer::Job(Job::Rotation(id)), |state| {
+        let id = self.start_rotation(credential, cause, RotationOrder::RevokeFirst, policy);
+        self.write_with_timer(Timer::Job(Job::Rotation(id)), |state| {
             state.rotations.update(&id, |rotation| rotation.retiring = retiring)
         });
         id
@@ -164,34 +175,37 @@ impl State {
         let last = self.credentials.get(credential)?.rotation?;
         let mut rotation = self.rotations.get(&last)?.clone();
         let retiring = std::mem::take(&mut rotation.retiring);
-        self.note(&mut rotation, note.to_owned());
-        for stage in [Stage::Drain, Stage::Retire, Stage::Sever, Stage::ProveRefused] {
+        self.add_history_entry(&mut rotation, note.to_owned());
+        for stage in
+            [RotationStage::Drain, RotationStage::Retire, RotationStage::Sever, RotationStage::ProveRefused]
+        {
             rotation.passed = rotation.passed.with(stage);
         }
-        (rotation.stage, rotation.ended, rotation.held_until) = (Stage::Settled, Some(self.now()), None);
+        (rotation.stage, rotation.ended, rotation.held_until) =
+            (RotationStage::Settled, Some(self.now()), None);
         self.credentials.update(credential, |row| row.rotation = None);
         self.write_rotation(rotation);
-        self.forget_rotations(credential);
+        self.prune_finished_rotations(credential);
         Some(retiring)
     }
 
     /// The rotation that prevents another rotation of `credential` from starting.
     #[must_use]
-    pub fn rotation_in_the_way(&self, credential: &CredentialName) -> Option<RotationId> {
+    pub fn blocking_rotation(&self, credential: &CredentialName) -> Option<RotationId> {
         let id = self.credentials.get(credential)?.rotation?;
         let rotation = self.rotations.get(&id)?;
         let may_follow = self.level() >= Level::SECOND
-            && rotation.stage == Stage::Drain
+            && rotation.stage == RotationStage::Drain
             && rotation.held_until.is_none()
             && rotation.job_wait_until.is_none()
-            && self.is_waited_out(rotation);
+            && self.runs_full_overlap(rotation);
         (!may_follow).then_some(id)
     }
 
     /// Rechecks every rotation that waits for consumers.
     pub(crate) fn check_drains(&mut self) {
         let is_draining =
-            |id: &&RotationId| self.rotations.get(id).is_some_and(|row| row.stage == Stage::Drain);
+            |id: &&RotationId| self.rotations.get(id).is_some_and(|row| row.stage == RotationStage::Drain);
         let waiting: Vec<RotationId> = self.announced.iter().filter(is_draining).copied().collect();
         for id in waiting {
             self.check_drain(id);

@@ -9,7 +9,7 @@ use crate::{
     feed::event::{EventKind, EventSubject, ReasonCode},
     level::Level,
     name::ConsumerName,
-    process::rotation::{Rotation, Stage},
+    process::rotation::{Rotation, RotationStage},
     resource::credential::VersionState,
     time::Span,
 };
@@ -21,14 +21,14 @@ impl State {
         let Some(credential) = self.credentials.get(&rotation.credential) else { return false };
         self.level() >= Level::FOURTH
             && credential.strategy.has_overlap()
-            && rotation.passed.contains(Stage::Verify)
+            && rotation.passed.contains(RotationStage::Verify)
             && self.version_in_use(rotation).is_some()
             && (!credential.stores.is_empty() || !self.consumers_that_may_have_switched(rotation).is_empty())
     }
 
     fn consumers_that_may_have_switched(&self, rotation: &Rotation) -> BTreeSet<ConsumerName> {
         let Some(revision) = rotation.published_revision else { return BTreeSet::new() };
-        let switched = self.asked_of(rotation).filter(|consumer| {
+        let switched = self.required_consumers_of(rotation).filter(|consumer| {
             consumer.enforced.contains(revision)
                 || consumer.instance_enforced.values().any(|receipts| receipts.contains(revision))
                 || self.running_instances(&consumer.name).next().is_some()
@@ -40,8 +40,8 @@ impl State {
     pub(super) fn start_reverse_overlap(&mut self, rotation: &mut Rotation) {
         let (Some(previous), Some(aborted)) = (rotation.from, rotation.to) else { return };
         let now = self.now();
-        self.change_versions(rotation, Some(aborted), |version| version.state = VersionState::Tainted);
-        self.change_versions(rotation, Some(previous), |version| {
+        self.update_versions(rotation, Some(aborted), |version| version.state = VersionState::Tainted);
+        self.update_versions(rotation, Some(previous), |version| {
             version.state = VersionState::Active;
             version.verified = Some(now);
         });
@@ -55,7 +55,7 @@ impl State {
         (rotation.from, rotation.to) = (Some(aborted), Some(previous));
         rotation.retiring.retain(|number| *number != previous);
         rotation.retiring.push(aborted);
-        rotation.passed = rotation.passed.without(Stage::Rollback).with(Stage::Publish);
+        rotation.passed = rotation.passed.without(RotationStage::Rollback).with(RotationStage::Publish);
         rotation.overlap_min = Span(0);
         (rotation.is_acknowledged, rotation.used_by, rotation.last_used) = (false, String::new(), None);
     }
@@ -65,13 +65,13 @@ impl Rotation {
     /// Whether an abort has restored the previous version, and the aborted one has yet to be retired.
     #[must_use]
     pub const fn is_reverted(&self) -> bool {
-        self.reverting.is_some() && !self.passed.contains(Stage::Rollback)
+        self.reverting.is_some() && !self.passed.contains(RotationStage::Rollback)
     }
 
     /// Finishes the abort once the aborted version is retired. Swaps `from` and `to` back to their original values.
     pub(super) fn finish_reverse_overlap(&mut self) {
         self.reverting = None;
         std::mem::swap(&mut self.from, &mut self.to);
-        self.stage = Stage::Aborted;
+        self.stage = RotationStage::Aborted;
     }
 }

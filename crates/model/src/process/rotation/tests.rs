@@ -4,22 +4,23 @@ use std::fmt::Write as _;
 
 use super::*;
 
-const ORDERS: [Order; 3] = [Order::OverlapFirst, Order::RevokeFirst, Order::RevokeOnly];
+const ORDERS: [RotationOrder; 3] =
+    [RotationOrder::OverlapFirst, RotationOrder::RevokeFirst, RotationOrder::RevokeOnly];
 
-const STAGES: [Stage; 13] = [
-    Stage::Prepare,
-    Stage::Install,
-    Stage::Uncertain,
-    Stage::Verify,
-    Stage::Publish,
-    Stage::Drain,
-    Stage::Retire,
-    Stage::Sever,
-    Stage::ProveRefused,
-    Stage::Rollback,
-    Stage::Quarantined,
-    Stage::Settled,
-    Stage::Aborted,
+const STAGES: [RotationStage; 13] = [
+    RotationStage::Prepare,
+    RotationStage::Install,
+    RotationStage::Uncertain,
+    RotationStage::Verify,
+    RotationStage::Publish,
+    RotationStage::Drain,
+    RotationStage::Retire,
+    RotationStage::Sever,
+    RotationStage::ProveRefused,
+    RotationStage::Rollback,
+    RotationStage::Quarantined,
+    RotationStage::Settled,
+    RotationStage::Aborted,
 ];
 
 const CLASSES: [FailureClass; 5] = [
@@ -31,39 +32,45 @@ const CLASSES: [FailureClass; 5] = [
 ];
 
 /// Every event except the failures, with its column name.
-const COLUMNS: [(&str, Event); 13] = [
-    ("done", Event::Done),
-    ("lost", Event::Lost),
-    ("live", Event::Probed(Liveness::Live)),
-    ("refused", Event::Probed(Liveness::Refused)),
-    ("absent", Event::Probed(Liveness::Absent)),
-    ("unknown", Event::Probed(Liveness::Unknown)),
-    ("still", Event::StillLive { exhausted: false }),
-    ("still!", Event::StillLive { exhausted: true }),
-    ("drained", Event::Drained),
-    ("held", Event::Held),
-    ("abort", Event::AbortRequested),
-    ("retry", Event::RetryRequested),
-    ("reorder", Event::Reordered),
+const COLUMNS: [(&str, RotationEvent); 13] = [
+    ("done", RotationEvent::Done),
+    ("lost", RotationEvent::Lost),
+    ("live", RotationEvent::Probed(Liveness::Live)),
+    ("refused", RotationEvent::Probed(Liveness::Refused)),
+    ("absent", RotationEvent::Probed(Liveness::Absent)),
+    ("unknown", RotationEvent::Probed(Liveness::Unknown)),
+    ("still", RotationEvent::StillLive { exhausted: false }),
+    ("still!", RotationEvent::StillLive { exhausted: true }),
+    ("drained", RotationEvent::Drained),
+    ("held", RotationEvent::Held),
+    ("abort", RotationEvent::AbortRequested),
+    ("retry", RotationEvent::RetryRequested),
+    ("reorder", RotationEvent::Reordered),
 ];
 
 /// The stages that a rotation in `stage` has passed.
-fn passed_before(stage: Stage, order: Order) -> CompletedStages {
-    let set_of = |stages: &[Stage]| {
+fn passed_before(stage: RotationStage, order: RotationOrder) -> CompletedStages {
+    let set_of = |stages: &[RotationStage]| {
         stages.iter().fold(CompletedStages::default(), |passed, stage| passed.with(*stage))
     };
     match stage {
-        Stage::Uncertain => passed_before(Stage::Install, order).with(Stage::Uncertain),
-        Stage::Rollback => set_of(&[Stage::Prepare, Stage::Install, Stage::Rollback]),
-        Stage::Settled | Stage::Aborted | Stage::Quarantined => set_of(order.stages()),
-        Stage::Prepare
-        | Stage::Install
-        | Stage::Verify
-        | Stage::Publish
-        | Stage::Drain
-        | Stage::Retire
-        | Stage::Sever
-        | Stage::ProveRefused => {
+        RotationStage::Uncertain => {
+            passed_before(RotationStage::Install, order).with(RotationStage::Uncertain)
+        }
+        RotationStage::Rollback => {
+            set_of(&[RotationStage::Prepare, RotationStage::Install, RotationStage::Rollback])
+        }
+        RotationStage::Settled | RotationStage::Aborted | RotationStage::Quarantined => {
+            set_of(order.stages())
+        }
+        RotationStage::Prepare
+        | RotationStage::Install
+        | RotationStage::Verify
+        | RotationStage::Publish
+        | RotationStage::Drain
+        | RotationStage::Retire
+        | RotationStage::Sever
+        | RotationStage::ProveRefused => {
             let before =
                 order.stages().iter().position(|other| *other == stage).unwrap_or(order.stages().len());
             set_of(&order.stages()[..before])
@@ -71,15 +78,20 @@ fn passed_before(stage: Stage, order: Order) -> CompletedStages {
     }
 }
 
-fn cell(stage: Stage, event: Event, order: Order, passed: CompletedStages) -> &'static str {
+fn cell(
+    stage: RotationStage,
+    event: RotationEvent,
+    order: RotationOrder,
+    passed: CompletedStages,
+) -> &'static str {
     match transition(stage, event, order, passed) {
         Ok((next, _)) if next == stage => "=",
         Ok((next, _)) => next.as_str(),
-        Err(Illegal) => ".",
+        Err(IllegalTransitionError) => ".",
     }
 }
 
-fn row(text: &mut String, label: &str, stage: Stage, order: Order, passed: CompletedStages) {
+fn row(text: &mut String, label: &str, stage: RotationStage, order: RotationOrder, passed: CompletedStages) {
     write!(text, "{label:<26}").unwrap();
     for (_, event) in COLUMNS {
         write!(text, " {:<13}", cell(stage, event, order, passed)).unwrap();
@@ -88,28 +100,28 @@ fn row(text: &mut String, label: &str, stage: Stage, order: Order, passed: Compl
     text.push('\n');
 }
 
-fn table(order: Order) -> String {
+fn table(order: RotationOrder) -> String {
     let mut text = format!("\n{:<26}", "");
     for (name, _) in COLUMNS {
         write!(text, " {name:<13}").unwrap();
     }
     text.truncate(text.trim_end().len());
     text.push('\n');
-    for stage in STAGES.into_iter().filter(|stage| *stage != Stage::Quarantined) {
+    for stage in STAGES.into_iter().filter(|stage| *stage != RotationStage::Quarantined) {
         row(&mut text, stage.as_str(), stage, order, passed_before(stage, order));
     }
-    for from in STAGES.into_iter().filter(|stage| stage.step().is_some() || *stage == Stage::Drain) {
+    for from in STAGES.into_iter().filter(|stage| stage.step().is_some() || *stage == RotationStage::Drain) {
         let label = format!("quarantined@{}", from.as_str());
-        row(&mut text, &label, Stage::Quarantined, order, passed_before(from, order));
+        row(&mut text, &label, RotationStage::Quarantined, order, passed_before(from, order));
     }
     text
 }
 
 #[test]
 fn transitions_match_the_table() {
-    assert_eq!(table(Order::OverlapFirst), include_str!("tests/overlap-first.txt"));
-    assert_eq!(table(Order::RevokeFirst), include_str!("tests/revoke-first.txt"));
-    assert_eq!(table(Order::RevokeOnly), include_str!("tests/revoke-only.txt"));
+    assert_eq!(table(RotationOrder::OverlapFirst), include_str!("tests/overlap-first.txt"));
+    assert_eq!(table(RotationOrder::RevokeFirst), include_str!("tests/revoke-first.txt"));
+    assert_eq!(table(RotationOrder::RevokeOnly), include_str!("tests/revoke-only.txt"));
 }
 
 /// In every stage with a step and in every order, only the class of a failure determines the next stage.
@@ -127,17 +139,17 @@ fn the_failure_class_decides_between_retry_and_quarantine() {
                         | FailureClass::WrongCredential
                         | FailureClass::Permanent => true,
                     };
-                    let next = if gives_up { Stage::Quarantined } else { stage };
-                    let expected = if stage == Stage::Drain {
+                    let next = if gives_up { RotationStage::Quarantined } else { stage };
+                    let expected = if stage == RotationStage::Drain {
                         // The users of the old version are unknown, so the overlap continues.
-                        Ok((Stage::Drain, passed))
+                        Ok((RotationStage::Drain, passed))
                     } else if stage.step().is_some() {
                         Ok((next, passed))
                     } else {
-                        Err(Illegal)
+                        Err(IllegalTransitionError)
                     };
                     assert_eq!(
-                        transition(stage, Event::Failed { class, exhausted }, order, passed),
+                        transition(stage, RotationEvent::Failed { class, exhausted }, order, passed),
                         expected
                     );
                 }
@@ -148,31 +160,49 @@ fn the_failure_class_decides_between_retry_and_quarantine() {
 
 #[test]
 fn passed_stages_survive_uncertain_installs_and_rollbacks() {
-    let order = Order::OverlapFirst;
+    let order = RotationOrder::OverlapFirst;
     let next = |stage, event, passed| transition(stage, event, order, passed).unwrap();
-    let set = |stages: &[Stage]| {
+    let set = |stages: &[RotationStage]| {
         stages.iter().fold(CompletedStages::default(), |passed, stage| passed.with(*stage))
     };
-    let (prepared, uncertain) = (set(&[Stage::Prepare]), set(&[Stage::Prepare, Stage::Uncertain]));
-    let installed = set(&[Stage::Prepare, Stage::Install]);
+    let (prepared, uncertain) =
+        (set(&[RotationStage::Prepare]), set(&[RotationStage::Prepare, RotationStage::Uncertain]));
+    let installed = set(&[RotationStage::Prepare, RotationStage::Install]);
 
-    assert_eq!(next(Stage::Install, Event::Lost, prepared), (Stage::Uncertain, uncertain));
-    let live = Event::Probed(Liveness::Live);
-    assert_eq!(next(Stage::Uncertain, live, uncertain), (Stage::Verify, installed));
-    let refused = Event::Probed(Liveness::Refused);
-    assert_eq!(next(Stage::Uncertain, refused, uncertain), (Stage::Install, prepared));
-    let back = installed.with(Stage::Rollback);
-    assert_eq!(next(Stage::Verify, Event::AbortRequested, installed), (Stage::Rollback, back));
-    assert_eq!(next(Stage::Quarantined, Event::RetryRequested, back), (Stage::Rollback, back));
+    assert_eq!(
+        next(RotationStage::Install, RotationEvent::Lost, prepared),
+        (RotationStage::Uncertain, uncertain)
+    );
+    let live = RotationEvent::Probed(Liveness::Live);
+    assert_eq!(next(RotationStage::Uncertain, live, uncertain), (RotationStage::Verify, installed));
+    let refused = RotationEvent::Probed(Liveness::Refused);
+    assert_eq!(next(RotationStage::Uncertain, refused, uncertain), (RotationStage::Install, prepared));
+    let back = installed.with(RotationStage::Rollback);
+    assert_eq!(
+        next(RotationStage::Verify, RotationEvent::AbortRequested, installed),
+        (RotationStage::Rollback, back)
+    );
+    assert_eq!(
+        next(RotationStage::Quarantined, RotationEvent::RetryRequested, back),
+        (RotationStage::Rollback, back)
+    );
 
-    let proving = passed_before(Stage::ProveRefused, order);
-    let again = passed_before(Stage::Retire, order);
-    let still = Event::StillLive { exhausted: false };
-    assert_eq!(next(Stage::ProveRefused, still, proving), (Stage::Retire, again));
+    let proving = passed_before(RotationStage::ProveRefused, order);
+    let again = passed_before(RotationStage::Retire, order);
+    let still = RotationEvent::StillLive { exhausted: false };
+    assert_eq!(next(RotationStage::ProveRefused, still, proving), (RotationStage::Retire, again));
 
-    let reordered =
-        transition(Stage::Rollback, Event::Reordered, Order::RevokeFirst, back.with(Stage::Verify));
-    assert_eq!(reordered, Ok((Stage::Retire, uncertain)), "nobody knows how far the way back has come");
+    let reordered = transition(
+        RotationStage::Rollback,
+        RotationEvent::Reordered,
+        RotationOrder::RevokeFirst,
+        back.with(RotationStage::Verify),
+    );
+    assert_eq!(
+        reordered,
+        Ok((RotationStage::Retire, uncertain)),
+        "nobody knows how far the way back has come"
+    );
 }
 
 #[test]

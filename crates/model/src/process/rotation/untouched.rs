@@ -9,7 +9,7 @@ use crate::{
     name::{CredentialName, RotationId},
     process::{
         attempt::{Job, Step, StepOutcome},
-        rotation::{Cause, Rotation, Stage},
+        rotation::{Rotation, RotationCause, RotationStage},
     },
     time::Span,
 };
@@ -30,7 +30,7 @@ pub enum TargetChange {
 }
 
 impl TargetChange {
-    fn after(self, fence: u64, outcome: &StepOutcome) -> Self {
+    fn after_attempt(self, fence: u64, outcome: &StepOutcome) -> Self {
         match (self == Self::Attempting(fence), matches!(outcome, StepOutcome::Failed { .. })) {
             (true, true) => Self::NotYet,
             (true, false) => Self::Possible,
@@ -63,7 +63,7 @@ impl State {
         fence: u64,
         outcome: &StepOutcome,
     ) -> bool {
-        self.update_target_change(job, |change| change.after(fence, outcome))
+        self.update_target_change(job, |change| change.after_attempt(fence, outcome))
     }
 
     fn update_target_change(&mut self, job: Job, next: impl FnOnce(TargetChange) -> TargetChange) -> bool {
@@ -78,17 +78,17 @@ impl State {
 
     /// Defers a scheduled rotation that has changed nothing while its window is closed or a freeze is active. Returns
     /// whether it did.
-    pub(in crate::process) fn defer_untouched(&mut self, job: Job) -> bool {
+    pub(in crate::process) fn defer_if_untouched(&mut self, job: Job) -> bool {
         let Job::Rotation(id) = job else { return false };
         let Some(rotation) = self.rotations.get(&id).filter(|row| self.respects_window(row)) else {
             return false;
         };
-        let Some((opens, reason)) = self.closed_until(&rotation.credential) else { return false };
+        let Some((opens, reason)) = self.rotation_blocked_until(&rotation.credential) else { return false };
         let (mut rotation, until) = (rotation.clone(), opens.min(self.now().plus(RECHECK_AFTER)));
         let note = format!(
             "deferred to {until} by {reason}, because nothing was changed yet; `revolve rotation retry {id}` runs it now"
         );
-        self.note(&mut rotation, note);
+        self.add_history_entry(&mut rotation, note);
         rotation.deferred_until = Some(until);
         rotation.progress.retry = rotation.progress.retry.reset();
         self.write_rotation(rotation);
@@ -96,26 +96,32 @@ impl State {
     }
 
     fn respects_window(&self, rotation: &Rotation) -> bool {
-        let is_exposed =
-            || self.credentials.get(&rotation.credential).is_some_and(|row| self.exposed_to(row).is_some());
+        let is_exposed = || {
+            self.credentials
+                .get(&rotation.credential)
+                .is_some_and(|row| self.exposing_departure(row).is_some())
+        };
         rotation.target_change == TargetChange::NotYet
-            && matches!(rotation.cause, Cause::Due { .. })
-            && matches!(rotation.stage, Stage::Prepare | Stage::Install | Stage::Retire)
+            && matches!(rotation.cause, RotationCause::Due { .. })
+            && matches!(
+                rotation.stage,
+                RotationStage::Prepare | RotationStage::Install | RotationStage::Retire
+            )
             && !is_exposed()
     }
 
     /// Runs a deferred rotation now, for an operator. Like a triggered rotation, it then ignores windows and freezes.
     pub(super) fn override_deferral(&mut self, mut rotation: Rotation) {
-        if let Cause::Due { schedule, .. } = &rotation.cause {
-            rotation.cause = Cause::Triggered { schedule: schedule.clone() };
+        if let RotationCause::Due { schedule, .. } = &rotation.cause {
+            rotation.cause = RotationCause::Triggered { schedule: schedule.clone() };
         }
         rotation.deferred_until = None;
-        self.note(&mut rotation, "asked to go on despite its window or a freeze".to_owned());
+        self.add_history_entry(&mut rotation, "asked to go on despite its window or a freeze".to_owned());
         self.write_rotation(rotation);
     }
 
     /// Lets a deferred rotation try its next step, which is deferred again if the reason still applies.
-    pub(crate) fn resume_deferred(&mut self, id: RotationId) {
+    pub(crate) fn resume_deferred_rotation(&mut self, id: RotationId) {
         if let Some(row) = self.rotations.get(&id).filter(|row| row.deferred_until.is_some()) {
             self.write_rotation(Rotation { deferred_until: None, ..row.clone() });
         }

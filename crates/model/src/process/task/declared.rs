@@ -7,23 +7,24 @@ use serde::{Deserialize, Serialize};
 use super::{StartTask, Task, TaskStep};
 use crate::{
     State,
-    access::{origin::Requester, scope::Scope},
+    access::{origin::Requester, scope::ChangeScope},
     apply::{Apply, check, refuse},
     caps,
     finding::Kind,
     level::Level,
     name::{IdentityName, TaskName},
-    outcome::Outcome,
+    outcome::CommandOutcome,
     refusal::{Code, Refusal},
     resource::identity::DeclaredTasks,
     time::Span,
 };
 
 /// Refusal codes which show that a workload requested more than was declared.
-const OUTSIDE: [Code; 4] = [Code::OutsideStep, Code::BeyondParent, Code::TaskOver, Code::NotLeased];
+const OUTSIDE_TASK_CODES: [Code; 4] =
+    [Code::OutsideStep, Code::BeyondParent, Code::TaskOver, Code::NotLeased];
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Declaration {
+pub struct TaskDeclaration {
     /// The identity that declared the task, or `None` for a person.
     pub by: Option<IdentityName>,
     /// The claims that the workload's proof must contain.
@@ -60,30 +61,30 @@ impl Apply for DeclareTask {
     }
 
     fn context(&self, state: &State) -> String {
-        state.chain_of(self.name.as_str())
+        state.describe_task_chain(self.name.as_str())
     }
 
-    fn scopes<'a>(&'a self, _: &'a State) -> Vec<Scope<'a>> {
-        vec![Scope::Identity(&self.identity)]
+    fn scopes<'a>(&'a self, _: &'a State) -> Vec<ChangeScope<'a>> {
+        vec![ChangeScope::Identity(&self.identity)]
     }
 
-    fn apply(&self, state: &mut State, actor: &str) -> Outcome {
-        let requester = Requester::of(state, actor);
-        let by = state.declarer(&requester, &self.identity, false)?;
+    fn apply(&self, state: &mut State, actor: &str) -> CommandOutcome {
+        let requester = Requester::from_actor(state, actor);
+        let by = state.resolve_declarer(&requester, &self.identity, false)?;
         self.check_claims(state)?;
         let Self { name, identity, steps, on_behalf_of, ttl, claims } = self.clone();
         let start = StartTask { name, identity, steps, parent: None, on_behalf_of, lasts: ttl };
-        start.begin(state, &requester, Some(Declaration { by, claims }))
+        start.begin(state, &requester, Some(TaskDeclaration { by, claims }))
     }
 
-    fn record_more(&self, state: &mut State, actor: &str, outcome: &Outcome) {
-        state.note_outside_task(actor, "", outcome);
+    fn record_more(&self, state: &mut State, actor: &str, outcome: &CommandOutcome) {
+        state.raise_outside_task_finding(actor, "", outcome);
     }
 }
 
 impl DeclareTask {
     fn check_claims(&self, state: &State) -> Result<(), Refusal> {
-        let authentication = state.known_identity(&self.identity)?.authentication.as_ref();
+        let authentication = state.require_identity(&self.identity)?.authentication.as_ref();
         if !self.claims.is_empty() && authentication.is_none_or(|it| it.issuer.is_empty()) {
             let message = format!(
                 "identity `{}` has no `authentication.issuer`, so its proofs have no claims",
@@ -91,12 +92,12 @@ impl DeclareTask {
             );
             return refuse(Code::InvalidRequest, message);
         }
-        check::count("claims", self.claims.len(), caps::CLAIMS)?;
+        check::max_count("claims", self.claims.len(), caps::MAX_CLAIMS)?;
         for (name, value) in &self.claims {
-            check::text("claims", name, Code::TextRequired)?;
-            check::at_most("claims", name, caps::CLAIM_BYTES)?;
-            check::text(name, value, Code::TextRequired)?;
-            check::at_most(name, value, caps::CLAIM_BYTES)?;
+            check::required_text("claims", name, Code::TextRequired)?;
+            check::max_length("claims", name, caps::CLAIM_BYTES)?;
+            check::required_text(name, value, Code::TextRequired)?;
+            check::max_length(name, value, caps::CLAIM_BYTES)?;
         }
         Ok(())
     }
@@ -108,9 +109,9 @@ impl StartTask {
         &self,
         state: &State,
         requester: &Requester<'_>,
-    ) -> Result<Option<Declaration>, Refusal> {
+    ) -> Result<Option<TaskDeclaration>, Refusal> {
         if let Some(parent) = &self.parent {
-            state.check_worker(requester, parent.as_str())?;
+            state.check_task_access(requester, parent.as_str())?;
             let parent_task =
                 state.tasks.get(parent).filter(|parent_task| parent_task.identity == self.identity);
             // A subtask of the identity's own task only narrows that task, and stays bound to the same run.
@@ -118,11 +119,11 @@ impl StartTask {
                 return Ok(Some(declaration));
             }
         }
-        if state.declared_tasks(&self.identity).is_none() {
+        if state.declared_task_settings(&self.identity).is_none() {
             return Ok(None);
         }
-        let by = state.declarer(requester, &self.identity, self.parent.is_some())?;
-        Ok(Some(Declaration { by, claims: BTreeMap::new() }))
+        let by = state.resolve_declarer(requester, &self.identity, self.parent.is_some())?;
+        Ok(Some(TaskDeclaration { by, claims: BTreeMap::new() }))
     }
 }
 
@@ -130,22 +131,22 @@ impl State {
     /// Whether the identity may work only in tasks that others have declared.
     #[must_use]
     pub fn needs_declared_tasks(&self, identity: &IdentityName) -> bool {
-        self.declared_tasks(identity).is_some()
+        self.declared_task_settings(identity).is_some()
     }
 
     /// The task of this name, if it was declared.
     #[must_use]
-    pub fn declared_task(&self, name: &str) -> Option<(&Task, &Declaration)> {
+    pub fn declared_task(&self, name: &str) -> Option<(&Task, &TaskDeclaration)> {
         let task = self.tasks.get(&name.parse().ok()?)?;
         Some((task, task.declaration.as_ref()?))
     }
 
-    fn declared_tasks(&self, identity: &IdentityName) -> Option<&DeclaredTasks> {
+    fn declared_task_settings(&self, identity: &IdentityName) -> Option<&DeclaredTasks> {
         self.identities.get(identity)?.declared_tasks.as_deref()
     }
 
     /// Checks that the requester may declare a task for `identity`. Returns its identity, or `None` for a person.
-    fn declarer(
+    fn resolve_declarer(
         &self,
         requester: &Requester<'_>,
         identity: &IdentityName,
@@ -165,7 +166,7 @@ impl State {
             return refuse(Code::OutsideTask, message);
         }
         self.check_declarer(own, identity)?;
-        if self.proves_both(requester, own, identity) {
+        if self.proof_matches_both(requester, own, identity) {
             let message = format!(
                 "the proof of `{own}` is also one of `{identity}`: tell them apart in `authentication`"
             );
@@ -176,7 +177,12 @@ impl State {
 
     /// Whether the requester's proof also authenticates `other`. The audience is ignored, because most workloads choose
     /// it themselves.
-    fn proves_both(&self, requester: &Requester<'_>, own: &IdentityName, other: &IdentityName) -> bool {
+    fn proof_matches_both(
+        &self,
+        requester: &Requester<'_>,
+        own: &IdentityName,
+        other: &IdentityName,
+    ) -> bool {
         let authentication = |name: &IdentityName| self.identities.get(name)?.authentication.as_ref();
         authentication(own).zip(authentication(other)).is_some_and(|(own, other)| {
             (&own.issuer, &own.certificate) == (&other.issuer, &other.certificate)
@@ -186,11 +192,11 @@ impl State {
 
     /// This is rechecked whenever the task is used, so that withdrawing the right also invalidates the declared tasks.
     fn check_declarer(&self, declarer: &IdentityName, identity: &IdentityName) -> Result<(), Refusal> {
-        let problem = if !self.declared_tasks(identity).is_some_and(|it| it.from.contains(declarer)) {
+        let problem = if !self.declared_task_settings(identity).is_some_and(|it| it.from.contains(declarer)) {
             "it is not in `tasksFrom`"
         } else if self.is_locked(declarer) {
             "it is on hold"
-        } else if self.needed_until(self.known_identity(declarer)?) <= self.now() {
+        } else if self.needed_until(self.require_identity(declarer)?) <= self.now() {
             "its review is overdue"
         } else {
             return Ok(());
@@ -200,7 +206,7 @@ impl State {
     }
 
     /// Refuses work outside a declared task if `identity` requires one, and work that belongs to another run.
-    pub(crate) fn check_declared(
+    pub(crate) fn check_declared_task(
         &self,
         requester: &Requester<'_>,
         identity: &IdentityName,
@@ -223,23 +229,25 @@ impl State {
         {
             self.check_declarer(by, &root.identity)?;
         }
-        own.map_or(Ok(()), |_| self.check_run(requester, task))
+        own.map_or(Ok(()), |_| self.check_task_claims(requester, task))
     }
 
-    /// Like [`Self::check_declared`], for a command that names only the task.
-    pub(super) fn check_worker(&self, requester: &Requester<'_>, task: &str) -> Result<(), Refusal> {
+    /// Like [`Self::check_declared_task`], for a command that names only the task.
+    pub(super) fn check_task_access(&self, requester: &Requester<'_>, task: &str) -> Result<(), Refusal> {
         let owner = self.declared_task(task).map(|(row, _)| &row.identity);
         match (requester.identity(), owner) {
             (Some(own), Some(owner)) if own != owner => {
                 refuse(Code::OutsideTask, format!("nobody has declared `{task}` for identity `{own}`"))
             }
-            (Some(identity), _) | (None, Some(identity)) => self.check_declared(requester, identity, task),
+            (Some(identity), _) | (None, Some(identity)) => {
+                self.check_declared_task(requester, identity, task)
+            }
             (None, None) => Ok(()),
         }
     }
 
     /// Refuses a token whose proof lacks a claim that the task is bound to.
-    pub(crate) fn check_run(&self, requester: &Requester<'_>, task: &str) -> Result<(), Refusal> {
+    pub(crate) fn check_task_claims(&self, requester: &Requester<'_>, task: &str) -> Result<(), Refusal> {
         let bound = self.declared_task(task).filter(|_| requester.has_token);
         let mut claims = bound.into_iter().flat_map(|(_, declaration)| &declaration.claims);
         let Some((name, wanted)) = claims.find(|(name, wanted)| requester.claim(name) != Some(*wanted))
@@ -252,15 +260,15 @@ impl State {
     }
 
     /// Raises a finding when a workload's request is refused for going outside its declared task.
-    pub(crate) fn note_outside_task(&mut self, actor: &str, task: &str, outcome: &Outcome) {
+    pub(crate) fn raise_outside_task_finding(&mut self, actor: &str, task: &str, outcome: &CommandOutcome) {
         let Err(refusal) = outcome else { return };
-        let requester = Requester::of(self, actor);
+        let requester = Requester::from_actor(self, actor);
         let Some(identity) = requester.identity() else { return };
         let is_declared = self.needs_declared_tasks(identity) || self.declared_task(task).is_some();
-        if refusal.code == Code::OutsideTask || is_declared && OUTSIDE.contains(&refusal.code) {
+        if refusal.code == Code::OutsideTask || is_declared && OUTSIDE_TASK_CODES.contains(&refusal.code) {
             let text = format!("`{identity}` asked outside of its task: {}", refusal.message);
             let owners = self.owners_of([identity]);
-            self.note_finding(Kind::OutsideTask, format!("identity/{identity}"), text, owners);
+            self.record_finding(Kind::OutsideTask, format!("identity/{identity}"), text, owners);
         }
     }
 }

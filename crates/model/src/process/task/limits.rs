@@ -10,16 +10,16 @@ use crate::{
     caps,
     level::Level,
     name::{ConsumerName, IdentityName},
-    outcome::{CommandEffect, Outcome},
+    outcome::{CommandEffect, CommandOutcome},
     table::Row,
     time::{Span, Time},
 };
 
-/// The maximum number of counters per task. Beyond it, the oldest are merged into [`MERGED_COUNTERS`].
-const COUNTERS_PER_TASK: usize = 256;
-const MERGED_COUNTERS: u64 = 0;
+/// The maximum number of counters per task. Beyond it, the oldest are merged into [`MERGED_COUNTER_ID`].
+const MAX_COUNTERS_PER_TASK: usize = 256;
+const MERGED_COUNTER_ID: u64 = 0;
 /// The maximum number of rows in the table, which is enough for all open tasks.
-const COUNTED_TASKS: usize = 2 * caps::TASKS;
+const MAX_COUNTED_TASKS: usize = 2 * caps::MAX_TASKS;
 /// A counter is written at most this often.
 const WRITE_INTERVAL: Span = Span::seconds(1);
 
@@ -75,7 +75,7 @@ impl Apply for ReportLimitUse {
         false
     }
 
-    fn apply(&self, state: &mut State, _: &str) -> Outcome {
+    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
         let now = state.now();
         for ReportedUse { task, counter: id, used } in &self.counters {
             let mut counters = state.live_counters(task, now).to_vec();
@@ -85,14 +85,17 @@ impl Apply for ReportLimitUse {
             let used =
                 LimitUse { rows: used.rows.max(before.rows), bytes: used.bytes.max(before.bytes), ..*used };
             counters.push(LimitCounter { id: *id, used, at: now });
-            if counters.len() > COUNTERS_PER_TASK {
+            if counters.len() > MAX_COUNTERS_PER_TASK {
                 let oldest = counters.remove(1);
-                counters[0] =
-                    LimitCounter { id: MERGED_COUNTERS, used: oldest.used.plus(counters[0].used), ..oldest };
+                counters[0] = LimitCounter {
+                    id: MERGED_COUNTER_ID,
+                    used: oldest.used.plus(counters[0].used),
+                    ..oldest
+                };
             }
             state.limit_counters.put(task.clone(), LimitCounters(counters));
         }
-        state.forget_old_counters();
+        state.evict_old_counters();
         Ok(CommandEffect::Changed)
     }
 }
@@ -112,7 +115,8 @@ impl ReportedUse {
     pub fn used_elsewhere(&self, state: &State, now: Time) -> LimitUse {
         let others = state.live_counters(&self.task, now).iter().filter(|it| it.id != self.counter);
         let (rows, bytes) = state.recorded_use(&self.task, now);
-        sum(others, now).at_least(rows.saturating_sub(self.used.rows), bytes.saturating_sub(self.used.bytes))
+        sum_counters(others, now)
+            .at_least(rows.saturating_sub(self.used.rows), bytes.saturating_sub(self.used.bytes))
     }
 }
 
@@ -145,7 +149,7 @@ impl State {
     #[must_use]
     pub fn limit_use(&self, identity: &IdentityName, task: &str, now: Time) -> LimitUse {
         let key = self.limit_key(identity, task);
-        let (mut rows, mut bytes) = self.gate_use(&key.0, &key.1, now);
+        let (mut rows, mut bytes) = self.committed_gate_usage(&key.0, &key.1, now);
         if self.declared_task(&key.1).is_some() {
             let subtasks =
                 self.tasks.values().filter(|row| row.parent.is_some() && row.name.as_str() != key.1);
@@ -154,7 +158,7 @@ impl State {
                 (rows, bytes) = (rows.saturating_add(more.0), bytes.saturating_add(more.1));
             }
         }
-        sum(self.live_counters(&key, now).iter(), now).at_least(rows, bytes)
+        sum_counters(self.live_counters(&key, now).iter(), now).at_least(rows, bytes)
     }
 
     /// The rows and bytes in the committed records of this one run.
@@ -164,7 +168,7 @@ impl State {
                 self.task_calls.range(key.clone()..=(key.0.clone(), key.1.clone(), Time::MAX)).next_back();
             newest
                 .map(|(_, row)| row)
-                .filter(|row| row.run == RunKind::Named && now.since(row.last) <= caps::RUN_PAUSE)
+                .filter(|row| row.run == RunKind::Named && now.since(row.last) <= caps::RUN_IDLE_TIMEOUT)
         } else {
             self.task_calls.get(key)
         };
@@ -173,21 +177,26 @@ impl State {
 
     /// The task's counters, oldest first. A task without steps starts from zero after a pause, as its run does.
     fn live_counters(&self, key: &RunKey, now: Time) -> &[LimitCounter] {
-        let is_live = |row: &&LimitCounters| key.2 != Time(0) || now.since(row.written()) <= caps::RUN_PAUSE;
+        let is_live = |row: &&LimitCounters| {
+            key.2 != Time(0) || now.since(row.last_written_at()) <= caps::RUN_IDLE_TIMEOUT
+        };
         self.limit_counters.get(key).filter(is_live).map_or(&[], |row| &row.0)
     }
 
     /// Drops the oldest tenth of a full table. Open tasks with steps are dropped last, so that flooding the table with
     /// task names cannot reset their limits.
-    fn forget_old_counters(&mut self) {
-        if self.limit_counters.len() <= COUNTED_TASKS {
+    fn evict_old_counters(&mut self) {
+        if self.limit_counters.len() <= MAX_COUNTED_TASKS {
             return;
         }
         let is_open = |(identity, task, started): &RunKey| {
             self.task_of(identity, task).is_some_and(|row| row.started == *started && row.is_open(self.now()))
         };
-        let mut all: Vec<_> =
-            self.limit_counters.iter().map(|(key, row)| (is_open(key), row.written(), key.clone())).collect();
+        let mut all: Vec<_> = self
+            .limit_counters
+            .iter()
+            .map(|(key, row)| (is_open(key), row.last_written_at(), key.clone()))
+            .collect();
         all.sort();
         for (_, _, key) in &all[..all.len() / 10] {
             self.limit_counters.remove(key);
@@ -196,12 +205,12 @@ impl State {
 }
 
 impl LimitCounters {
-    fn written(&self) -> Time {
+    fn last_written_at(&self) -> Time {
         self.0.last().map_or(Time(0), |it| it.at)
     }
 }
 
-fn sum<'a>(counters: impl Iterator<Item = &'a LimitCounter>, now: Time) -> LimitUse {
+fn sum_counters<'a>(counters: impl Iterator<Item = &'a LimitCounter>, now: Time) -> LimitUse {
     counters.fold(LimitUse::default(), |sum, it| {
         let is_recent = now.since(it.at) < Span::minutes(1);
         sum.plus(LimitUse { requests: if is_recent { it.used.requests } else { 0 }, ..it.used })

@@ -8,7 +8,7 @@ use crate::{
     apply::{check, refuse},
     name::CredentialName,
     refusal::{Code, Refusal},
-    resource::signals::{Delivery, Stream},
+    resource::signals::{SignalsStream, StreamDelivery},
     sealed::Ciphertext,
 };
 
@@ -19,7 +19,7 @@ pub enum Channel {
     Feed,
     Webhook(Webhook),
     /// The consumer has created a Shared Signals Framework stream. Boxed because it is rare.
-    Signals(Box<Stream>),
+    Signals(Box<SignalsStream>),
 }
 
 /// An address that each event is posted to.
@@ -57,7 +57,7 @@ impl Channel {
     }
 
     #[must_use]
-    pub fn stream(&self) -> Option<&Stream> {
+    pub fn stream(&self) -> Option<&SignalsStream> {
         match self {
             Self::Signals(stream) => Some(stream),
             Self::Feed | Self::Webhook(_) => None,
@@ -66,7 +66,7 @@ impl Channel {
 
     /// Whether the cluster keeps the consumer's cursor. Other consumers send theirs with each request.
     #[must_use]
-    pub const fn keeps_place(&self) -> bool {
+    pub const fn has_server_cursor(&self) -> bool {
         match self {
             Self::Webhook(_) | Self::Signals(_) => true,
             Self::Feed => false,
@@ -75,7 +75,7 @@ impl Channel {
 
     pub(crate) fn replace_sealed(&mut self, resealed: &Ciphertext) {
         if let Self::Signals(stream) = self
-            && let Delivery::Push { authorization: Some(sealed), .. } = &mut stream.settings.delivery
+            && let StreamDelivery::Push { authorization: Some(sealed), .. } = &mut stream.settings.delivery
         {
             *sealed = resealed.clone();
         }
@@ -96,8 +96,8 @@ impl State {
                 return refuse(Code::InvalidRequest, "a stream is made by its receiver, and not declared");
             }
         };
-        check::text("webhook.url", &webhook.url, Code::TextRequired)?;
-        webhook.sign_with.as_ref().map(|name| self.known_credential(name)).transpose()?;
+        check::required_text("webhook.url", &webhook.url, Code::TextRequired)?;
+        webhook.sign_with.as_ref().map(|name| self.require_credential(name)).transpose()?;
         if command.instances > 1 {
             let message = format!(
                 "consumer `{}` has a webhook, which is one instance: leave `instances` out",
@@ -109,7 +109,7 @@ impl State {
     }
 
     /// Refuses to release or remove a credential that signs a consumer's webhook requests.
-    pub(crate) fn check_signs_for_nobody(&self, credential: &CredentialName) -> Result<(), Refusal> {
+    pub(crate) fn check_not_webhook_signer(&self, credential: &CredentialName) -> Result<(), Refusal> {
         let signs = |row: &&Consumer| row.channel.signing_credential() == Some(credential);
         match self.consumers.values().find(signs) {
             None => Ok(()),

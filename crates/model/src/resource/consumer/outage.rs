@@ -12,7 +12,7 @@ use crate::{
 impl Consumer {
     /// Returns why the cluster cannot deliver events to this consumer, or an empty string while delivery works.
     #[must_use]
-    pub fn why_untold(&self) -> String {
+    pub fn delivery_problem(&self) -> String {
         match self.channel.stream().filter(|stream| stream.status != StreamStatus::Enabled) {
             None if self.is_gone => format!("posting has stopped: {}", self.undelivered),
             None => self.undelivered.clone(),
@@ -28,7 +28,7 @@ impl Consumer {
     }
 
     /// Like [`Self::end_outage`], but also re-enables a stream that the cluster has stopped.
-    pub(super) fn resume(&mut self) {
+    pub(super) fn resume_delivery(&mut self) {
         if let Channel::Signals(stream) = &mut self.channel
             && self.is_gone
         {
@@ -39,11 +39,15 @@ impl Consumer {
 }
 
 impl State {
-    pub(crate) fn note_undelivered(&mut self, mut consumer: Consumer, detail: &str) -> Result<(), Refusal> {
-        check::text("detail", detail, Code::TextRequired)?;
+    pub(crate) fn record_delivery_failure(
+        &mut self,
+        mut consumer: Consumer,
+        detail: &str,
+    ) -> Result<(), Refusal> {
+        check::required_text("detail", detail, Code::TextRequired)?;
         let since = consumer.undelivered_since.or((self.level() >= Level::THIRD).then(|| self.now()));
         let has_changed = consumer.undelivered != detail || consumer.undelivered_since != since;
-        if consumer.channel.keeps_place() && !consumer.is_gone && has_changed {
+        if consumer.channel.has_server_cursor() && !consumer.is_gone && has_changed {
             (consumer.undelivered, consumer.undelivered_since) = (detail.to_owned(), since);
             self.consumers.put(consumer.name.clone(), consumer);
         }
@@ -52,13 +56,13 @@ impl State {
 
     /// Stops delivery to a consumer. A stream is disabled only if its receiver reported that it is gone. Otherwise it
     /// is paused, so that a receiver that comes back misses nothing.
-    pub(crate) fn note_gone(
+    pub(crate) fn record_receiver_gone(
         &mut self,
         mut consumer: Consumer,
         detail: &str,
         reported_by_receiver: bool,
     ) -> Result<(), Refusal> {
-        check::text("detail", detail, Code::TextRequired)?;
+        check::required_text("detail", detail, Code::TextRequired)?;
         match &mut consumer.channel {
             Channel::Webhook(_) => {}
             Channel::Signals(stream) if stream.status == StreamStatus::Enabled => {

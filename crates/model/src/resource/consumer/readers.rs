@@ -23,11 +23,11 @@ use crate::{
 
 /// The consumers that have read a credential. Each has its addresses with the time of their last read, oldest first.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Readers {
+pub struct CredentialReaders {
     pub consumers: BTreeMap<ConsumerName, Vec<(String, Time)>>,
 }
 
-impl Row for Readers {
+impl Row for CredentialReaders {
     type Key = CredentialName;
     const TAG: u8 = 150;
 }
@@ -35,7 +35,7 @@ impl Row for Readers {
 impl Consumer {
     /// Whether its subscription lists the credential by name.
     #[must_use]
-    pub fn names(&self, credential: &CredentialName) -> bool {
+    pub fn lists_credential(&self, credential: &CredentialName) -> bool {
         let by_label = &self.by_label;
         let named = if by_label.labels.is_empty() { &self.subscription.credentials } else { &by_label.named };
         named.contains(credential)
@@ -59,7 +59,7 @@ impl State {
     }
 
     /// The credentials that some consumer has read.
-    pub(crate) fn read_credentials(&self) -> impl Iterator<Item = &Credential> {
+    pub(crate) fn credentials_with_readers(&self) -> impl Iterator<Item = &Credential> {
         let first = self.standings.values().flat_map(|row| row.readers.keys());
         let names: BTreeSet<&CredentialName> = self.readers.keys().chain(first).collect();
         names.into_iter().filter_map(|name| self.credentials.get(name))
@@ -68,23 +68,23 @@ impl State {
     /// Returns the credentials that a consumer lists by name and that have events it has not enforced. A waived event
     /// counts as not enforced.
     #[must_use]
-    pub fn unenforced_by<'a>(&'a self, consumer: &'a Consumer) -> BTreeSet<&'a CredentialName> {
+    pub fn unenforced_credentials<'a>(&'a self, consumer: &'a Consumer) -> BTreeSet<&'a CredentialName> {
         let waived = consumer.waived.iter().filter(|revision| !consumer.enforced.contains(**revision));
-        let events = self.outstanding_of(consumer).chain(waived.filter_map(|it| self.events.get(it)));
+        let events = self.outstanding_events(consumer).chain(waived.filter_map(|it| self.events.get(it)));
         let credentials = events.filter_map(|event| match &event.about {
             super::EventSubject::Version { credential, .. } => Some(credential),
             super::EventSubject::Grant(_) => None,
         });
-        credentials.filter(|name| consumer.names(name)).collect()
+        credentials.filter(|name| consumer.lists_credential(name)).collect()
     }
 
     /// Returns the warning that `apply` prints for a consumer that lists a credential which another consumer reads.
     #[must_use]
     pub fn sharing_warning(&self, put: &PutConsumer) -> Option<String> {
         let named = put.subscription.credentials.iter().filter_map(|name| self.credentials.get(name));
-        named.filter(|row| !put.settings.listen_only && !self.is_shared(row)).find_map(|row| {
+        named.filter(|row| !put.settings.listen_only && !self.has_sharing_exception(row)).find_map(|row| {
             let other = self.readers_of(row).into_iter().find(|name| **name != put.name)?;
-            Some(sharing(row, other, &put.name))
+            Some(sharing_message(row, other, &put.name))
         })
     }
 
@@ -96,18 +96,25 @@ impl State {
             old.settings.environment == put.settings.environment
                 && old.settings.listen_only == put.settings.listen_only
         });
-        for name in put.subscription.credentials.iter().filter(|name| !old.is_some_and(|old| old.names(name)))
+        for name in put
+            .subscription
+            .credentials
+            .iter()
+            .filter(|name| !old.is_some_and(|old| old.lists_credential(name)))
         {
-            let credential = self.known_credential(name)?;
+            let credential = self.require_credential(name)?;
             self.check_environment(&put.name, &put.settings.environment, credential, Code::InvalidRequest)?;
-            if put.settings.listen_only || self.is_shared(credential) {
+            if put.settings.listen_only || self.has_sharing_exception(credential) {
                 continue;
             }
             let is_isolated = |other: &&Consumer| {
                 !put.settings.environment.is_empty() || !other.settings.environment.is_empty()
             };
-            if let Some(other) = self.users_beside(&put.name, credential).find(is_isolated) {
-                return refuse(Code::SharedExceptionRequired, sharing(credential, &other.name, &put.name));
+            if let Some(other) = self.other_consumers_of(&put.name, credential).find(is_isolated) {
+                return refuse(
+                    Code::SharedExceptionRequired,
+                    sharing_message(credential, &other.name, &put.name),
+                );
             }
         }
         Ok(())
@@ -125,29 +132,34 @@ impl State {
         }
         self.check_environment(reader, &consumer.settings.environment, credential, Code::PermissionDenied)?;
         let is_allowed = consumer.settings.environment.is_empty()
-            || consumer.names(name)
-            || self.is_shared(credential)
+            || consumer.lists_credential(name)
+            || self.has_sharing_exception(credential)
             || self.readers_of(credential).contains(reader);
-        if !is_allowed && let Some(other) = self.users_beside(reader, credential).next() {
-            return refuse(Code::SharedExceptionRequired, sharing(credential, &other.name, reader));
+        if !is_allowed && let Some(other) = self.other_consumers_of(reader, credential).next() {
+            return refuse(Code::SharedExceptionRequired, sharing_message(credential, &other.name, reader));
         }
         Ok(())
     }
 
     /// Records a read. Raises a finding if the consumer reads from more addresses than it has instances.
-    pub(crate) fn note_read_from(&mut self, name: &CredentialName, reader: &ConsumerName, address: &str) {
+    pub(crate) fn record_read_address(
+        &mut self,
+        name: &CredentialName,
+        reader: &ConsumerName,
+        address: &str,
+    ) {
         let Some(consumer) = self.consumers.get(reader).filter(|_| self.level() >= Level::THIRD) else {
             return;
         };
         let (owner, declared) = (consumer.owner.clone(), self.instance_count(consumer).max(1));
         let mut row = self.readers.get(name).cloned().unwrap_or_default();
         row.consumers.retain(|consumer, _| self.consumers.contains(consumer));
-        if row.consumers.len() >= caps::LIST && !row.consumers.contains_key(reader) {
+        if row.consumers.len() >= caps::MAX_LIST_ENTRIES && !row.consumers.contains_key(reader) {
             return;
         }
         let addresses = row.consumers.entry(reader.clone()).or_default();
         let in_use =
-            if address.is_empty() { Vec::new() } else { note_address(addresses, address, self.now()) };
+            if address.is_empty() { Vec::new() } else { record_address(addresses, address, self.now()) };
         self.readers.put(name.clone(), row);
         if in_use.len() > usize::try_from(declared).unwrap_or(usize::MAX) {
             let text = format!(
@@ -155,13 +167,13 @@ impl State {
                 in_use.len(),
                 in_use.join(", ")
             );
-            let text = crate::apply::clip(&text, caps::TEXT_BYTES).to_owned();
-            self.note_finding(Kind::CredentialReused, format!("consumer/{reader}"), text, vec![owner]);
+            let text = crate::apply::truncate_str(&text, caps::TEXT_BYTES).to_owned();
+            self.record_finding(Kind::CredentialReused, format!("consumer/{reader}"), text, vec![owner]);
         }
     }
 
     /// Removes a consumer's reads, so that a later consumer with the same name does not inherit them.
-    pub(super) fn forget_reader(&mut self, reader: &ConsumerName) {
+    pub(super) fn remove_reader(&mut self, reader: &ConsumerName) {
         let read = self.readers.iter().filter(|(_, row)| row.consumers.contains_key(reader));
         let read: Vec<CredentialName> = read.map(|(name, _)| name.clone()).collect();
         for name in read {
@@ -176,7 +188,7 @@ impl State {
         credential: &Credential,
         code: Code,
     ) -> Result<(), Refusal> {
-        let theirs = &self.known_identity(&credential.identity)?.environment;
+        let theirs = &self.require_identity(&credential.identity)?.environment;
         if environment.is_empty() || environment.to_lowercase() == theirs.to_lowercase() {
             return Ok(());
         }
@@ -188,12 +200,12 @@ impl State {
         refuse(code, message)
     }
 
-    fn is_shared(&self, credential: &Credential) -> bool {
+    fn has_sharing_exception(&self, credential: &Credential) -> bool {
         credential.shared.as_ref().is_some_and(|exception| exception.ends > self.now())
     }
 
     /// Returns the other consumers that have read a credential or list it by name, except listen-only ones.
-    fn users_beside<'a>(
+    fn other_consumers_of<'a>(
         &'a self,
         consumer: &'a ConsumerName,
         credential: &'a Credential,
@@ -201,11 +213,11 @@ impl State {
         let readers = self.readers_of(credential);
         let others =
             self.consumers.values().filter(move |row| row.name != *consumer && !row.settings.listen_only);
-        others.filter(move |row| row.names(&credential.name) || readers.contains(&row.name))
+        others.filter(move |row| row.lists_credential(&credential.name) || readers.contains(&row.name))
     }
 }
 
-fn sharing(credential: &Credential, first: &ConsumerName, second: &ConsumerName) -> String {
+fn sharing_message(credential: &Credential, first: &ConsumerName, second: &ConsumerName) -> String {
     format!(
         "consumers `{first}` and `{second}` would share credential `{}`: give each its own (`revolve credential split`), mark one \
          that needs no secret `listenOnly`, or declare `shared` on the credential",
@@ -215,16 +227,16 @@ fn sharing(credential: &Credential, first: &ConsumerName, second: &ConsumerName)
 
 /// Records a read and returns the addresses in concurrent use: those that read recently, and those that read since
 /// this address last did.
-fn note_address(addresses: &mut Vec<(String, Time)>, address: &str, now: Time) -> Vec<String> {
-    addresses.retain(|(_, at)| now.since(*at) <= caps::HABIT_LASTS);
+fn record_address(addresses: &mut Vec<(String, Time)>, address: &str, now: Time) -> Vec<String> {
+    addresses.retain(|(_, at)| now.since(*at) <= caps::BASELINE_RETENTION);
     let last = addresses.iter().position(|(stored, _)| stored == address);
     if let Some(last) = last {
         addresses.remove(last);
     }
     addresses.push((address.to_owned(), now));
-    let recent = addresses.iter().position(|(_, at)| now.since(*at) <= caps::READS_SIDE_BY_SIDE);
+    let recent = addresses.iter().position(|(_, at)| now.since(*at) <= caps::CONCURRENT_READ_WINDOW);
     let first = recent.into_iter().chain(last).min().unwrap_or_default();
     let in_use = addresses.iter().skip(first).map(|(stored, _)| stored.clone()).collect();
-    addresses.drain(..addresses.len().saturating_sub(caps::READER_ADDRESSES));
+    addresses.drain(..addresses.len().saturating_sub(caps::MAX_READER_ADDRESSES));
     in_use
 }

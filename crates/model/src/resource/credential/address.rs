@@ -14,7 +14,7 @@ pub struct ConsumerAddress {
 
 impl ConsumerAddress {
     pub(super) fn check(&self) -> Result<(), Refusal> {
-        check::at_most("database", &self.database, caps::PLACE_BYTES)?;
-        check::at_most("consumerHost", &self.host, caps::PLACE_BYTES)
+        check::max_length("database", &self.database, caps::PLACE_BYTES)?;
+        check::max_length("consumerHost", &self.host, caps::PLACE_BYTES)
     }
 }

@@ -5,7 +5,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
-use super::Exception;
+use super::RuleException;
 use crate::{
     apply::{check, refuse},
     caps,
@@ -14,7 +14,7 @@ use crate::{
 };
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Controls {
+pub struct CompensatingControls {
     /// The addresses and CIDR blocks that sessions may come from. Empty allows any.
     pub networks: Vec<String>,
     /// The privileges that the credential's users may have, as the target names them. Empty allows any.
@@ -25,26 +25,26 @@ pub struct Controls {
     pub unverified: String,
 }
 
-impl Controls {
+impl CompensatingControls {
     /// Whether any control is checked against what the target reports.
     #[must_use]
-    pub fn is_watched(&self) -> bool {
+    pub fn has_verifiable_controls(&self) -> bool {
         !self.networks.is_empty() || !self.privileges.is_empty() || self.report_use
     }
 
     /// A client that the target reports by host name matches no network, because the client's owner chooses that name.
     pub(crate) fn allows_client(&self, client: &str) -> bool {
         let is_within = |address: IpAddr| {
-            self.networks.iter().filter_map(|text| network(text)).any(|it| it.contains(&address))
+            self.networks.iter().filter_map(|text| parse_network(text)).any(|it| it.contains(&address))
         };
-        self.networks.is_empty() || address(client).is_some_and(is_within)
+        self.networks.is_empty() || parse_client_address(client).is_some_and(is_within)
     }
 
-    pub(crate) fn allows_right(&self, right: &str) -> bool {
+    pub(crate) fn allows_privilege(&self, right: &str) -> bool {
         self.privileges.is_empty() || self.privileges.iter().any(|allowed| allowed == right)
     }
 
-    pub(super) fn check(&self, exception: Option<&Exception>, now: Time) -> Result<(), Refusal> {
+    pub(super) fn check(&self, exception: Option<&RuleException>, now: Time) -> Result<(), Refusal> {
         let Some(exception) = exception else {
             let message =
                 "`compensatingControls` needs `rotationException` with `owner`, `reason` and `expires`";
@@ -54,17 +54,17 @@ impl Controls {
             return refuse(Code::OutOfRange, "`rotationException.expires` is more than a year away");
         }
         check::optional_text("compensatingControls.unverified", &self.unverified)?;
-        if !self.is_watched() && self.unverified.trim().is_empty() {
+        if !self.has_verifiable_controls() && self.unverified.trim().is_empty() {
             let message = "`compensatingControls` is empty: declare `networks`, `privileges`, `reportUse` or `unverified`";
             return refuse(Code::ExceptionRequired, message);
         }
         for (field, texts) in [("networks", &self.networks), ("privileges", &self.privileges)] {
             let field = format!("compensatingControls.{field}");
-            check::count(&field, texts.len(), caps::CONTROL_ENTRIES)?;
-            texts.iter().try_for_each(|text| check::text(&field, text, Code::TextRequired))?;
+            check::max_count(&field, texts.len(), caps::MAX_CONTROL_ENTRIES)?;
+            texts.iter().try_for_each(|text| check::required_text(&field, text, Code::TextRequired))?;
         }
         for text in &self.networks {
-            let problem = match network(text) {
+            let problem = match parse_network(text) {
                 None => "is not an address or a network such as `10.2.0.0/16`",
                 Some(it) if it.prefix_len() == 0 => "holds every address: name a smaller network",
                 Some(_) => continue,
@@ -78,13 +78,13 @@ impl Controls {
     }
 }
 
-fn network(text: &str) -> Option<IpNet> {
+fn parse_network(text: &str) -> Option<IpNet> {
     text.parse().ok().or_else(|| text.parse::<IpAddr>().ok().map(IpNet::from))
 }
 
 /// Parses a client address. Clients on the server's own host count as `127.0.0.1`: MySQL and PostgreSQL report a name
 /// for them, and Redis reports its socket path.
-fn address(client: &str) -> Option<IpAddr> {
+fn parse_client_address(client: &str) -> Option<IpAddr> {
     if matches!(client, "localhost" | "its own machine") || client.starts_with('/') {
         return Some(Ipv4Addr::LOCALHOST.into());
     }
@@ -98,7 +98,7 @@ mod tests {
     #[test]
     fn client_addresses_are_matched_in_every_format_that_targets_report() {
         let networks = ["10.2.0.0/16", "fd00::/8", "127.0.0.1"].map(str::to_owned).into();
-        let controls = Controls { networks, ..Controls::default() };
+        let controls = CompensatingControls { networks, ..CompensatingControls::default() };
         for inside in ["10.2.255.1", "::ffff:10.2.0.1", "[fd00::1]", "localhost", "/run/redis.sock"] {
             assert!(controls.allows_client(inside), "{inside}");
         }

@@ -25,7 +25,7 @@ impl Strategy {
 
     /// Returns the user for a new version, given the user of the current version.
     #[must_use]
-    pub fn successor_of(&self, current: Option<&str>) -> &str {
+    pub fn next_username(&self, current: Option<&str>) -> &str {
         match self {
             Self::SingleUser { username } | Self::Overlapping { username } => username,
             Self::AlternatingUsers { usernames: [first, second] } => {
@@ -69,7 +69,7 @@ impl Strategy {
     pub(super) fn check(&self) -> Result<(), Refusal> {
         let names = self.usernames();
         for name in &names {
-            check::text("username", name, Code::TextRequired)?;
+            check::required_text("username", name, Code::TextRequired)?;
             if name.len() > caps::USERNAME_BYTES {
                 return refuse(
                     Code::TooLong,

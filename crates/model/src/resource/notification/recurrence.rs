@@ -3,7 +3,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Notification, RecordNews};
+use super::{Notification, RecordNotificationDelivery};
 use crate::{
     caps,
     finding::{Finding, Kind},
@@ -11,7 +11,7 @@ use crate::{
 };
 
 /// The kinds that may be suppressed, which all report something late or absent. Other kinds are always sent.
-const KINDS: [Kind; 6] = [
+const SUPPRESSIBLE_KINDS: [Kind; 6] = [
     Kind::ReceiptOverdue,
     Kind::ReceiptLate,
     Kind::ReceiptPending,
@@ -34,25 +34,25 @@ pub struct Recurrence {
 }
 
 impl Recurrence {
-    pub(super) fn is_remembered(&self, now: Time) -> bool {
+    pub(super) fn is_recent(&self, now: Time) -> bool {
         self.is_open || now < self.changed.plus(caps::RECURRENCE_QUIET)
     }
 
     /// Whether a recurrence is counted instead of sent.
-    pub(super) fn is_quiet(&self, now: Time) -> bool {
-        let is_persistent = self.is_open && self.changed.plus(caps::RECURRENCE_TOLD_AFTER) <= now;
+    pub(super) fn is_suppressed(&self, now: Time) -> bool {
+        let is_persistent = self.is_open && self.changed.plus(caps::RECURRENCE_NOTIFY_AFTER) <= now;
         !is_persistent && self.announced.is_some_and(|at| now < at.plus(caps::RECURRENCE_QUIET))
     }
 
     /// Appends the number of occurrences to the text of an open finding.
-    pub(super) fn describe(&self, mut finding: Finding) -> Finding {
+    pub(super) fn annotate(&self, mut finding: Finding) -> Finding {
         let times = self.times.saturating_add((!self.is_open).into());
         if times > 1 {
             finding.text = format!(
                 "{}; this comes and goes, {times} times since {}: for a day, returns shorter than {} are only counted",
                 finding.text,
                 Time(self.since.0 / 1_000 * 1_000).to_string().replace(".000Z", "Z"),
-                caps::RECURRENCE_TOLD_AFTER,
+                caps::RECURRENCE_NOTIFY_AFTER,
             );
         }
         finding
@@ -60,8 +60,8 @@ impl Recurrence {
 }
 
 impl Notification {
-    pub(super) fn count(&mut self, delivery: &RecordNews, now: Time) {
-        self.recurrences.retain(|_, it| it.is_remembered(now));
+    pub(super) fn update_recurrences(&mut self, delivery: &RecordNotificationDelivery, now: Time) {
+        self.recurrences.retain(|_, it| it.is_recent(now));
         for key in &delivery.over {
             if let Some(it) = self.recurrences.get_mut(key) {
                 (it.is_open, it.changed) = (false, now);
@@ -70,8 +70,9 @@ impl Notification {
         let sent = delivery.told.iter().map(|key| (key, true));
         for (key, was_sent) in sent.chain(delivery.counted.iter().map(|key| (key, false))) {
             let kind = key.split(' ').next();
-            let has_room = self.recurrences.len() < caps::TOLD || self.recurrences.contains_key(key);
-            if !has_room || !KINDS.iter().any(|it| Some(it.as_str()) == kind) {
+            let has_room =
+                self.recurrences.len() < caps::MAX_SENT_FINDINGS || self.recurrences.contains_key(key);
+            if !has_room || !SUPPRESSIBLE_KINDS.iter().any(|it| Some(it.as_str()) == kind) {
                 continue;
             }
             let first = Recurrence { since: now, times: 0, is_open: false, changed: now, announced: None };

@@ -1,14 +1,16 @@
 //! Handles a schedule's timer: the rotation is started, deferred or skipped.
 
-use super::{
-    Deferral, Misfire, Schedule,
-    gate::{DeferredBy, Gate, Starts},
-};
+use super::Deferral;
+use super::MisfirePolicy;
+use super::Schedule;
+use crate::resource::schedule::constraints::DeferredBy;
+use crate::resource::schedule::constraints::RecentStarts;
+use crate::resource::schedule::constraints::StartConstraints;
 use crate::{
     State, caps,
     level::Level,
     name::{CredentialName, ScheduleName},
-    process::{Job, rotation::Cause},
+    process::{Job, rotation::RotationCause},
     time::{Span, Time},
     timing::TimingCache,
 };
@@ -16,7 +18,7 @@ use crate::{
 /// A schedule that cannot start within this time is checked again after it.
 const DEFERRAL_MAX: Span = Span::days(400);
 
-enum Turn {
+enum DueAction {
     Start,
     /// The run was missed, and the misfire policy skips it.
     Skip,
@@ -28,85 +30,86 @@ impl State {
     pub(crate) fn fire_schedule(&mut self, name: &ScheduleName) {
         let now = self.now();
         // Firing another schedule at the same target may have moved this one's timer.
-        let timer_expired = |row: &&Schedule| row.wakes_at().is_some_and(|at| at <= now);
+        let timer_expired = |row: &&Schedule| row.timer_deadline().is_some_and(|at| at <= now);
         let Some(schedule) = self.schedules.get(name).filter(timer_expired) else { return };
         if schedule.paused.is_some() {
             self.end_pause(schedule.clone());
             // A run may have become due since the pause ended.
             return self.fire_schedule(name);
         }
-        for (schedule, action) in self.turns(schedule) {
+        for (schedule, action) in self.decide_due_actions(schedule) {
             match action {
-                Turn::Start => self.start_due(schedule, false),
-                Turn::Skip => self.start_due(schedule, true),
-                Turn::Defer(until, by) => self.defer(schedule, until, by),
+                DueAction::Start => self.start_or_skip_run(schedule, false),
+                DueAction::Skip => self.start_or_skip_run(schedule, true),
+                DueAction::Defer(until, by) => self.defer_run(schedule, until, by),
             }
         }
     }
 
     /// Decides what to do with `schedule`. A staggered schedule is decided together with all due schedules at its
     /// target, most overdue first.
-    fn turns(&self, schedule: &Schedule) -> Vec<(Schedule, Turn)> {
+    fn decide_due_actions(&self, schedule: &Schedule) -> Vec<(Schedule, DueAction)> {
         let (now, mut cache) = (self.now(), TimingCache::new(self.clock()));
         let target =
             schedule.settings.stagger.and_then(|_| Some(&self.credentials.get(&schedule.credential)?.target));
         let mut rows = target.map_or_else(Vec::new, |target| self.schedules_at(target));
         rows.retain(|row| row.name != schedule.name);
         rows.push(schedule);
-        let mut starts = target.map_or_else(Starts::default, |target| Starts::at(self, target, &rows, now));
+        let mut starts = target
+            .map_or_else(RecentStarts::default, |target| RecentStarts::for_target(self, target, &rows, now));
         let mut due: Vec<(Time, &Schedule)> =
             rows.into_iter().filter_map(|row| Some((row.due_at().filter(|at| *at <= now)?, row))).collect();
         due.sort_by_key(|&(at, row)| (row.settings.stagger.is_some(), at, &row.name));
 
         let (mut actions, mut earliest) = (Vec::new(), now);
         for (due, row) in due {
-            let gate = Gate::new(self, &mut cache, row, due);
-            let mut action = turn(row, &gate, due, now);
-            if matches!(action, Turn::Start) && self.why_left_out(&row.credential).is_none() {
+            let gate = StartConstraints::new(self, &mut cache, row, due);
+            let mut action = decide_due_action(row, &gate, due, now);
+            if matches!(action, DueAction::Start) && self.skip_reason(&row.credential).is_none() {
                 if let Some(stagger) = row.settings.stagger {
-                    earliest = earliest.max(starts.room(stagger));
+                    earliest = earliest.max(starts.next_slot(stagger));
                 }
-                let (at, by) = gate.opening(earliest);
+                let (at, by) = gate.earliest_start(earliest);
                 if at == earliest {
                     starts.add(at);
                 }
                 if at > now {
-                    action = Turn::Defer(at, by.unwrap_or(DeferredBy::Stagger).max(DeferredBy::Stagger));
+                    action = DueAction::Defer(at, by.unwrap_or(DeferredBy::Stagger).max(DeferredBy::Stagger));
                 }
             }
             // Update a waiting schedule only if its timer would otherwise fire too late.
             let wakes_in_time = |until: Time| row.fires_at().is_some_and(|at| now < at && at <= until);
-            if !matches!(action, Turn::Defer(until, _) if wakes_in_time(until)) {
+            if !matches!(action, DueAction::Defer(until, _) if wakes_in_time(until)) {
                 actions.push((row.clone(), action));
             }
         }
         actions
     }
 
-    fn start_due(&mut self, mut schedule: Schedule, skips: bool) {
+    fn start_or_skip_run(&mut self, mut schedule: Schedule, skips: bool) {
         let Some(nominal) = schedule.next else { return };
         let (before, now) = (self.content_digest(), self.now());
         schedule.last = Some(nominal);
-        schedule.next = schedule.next_by(self.clock(), now);
+        schedule.next = schedule.next_nominal_time(self.clock(), now);
         schedule.deferral = None;
         let (name, credential) = (schedule.name.clone(), schedule.credential.clone());
         let policy = schedule.policy.clone();
         self.write_schedule(schedule);
 
-        let effect = match self.why_left_out(&credential) {
+        let effect = match self.skip_reason(&credential) {
             Some(why) => format!("due {nominal}: left out, {why}"),
             None if skips => format!("due {nominal}: missed, left out by policy"),
             None => {
-                let cause = Cause::Due { schedule: name.clone(), at: nominal };
-                let rotation = self.next_rotation(&credential, cause, policy);
+                let cause = RotationCause::Due { schedule: name.clone(), at: nominal };
+                let rotation = self.start_next_rotation(&credential, cause, policy);
                 format!("due {nominal}: {rotation} started")
             }
         };
-        self.record_effect(before, "schedule.due", format!("schedule/{name}"), effect);
+        self.audit_system_change(before, "schedule.due", format!("schedule/{name}"), effect);
     }
 
-    fn why_left_out(&self, credential: &CredentialName) -> Option<String> {
-        match self.rotation_in_the_way(credential) {
+    fn skip_reason(&self, credential: &CredentialName) -> Option<String> {
+        match self.blocking_rotation(credential) {
             Some(rotation) => Some(format!("{rotation} is under way")),
             // No consumer could read the new value, and the old one would be retired.
             None => (self.level() >= Level::SECOND
@@ -116,16 +119,16 @@ impl State {
     }
 
     /// Defers a run. Each reason is audited once, however often the run is postponed.
-    fn defer(&mut self, mut schedule: Schedule, until: Time, by: DeferredBy) {
+    fn defer_run(&mut self, mut schedule: Schedule, until: Time, by: DeferredBy) {
         let Some(nominal) = schedule.next else { return };
         let (before, until) = (self.content_digest(), until.min(self.now().plus(DEFERRAL_MAX)));
-        let is_new_reason = schedule.deferred().is_none_or(|old| old.by != by);
+        let is_new_reason = schedule.active_deferral().is_none_or(|old| old.by != by);
         let object = format!("schedule/{}", schedule.name);
         let detail = format!("due {nominal}: deferred to {until} by {by}");
         schedule.deferral = Some(Deferral { nominal, until, by });
         self.write_schedule(schedule);
         if is_new_reason {
-            self.record_effect(before, "schedule.defer", object, detail);
+            self.audit_system_change(before, "schedule.defer", object, detail);
         }
     }
 
@@ -135,29 +138,29 @@ impl State {
         schedule.next = schedule.next_after_pause(self.clock(), end);
         (schedule.paused, schedule.paused_until) = (None, None);
         self.write_schedule(schedule);
-        self.record_effect(before, "schedule.resume", object, format!("the pause ended at {end}"));
+        self.audit_system_change(before, "schedule.resume", object, format!("the pause ended at {end}"));
     }
 
     /// Makes the next tick re-evaluate every deferred schedule, because the cause of the deferral may have changed.
-    pub(crate) fn review_deferrals(&mut self) {
-        let deferred = self.schedules.values().filter(|row| row.deferred().is_some());
+    pub(crate) fn reevaluate_deferrals(&mut self) {
+        let deferred = self.schedules.values().filter(|row| row.active_deferral().is_some());
         for credential in deferred.map(|row| row.credential.clone()).collect::<Vec<_>>() {
-            self.review_deferral(&credential);
+            self.reevaluate_deferral(&credential);
         }
         for job in self.open_jobs().collect::<Vec<_>>() {
             if let Job::Rotation(id) = job {
-                self.resume_deferred(id);
+                self.resume_deferred_rotation(id);
             }
         }
     }
 
-    /// Like [`Self::review_deferrals`], for the schedule of one credential.
-    pub(crate) fn review_deferral(&mut self, credential: &CredentialName) {
+    /// Like [`Self::reevaluate_deferrals`], for the schedule of one credential.
+    pub(crate) fn reevaluate_deferral(&mut self, credential: &CredentialName) {
         if let Some(id) = self.credentials.get(credential).and_then(|row| row.rotation) {
-            self.resume_deferred(id);
+            self.resume_deferred_rotation(id);
         }
         let now = self.now();
-        let is_waiting = |row: &&Schedule| row.deferred().is_some_and(|it| it.until > now);
+        let is_waiting = |row: &&Schedule| row.active_deferral().is_some_and(|it| it.until > now);
         let Some(mut schedule) = self.schedule_of(credential).filter(is_waiting).cloned() else { return };
         schedule.deferral = schedule.deferral.map(|it| Deferral { until: now, ..it });
         self.write_schedule(schedule);
@@ -165,13 +168,13 @@ impl State {
 }
 
 /// A run counts as missed only if its rotation could have started when it was due.
-fn turn(row: &Schedule, gate: &Gate<'_>, due: Time, now: Time) -> Turn {
-    let is_late = now.since(due) > caps::MISFIRE_GRACE && row.deferred().is_none();
-    if row.misfire == Misfire::Skip && is_late && gate.opening(due).0 == due {
-        return Turn::Skip;
+fn decide_due_action(row: &Schedule, gate: &StartConstraints<'_>, due: Time, now: Time) -> DueAction {
+    let is_late = now.since(due) > caps::MISFIRE_GRACE && row.active_deferral().is_none();
+    if row.misfire == MisfirePolicy::Skip && is_late && gate.earliest_start(due).0 == due {
+        return DueAction::Skip;
     }
-    match gate.opening(now) {
-        (until, Some(by)) => Turn::Defer(until, by),
-        (_, None) => Turn::Start,
+    match gate.earliest_start(now) {
+        (until, Some(by)) => DueAction::Defer(until, by),
+        (_, None) => DueAction::Start,
     }
 }

@@ -6,26 +6,26 @@ use std::{
     collections::{BTreeMap, BTreeSet, BinaryHeap},
 };
 
-use super::{
-    Schedule,
-    gate::{DeferredBy, Gate, Starts},
-};
+use super::Schedule;
+use crate::resource::schedule::constraints::DeferredBy;
+use crate::resource::schedule::constraints::RecentStarts;
+use crate::resource::schedule::constraints::StartConstraints;
 use crate::{
     State, caps,
     name::TargetName,
     time::{Span, Time},
-    timing::{CachedTiming, Clock, TimingCache, jitter},
+    timing::{CachedTiming, CronRules, TimingCache, jitter},
 };
 
 /// The range of a forecast.
 #[derive(Clone, Copy, Debug)]
-pub struct Horizon {
+pub struct ForecastHorizon {
     /// If this is in the future, rotations due before it are omitted.
     pub from: Time,
     /// Rotations due at or after this time are omitted.
     pub until: Time,
     /// The maximum number of rotations per schedule.
-    pub each: usize,
+    pub max_per_schedule: usize,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -42,7 +42,7 @@ impl PlannedRotation<'_> {
     /// Whether it is deferred for longer than its schedule's `maxDelay`.
     #[must_use]
     pub fn is_late(&self) -> bool {
-        self.deferred_by.is_some() && self.at.since(self.due) > self.schedule.accepted_delay()
+        self.deferred_by.is_some() && self.at.since(self.due) > self.schedule.effective_max_delay()
     }
 }
 
@@ -51,9 +51,9 @@ impl State {
     #[must_use]
     pub fn forecast<'a>(
         &'a self,
-        clock: Clock<'_>,
+        clock: CronRules<'_>,
         now: Time,
-        horizon: Horizon,
+        horizon: ForecastHorizon,
         schedules: impl IntoIterator<Item = &'a Schedule>,
     ) -> Vec<PlannedRotation<'a>> {
         let mut targets: BTreeMap<&TargetName, Vec<&Schedule>> = BTreeMap::new();
@@ -68,32 +68,39 @@ impl State {
             let is_staggered = schedules.iter().any(|row| row.settings.stagger.is_some());
             let mut rows = if is_staggered { self.schedules_at(target) } else { schedules };
             rows.sort_by_key(|&row| &row.name);
-            let mut simulation = Run { starts: Starts::at(self, target, &rows, now), ..Run::default() };
+            let mut simulation = TargetSimulation {
+                starts: RecentStarts::for_target(self, target, &rows, now),
+                ..TargetSimulation::default()
+            };
             for row in rows {
                 let from = horizon.from.max(now);
                 let Some((nominal, ready)) = first_due(row, clock, now, from) else { continue };
                 let jitter = jitter(row.name.as_str(), row.jitter);
-                simulation.cursors.push(Cursor {
-                    row,
-                    is_wanted: names.contains(&row.name),
+                simulation.cursors.push(ScheduleCursor {
+                    schedule: row,
+                    is_requested: names.contains(&row.name),
                     timing: cache.get(&row.timing),
-                    gate: Gate::new(self, &mut cache, row, now),
+                    constraints: StartConstraints::new(self, &mut cache, row, now),
                     jitter,
                     due: nominal.plus(jitter),
-                    by: row.deferred().filter(|it| it.nominal == nominal).map(|it| it.by.clone()),
-                    queued: now,
-                    left: horizon.each,
+                    deferred_by: row
+                        .active_deferral()
+                        .filter(|it| it.nominal == nominal)
+                        .map(|it| it.by.clone()),
+                    queued_at: now,
+                    remaining: horizon.max_per_schedule,
                 });
-                simulation.await_due(simulation.cursors.len() - 1, ready, horizon.until);
+                simulation.set_due_timer(simulation.cursors.len() - 1, ready, horizon.until);
             }
-            simulation.finish(horizon.until, &mut planned);
+            simulation.run(horizon.until, &mut planned);
         }
         planned
     }
 
     /// The next rotation of each schedule, if it is due soon and cannot start within `maxDelay`.
     pub(crate) fn late_rotations(&self, now: Time) -> impl Iterator<Item = PlannedRotation<'_>> {
-        let horizon = Horizon { from: now, until: now.plus(caps::DELAY_FORESEEN), each: 1 };
+        let horizon =
+            ForecastHorizon { from: now, until: now.plus(caps::DELAY_FORECAST_HORIZON), max_per_schedule: 1 };
         let soon = self.schedules.values().filter(|row| row.next.is_some_and(|next| next < horizon.until));
         let planned = self.forecast(self.clock(), now, horizon, soon.filter(|row| self.may_defer(row, now)));
         planned.into_iter().filter(PlannedRotation::is_late)
@@ -101,88 +108,92 @@ impl State {
 }
 
 /// Returns the nominal time of the first run in the forecast, and the time from which the schedule is active.
-fn first_due(row: &Schedule, clock: Clock<'_>, now: Time, from: Time) -> Option<(Time, Time)> {
+fn first_due(row: &Schedule, clock: CronRules<'_>, now: Time, from: Time) -> Option<(Time, Time)> {
     let (next, ready) = match (&row.paused, row.paused_until) {
         (None, _) => (row.next?, from),
         (Some(_), end) => (row.next_after_pause(clock, end?)?, end?.max(from)),
     };
-    let next = if from > now { next.max(row.next_by(clock, from)?) } else { next };
+    let next = if from > now { next.max(row.next_nominal_time(clock, from)?) } else { next };
     Some((next, ready))
 }
 
 /// A schedule and its next rotation.
-struct Cursor<'a, 'c> {
-    row: &'a Schedule,
-    is_wanted: bool,
+struct ScheduleCursor<'a, 'c> {
+    schedule: &'a Schedule,
+    is_requested: bool,
     timing: CachedTiming<'c>,
-    gate: Gate<'c>,
+    constraints: StartConstraints<'c>,
     jitter: Span,
     due: Time,
-    by: Option<DeferredBy>,
+    deferred_by: Option<DeferredBy>,
     /// When it joined the queue.
-    queued: Time,
-    left: usize,
+    queued_at: Time,
+    remaining: usize,
 }
 
 /// Simulates the schedules of one target. Each is identified by its index in `cursors`.
 #[derive(Default)]
-struct Run<'a, 'c> {
-    cursors: Vec<Cursor<'a, 'c>>,
+struct TargetSimulation<'a, 'c> {
+    cursors: Vec<ScheduleCursor<'a, 'c>>,
     /// The schedules that are waiting for a time.
     timers: BinaryHeap<Reverse<(Time, usize)>>,
     /// The schedules that are waiting for a stagger slot, most overdue first.
     queue: BTreeSet<(Time, usize)>,
-    starts: Starts,
+    starts: RecentStarts,
 }
 
-impl<'a> Run<'a, '_> {
-    fn finish(mut self, until: Time, planned: &mut Vec<PlannedRotation<'a>>) {
+impl<'a> TargetSimulation<'a, '_> {
+    fn run(mut self, until: Time, planned: &mut Vec<PlannedRotation<'a>>) {
         let mut now = Time(0);
         loop {
             let timer = self.timers.peek().map(|Reverse((at, _))| *at);
-            let slot = self.queue.first().map(|(_, index)| self.room(*index).max(now));
+            let slot = self.queue.first().map(|(_, index)| self.next_slot(*index).max(now));
             let Some(next) = timer.into_iter().chain(slot).min() else { return };
             now = next;
             while let Some(&Reverse((at, index))) = self.timers.peek()
                 && at <= now
             {
                 self.timers.pop();
-                if self.is_deferred(index, now) {
+                if self.defer_if_blocked(index, now) {
                     continue;
                 }
                 let cursor = &mut self.cursors[index];
-                if cursor.row.settings.stagger.is_some() {
-                    cursor.queued = now;
+                if cursor.schedule.settings.stagger.is_some() {
+                    cursor.queued_at = now;
                     self.queue.insert((cursor.due, index));
                 } else {
                     planned.extend(self.start(index, now, until));
                 }
             }
             while let Some(&(_, index)) = self.queue.first()
-                && self.room(index) <= now
+                && self.next_slot(index) <= now
             {
                 self.queue.pop_first();
                 let cursor = &mut self.cursors[index];
-                if cursor.queued < now {
-                    cursor.by = cursor.by.take().max(Some(DeferredBy::Stagger));
+                if cursor.queued_at < now {
+                    cursor.deferred_by = cursor.deferred_by.take().max(Some(DeferredBy::Stagger));
                 }
-                if !self.is_deferred(index, now) {
+                if !self.defer_if_blocked(index, now) {
                     planned.extend(self.start(index, now, until));
                 }
             }
         }
     }
 
-    fn room(&self, index: usize) -> Time {
-        self.cursors[index].row.settings.stagger.map_or(Time(0), |stagger| self.starts.room(stagger))
+    fn next_slot(&self, index: usize) -> Time {
+        self.cursors[index]
+            .schedule
+            .settings
+            .stagger
+            .map_or(Time(0), |stagger| self.starts.next_slot(stagger))
     }
 
     /// Sets a timer and returns true if the schedule's window is closed or a freeze applies.
-    fn is_deferred(&mut self, index: usize, now: Time) -> bool {
+    fn defer_if_blocked(&mut self, index: usize, now: Time) -> bool {
         let cursor = &mut self.cursors[index];
-        let (at, by) = cursor.gate.opening(now);
+        let (at, by) = cursor.constraints.earliest_start(now);
         if at > now {
-            cursor.by = cursor.by.take().max(by);
+            cursor.deferred_by = cursor.deferred_by.take().max(by);
             self.timers.push(Reverse((at, index)));
         }
         at > now
@@ -192,19 +203,23 @@ impl<'a> Run<'a, '_> {
     fn start(&mut self, index: usize, now: Time, until: Time) -> Option<PlannedRotation<'a>> {
         self.starts.add(now);
         let cursor = &mut self.cursors[index];
-        let started =
-            PlannedRotation { schedule: cursor.row, due: cursor.due, at: now, deferred_by: cursor.by.take() };
-        let (is_wanted, after) = (cursor.is_wanted, Time(now.0.saturating_sub(cursor.jitter.0)));
-        cursor.left -= 1;
+        let started = PlannedRotation {
+            schedule: cursor.schedule,
+            due: cursor.due,
+            at: now,
+            deferred_by: cursor.deferred_by.take(),
+        };
+        let (is_wanted, after) = (cursor.is_requested, Time(now.0.saturating_sub(cursor.jitter.0)));
+        cursor.remaining -= 1;
         if let Some(next) = cursor.timing.next_after(after) {
             cursor.due = next.plus(cursor.jitter);
-            self.await_due(index, now, until);
+            self.set_due_timer(index, now, until);
         }
         is_wanted.then_some(started)
     }
 
-    fn await_due(&mut self, index: usize, from: Time, until: Time) {
-        let Cursor { due, left, .. } = self.cursors[index];
+    fn set_due_timer(&mut self, index: usize, from: Time, until: Time) {
+        let ScheduleCursor { due, remaining: left, .. } = self.cursors[index];
         if due < until && left > 0 {
             self.timers.push(Reverse((due.max(from), index)));
         }

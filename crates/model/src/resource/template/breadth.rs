@@ -11,15 +11,18 @@ use crate::{
     refusal::{Code, Refusal},
     resource::{
         identity::{Autonomy, Identity},
-        permissions::Naming,
+        permissions::ObjectNaming,
     },
     time::Time,
 };
 
 impl LeaseTemplate {
-    pub(super) fn check_narrow(&self, naming: Naming) -> Result<(), Refusal> {
-        let reason =
-            self.may.as_ref().and_then(|may| may.why_wide(naming)).filter(|_| self.exception.is_none());
+    pub(super) fn check_breadth(&self, naming: ObjectNaming) -> Result<(), Refusal> {
+        let reason = self
+            .may
+            .as_ref()
+            .and_then(|may| may.too_broad_reason(naming))
+            .filter(|_| self.exception.is_none());
         reason.map_or(Ok(()), |why| {
             let message = format!(
                 "`may` {why}: declare a template for each action on one data set, or an `exception` with owner, reason and end"
@@ -33,22 +36,22 @@ impl State {
     /// Whether the role of `template` must not have access to all data when `identity` leases it. Only the target
     /// knows whether it does.
     #[must_use]
-    pub fn is_confined(&self, template: &LeaseTemplate, identity: &IdentityName) -> bool {
-        template.may.is_none() && !template.is_excused(self.now()) && self.is_autonomous(identity)
+    pub fn requires_narrow_role(&self, template: &LeaseTemplate, identity: &IdentityName) -> bool {
+        template.may.is_none() && !template.has_valid_exception(self.now()) && self.is_autonomous(identity)
     }
 
-    /// Like [`Self::is_confined`], for an existing lease and the template that issued it.
+    /// Like [`Self::requires_narrow_role`], for an existing lease and the template that issued it.
     #[must_use]
-    pub fn is_lease_confined(&self, grant: &Grant) -> bool {
+    pub fn lease_requires_narrow_role(&self, grant: &Grant) -> bool {
         grant.lease.as_ref().is_some_and(|lease| {
             let template = self.templates.get(&lease.template).filter(|row| row.role == grant.role);
-            let has_exception = template.is_some_and(|row| row.is_excused(self.now()));
+            let has_exception = template.is_some_and(|row| row.has_valid_exception(self.now()));
             grant.may.is_none() && !has_exception && self.is_autonomous(&lease.identity)
         })
     }
 
     /// Returns the latest allowed expiry of a lease that `template` issues to `identity` now, or refuses the lease.
-    pub(crate) fn offered_until(
+    pub(crate) fn latest_lease_expiry(
         &self,
         template: &LeaseTemplate,
         identity: &Identity,
@@ -58,9 +61,9 @@ impl State {
         }
         // The identity may have become more autonomous since the template was declared.
         template.check_autonomy(identity)?;
-        let naming = self.known_target(&template.target)?.profile().naming;
+        let naming = self.require_target(&template.target)?.profile().naming;
         let expiry = template.exception.as_ref().map(|it| it.ends).filter(|ends| *ends > self.now());
-        match (template.may.as_ref().map(|may| may.why_wide(naming)), expiry) {
+        match (template.may.as_ref().map(|may| may.too_broad_reason(naming)), expiry) {
             (Some(Some(why)), None) => {
                 let message = format!(
                     "the exception of template `{}` has ended, and its `may` {why}: narrow it, or declare another `exception`",

@@ -13,11 +13,15 @@ use crate::{
 impl LeaseTemplate {
     /// Refuses a lease request that does not come through one of the template's gates. A template without gates
     /// accepts only direct requests.
-    pub(crate) fn check_way(&self, state: &State, gate: Option<&ConsumerName>) -> Result<(), Refusal> {
-        if self.lends_through(gate) {
+    pub(crate) fn check_request_gate(
+        &self,
+        state: &State,
+        gate: Option<&ConsumerName>,
+    ) -> Result<(), Refusal> {
+        if self.allows_gate(gate) {
             return gate.map_or(Ok(()), |gate| state.check_gate(gate));
         }
-        let (name, ways) = (&self.name, self.ways());
+        let (name, ways) = (&self.name, self.describe_gates());
         let message = match gate {
             Some(gate) => format!("template `{name}` does not name `{gate}` in `gates`"),
             None => {
@@ -28,13 +32,13 @@ impl LeaseTemplate {
     }
 
     /// Formats the template's gates for a message.
-    pub(super) fn ways(&self) -> String {
+    pub(super) fn describe_gates(&self) -> String {
         self.gates.iter().map(|gate| format!("gate `{gate}`")).collect::<Vec<_>>().join(" or ")
     }
 
     /// Refuses consumers that are not gates, and a second template that would let an identity bypass the gates.
     pub(super) fn check_gates(&self, state: &State) -> Result<(), Refusal> {
-        check::count("gates", self.gates.len(), caps::LIST)?;
+        check::max_count("gates", self.gates.len(), caps::MAX_LIST_ENTRIES)?;
         self.gates.iter().try_for_each(|gate| state.check_gate(gate))?;
         let conflicting = state.templates.values().filter(|row| {
             row.gates != self.gates
@@ -53,7 +57,7 @@ impl LeaseTemplate {
     }
 
     /// Describes who else gets the template's passwords compared with `old`: other gates, or the workload itself.
-    pub(super) fn ways_grow_from(&self, old: &Self) -> Option<String> {
+    pub(super) fn describe_gate_widening(&self, old: &Self) -> Option<String> {
         if old.gates.is_empty() {
             return None;
         }
@@ -61,12 +65,12 @@ impl LeaseTemplate {
             return Some("without a gate".to_owned());
         }
         (!self.gates.is_subset(&old.gates))
-            .then(|| format!("through {} instead of {}", self.ways(), old.ways()))
+            .then(|| format!("through {} instead of {}", self.describe_gates(), old.describe_gates()))
     }
 
-    pub(super) fn end_leases_of_other_ways(&self, state: &mut State, actor: &str) {
+    pub(super) fn revoke_leases_outside_gates(&self, state: &mut State, actor: &str) {
         let is_disallowed = |(id, lease): &(GrantId, &Lease)| {
-            !self.lends_through(state.gate_of(*id))
+            !self.allows_gate(state.gate_of(*id))
                 && self.identities.contains(&lease.identity)
                 && state.grants.get(id).is_some_and(|row| row.target == self.target && row.role == self.role)
         };
@@ -74,7 +78,7 @@ impl LeaseTemplate {
         state.end_leases(disallowed, &GrantEnd::Ended { by: actor.to_owned() });
     }
 
-    fn lends_through(&self, gate: Option<&ConsumerName>) -> bool {
+    fn allows_gate(&self, gate: Option<&ConsumerName>) -> bool {
         gate.map_or(self.gates.is_empty(), |gate| self.gates.contains(gate))
     }
 }

@@ -3,40 +3,40 @@
 use api::v1;
 use model::{
     State,
-    calls::{CallGroup, CallTotals, Head, with_databases},
+    calls::{CallGroup, CallTotals, RunChainHead, with_databases},
     caps,
     time::{Span, Time},
 };
 
-use super::run::{LOGINS, PAUSE, Run};
+use super::run::{MAX_LOGINS, RUN_IDLE_TIMEOUT, TaskRun};
 
 /// How long a receipt waits for a gate to report the last calls of a session that has ended.
-const REPORTED_WITHIN: Span = Span::minutes(1);
+const CALL_REPORT_TIMEOUT: Span = Span::minutes(1);
 
 /// A reason why calls may be missing from a receipt.
-pub(super) struct Gap {
+pub(super) struct CallGap {
     pub(super) text: String,
     /// Until this time the missing calls may still be reported.
-    pub(super) awaited_until: Time,
+    pub(super) pending_until: Time,
 }
 
 /// Summarizes the calls of `run`. The `runs` field of the response is left at 0.
-pub(crate) fn calls_of(state: &State, run: &Run<'_>) -> v1::GetTaskCallsResponse {
+pub(crate) fn summarize_calls(state: &State, run: &TaskRun<'_>) -> v1::GetTaskCallsResponse {
     let (mut totals, mut requests, mut databases) = (CallTotals::default(), Vec::new(), Vec::new());
     for row in &run.calls {
         totals.add(&row.totals);
         for (group, database) in with_databases(&row.requests, &row.databases) {
-            group.add_to(database, &mut requests, &mut databases);
+            group.merge_into(database, &mut requests, &mut databases);
         }
     }
     let CallTotals { done, failed, refused, cut, passed, approved, rows, bytes } = totals;
-    let with_calls = heads(run).into_iter().filter(|head| head.calls > 0);
+    let with_calls = merged_heads(run).into_iter().filter(|head| head.calls > 0);
     v1::GetTaskCallsResponse {
         task: run.task.clone(),
         identity: run.identity.to_string(),
         started_ms: run.started.0,
         runs: 0,
-        gaps: gaps(state, run).into_iter().map(|gap| gap.text).collect(),
+        gaps: find_gaps(state, run).into_iter().map(|gap| gap.text).collect(),
         totals: Some(v1::CallTotals { done, failed, refused, cut, passed, approved, rows, bytes }),
         requests: with_databases(&requests, &databases)
             .map(|(group, database)| group_to_wire(group.clone(), database))
@@ -45,19 +45,19 @@ pub(crate) fn calls_of(state: &State, run: &Run<'_>) -> v1::GetTaskCallsResponse
     }
 }
 
-pub(super) fn gaps(state: &State, run: &Run<'_>) -> Vec<Gap> {
-    let mut gaps = outstanding(state, run);
-    let mut add_permanent_gap = |text| gaps.push(Gap { text, awaited_until: Time(0) });
+pub(super) fn find_gaps(state: &State, run: &TaskRun<'_>) -> Vec<CallGap> {
+    let mut gaps = uncommitted_session_gaps(state, run);
+    let mut add_permanent_gap = |text| gaps.push(CallGap { text, pending_until: Time(0) });
     let all = run.calls.iter().map(|row| row.totals.calls()).fold(0, u64::saturating_add);
-    let headless = heads(run).iter().fold(all, |rest, head| rest.saturating_sub(head.calls));
+    let headless = merged_heads(run).iter().fold(all, |rest, head| rest.saturating_sub(head.calls));
     if headless > 0 {
         add_permanent_gap(format!(
             "{headless} calls have no head: a run keeps those of {} chains",
-            caps::CALL_HEADS
+            caps::MAX_CHAIN_HEADS
         ));
     }
-    let forgotten = state.calls_forgotten_until(&run.identity);
-    if let Some(until) = forgotten.filter(|until| run.started.since(*until) <= run.slack()) {
+    let forgotten = state.calls_pruned_until(&run.identity);
+    if let Some(until) = forgotten.filter(|until| run.started.since(*until) <= run.time_margin()) {
         let limit_mib = caps::CALL_BYTES >> 20;
         add_permanent_gap(format!(
             "calls may be missing: the cluster keeps {limit_mib} MiB of them, whole after {until}"
@@ -67,33 +67,36 @@ pub(super) fn gaps(state: &State, run: &Run<'_>) -> Vec<Gap> {
 }
 
 /// Returns gaps for the sessions whose end no gate has committed.
-fn outstanding(state: &State, run: &Run<'_>) -> Vec<Gap> {
+fn uncommitted_session_gaps(state: &State, run: &TaskRun<'_>) -> Vec<CallGap> {
     let (mut gaps, mut reported_gates) = (Vec::new(), Vec::new());
-    for login in run.logins.iter().take(LOGINS).filter(|login| login.username.is_some()) {
+    for login in run.logins.iter().take(MAX_LOGINS).filter(|login| login.username.is_some()) {
         let Some(gate) = login.origin.as_ref().and_then(|origin| origin.gate.as_ref()) else { continue };
         if run.calls.iter().all(|row| !row.closed.contains(&login.id)) {
             let text =
                 format!("calls of {} may be outstanding: gate {gate} has not committed its end", login.id);
-            let awaited_until = login.ended.as_ref().map_or(Time::MAX, |(_, at)| at.plus(REPORTED_WITHIN));
-            gaps.push(Gap { text, awaited_until });
+            let awaited_until =
+                login.ended.as_ref().map_or(Time::MAX, |(_, at)| at.plus(CALL_REPORT_TIMEOUT));
+            gaps.push(CallGap { text, pending_until: awaited_until });
             reported_gates.push(gate.clone());
         }
     }
-    let awaited_until = run.ends.plus(if run.has_fixed_end() { REPORTED_WITHIN } else { PAUSE });
-    let is_past = |head: &Head| {
+    let awaited_until =
+        run.ends.plus(if run.has_fixed_end() { CALL_REPORT_TIMEOUT } else { RUN_IDLE_TIMEOUT });
+    let is_past = |head: &RunChainHead| {
         let chain = state.chains().get(&(head.gate.clone(), head.chain));
         run.is_daily && chain.is_some_and(|chain| chain.sealed >= run.ends)
     };
-    let open = heads(run).into_iter().filter(|head| head.is_open && !is_past(head)).map(|head| head.gate);
+    let open =
+        merged_heads(run).into_iter().filter(|head| head.is_open && !is_past(head)).map(|head| head.gate);
     let unreported = run.admissions.iter().filter(|it| {
-        let mut later = run.calls.iter().filter(|row| row.last >= it.last);
+        let mut later = run.calls.iter().filter(|row| row.last >= it.last_admitted);
         !later.any(|row| row.heads.iter().any(|head| head.gate == *it.gate))
     });
     for gate in open.chain(unreported.map(|it| it.gate.clone())) {
         if !reported_gates.contains(&gate) {
             let text =
                 format!("calls may be outstanding: gate {gate} has not committed the end of a session");
-            gaps.push(Gap { text, awaited_until });
+            gaps.push(CallGap { text, pending_until: awaited_until });
             reported_gates.push(gate);
         }
     }
@@ -101,16 +104,16 @@ fn outstanding(state: &State, run: &Run<'_>) -> Vec<Gap> {
 }
 
 /// Merges the run's heads into one per chain.
-fn heads(run: &Run<'_>) -> Vec<Head> {
-    let mut all: Vec<Head> = Vec::new();
+fn merged_heads(run: &TaskRun<'_>) -> Vec<RunChainHead> {
+    let mut all: Vec<RunChainHead> = Vec::new();
     for head in run.calls.iter().flat_map(|row| &row.heads) {
         let Some(merged) = all.iter_mut().find(|it| it.chain == head.chain) else {
-            if all.len() < caps::CALL_HEADS {
+            if all.len() < caps::MAX_CHAIN_HEADS {
                 all.push(head.clone());
             }
             continue;
         };
-        *merged = Head {
+        *merged = RunChainHead {
             first: merged.first.min(head.first),
             from: merged.from.min(head.from),
             until: merged.until.max(head.until),
@@ -127,7 +130,7 @@ fn group_to_wire(group: CallGroup, database: &str) -> v1::CallGroup {
     v1::CallGroup { listener, protocol, what, outcome, reason, approved_by, count, rows, bytes, database }
 }
 
-fn head_to_wire(head: Head) -> v1::RecordsHead {
+fn head_to_wire(head: RunChainHead) -> v1::RecordsHead {
     v1::RecordsHead {
         gate: head.gate.to_string(),
         chain: hex::encode(head.chain),

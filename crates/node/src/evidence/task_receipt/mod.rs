@@ -1,7 +1,7 @@
 //! Task receipts: signed statements of who requested a task, what its logins were allowed to do, what they did, and
 //! how they ended.
 
-mod account;
+mod builder;
 mod calls;
 mod run;
 #[cfg(test)]
@@ -16,16 +16,16 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-pub(crate) use self::{calls::calls_of, run::Run};
+pub(crate) use self::{calls::summarize_calls, run::TaskRun};
 pub use self::{
-    run::runs,
-    verify::{FILE_BYTES, ReceiptError, TrustedKeys, Verified, verify},
+    run::find_runs,
+    verify::{MAX_RECEIPT_FILE_BYTES, ReceiptError, TrustedKeys, VerifiedReceipt, verify_receipts},
 };
 use super::task_calls::GateCalls;
 use crate::keys::{KeyError, Keyring};
 
 /// The JWS `typ` header. The same key signs checkpoints and lists, so this distinguishes receipts from them.
-const TYPE: &str = "revolve-receipt+jwt";
+const RECEIPT_JWS_TYPE: &str = "revolve-receipt+jwt";
 
 /// A receipt with its signature
 #[derive(Clone, Debug, Serialize, JsonSchema)]
@@ -219,7 +219,7 @@ impl SignedTaskReceipt {
         Self { jws, receipt }
     }
 
-    pub fn read(&self) -> Result<TaskReceipt, ReceiptError> {
+    pub fn parse_content(&self) -> Result<TaskReceipt, ReceiptError> {
         TaskReceipt::deserialize(&self.receipt).map_err(|_| ReceiptError::UnknownContent)
     }
 }
@@ -231,6 +231,6 @@ impl From<&v1::TaskReceipt> for SignedTaskReceipt {
 }
 
 /// Builds the receipt of `run` and signs it as a compact JWS.
-pub fn sign(keys: &Keyring, state: &State, run: &Run<'_>, now: Time) -> Result<String, KeyError> {
-    keys.sign(state, TYPE, &account::of(state, run, now))
+pub fn sign_receipt(keys: &Keyring, state: &State, run: &TaskRun<'_>, now: Time) -> Result<String, KeyError> {
+    keys.sign(state, RECEIPT_JWS_TYPE, &builder::build_receipt(state, run, now))
 }

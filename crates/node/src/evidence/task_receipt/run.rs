@@ -14,11 +14,11 @@ use model::{
     time::{Span, Time},
 };
 
-pub(super) const PAUSE: Span = caps::RUN_PAUSE;
+pub(super) const RUN_IDLE_TIMEOUT: Span = caps::RUN_IDLE_TIMEOUT;
 /// Maximum number of logins in one receipt.
-pub(super) const LOGINS: usize = 1_000;
+pub(super) const MAX_LOGINS: usize = 1_000;
 
-pub struct Run<'a> {
+pub struct TaskRun<'a> {
     pub identity: IdentityName,
     pub task: String,
     pub started: Time,
@@ -30,22 +30,22 @@ pub struct Run<'a> {
     pub(super) calls: Vec<&'a TaskCalls>,
     /// Whether the run stands for one day of calls made with a listener's fixed password.
     pub(super) is_daily: bool,
-    pub(super) admissions: Vec<Admission<'a>>,
+    pub(super) admissions: Vec<GateAdmission<'a>>,
 }
 
 /// Records that a gate admitted the task without a lease.
-pub(super) struct Admission<'a> {
+pub(super) struct GateAdmission<'a> {
     pub(super) gate: &'a ConsumerName,
-    pub(super) last: Time,
+    pub(super) last_admitted: Time,
 }
 
-enum Part<'a> {
+enum GateActivity<'a> {
     Calls(&'a TaskCalls),
-    Admission(Admission<'a>),
+    Admission(GateAdmission<'a>),
 }
 
 /// Returns the recorded runs whose identity and task name satisfy `include`, newest first.
-pub fn runs(state: &State, include: impl Fn(&IdentityName, &str) -> bool) -> Vec<Run<'_>> {
+pub fn find_runs(state: &State, include: impl Fn(&IdentityName, &str) -> bool) -> Vec<TaskRun<'_>> {
     let mut runs = BTreeMap::new();
     let mut subtasks: BTreeMap<String, BTreeMap<(Time, String), String>> = BTreeMap::new();
     for task in state.task_records() {
@@ -55,7 +55,10 @@ pub fn runs(state: &State, include: impl Fn(&IdentityName, &str) -> bool) -> Vec
         }
         if include(&task.identity, task.name.as_str()) {
             let key = (task.identity.clone(), task.name.to_string(), task.started);
-            runs.insert(key.clone(), Run { ends: task.ends, declared: Some(task), ..Run::empty(key) });
+            runs.insert(
+                key.clone(),
+                TaskRun { ends: task.ends, declared: Some(task), ..TaskRun::empty(key) },
+            );
         }
     }
     for run in runs.values_mut() {
@@ -65,32 +68,32 @@ pub fn runs(state: &State, include: impl Fn(&IdentityName, &str) -> bool) -> Vec
         run.subtasks = during_run.map(|(_, text)| text.clone()).collect();
     }
     // Process logins and gate activity in order of their start times, because each of them can extend a run.
-    let mut parts = parts_at_gates(state, &include).into_iter().peekable();
+    let mut parts = gate_activity(state, &include).into_iter().peekable();
     for login in state.login_records(|lease| include(&lease.identity, &lease.task)) {
         while let Some((key, part)) = parts.next_if(|(key, _)| key.2 < login.issued) {
-            add_part(&mut runs, key, part);
+            add_gate_activity(&mut runs, key, part);
         }
         let new_key = (login.lease.identity.clone(), login.lease.task.clone(), login.issued);
-        let existing = runs.range(..=&new_key).next_back().filter(|(_, run)| run.takes(&login));
+        let existing = runs.range(..=&new_key).next_back().filter(|(_, run)| run.accepts_login(&login));
         let key = existing.map(|(key, _)| key.clone()).unwrap_or(new_key);
-        runs.entry(key.clone()).or_insert_with(|| Run::empty(key)).add(login);
+        runs.entry(key.clone()).or_insert_with(|| TaskRun::empty(key)).add_login(login);
     }
-    parts.for_each(|(key, part)| add_part(&mut runs, key, part));
+    parts.for_each(|(key, part)| add_gate_activity(&mut runs, key, part));
     let days =
         state.task_calls().iter().filter(|(key, row)| row.run == RunKind::Daily && include(&key.0, &key.1));
-    let days = days.map(|(key, row)| Run {
+    let days = days.map(|(key, row)| TaskRun {
         ends: TaskCalls::end_of_day(key.2),
         calls: vec![row],
         is_daily: true,
-        ..Run::empty(key.clone())
+        ..TaskRun::empty(key.clone())
     });
-    let mut runs: Vec<Run<'_>> = runs.into_values().chain(days).collect();
+    let mut runs: Vec<TaskRun<'_>> = runs.into_values().chain(days).collect();
     runs.sort_by(|a, b| (b.started, &b.task).cmp(&(a.started, &a.task)));
     runs
 }
 
 /// Returns the runs of the subtasks of `run`, at every depth and for every identity, oldest first.
-pub(super) fn subtask_runs<'a>(state: &'a State, run: &Run<'_>) -> Vec<Run<'a>> {
+pub(super) fn subtask_runs<'a>(state: &'a State, run: &TaskRun<'_>) -> Vec<TaskRun<'a>> {
     if run.subtasks.is_empty() {
         return Vec::new();
     }
@@ -110,39 +113,48 @@ pub(super) fn subtask_runs<'a>(state: &'a State, run: &Run<'_>) -> Vec<Run<'a>> 
         }
     }
     let names: BTreeSet<&str> = found.iter().map(|(_, name, _)| name.as_str()).collect();
-    let named = runs(state, |_, name| names.contains(name)).into_iter().rev();
+    let named = find_runs(state, |_, name| names.contains(name)).into_iter().rev();
     named.filter(|it| found.contains(&(it.identity.clone(), it.task.clone(), it.started))).collect()
 }
 
 /// Returns the calls and admissions at gates, oldest first. Each key includes the start time.
-fn parts_at_gates(state: &State, include: impl Fn(&IdentityName, &str) -> bool) -> Vec<(RunKey, Part<'_>)> {
+fn gate_activity(
+    state: &State,
+    include: impl Fn(&IdentityName, &str) -> bool,
+) -> Vec<(RunKey, GateActivity<'_>)> {
     let calls =
         state.task_calls().iter().filter(|(key, row)| row.run != RunKind::Daily && include(&key.0, &key.1));
-    let mut parts: Vec<_> = calls.map(|(key, row)| (key.clone(), Part::Calls(row))).collect();
-    for ((identity, task, gate), since, last) in state.admissions().filter(|(it, ..)| include(&it.0, &it.1)) {
-        let started = if last.since(since) <= PAUSE { since } else { last };
-        parts.push(((identity.clone(), task.clone(), started), Part::Admission(Admission { gate, last })));
+    let mut parts: Vec<_> = calls.map(|(key, row)| (key.clone(), GateActivity::Calls(row))).collect();
+    for ((identity, task, gate), since, last) in
+        state.gate_admissions().filter(|(it, ..)| include(&it.0, &it.1))
+    {
+        let started = if last.since(since) <= RUN_IDLE_TIMEOUT { since } else { last };
+        parts.push((
+            (identity.clone(), task.clone(), started),
+            GateActivity::Admission(GateAdmission { gate, last_admitted: last }),
+        ));
     }
     parts.sort_by_key(|(key, _)| key.2);
     parts
 }
 
-fn add_part<'a>(runs: &mut BTreeMap<RunKey, Run<'a>>, new_key: RunKey, part: Part<'a>) {
+fn add_gate_activity<'a>(runs: &mut BTreeMap<RunKey, TaskRun<'a>>, new_key: RunKey, part: GateActivity<'a>) {
     let existing =
         runs.range(..=&new_key).next_back().filter(|(_, run)| run.covers(&new_key.0, &new_key.1, new_key.2));
     let key = existing.map(|(key, _)| key.clone()).unwrap_or(new_key);
-    let run = runs.entry(key.clone()).or_insert_with(|| Run::empty(key));
-    let (Part::Calls(&TaskCalls { last, .. }) | Part::Admission(Admission { last, .. })) = part;
+    let run = runs.entry(key.clone()).or_insert_with(|| TaskRun::empty(key));
+    let (GateActivity::Calls(&TaskCalls { last, .. })
+    | GateActivity::Admission(GateAdmission { last_admitted: last, .. })) = part;
     if run.declared.is_none() {
         run.ends = run.ends.max(last);
     }
     match part {
-        Part::Calls(row) => run.calls.push(row),
-        Part::Admission(admission) => run.admissions.push(admission),
+        GateActivity::Calls(row) => run.calls.push(row),
+        GateActivity::Admission(admission) => run.admissions.push(admission),
     }
 }
 
-impl<'a> Run<'a> {
+impl<'a> TaskRun<'a> {
     pub(crate) const fn has_calls(&self) -> bool {
         !self.calls.is_empty()
     }
@@ -151,7 +163,7 @@ impl<'a> Run<'a> {
     /// former start time matches too.
     pub(crate) fn has_started_at(&self, at: Time) -> bool {
         let can_move = !(self.has_fixed_end() || self.calls.is_empty() && self.admissions.is_empty());
-        self.started == at || can_move && self.started.since(at) <= PAUSE && at <= self.ends
+        self.started == at || can_move && self.started.since(at) <= RUN_IDLE_TIMEOUT && at <= self.ends
     }
 
     fn empty((identity, task, started): RunKey) -> Self {
@@ -170,8 +182,8 @@ impl<'a> Run<'a> {
     }
 
     /// How long before the run's start or after its end a login with the same task name still belongs to the run.
-    pub(super) const fn slack(&self) -> Span {
-        if self.has_fixed_end() { Span(0) } else { PAUSE }
+    pub(super) const fn time_margin(&self) -> Span {
+        if self.has_fixed_end() { Span(0) } else { RUN_IDLE_TIMEOUT }
     }
 
     pub(super) const fn has_fixed_end(&self) -> bool {
@@ -179,15 +191,15 @@ impl<'a> Run<'a> {
     }
 
     fn covers(&self, identity: &IdentityName, task: &str, at: Time) -> bool {
-        self.identity == *identity && self.task == task && at.since(self.ends) <= self.slack()
+        self.identity == *identity && self.task == task && at.since(self.ends) <= self.time_margin()
     }
 
-    fn takes(&self, login: &LoginRecord) -> bool {
+    fn accepts_login(&self, login: &LoginRecord) -> bool {
         self.covers(&login.lease.identity, &login.lease.task, login.issued)
-            && (self.declared.is_some() || self.logins.len() < LOGINS)
+            && (self.declared.is_some() || self.logins.len() < MAX_LOGINS)
     }
 
-    fn add(&mut self, login: Cow<'a, LoginRecord>) {
+    fn add_login(&mut self, login: Cow<'a, LoginRecord>) {
         if self.declared.is_none() {
             self.ends = self.ends.max(login.ended.as_ref().map_or(Time::MAX, |(_, at)| *at));
         }

@@ -4,11 +4,13 @@ use api::v1::{self, admin_service_server::AdminService as _};
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
 use jsonwebtoken::{Algorithm, EncodingKey, Header};
 use model::{
-    command::{Begin, Command, EndLeases, EnterStep, Finish, IssueLease, PutLeaseTemplate, StartTask},
+    command::{
+        BeginAttempt, Command, EndLeases, EnterStep, FinishAttempt, IssueLease, PutLeaseTemplate, StartTask,
+    },
     name::{GrantId, NodeId},
     outcome::CommandEffect,
     process::{
-        attempt::{AtPlace, Job, PlaceStatus, Sight, Step, StepOutcome},
+        attempt::{Job, PlaceObservation, PlaceStatus, Step, StepOutcome, VersionObservation},
         task::{TaskLogin, TaskStep},
     },
     resource::identity::Autonomy,
@@ -20,7 +22,7 @@ use serde_json::json;
 use super::*;
 use crate::{
     consensus::Consensus as _,
-    testing::{Node, declare},
+    testing::{TestNode, declare_credentials},
 };
 
 const REFUSED: [(&str, PlaceStatus); 1] = [("", PlaceStatus::Refused)];
@@ -115,7 +117,7 @@ async fn each_run_has_its_own_logins_and_subtasks_and_pages_hold_each_run_once()
             v1::ListTaskReceiptsRequest { identity: "orders".into(), from_ms: 0, limit: 4, page_token };
         let page =
             node.admin().list_task_receipts(node.request("auditor", request)).await.unwrap().into_inner();
-        all.extend(page.receipts.iter().map(|it| SignedTaskReceipt::from(it).read().unwrap()));
+        all.extend(page.receipts.iter().map(|it| SignedTaskReceipt::from(it).parse_content().unwrap()));
         page_token = page.next_page_token;
         if page_token.is_empty() {
             break;
@@ -136,7 +138,7 @@ async fn each_run_has_its_own_logins_and_subtasks_and_pages_hold_each_run_once()
     assert_eq!(all.iter().map(line).collect::<Vec<_>>(), expected);
 
     let earlier = jws(&node, "declared", all[3].started.0).await.unwrap();
-    assert_eq!(line(&SignedTaskReceipt::from_node(earlier).read().unwrap()), expected[3]);
+    assert_eq!(line(&SignedTaskReceipt::from_node(earlier).parse_content().unwrap()), expected[3]);
     let missed = jws(&node, "declared", 1).await.unwrap_err();
     assert!(missed.message().contains("the newest started at"), "{missed}");
     assert!(jws(&node, "other", 0).await.unwrap_err().message().contains("no task `other` is on record"));
@@ -148,34 +150,34 @@ async fn altered_receipts_and_foreign_keys_are_rejected() {
     start(&node, "t", None);
     start(&other_cluster, "t", None);
     let (own, keys) = (jws(&node, "t", 0).await.unwrap(), keys_of(&node));
-    assert_eq!(verify(&own, &keys).unwrap()[0].receipt.task, "t");
+    assert_eq!(verify_receipts(&own, &keys).unwrap()[0].receipt.task, "t");
     // Flipping the lowest bit also tries the unused bits of a part's last character.
     for at in 0..own.len() {
         let mut altered = own.clone().into_bytes();
         altered[at] ^= 1;
-        assert!(verify(&String::from_utf8(altered).unwrap(), &keys).is_err(), "byte {at}");
+        assert!(verify_receipts(&String::from_utf8(altered).unwrap(), &keys).is_err(), "byte {at}");
     }
     for altered in
         [format!("{own}A"), format!("{own}="), format!("{own}\n{own}"), own[..own.len() - 1].into()]
     {
-        assert!(verify(&altered, &keys).is_err(), "{altered}");
+        assert!(verify_receipts(&altered, &keys).is_err(), "{altered}");
     }
     assert_eq!(
-        verify(&jws(&other_cluster, "t", 0).await.unwrap(), &keys).unwrap_err(),
+        verify_receipts(&jws(&other_cluster, "t", 0).await.unwrap(), &keys).unwrap_err(),
         ReceiptError::Signature
     );
-    assert_eq!(verify(&own, &TrustedKeys::default()).unwrap_err(), ReceiptError::Signature);
+    assert_eq!(verify_receipts(&own, &TrustedKeys::default()).unwrap_err(), ReceiptError::Signature);
 
     let claims = SignedTaskReceipt::from_node(own.clone()).receipt;
     let other = node.context.keys.sign(&node.cluster.local(), "revolve-list+jwt", &claims).unwrap();
-    assert_eq!(verify(&other, &keys).unwrap_err(), ReceiptError::OtherType);
+    assert_eq!(verify_receipts(&other, &keys).unwrap_err(), ReceiptError::OtherType);
 
-    let public = URL_SAFE_NO_PAD.decode(&verify(&own, &keys).unwrap()[0].key).unwrap();
-    let header = Header { typ: Some(TYPE.into()), ..Header::new(Algorithm::HS256) };
+    let public = URL_SAFE_NO_PAD.decode(&verify_receipts(&own, &keys).unwrap()[0].key).unwrap();
+    let header = Header { typ: Some(RECEIPT_JWS_TYPE.into()), ..Header::new(Algorithm::HS256) };
     let keyed = jsonwebtoken::encode(&header, &claims, &EncodingKey::from_secret(&public).unwrap()).unwrap();
-    assert_eq!(verify(&keyed, &keys).unwrap_err(), ReceiptError::Algorithm);
-    let none = URL_SAFE_NO_PAD.encode(json!({ "alg": "none", "typ": TYPE }).to_string());
-    assert!(verify(&format!("{none}.{}.", own.split('.').nth(1).unwrap()), &keys).is_err());
+    assert_eq!(verify_receipts(&keyed, &keys).unwrap_err(), ReceiptError::Algorithm);
+    let none = URL_SAFE_NO_PAD.encode(json!({ "alg": "none", "typ": RECEIPT_JWS_TYPE }).to_string());
+    assert!(verify_receipts(&format!("{none}.{}.", own.split('.').nth(1).unwrap()), &keys).is_err());
 }
 
 #[tokio::test]
@@ -192,23 +194,23 @@ async fn saved_file_formats_are_accepted_and_the_readable_copy_must_match() {
         (json!({ "receipts": [signed, signed], "leases": [] }).to_string(), 2),
     ];
     for (text, count) in &files {
-        assert_eq!(verify(text, &keys).unwrap().len(), *count, "{text}");
+        assert_eq!(verify_receipts(text, &keys).unwrap().len(), *count, "{text}");
     }
     let (mut forged, mut added) = (signed.clone(), signed.clone());
     forged["receipt"]["result"] = "ended".into();
     added["result"] = "ended".into();
-    let refused = |file: Value| verify(&file.to_string(), &keys).unwrap_err();
+    let refused = |file: Value| verify_receipts(&file.to_string(), &keys).unwrap_err();
     assert_eq!(refused(json!({ "receipts": [signed, forged] })), ReceiptError::CopyDiffers);
     assert_eq!(refused(added), ReceiptError::Malformed);
     assert_eq!(refused(json!({ "receipts": [] })), ReceiptError::Empty);
     let hmac = r#"{"keys": [{"kty": "oct", "k": "AAAA"}]}"#;
-    assert_eq!(TrustedKeys::default().add_set(hmac), Err(ReceiptError::KeySet));
+    assert_eq!(TrustedKeys::default().add_jwk_set(hmac), Err(ReceiptError::KeySet));
     fuzzing::survives_text(fuzzing::INPUTS, &[&own, &files[1].0, hmac], crate::fuzz::task_receipt);
 }
 
-fn node() -> Node {
-    let node = Node::start_upgraded();
-    declare(&node.cluster, &node.context.keys, Vec::new());
+fn node() -> TestNode {
+    let node = TestNode::start_upgraded();
+    declare_credentials(&node.cluster, &node.context.keys, Vec::new());
     let template = PutLeaseTemplate {
         name: "read".parse().unwrap(),
         target: "db".parse().unwrap(),
@@ -227,11 +229,11 @@ fn node() -> Node {
     node
 }
 
-fn apply(node: &Node, command: impl Into<Command>) -> CommandEffect {
+fn apply(node: &TestNode, command: impl Into<Command>) -> CommandEffect {
     node.cluster.apply("alice", command.into()).unwrap()
 }
 
-fn start(node: &Node, name: &str, parent: Option<&str>) {
+fn start(node: &TestNode, name: &str, parent: Option<&str>) {
     let logins = [TaskLogin { target: "db".parse().unwrap(), role: "reader".into() }].into();
     let task = StartTask {
         name: name.parse().unwrap(),
@@ -244,7 +246,7 @@ fn start(node: &Node, name: &str, parent: Option<&str>) {
     apply(node, task);
 }
 
-fn lease(node: &Node, task: &str) -> GrantId {
+fn lease(node: &TestNode, task: &str) -> GrantId {
     let command = IssueLease {
         identity: "orders".parse().unwrap(),
         target: "db".parse().unwrap(),
@@ -267,17 +269,17 @@ fn lease(node: &Node, task: &str) -> GrantId {
     id
 }
 
-fn end(node: &Node, task: &str) {
+fn end(node: &TestNode, task: &str) {
     apply(
         node,
         EndLeases { id: None, task: task.into(), step: String::new(), identity: None, reason: "done".into() },
     );
 }
 
-fn remove(node: &Node, id: GrantId, places: &[(&str, PlaceStatus)]) {
-    let sight = |(place, found): &(&str, PlaceStatus)| Sight {
+fn remove(node: &TestNode, id: GrantId, places: &[(&str, PlaceStatus)]) {
+    let sight = |(place, found): &(&str, PlaceStatus)| VersionObservation {
         version: 0,
-        at: AtPlace { place: (*place).into(), found: *found, note: "why".into() },
+        at: PlaceObservation { place: (*place).into(), found: *found, note: "why".into() },
     };
     let seen = StepOutcome::Seen { note: String::new(), places: places.iter().map(sight).collect() };
     attempt(node, id, Step::Retire, done());
@@ -286,37 +288,38 @@ fn remove(node: &Node, id: GrantId, places: &[(&str, PlaceStatus)]) {
     attempt(node, id, Step::Remove, done());
 }
 
-fn use_once(node: &Node, task: &str, places: &[(&str, PlaceStatus)]) {
+fn use_once(node: &TestNode, task: &str, places: &[(&str, PlaceStatus)]) {
     let id = lease(node, task);
     end(node, task);
     remove(node, id, places);
 }
 
-fn attempt(node: &Node, id: GrantId, step: Step, outcome: StepOutcome) {
+fn attempt(node: &TestNode, id: GrantId, step: Step, outcome: StepOutcome) {
     let job = Job::Grant(id);
-    let CommandEffect::Begun { fence } = apply(node, Begin { job, step, node: NodeId(1), measured: None })
+    let CommandEffect::Begun { fence } =
+        apply(node, BeginAttempt { job, step, node: NodeId(1), measured: None })
     else {
         panic!("not begun")
     };
-    apply(node, Finish { job, fence, outcome });
+    apply(node, FinishAttempt { job, fence, outcome });
 }
 
 fn done() -> StepOutcome {
     StepOutcome::Done { note: String::new() }
 }
 
-fn keys_of(node: &Node) -> TrustedKeys {
+fn keys_of(node: &TestNode) -> TrustedKeys {
     let mut keys = TrustedKeys::default();
-    keys.add_set(&node.context.keys.verification_keys(&node.cluster.local()).to_string()).unwrap();
+    keys.add_jwk_set(&node.context.keys.verification_keys(&node.cluster.local()).to_string()).unwrap();
     keys
 }
 
-async fn jws(node: &Node, task: &str, started_ms: u64) -> Result<String, tonic::Status> {
+async fn jws(node: &TestNode, task: &str, started_ms: u64) -> Result<String, tonic::Status> {
     let request = v1::GetTaskReceiptRequest { task: task.into(), identity: String::new(), started_ms };
     let response = node.admin().get_task_receipt(node.request("auditor", request)).await?;
     Ok(response.into_inner().receipt.unwrap().jws)
 }
 
-async fn receipt(node: &Node, task: &str) -> TaskReceipt {
-    verify(&jws(node, task, 0).await.unwrap(), &keys_of(node)).unwrap().remove(0).receipt
+async fn receipt(node: &TestNode, task: &str) -> TaskReceipt {
+    verify_receipts(&jws(node, task, 0).await.unwrap(), &keys_of(node)).unwrap().remove(0).receipt
 }

@@ -5,11 +5,11 @@ use jsonwebtoken::{Algorithm, DecodingKey, Validation, errors::ErrorKind};
 use serde::Serialize;
 use serde_json::Value;
 
-use super::{SignedTaskReceipt, TYPE, TaskReceipt};
-use crate::ledger_file::PublicKey;
+use super::{RECEIPT_JWS_TYPE, SignedTaskReceipt, TaskReceipt};
+use crate::ledger_file::LedgerPublicKey;
 
 /// Maximum size of a file to verify. It is large because an evidence report also contains audit records.
-pub const FILE_BYTES: u64 = 512 << 20;
+pub const MAX_RECEIPT_FILE_BYTES: u64 = 512 << 20;
 
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ReceiptError {
@@ -34,36 +34,36 @@ pub enum ReceiptError {
 }
 
 #[derive(Debug, Default)]
-pub struct TrustedKeys(Vec<PublicKey>);
+pub struct TrustedKeys(Vec<LedgerPublicKey>);
 
 #[derive(Debug, Serialize)]
-pub struct Verified {
+pub struct VerifiedReceipt {
     /// The public key that signed the receipt
     pub key: String,
     pub receipt: TaskReceipt,
 }
 
 impl TrustedKeys {
-    pub fn add(&mut self, key: PublicKey) {
+    pub fn add(&mut self, key: LedgerPublicKey) {
         self.0.push(key);
     }
 
     /// Adds the Ed25519 keys of a JWK set (RFC 7517, RFC 8037). RSA keys are skipped: they sign for partners, and
     /// never sign receipts.
-    pub fn add_set(&mut self, text: &str) -> Result<(), ReceiptError> {
+    pub fn add_jwk_set(&mut self, text: &str) -> Result<(), ReceiptError> {
         let set: Value = serde_json::from_str(text).map_err(|_| ReceiptError::KeySet)?;
         let all = set["keys"].as_array().into_iter().flatten();
         let ed25519 = all.filter(|key| key["kty"] == "OKP" && key["crv"] == "Ed25519");
-        let keys: Option<Vec<PublicKey>> = ed25519.map(|key| key["x"].as_str()?.parse().ok()).collect();
+        let keys: Option<Vec<LedgerPublicKey>> = ed25519.map(|key| key["x"].as_str()?.parse().ok()).collect();
         self.0.extend(keys.filter(|keys| !keys.is_empty()).ok_or(ReceiptError::KeySet)?);
         Ok(())
     }
 }
 
 /// Verifies every receipt in `text`, which is a JWS or the JSON of a receipt, a page of receipts or an evidence report.
-pub fn verify(text: &str, keys: &TrustedKeys) -> Result<Vec<Verified>, ReceiptError> {
+pub fn verify_receipts(text: &str, keys: &TrustedKeys) -> Result<Vec<VerifiedReceipt>, ReceiptError> {
     if !text.trim_start().starts_with('{') {
-        return Ok(vec![verify_one(text, None, keys)?]);
+        return Ok(vec![verify_jws(text, None, keys)?]);
     }
     let file: Value = serde_json::from_str(text).map_err(|_| ReceiptError::Malformed)?;
     let list = ["receipts", "items"].into_iter().find_map(|name| file[name].as_array());
@@ -76,13 +76,13 @@ pub fn verify(text: &str, keys: &TrustedKeys) -> Result<Vec<Verified>, ReceiptEr
         return Err(ReceiptError::Empty);
     }
     let verify_entry = |it: &Value| match (it["jws"].as_str(), it.as_object().map(|fields| fields.len())) {
-        (Some(jws), Some(2)) => verify_one(jws, Some(&it["receipt"]), keys),
+        (Some(jws), Some(2)) => verify_jws(jws, Some(&it["receipt"]), keys),
         _ => Err(ReceiptError::Malformed),
     };
     all.iter().map(verify_entry).collect()
 }
 
-fn verify_one(jws: &str, copy: Option<&Value>, keys: &TrustedKeys) -> Result<Verified, ReceiptError> {
+fn verify_jws(jws: &str, copy: Option<&Value>, keys: &TrustedKeys) -> Result<VerifiedReceipt, ReceiptError> {
     // Email clients and editors wrap long lines.
     let jws: String = jws.split_ascii_whitespace().collect();
     if jws.is_empty() {
@@ -103,13 +103,16 @@ fn verify_one(jws: &str, copy: Option<&Value>, keys: &TrustedKeys) -> Result<Ver
             }
             Err(_) => return Err(ReceiptError::Malformed),
         };
-        if signed.header.typ.as_deref() != Some(TYPE) {
+        if signed.header.typ.as_deref() != Some(RECEIPT_JWS_TYPE) {
             return Err(ReceiptError::OtherType);
         }
         if copy.is_some_and(|copy| *copy != signed.claims) {
             return Err(ReceiptError::CopyDiffers);
         }
-        return Ok(Verified { key, receipt: SignedTaskReceipt { jws, receipt: signed.claims }.read()? });
+        return Ok(VerifiedReceipt {
+            key,
+            receipt: SignedTaskReceipt { jws, receipt: signed.claims }.parse_content()?,
+        });
     }
     Err(ReceiptError::Signature)
 }

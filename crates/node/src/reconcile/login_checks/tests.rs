@@ -8,23 +8,23 @@ use std::{
 
 use futures::future::BoxFuture;
 use model::{
-    Work,
+    WorkItem,
     command::{Command, ConfirmRestore, PutCredential, PutStore, RaiseLevel, RecordRestore},
     ledger::LedgerHead,
     name::NodeId,
     process::attempt::{Liveness, StepOutcome},
-    resource::credential::Placement,
+    resource::credential::SecretPlacement,
     time::{Span, Time},
 };
 use provider_sdk::PreflightIssue;
-use workers::steps::StoreLook;
+use workers::steps::StoreCheckReport;
 
 use super::*;
 use crate::{
     consensus::Consensus,
     keys::Keyring,
     reconcile::StepExecutor,
-    testing::{FakeCluster, InstantRuntime, declare},
+    testing::{FakeCluster, InstantRuntime, declare_credentials},
 };
 
 /// More than two passes.
@@ -32,7 +32,7 @@ const CREDENTIALS: usize = 150;
 
 /// Returns fixed results and counts the calls.
 #[derive(Default)]
-struct Eyes {
+struct FakeProber {
     asked: Mutex<BTreeMap<String, usize>>,
     /// The credentials whose stores were checked.
     stores: Mutex<Vec<String>>,
@@ -40,13 +40,13 @@ struct Eyes {
     most: AtomicUsize,
 }
 
-impl Eyes {
+impl FakeProber {
     fn asked(&self, credential: &str) -> usize {
         self.asked.lock().unwrap().get(credential).copied().unwrap_or_default()
     }
 }
 
-impl StepExecutor for Eyes {
+impl StepExecutor for FakeProber {
     fn bootstrap_commands(&self, _: &State) -> Vec<Command> {
         Vec::new()
     }
@@ -72,36 +72,42 @@ impl StepExecutor for Eyes {
         })
     }
 
-    fn look_at_stores<'a>(
+    fn check_stores<'a>(
         &'a self,
         _: &'a State,
         credential: &'a CredentialName,
         _: Duration,
-    ) -> BoxFuture<'a, StoreLook> {
+    ) -> BoxFuture<'a, StoreCheckReport> {
         self.stores.lock().unwrap().push(credential.to_string());
         let wrong = vec![PreflightIssue::refused("store `vault`: the token has ended")];
-        Box::pin(async { StoreLook { wrong, mended: Vec::new() } })
+        Box::pin(async { StoreCheckReport { issues: wrong, repaired: Vec::new() } })
     }
 
-    fn perform<'a>(&'a self, _: &'a State, _: &'a Work, _: u64, _: Duration) -> BoxFuture<'a, StepOutcome> {
+    fn perform<'a>(
+        &'a self,
+        _: &'a State,
+        _: &'a WorkItem,
+        _: u64,
+        _: Duration,
+    ) -> BoxFuture<'a, StepOutcome> {
         unreachable!("nothing is performed")
     }
 }
 
 /// A cluster with credentials that was restored from a backup.
-fn put_back() -> Arc<FakeCluster> {
+fn restored_cluster() -> Arc<FakeCluster> {
     let cluster = FakeCluster::new();
     let keys = Keyring::new(vec![workers::RootKey::generate()]);
     let put = |command: Command| cluster.apply("test", command).unwrap();
     put(keys.new_data_key(&cluster.local(), "test".into()).unwrap().into());
-    declare(&cluster, &keys, (0..CREDENTIALS).map(|number| format!("c-{number}")));
+    declare_credentials(&cluster, &keys, (0..CREDENTIALS).map(|number| format!("c-{number}")));
     let (backup, ledger) = (LedgerHead::default(), LedgerHead::default());
     put(RecordRestore { backup_at: Time(1), backup, ledger, accepted_loss: None }.into());
     cluster
 }
 
-fn context(cluster: &Arc<FakeCluster>, prober: &Arc<Eyes>) -> Context {
-    Context {
+fn context(cluster: &Arc<FakeCluster>, prober: &Arc<FakeProber>) -> ReconcileContext {
+    ReconcileContext {
         node: NodeId(1),
         consensus: Arc::clone(cluster) as Arc<dyn Consensus>,
         executor: Arc::clone(prober) as Arc<dyn StepExecutor>,
@@ -110,43 +116,43 @@ fn context(cluster: &Arc<FakeCluster>, prober: &Arc<Eyes>) -> Context {
     }
 }
 
-fn passes(cluster: &FakeCluster) -> Vec<usize> {
+fn batch_sizes(cluster: &FakeCluster) -> Vec<usize> {
     let looks = |(_, command)| {
         let Command::RecordLoginChecks(body) = command else { return None };
         Some(body.login_checks.len())
     };
-    cluster.proposed().into_iter().filter_map(looks).collect()
+    cluster.proposed_commands().into_iter().filter_map(looks).collect()
 }
 
 #[tokio::test]
 async fn each_version_is_checked_once_with_limited_concurrency_and_the_result_is_recorded() {
-    let (cluster, prober) = (put_back(), Arc::new(Eyes::default()));
+    let (cluster, prober) = (restored_cluster(), Arc::new(FakeProber::default()));
     let (context, mut cursor) = (context(&cluster, &prober), None);
     for _ in 0..6 {
-        check_next(&context, &cluster.local(), &mut cursor).await;
+        check_next_batch(&context, &cluster.local(), &mut cursor).await;
     }
-    assert_eq!(passes(&cluster), [BATCH, BATCH, CREDENTIALS - 2 * BATCH]);
-    assert!((2..=AT_ONCE).contains(&prober.most.load(Ordering::SeqCst)));
+    assert_eq!(batch_sizes(&cluster), [BATCH_SIZE, BATCH_SIZE, CREDENTIALS - 2 * BATCH_SIZE]);
+    assert!((2..=OBSERVING_CONCURRENCY).contains(&prober.most.load(Ordering::SeqCst)));
     assert!((0..CREDENTIALS).all(|number| prober.asked(&format!("c-{number}")) == 1));
     let state = cluster.local();
     let found = |name: &str| state.login_checks().get(&(name.parse().unwrap(), 1)).unwrap().clone();
     assert_eq!(
-        (found("c-0").found, state.login_checks().len(), state.looked_at()),
+        (found("c-0").found, state.login_checks().len(), state.restore_check_count()),
         (Liveness::Live, 150, 150)
     );
     assert_eq!((found("c-1").found, found("c-1").note.as_str()), (Liveness::Refused, "wrong password"));
 
     // Only the inconclusive check is repeated.
-    cluster.advance(caps::LOOK_AGAIN_AFTER);
+    cluster.advance(caps::LOGIN_RECHECK_DELAY);
     for _ in 0..3 {
-        check_next(&context, &cluster.local(), &mut cursor).await;
+        check_next_batch(&context, &cluster.local(), &mut cursor).await;
     }
     assert_eq!((prober.asked("c-2"), prober.asked("c-1"), prober.asked("c-0")), (2, 1, 1));
 }
 
 #[tokio::test]
 async fn the_loop_checks_all_versions_and_stops_at_shutdown() {
-    let (cluster, prober) = (put_back(), Arc::new(Eyes::default()));
+    let (cluster, prober) = (restored_cluster(), Arc::new(FakeProber::default()));
     let shutdown = CancellationToken::new();
     let running = tokio::spawn(run(context(&cluster, &prober), shutdown.clone()));
     let mut changes = cluster.watch();
@@ -159,11 +165,11 @@ async fn the_loop_checks_all_versions_and_stops_at_shutdown() {
 
 #[tokio::test]
 async fn a_new_leader_resumes_the_work() {
-    let (cluster, prober) = (put_back(), Arc::new(Eyes::default()));
-    check_next(&context(&cluster, &prober), &cluster.local(), &mut None).await;
+    let (cluster, prober) = (restored_cluster(), Arc::new(FakeProber::default()));
+    check_next_batch(&context(&cluster, &prober), &cluster.local(), &mut None).await;
     let (second, mut fresh) = (context(&cluster, &prober), None);
     for _ in 0..3 {
-        check_next(&second, &cluster.local(), &mut fresh).await;
+        check_next_batch(&second, &cluster.local(), &mut fresh).await;
     }
     assert!((0..CREDENTIALS).all(|number| prober.asked(&format!("c-{number}")) == 1));
 }
@@ -179,8 +185,11 @@ async fn stores_are_checked_too_but_not_while_a_restored_cluster_observes() {
         };
         cluster.apply("test", store.into()).unwrap();
         let row = cluster.local().credentials().get(&"c-0".parse().unwrap()).unwrap().clone();
-        let place =
-            Placement { store: "vault".parse().unwrap(), path: "prod/app".into(), keys: Default::default() };
+        let place = SecretPlacement {
+            store: "vault".parse().unwrap(),
+            path: "prod/app".into(),
+            keys: Default::default(),
+        };
         let put = PutCredential {
             name: row.name,
             identity: row.identity,
@@ -195,32 +204,32 @@ async fn stores_are_checked_too_but_not_while_a_restored_cluster_observes() {
         };
         cluster.apply("test", put.into()).unwrap();
     };
-    let (cluster, prober) = (put_back(), Arc::new(Eyes::default()));
+    let (cluster, prober) = (restored_cluster(), Arc::new(FakeProber::default()));
     cluster.apply("system", RaiseLevel { to: Level::NEWEST }.into()).unwrap();
     in_store(&cluster);
-    check_next(&context(&cluster, &prober), &cluster.local(), &mut None).await;
+    check_next_batch(&context(&cluster, &prober), &cluster.local(), &mut None).await;
     assert_eq!(*prober.stores.lock().unwrap(), Vec::<String>::new());
     cluster.apply("alice", ConfirmRestore { reason: "looked at".into() }.into()).unwrap();
-    check_next(&context(&cluster, &prober), &cluster.local(), &mut None).await;
+    check_next_batch(&context(&cluster, &prober), &cluster.local(), &mut None).await;
     assert_eq!(*prober.stores.lock().unwrap(), ["c-0"], "the others are in no store");
     let state = cluster.local();
-    let wrong: Vec<_> = state.wrong_stores().map(|look| look.stores.as_str()).collect();
+    let wrong: Vec<_> = state.failed_store_checks().map(|look| look.stores.as_str()).collect();
     assert_eq!(wrong, ["store `vault`: the token has ended"]);
 }
 
 #[tokio::test]
 async fn confirming_the_restore_stops_the_checks_and_discards_their_results() {
-    let (cluster, prober) = (put_back(), Arc::new(Eyes::default()));
+    let (cluster, prober) = (restored_cluster(), Arc::new(FakeProber::default()));
     let mut cursor = None;
-    check_next(&context(&cluster, &prober), &cluster.local(), &mut cursor).await;
+    check_next_batch(&context(&cluster, &prober), &cluster.local(), &mut cursor).await;
     let observed = cluster.local();
     cluster.apply("alice", ConfirmRestore { reason: "looked at".into() }.into()).unwrap();
     assert!(cluster.local().login_checks().is_empty());
     // A pass that was in progress at the confirmation is refused.
-    check_next(&context(&cluster, &prober), &observed, &mut cursor).await;
+    check_next_batch(&context(&cluster, &prober), &observed, &mut cursor).await;
     assert!(cluster.local().login_checks().is_empty());
     let asked = prober.asked.lock().unwrap().len();
     cluster.advance(Span::hours(1));
-    check_next(&context(&cluster, &prober), &cluster.local(), &mut None).await;
+    check_next_batch(&context(&cluster, &prober), &cluster.local(), &mut None).await;
     assert_eq!(prober.asked.lock().unwrap().len(), asked);
 }

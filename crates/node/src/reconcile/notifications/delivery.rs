@@ -4,46 +4,46 @@ use std::time::Duration;
 
 use model::{
     State,
-    command::RecordNews,
+    command::RecordNotificationDelivery,
     resource::notification::{FindingChanges, Notification},
     sealed::associated,
     time::Time,
 };
 use provider_sdk::{
     Fault, Material, notify,
-    notify::{Message, Sender},
-    outbound::Outbound,
+    notify::{NotificationMessage, SenderInfo},
+    outbound::OutboundSettings,
 };
 
-use super::round::Round;
-use crate::reconcile::task::Secrets;
+use super::round::DeliveryRound;
+use crate::reconcile::task::SecretCipher;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Sends as many changes as fit in one round, and returns the result to commit.
-pub(crate) async fn tell(
+pub(crate) async fn deliver_changes(
     state: &State,
-    secrets: &dyn Secrets,
+    secrets: &dyn SecretCipher,
     row: &Notification,
     changes: FindingChanges,
     now: Time,
-) -> RecordNews {
-    let mut round = Round::new(row, changes, sender(state), now);
+) -> RecordNotificationDelivery {
+    let mut round = DeliveryRound::new(row, changes, build_sender(state), now);
     while let Some(message) = round.next_message() {
-        round.answered(send(state, secrets, row, &message, TIMEOUT).await.map(drop));
+        round.handle_result(send_message(state, secrets, row, &message, TIMEOUT).await.map(drop));
     }
-    round.record(rand::random())
+    round.into_record(rand::random())
 }
 
 /// Sends a message and returns the server's response.
-pub(crate) async fn send(
+pub(crate) async fn send_message(
     state: &State,
-    secrets: &dyn Secrets,
+    secrets: &dyn SecretCipher,
     row: &Notification,
-    message: &Message,
+    message: &NotificationMessage,
     timeout: Duration,
 ) -> Result<String, Fault> {
-    let kind = notify::kind(&row.kind).map_err(|error| Fault::permanent(error.to_string()))?;
+    let kind = notify::find_notifier_kind(&row.kind).map_err(|error| Fault::permanent(error.to_string()))?;
     let access = match &row.access {
         None => Material::default(),
         Some(sealed) => {
@@ -56,14 +56,14 @@ pub(crate) async fn send(
 }
 
 /// Identifies the cluster by its creation time.
-pub(crate) fn cluster(state: &State) -> String {
-    state.founded().0.to_string()
+pub(crate) fn cluster_id(state: &State) -> String {
+    state.founded_at().0.to_string()
 }
 
-fn sender(state: &State) -> Sender {
+fn build_sender(state: &State) -> SenderInfo {
     // The wrapped data key is random and not secret. A restored cluster has the same one, but a different restore time.
-    let key = state.data_key().map_or(&[][..], |key| &key.wrapped);
+    let key = state.active_data_key().map_or(&[][..], |key| &key.wrapped);
     let restored = state.restoration().get(&0).map_or(0, |row| row.at.0);
-    let link = Outbound::installed().dashboard_url.as_ref().map(|url| format!("{url}/findings"));
-    Sender { cluster: cluster(state), unique: [key, &restored.to_be_bytes()].concat(), link }
+    let link = OutboundSettings::installed().dashboard_url.as_ref().map(|url| format!("{url}/findings"));
+    SenderInfo { cluster: cluster_id(state), unique_id: [key, &restored.to_be_bytes()].concat(), link }
 }

@@ -3,7 +3,7 @@
 //! others.
 
 use model::{
-    command::RecordNews,
+    command::RecordNotificationDelivery,
     finding::Finding,
     process::attempt::FailureClass,
     resource::notification::{FindingChanges, Notification},
@@ -11,133 +11,146 @@ use model::{
 };
 use provider_sdk::{
     Fault, notify,
-    notify::{Message, NotifierKind, Sender},
+    notify::{NotificationMessage, NotifierKind, SenderInfo},
 };
 use workers::retry;
 
 /// Maximum number of messages about findings per round, which is enough to bisect the largest batch. The remaining
 /// findings wait for the next round.
-const MESSAGES: usize = 16;
+const MAX_MESSAGES: usize = 16;
 /// Maximum number of resolved findings reported per round.
-const ENDS: usize = 10;
+const MAX_RESOLVED: usize = 10;
 /// Maximum retry delay after content was rejected, because new findings are delayed too.
-const REFUSED_WAIT: Span = Span::minutes(1);
+const MAX_REJECTED_DELAY: Span = Span::minutes(1);
 
-pub(super) struct Round<'a> {
+pub(super) struct DeliveryRound<'a> {
     row: &'a Notification,
     kind: Option<&'static dyn NotifierKind>,
-    sender: Sender,
+    sender: SenderInfo,
     now: Time,
     /// A stack of the parts that remain to be sent.
-    parts: Vec<Part>,
-    messages: usize,
-    record: RecordNews,
+    parts: Vec<MessagePart>,
+    message_count: usize,
+    record: RecordNotificationDelivery,
     fault: Option<Fault>,
 }
 
-enum Part {
+enum MessagePart {
     Findings(Vec<Finding>),
-    Bare(Finding),
-    End(String),
+    WithoutText(Finding),
+    Resolved(String),
 }
 
-impl<'a> Round<'a> {
-    pub(super) fn new(row: &'a Notification, mut changes: FindingChanges, sender: Sender, now: Time) -> Self {
-        let kind = notify::kind(&row.kind).ok();
-        let is_reported = |key: &String| kind.is_some_and(|it| it.tells_end()) && row.told.contains_key(key);
-        let (resolved, over): (Vec<_>, Vec<_>) = changes.over.into_iter().partition(is_reported);
-        let mut parts: Vec<Part> = resolved.into_iter().take(ENDS).map(Part::End).collect();
-        Message::sort(&mut changes.told);
-        parts.extend((!changes.told.is_empty()).then_some(Part::Findings(changes.told)));
-        let record =
-            RecordNews { over, counted: changes.counted, ..RecordNews::empty(row.name.clone(), row.since) };
-        Self { row, kind, sender, now, parts, messages: 0, record, fault: None }
+impl<'a> DeliveryRound<'a> {
+    pub(super) fn new(
+        row: &'a Notification,
+        mut changes: FindingChanges,
+        sender: SenderInfo,
+        now: Time,
+    ) -> Self {
+        let kind = notify::find_notifier_kind(&row.kind).ok();
+        let is_reported =
+            |key: &String| kind.is_some_and(|it| it.reports_resolved()) && row.told.contains_key(key);
+        let (resolved, over): (Vec<_>, Vec<_>) = changes.cleared.into_iter().partition(is_reported);
+        let mut parts: Vec<MessagePart> =
+            resolved.into_iter().take(MAX_RESOLVED).map(MessagePart::Resolved).collect();
+        NotificationMessage::sort(&mut changes.to_send);
+        parts.extend((!changes.to_send.is_empty()).then_some(MessagePart::Findings(changes.to_send)));
+        let record = RecordNotificationDelivery {
+            over,
+            counted: changes.counted,
+            ..RecordNotificationDelivery::empty(row.name.clone(), row.since)
+        };
+        Self { row, kind, sender, now, parts, message_count: 0, record, fault: None }
     }
 
-    /// Returns the next message to send. Call [`Round::answered`] with the result.
-    pub(super) fn next_message(&mut self) -> Option<Message> {
-        if self.messages >= MESSAGES {
-            self.parts.retain(|part| matches!(part, Part::End(_)));
+    /// Returns the next message to send. Call [`DeliveryRound::handle_result`] with the result.
+    pub(super) fn next_message(&mut self) -> Option<NotificationMessage> {
+        if self.message_count >= MAX_MESSAGES {
+            self.parts.retain(|part| matches!(part, MessagePart::Resolved(_)));
         }
-        self.messages += 1;
-        let message = self.message(self.parts.last()?);
-        let capacity = self.kind.map_or(usize::MAX, |kind| kind.takes(&message));
+        self.message_count += 1;
+        let message = self.build_message(self.parts.last()?);
+        let capacity = self.kind.map_or(usize::MAX, |kind| kind.notes_per_message(&message));
         if capacity >= message.notes.len() {
             return Some(message);
         }
-        if let Some(Part::Findings(findings)) = self.parts.last_mut() {
+        if let Some(MessagePart::Findings(findings)) = self.parts.last_mut() {
             let first = findings.drain(..capacity).collect();
-            self.parts.push(Part::Findings(first));
+            self.parts.push(MessagePart::Findings(first));
         }
-        Some(self.message(self.parts.last()?))
+        Some(self.build_message(self.parts.last()?))
     }
 
-    pub(super) fn answered(&mut self, result: Result<(), Fault>) {
+    pub(super) fn handle_result(&mut self, result: Result<(), Fault>) {
         let Some(part) = self.parts.pop() else { return };
         match (part, result) {
-            (Part::Findings(findings), Ok(())) => self.record.told.extend(findings.iter().map(Finding::key)),
-            (Part::Bare(finding), Ok(())) => self.record.told.push(finding.key()),
-            (Part::End(key), Ok(())) => self.record.over.push(key),
+            (MessagePart::Findings(findings), Ok(())) => {
+                self.record.told.extend(findings.iter().map(Finding::key))
+            }
+            (MessagePart::WithoutText(finding), Ok(())) => self.record.told.push(finding.key()),
+            (MessagePart::Resolved(key), Ok(())) => self.record.over.push(key),
             (_, Err(fault)) if fault.class != FailureClass::RejectedByTarget => {
                 self.parts.clear();
                 self.fault = Some(fault);
             }
-            (Part::Findings(findings), Err(fault)) => self.divide(findings, &fault),
-            (Part::Bare(_) | Part::End(_), Err(fault)) => {
+            (MessagePart::Findings(findings), Err(fault)) => self.bisect(findings, &fault),
+            (MessagePart::WithoutText(_) | MessagePart::Resolved(_), Err(fault)) => {
                 self.fault = Some(fault);
-                self.pass_over();
+                self.skip_rejected();
             }
         }
     }
 
     /// Returns the record to commit. `jitter` varies the retry delay after a failure.
-    pub(super) fn record(self, jitter: f64) -> RecordNews {
-        let attempts = self.attempts();
+    pub(super) fn into_record(self, jitter: f64) -> RecordNotificationDelivery {
+        let attempts = self.failed_attempts();
         let failure = self.fault.map(|fault| {
             let wait = retry::delay(attempts, fault.class, jitter);
             let is_refused = fault.class == FailureClass::RejectedByTarget;
-            (fault.message, if is_refused { wait.min(REFUSED_WAIT) } else { wait })
+            (fault.message, if is_refused { wait.min(MAX_REJECTED_DELAY) } else { wait })
         });
-        RecordNews { failure, ..self.record }
+        RecordNotificationDelivery { failure, ..self.record }
     }
 
-    fn message(&self, part: &Part) -> Message {
-        let new = |told, over| Message::new(self.row, told, over, &self.sender, self.now);
+    fn build_message(&self, part: &MessagePart) -> NotificationMessage {
+        let new = |told, over| NotificationMessage::new(self.row, told, over, &self.sender, self.now);
         match part {
-            Part::Findings(findings) => new(findings, &[]),
-            Part::Bare(finding) => new(std::slice::from_ref(finding), &[]).bare(),
-            Part::End(key) => new(&[], std::slice::from_ref(key)),
+            MessagePart::Findings(findings) => new(findings, &[]),
+            MessagePart::WithoutText(finding) => new(std::slice::from_ref(finding), &[]).without_details(),
+            MessagePart::Resolved(key) => new(&[], std::slice::from_ref(key)),
         }
     }
 
-    fn divide(&mut self, mut findings: Vec<Finding>, fault: &Fault) {
+    fn bisect(&mut self, mut findings: Vec<Finding>, fault: &Fault) {
         if findings.len() > 1 {
             let rest = findings.split_off(findings.len() / 2);
-            return self.parts.extend([Part::Findings(rest), Part::Findings(findings)]);
+            return self.parts.extend([MessagePart::Findings(rest), MessagePart::Findings(findings)]);
         }
         tracing::warn!(notification = %self.row.name, why = fault.message, "a finding was rejected: retrying without its text");
-        self.parts.extend(findings.pop().map(Part::Bare));
+        self.parts.extend(findings.pop().map(MessagePart::WithoutText));
     }
 
     /// Skips ahead after a finding was rejected even without its text. Each round resumes at a different finding, so
     /// that many rejected findings cannot starve the others.
-    fn pass_over(&mut self) {
-        let resolved_count = self.parts.iter().take_while(|part| matches!(part, Part::End(_))).count();
+    fn skip_rejected(&mut self) {
+        let resolved_count =
+            self.parts.iter().take_while(|part| matches!(part, MessagePart::Resolved(_))).count();
         let parts = self.parts.drain(resolved_count..).rev();
         let mut rest: Vec<Finding> = parts
             .flat_map(|part| match part {
-                Part::Findings(findings) => findings,
-                Part::Bare(_) | Part::End(_) => Vec::new(),
+                MessagePart::Findings(findings) => findings,
+                MessagePart::WithoutText(_) | MessagePart::Resolved(_) => Vec::new(),
             })
             .collect();
         if !rest.is_empty() {
-            let offset = self.attempts() as usize % rest.len();
+            let offset = self.failed_attempts() as usize % rest.len();
             rest.rotate_left(offset);
-            self.parts.push(Part::Findings(rest));
+            self.parts.push(MessagePart::Findings(rest));
         }
     }
 
-    fn attempts(&self) -> u32 {
+    fn failed_attempts(&self) -> u32 {
         self.row.failure.as_ref().map_or(0, |failure| failure.attempts)
     }
 }
@@ -152,7 +165,8 @@ mod tests {
     #[test]
     fn a_rejected_text_is_omitted_and_the_others_arrive_in_full() {
         for kind in ["slack", "pagerduty", "webhook"] {
-            let refuses = |message: &Message| refused(message.notes.iter().any(|it| it.text == "text 3"));
+            let refuses =
+                |message: &NotificationMessage| refused(message.notes.iter().any(|it| it.text == "text 3"));
             let (record, arrived) = run(&row(kind), news(9), refuses);
             assert_eq!((record.told.len(), record.failure), (9, None), "{kind}");
             let texts: Vec<&str> =
@@ -164,14 +178,15 @@ mod tests {
 
     #[test]
     fn permanently_rejected_findings_do_not_starve_the_others() {
-        let refuses = |message: &Message| refused(message.notes.iter().any(|it| it.object != "grant/29"));
+        let refuses =
+            |message: &NotificationMessage| refused(message.notes.iter().any(|it| it.object != "grant/29"));
         for kind in ["slack", "pagerduty"] {
             let is_told = (0..30).any(|attempts| {
                 let failure =
                     DeliveryFailure { attempts, at: Time(0), why: String::new(), not_before: Time(0) };
                 let (record, _) =
                     run(&Notification { failure: Some(failure), ..row(kind) }, news(30), refuses);
-                assert!(record.failure.is_some_and(|(_, wait)| wait <= REFUSED_WAIT));
+                assert!(record.failure.is_some_and(|(_, wait)| wait <= MAX_REJECTED_DELAY));
                 record.told == ["grant-waiting grant/29"]
             });
             assert!(is_told, "{kind}");
@@ -180,7 +195,7 @@ mod tests {
 
     #[test]
     fn an_outage_ends_the_round_and_delivered_findings_are_recorded() {
-        let fails = |message: &Message| match message.notes[0].object.as_str() {
+        let fails = |message: &NotificationMessage| match message.notes[0].object.as_str() {
             "grant/2" => Err(Fault::unreachable("away")),
             _ => Ok(()),
         };
@@ -193,11 +208,11 @@ mod tests {
     fn a_pager_gets_urgent_findings_first_and_resolutions_only_for_those_it_received() {
         let mut row = row("pagerduty");
         row.told.insert("sent".into(), Time(0));
-        let mut news = FindingChanges { over: vec!["sent".into(), "counted".into()], ..news(40) };
-        news.told[39].kind = Event::LoginRefused;
+        let mut news = FindingChanges { cleared: vec!["sent".into(), "counted".into()], ..news(40) };
+        news.to_send[39].kind = Event::LoginRefused;
         let (record, arrived) = run(&row, news, |_| Ok(()));
-        assert_eq!((record.told.len(), record.told[0].as_str()), (MESSAGES, "login-refused grant/39"));
-        assert_eq!(arrived.iter().flat_map(|it| &it.over).collect::<Vec<_>>(), ["sent"]);
+        assert_eq!((record.told.len(), record.told[0].as_str()), (MAX_MESSAGES, "login-refused grant/39"));
+        assert_eq!(arrived.iter().flat_map(|it| &it.resolved).collect::<Vec<_>>(), ["sent"]);
         assert_eq!(record.over, ["counted", "sent"]);
     }
 
@@ -205,15 +220,16 @@ mod tests {
     fn run(
         row: &Notification,
         news: FindingChanges,
-        service: impl Fn(&Message) -> Result<(), Fault>,
-    ) -> (RecordNews, Vec<Message>) {
-        let (mut round, mut arrived) = (Round::new(row, news, Sender::default(), Time(1)), Vec::new());
+        service: impl Fn(&NotificationMessage) -> Result<(), Fault>,
+    ) -> (RecordNotificationDelivery, Vec<NotificationMessage>) {
+        let (mut round, mut arrived) =
+            (DeliveryRound::new(row, news, SenderInfo::default(), Time(1)), Vec::new());
         while let Some(message) = round.next_message() {
             let answer = service(&message);
             arrived.extend(answer.is_ok().then_some(message));
-            round.answered(answer);
+            round.handle_result(answer);
         }
-        (round.record(0.5), arrived)
+        (round.into_record(0.5), arrived)
     }
 
     fn refused(is_refused: bool) -> Result<(), Fault> {
@@ -227,11 +243,11 @@ mod tests {
             since: Time(0),
             text: format!("text {number}"),
             owners: Vec::new(),
-            next: String::new(),
+            next_step: String::new(),
             cause: String::new(),
             is_about_revocation: false,
         };
-        FindingChanges { told: (0..count).map(finding).collect(), ..FindingChanges::default() }
+        FindingChanges { to_send: (0..count).map(finding).collect(), ..FindingChanges::default() }
     }
 
     fn row(kind: &str) -> Notification {

@@ -1,6 +1,6 @@
 use futures::future::{BoxFuture, pending};
 use model::{
-    Work,
+    WorkItem,
     command::{PutNotification, PutTarget, RequestGrant},
     finding::Finding,
     process::attempt::StepOutcome,
@@ -10,23 +10,29 @@ use model::{
 
 use super::*;
 use crate::{
-    consensus::{Consensus, Member},
+    consensus::{ClusterMemberView, Consensus},
     reconcile::StepExecutor,
     testing::{FakeCluster, InstantRuntime},
 };
 
 /// Delivers at once, except for the notification `dead`, whose server never responds.
 #[derive(Default)]
-struct Voice {
-    said: Mutex<Vec<String>>,
+struct FakeNotifier {
+    sent: Mutex<Vec<String>>,
 }
 
-impl StepExecutor for Voice {
+impl StepExecutor for FakeNotifier {
     fn bootstrap_commands(&self, _: &State) -> Vec<Command> {
         Vec::new()
     }
 
-    fn perform<'a>(&'a self, _: &'a State, _: &'a Work, _: u64, _: Duration) -> BoxFuture<'a, StepOutcome> {
+    fn perform<'a>(
+        &'a self,
+        _: &'a State,
+        _: &'a WorkItem,
+        _: u64,
+        _: Duration,
+    ) -> BoxFuture<'a, StepOutcome> {
         Box::pin(pending())
     }
 
@@ -36,20 +42,24 @@ impl StepExecutor for Voice {
         row: &'a Notification,
         news: FindingChanges,
         _: Time,
-    ) -> BoxFuture<'a, RecordNews> {
+    ) -> BoxFuture<'a, RecordNotificationDelivery> {
         Box::pin(async move {
             if row.name.as_str() == "dead" {
                 return pending().await;
             }
-            let told: Vec<String> = news.told.iter().map(Finding::key).collect();
-            self.said.lock().unwrap().extend(told.iter().map(|key| format!("{}: {key}", row.name)));
-            RecordNews { told, over: news.over, ..RecordNews::empty(row.name.clone(), row.since) }
+            let told: Vec<String> = news.to_send.iter().map(Finding::key).collect();
+            self.sent.lock().unwrap().extend(told.iter().map(|key| format!("{}: {key}", row.name)));
+            RecordNotificationDelivery {
+                told,
+                over: news.cleared,
+                ..RecordNotificationDelivery::empty(row.name.clone(), row.since)
+            }
         })
     }
 }
 
-fn context(cluster: &Arc<FakeCluster>, notifier: &Arc<Voice>) -> Context {
-    Context {
+fn context(cluster: &Arc<FakeCluster>, notifier: &Arc<FakeNotifier>) -> ReconcileContext {
+    ReconcileContext {
         node: NodeId(1),
         consensus: Arc::clone(cluster) as Arc<dyn Consensus>,
         executor: Arc::clone(notifier) as Arc<dyn StepExecutor>,
@@ -96,7 +106,7 @@ fn request(cluster: &FakeCluster) {
 }
 
 /// Leads until `ops` has recorded `count` findings as sent.
-async fn lead_until(cluster: &Arc<FakeCluster>, notifier: &Arc<Voice>, count: usize) {
+async fn lead_until(cluster: &Arc<FakeCluster>, notifier: &Arc<FakeNotifier>, count: usize) {
     let shutdown = CancellationToken::new();
     let running = tokio::spawn(run(context(cluster, notifier), shutdown.clone()));
     let mut changes = cluster.watch();
@@ -110,11 +120,11 @@ async fn lead_until(cluster: &Arc<FakeCluster>, notifier: &Arc<Voice>, count: us
 
 #[tokio::test]
 async fn each_finding_is_sent_once_across_leaders_and_a_dead_server_blocks_no_other() {
-    let (cluster, notifier) = (cluster(), Arc::new(Voice::default()));
+    let (cluster, notifier) = (cluster(), Arc::new(FakeNotifier::default()));
     lead_until(&cluster, &notifier, 1).await;
     request(&cluster);
     lead_until(&cluster, &notifier, 2).await;
-    let said = notifier.said.lock().unwrap().clone();
+    let said = notifier.sent.lock().unwrap().clone();
     assert_eq!(said, ["ops: grant-waiting grant/bg-1", "ops: grant-waiting grant/bg-2"]);
     let dead = cluster.local().notifications().get(&"dead".parse().unwrap()).unwrap().clone();
     assert!(dead.told.is_empty(), "undelivered findings are not recorded");
@@ -122,17 +132,20 @@ async fn each_finding_is_sent_once_across_leaders_and_a_dead_server_blocks_no_ot
 
 #[test]
 fn a_node_counts_as_unreachable_since_its_last_response() {
-    let member = |silent_for| Member { id: NodeId(2), silent_for, ..Member::default() };
+    let member = |silent_for| ClusterMemberView { id: NodeId(2), silent_for, ..ClusterMemberView::default() };
     let view = |silent_for, heard: &[NodeId]| ClusterView {
         node: NodeId(1),
-        members: vec![Member { id: NodeId(1), ..Member::default() }, member(silent_for)],
+        members: vec![
+            ClusterMemberView { id: NodeId(1), ..ClusterMemberView::default() },
+            member(silent_for),
+        ],
         reachable: heard.iter().copied().collect(),
         ..ClusterView::default()
     };
     let mut silent = BTreeMap::new();
-    note_silent(&mut silent, &view(Some(Duration::from_secs(5)), &[]), Time(60_000));
-    note_silent(&mut silent, &view(Some(Duration::from_secs(9)), &[]), Time(64_000));
+    track_unreachable(&mut silent, &view(Some(Duration::from_secs(5)), &[]), Time(60_000));
+    track_unreachable(&mut silent, &view(Some(Duration::from_secs(9)), &[]), Time(64_000));
     assert_eq!(silent, [(NodeId(2), Time(55_000))].into());
-    note_silent(&mut silent, &view(None, &[NodeId(2)]), Time(65_000));
+    track_unreachable(&mut silent, &view(None, &[NodeId(2)]), Time(65_000));
     assert!(silent.is_empty());
 }

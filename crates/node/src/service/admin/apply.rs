@@ -20,27 +20,29 @@ use model::{
     outcome::CommandEffect,
     time::{Span, Time},
 };
-use plan::{PlannedChange, SuppliedSecret, at_place, plan};
+use plan::{PlannedChange, SuppliedSecret, plan_changes, with_position};
 
 use super::schedule;
-use crate::{error::CallError, pace::Pace, service::call::Call};
+use crate::cooperative::YieldTimer;
+use crate::error::CallError;
+use crate::service::call::ApiCall;
 
 /// The maximum number of concurrent proposals of one call.
-const AT_ONCE: usize = 256;
+const MAX_CONCURRENT_PROPOSALS: usize = 256;
 
-pub(super) async fn apply(call: &Call, request: v1::ApplyRequest) -> Result<v1::ApplyResponse, CallError> {
+pub(super) async fn apply(call: &ApiCall, request: v1::ApplyRequest) -> Result<v1::ApplyResponse, CallError> {
     let v1::ApplyRequest { resources, dry_run, brief } = request;
-    let (before, mut planned) = prepare(call, resources, dry_run).await?;
+    let (before, mut planned) = plan_request(call, resources, dry_run).await?;
     secret_redirects::check(call, &before, &planned)?;
     let notes = target_checks::try_adopted_passwords(call, &before, &mut planned).await?;
-    let (before, simulation) = rehearse(call, before, &planned, dry_run).await?;
+    let (before, simulation) = simulate_apply(call, before, &planned, dry_run).await?;
     permissions::check(call, &before, &planned, &simulation)?;
-    let mut notes = target_checks::ask_targets(call, &before, &simulation, &planned, notes).await?;
-    store_checks::ask_stores(call, &simulation, &planned, &mut notes).await?;
+    let mut notes = target_checks::check_targets(call, &before, &simulation, &planned, notes).await?;
+    store_checks::check_stores(call, &simulation, &planned, &mut notes).await?;
     let (after, effects) = if dry_run {
-        (Arc::clone(&simulation.after), simulation.wholes().collect())
+        (Arc::clone(&simulation.after), simulation.effects_with_labels().collect())
     } else {
-        let effects = commit(call, &planned, &simulation).await?;
+        let effects = commit_plan(call, &planned, &simulation).await?;
         (call.local_state(), effects)
     };
     let results: Vec<_> = planned.into_iter().map(|(planned, _)| planned).zip(effects).collect();
@@ -55,15 +57,15 @@ pub(super) async fn apply(call: &Call, request: v1::ApplyRequest) -> Result<v1::
     });
     let mut changes: Vec<_> = changes.collect::<Result<_, _>>()?;
     if !brief {
-        schedule::show_deferrals(&after, now, &mut changes);
+        schedule::annotate_deferrals(&after, now, &mut changes);
     }
     Ok(v1::ApplyResponse { changes })
 }
 
 /// Plans against the local state if possible, because the model validates every command again on commit. The current
 /// state is needed only for refusals, dry runs and changed timings.
-async fn prepare(
-    call: &Call,
+async fn plan_request(
+    call: &ApiCall,
     resources: Vec<v1::Resource>,
     dry_run: bool,
 ) -> Result<(Arc<State>, Vec<(PlannedChange, Command)>), CallError> {
@@ -74,86 +76,89 @@ async fn prepare(
         local.schedules().get(&put.name).is_none_or(|old| old.timing != put.timing)
     };
     if !dry_run
-        && let Ok(planned) = plan(call, &local, resources.clone()).await
+        && let Ok(planned) = plan_changes(call, &local, resources.clone()).await
         && !planned.iter().any(changes_timing)
     {
         return Ok((local, planned));
     }
     let current = call.current_state().await?;
-    let planned = plan(call, &current, resources).await?;
+    let planned = plan_changes(call, &current, resources).await?;
     Ok((current, planned))
 }
 
-struct DryRun {
+struct ApplySimulation {
     after: Arc<State>,
     outcomes: Vec<CommandEffect>,
     /// Whether each resource's labels change.
-    labelled: Vec<bool>,
+    labels_changed: Vec<bool>,
 }
 
-impl DryRun {
+impl ApplySimulation {
     /// The outcome for each resource, including its labels.
-    fn wholes(&self) -> impl Iterator<Item = CommandEffect> {
-        self.outcomes.iter().zip(&self.labelled).map(|(outcome, labelled)| whole(outcome.clone(), *labelled))
+    fn effects_with_labels(&self) -> impl Iterator<Item = CommandEffect> {
+        self.outcomes
+            .iter()
+            .zip(&self.labels_changed)
+            .map(|(outcome, labelled)| effect_with_labels(outcome.clone(), *labelled))
     }
 }
 
 /// A change of labels alone counts as a change.
-fn whole(outcome: CommandEffect, labelled: bool) -> CommandEffect {
+fn effect_with_labels(outcome: CommandEffect, labelled: bool) -> CommandEffect {
     if labelled && outcome == CommandEffect::Unchanged { CommandEffect::Changed } else { outcome }
 }
 
 /// Applies the commands to a copy of the state, with the same code and refusals as a commit. The local state may be
 /// stale, so a refusal or an unchanged resource is confirmed against the current state.
-async fn rehearse(
-    call: &Call,
+async fn simulate_apply(
+    call: &ApiCall,
     local: Arc<State>,
     planned: &[(PlannedChange, Command)],
     is_current: bool,
-) -> Result<(Arc<State>, DryRun), CallError> {
-    let simulation = rehearse_on(call, &local, planned).await;
-    let changes_all = |it: &DryRun| !it.outcomes.contains(&CommandEffect::Unchanged);
+) -> Result<(Arc<State>, ApplySimulation), CallError> {
+    let simulation = simulate_on_state(call, &local, planned).await;
+    let changes_all = |it: &ApplySimulation| !it.outcomes.contains(&CommandEffect::Unchanged);
     if is_current || simulation.as_ref().is_ok_and(changes_all) {
         return Ok((local, simulation?));
     }
     let current = call.current_state().await?;
-    let simulation = rehearse_on(call, &current, planned).await?;
+    let simulation = simulate_on_state(call, &current, planned).await?;
     Ok((current, simulation))
 }
 
-async fn rehearse_on(
-    call: &Call,
+async fn simulate_on_state(
+    call: &ApiCall,
     before: &State,
     planned: &[(PlannedChange, Command)],
-) -> Result<DryRun, CallError> {
+) -> Result<ApplySimulation, CallError> {
     let (mut state, at) = (before.clone(), call.now());
     let (mut outcomes, mut labelled) = (Vec::with_capacity(planned.len()), Vec::with_capacity(planned.len()));
-    let mut pace = Pace::new();
+    let mut pace = YieldTimer::new();
     for (change, command) in planned {
         let refused = |refusal| {
-            call.note_object(change.kind.as_str(), &change.name);
-            at_place(CallError::Refused(refusal), &change.place)
+            call.record_object(change.kind.as_str(), &change.name);
+            with_position(CallError::Refused(refusal), &change.position)
         };
         if let Some((resource, generation)) = change.precondition() {
             state.check_generation(&resource, generation).map_err(refused)?;
         }
-        let actor = call.actor(before);
+        let actor = call.audit_actor(before);
         let mut apply =
             |command| state.apply(&StampedCommand { at, actor: actor.clone(), command }).map_err(refused);
         outcomes.push(apply(command.clone())?);
         let labels = change.labels.clone().map(|set| apply(set.into())).transpose()?;
         labelled.push(labels.is_some_and(|outcome| outcome != CommandEffect::Unchanged));
-        pace.part_done().await;
+        pace.yield_if_due().await;
     }
-    Ok(DryRun { after: Arc::new(state), outcomes, labelled })
+    Ok(ApplySimulation { after: Arc::new(state), outcomes, labels_changed: labelled })
 }
 
-async fn commit(
-    call: &Call,
+async fn commit_plan(
+    call: &ApiCall,
     planned: &[(PlannedChange, Command)],
-    simulation: &DryRun,
+    simulation: &ApplySimulation,
 ) -> Result<Vec<CommandEffect>, CallError> {
-    let expected = simulation.outcomes.iter().zip(&simulation.labelled);
+    let expected = simulation.outcomes.iter().zip(&simulation.labels_changed);
     let all: Vec<_> = planned.iter().zip(expected).collect();
     let mut effects: Vec<CommandEffect> = Vec::with_capacity(all.len());
     for kind in all.chunk_by(|((change, _), _), ((other, _), _)| change.kind == other.kind) {
@@ -161,10 +166,11 @@ async fn commit(
         let is_only_command = first && kind.len() == 1;
         let proposed = kind.iter().map(|((change, command), (expected, labelled))| {
             let command = (**expected != CommandEffect::Unchanged).then_some(command);
-            propose(call, change, command, **labelled, is_only_command)
+            propose_change(call, change, command, **labelled, is_only_command)
         });
         let proposed: Vec<_> = proposed.collect();
-        let outcomes: Vec<CommandEffect> = stream::iter(proposed).buffered(AT_ONCE).try_collect().await?;
+        let outcomes: Vec<CommandEffect> =
+            stream::iter(proposed).buffered(MAX_CONCURRENT_PROPOSALS).try_collect().await?;
         effects.extend(outcomes);
     }
     Ok(effects)
@@ -172,8 +178,8 @@ async fn commit(
 
 /// Commits the command, if any, and then the labels. Unless this is the request's only command, a failure must not
 /// claim that nothing was changed.
-async fn propose(
-    call: &Call,
+async fn propose_change(
+    call: &ApiCall,
     planned: &PlannedChange,
     command: Option<&Command>,
     labelled: bool,
@@ -188,10 +194,10 @@ async fn propose(
     {
         let Some(command) = command else { continue };
         let outcome = call.propose_if(precondition.take(), command).await.map_err(|error| {
-            call.note_object(planned.kind.as_str(), &planned.name);
+            call.record_object(planned.kind.as_str(), &planned.name);
             if is_only_command { error } else { error.after_partial_commit() }
         })?;
-        effect = whole(effect, outcome != CommandEffect::Unchanged);
+        effect = effect_with_labels(effect, outcome != CommandEffect::Unchanged);
     }
     Ok(effect)
 }
@@ -208,7 +214,7 @@ fn brief_change(planned: PlannedChange, effect: &CommandEffect) -> v1::ResourceC
         kind: v1::ResourceKind::from(planned.kind).into(),
         name: planned.name,
         action: action.into(),
-        secret_changed: planned.secret == SuppliedSecret::Another,
+        secret_changed: planned.secret == SuppliedSecret::Changed,
         ..Default::default()
     }
 }
@@ -224,7 +230,7 @@ fn full_change(
     let after_state = after;
     let [before, after] = [before, after].map(|state| kind.get(state, name, now));
     let next = planned.timing.as_ref().map(|timing| schedule::next_fire_times(after_state, timing, now));
-    let next = next.unwrap_or_default().into_iter().map(|fire| with_jitter(fire, planned.delay)).collect();
+    let next = next.unwrap_or_default().into_iter().map(|fire| with_jitter(fire, planned.jitter)).collect();
     Ok(v1::ResourceChange { before: before?, after: after?, next, ..brief_change(planned, effect) })
 }
 

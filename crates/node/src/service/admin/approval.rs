@@ -4,44 +4,45 @@ use api::{document::approval, v1};
 use model::command::{ApproveCall, Command, DenyCall};
 
 use super::page;
-use crate::{error::CallError, service::call::Call};
+use crate::{error::CallError, service::call::ApiCall};
 
 pub(super) async fn list_approvals(
-    call: &Call,
+    call: &ApiCall,
     request: v1::ListApprovalsRequest,
 ) -> Result<v1::ListApprovalsResponse, CallError> {
     let state = call.current_state().await?;
     let now = call.now();
-    let page = page::newest(
+    let page = page::paginate_newest_first(
         state.approvals(),
         request.limit,
         &request.page_token,
         |row| row.is_open(now),
         |row| approval::to_wire(&state, row),
     )?;
-    Ok(v1::ListApprovalsResponse { approvals: page.rows, next_page_token: page.next })
+    Ok(v1::ListApprovalsResponse { approvals: page.rows, next_page_token: page.next_token })
 }
 
 pub(super) async fn approve_call(
-    call: &Call,
+    call: &ApiCall,
     request: v1::ApproveCallRequest,
 ) -> Result<v1::ApproveCallResponse, CallError> {
-    call.note_object("approval", &request.id);
-    decide(call, ApproveCall { id: api::parse("id", &request.id)? }.into()).await?;
+    call.record_object("approval", &request.id);
+    propose_decision(call, ApproveCall { id: api::parse("id", &request.id)? }.into()).await?;
     Ok(v1::ApproveCallResponse {})
 }
 
 pub(super) async fn deny_call(
-    call: &Call,
+    call: &ApiCall,
     request: v1::DenyCallRequest,
 ) -> Result<v1::DenyCallResponse, CallError> {
-    call.note_object("approval", &request.id);
-    decide(call, DenyCall { id: api::parse("id", &request.id)?, reason: request.reason }.into()).await?;
+    call.record_object("approval", &request.id);
+    propose_decision(call, DenyCall { id: api::parse("id", &request.id)?, reason: request.reason }.into())
+        .await?;
     Ok(v1::DenyCallResponse {})
 }
 
 /// Checks a limited token's scope against the current state, because a lagging node may not know the call's identity.
-async fn decide(call: &Call, command: Command) -> Result<(), CallError> {
+async fn propose_decision(call: &ApiCall, command: Command) -> Result<(), CallError> {
     let state = call.current_state().await?;
     call.check_token_scope(&state, &command)?;
     call.propose(command).await.map(drop)

@@ -7,15 +7,15 @@ use api::v1;
 use crate::{
     error::CallError,
     service::{
-        call::Call,
-        stream::{StreamEnd, StreamSender, send_from},
+        call::ApiCall,
+        stream::{StreamEnd, StreamSender, send_rows_after},
     },
 };
 
-const BATCH: usize = 256;
+const BATCH_SIZE: usize = 256;
 
 pub(super) async fn watch_audit(
-    call: Arc<Call>,
+    call: Arc<ApiCall>,
     request: v1::WatchAuditRequest,
     sender: Arc<StreamSender<v1::WatchAuditResponse>>,
 ) -> Result<(), StreamEnd> {
@@ -24,7 +24,7 @@ pub(super) async fn watch_audit(
     let last = if request.last == 0 { 0 } else { head.saturating_sub(request.last.into()) };
     let records_after = |sent: u64| {
         let state = call.local_state();
-        let records = state.audit().range(sent.saturating_add(1)..).take(BATCH);
+        let records = state.audit().range(sent.saturating_add(1)..).take(BATCH_SIZE);
         let rows = records.map(|record| {
             let record = v1::AuditRecord::from(&record);
             (record.sequence, v1::WatchAuditResponse { record: Some(record) })
@@ -32,19 +32,19 @@ pub(super) async fn watch_audit(
         ready(Ok(rows.collect()))
     };
     let after = request.after_sequence.max(last);
-    send_from(&call, &sender, after, request.follow, records_after).await?;
+    send_rows_after(&call, &sender, after, request.follow, records_after).await?;
     Ok(())
 }
 
 pub async fn verify_audit(
-    call: &Call,
+    call: &ApiCall,
     _: v1::VerifyAuditRequest,
 ) -> Result<v1::VerifyAuditResponse, CallError> {
     let state = call.current_state().await?;
     // Hashing a long log takes a while, and must not delay other calls.
     let checked = tokio::task::spawn_blocking(move || {
         let head = state.audit_head();
-        let result = model::audit::verify(state.audit().values(), head);
+        let result = model::audit::verify_audit_chain(state.audit().values(), head);
         v1::VerifyAuditResponse {
             intact: result.is_ok(),
             records: *result.as_ref().unwrap_or(&head.sequence),

@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, ops::Bound, sync::Arc};
 use api::{FieldError, v1};
 use model::{
     State,
-    access::certificate::{Party, Serial},
+    access::certificate::{CertificateSerial, CertificateSubject},
     command::{RecordCertificate, RevokeCertificate},
     feed::event::ReasonCode,
     name::{CertificateName, NodeId},
@@ -15,75 +15,84 @@ use model::{
 use workers::RootKey;
 
 use super::page;
-use crate::{error::CallError, keys::KeyError, pki::authority, reconcile::runtime, service::call::Call};
+use crate::{error::CallError, keys::KeyError, pki::authority, reconcile::runtime, service::call::ApiCall};
 
-const LIFETIME: Span = Span::days(90);
-const LIFETIME_MAX: Span = Span::days(398);
-const REQUEST_BYTES: usize = 16 * 1_024;
+const DEFAULT_LIFETIME: Span = Span::days(90);
+const MAX_LIFETIME: Span = Span::days(398);
+const MAX_REQUEST_PEM_BYTES: usize = 16 * 1_024;
 
 pub(crate) async fn issue_certificate(
-    call: &Call,
+    call: &ApiCall,
     request: v1::IssueCertificateRequest,
 ) -> Result<v1::IssueCertificateResponse, CallError> {
-    call.note_object("certificate", &request.name);
+    call.record_object("certificate", &request.name);
     let name: CertificateName = api::parse("name", &request.name)?;
-    let lifetime = if request.ttl_ms == 0 { LIFETIME } else { Span(request.ttl_ms) };
-    if lifetime > LIFETIME_MAX || lifetime < Span::seconds(1) {
-        let message = format!("a certificate's lifetime must be at least 1s and at most {LIFETIME_MAX}");
+    let lifetime = if request.ttl_ms == 0 { DEFAULT_LIFETIME } else { Span(request.ttl_ms) };
+    if lifetime > MAX_LIFETIME || lifetime < Span::seconds(1) {
+        let message = format!("a certificate's lifetime must be at least 1s and at most {MAX_LIFETIME}");
         return Err(CallError::refused(Code::OutOfRange, message));
     }
-    sign(call, name, &request.request_pem, lifetime).await
+    sign_and_record(call, name, &request.request_pem, lifetime).await
 }
 
 /// Issues a certificate with the same name and lifetime as the one that the caller presented, which stays valid.
 pub(super) async fn renew_certificate(
-    call: &Call,
+    call: &ApiCall,
     request: v1::RenewCertificateRequest,
 ) -> Result<v1::IssueCertificateResponse, CallError> {
     let refused = |message: &str| CallError::refused(Code::PermissionDenied, message);
     let presented = call.certificate.as_ref();
     let presented = presented.ok_or_else(|| refused("no client certificate was presented to renew"))?;
     let cluster_cas = call.context.tls.authorities_pem();
-    if !presented.0.is_vouched_by(&cluster_cas, runtime::duration(Span(call.now().0))) {
+    if !presented.0.is_issued_by(&cluster_cas, runtime::to_duration(Span(call.now().0))) {
         return Err(refused("the certificate was not issued by this cluster; renew it with its issuer"));
     }
-    let facts = tls::facts(&presented.0.leaf).map_err(|error| refused(&error.to_string()))?;
-    call.note_object("certificate", &facts.name);
+    let facts = tls::parse_certificate(&presented.0.leaf).map_err(|error| refused(&error.to_string()))?;
+    call.record_object("certificate", &facts.name);
     let lifetime = Span(u64::try_from((facts.not_after - facts.not_before).as_millis()).unwrap_or(u64::MAX));
-    sign(call, api::parse("name", &facts.name)?, &request.request_pem, lifetime.min(LIFETIME_MAX)).await
+    sign_and_record(call, api::parse("name", &facts.name)?, &request.request_pem, lifetime.min(MAX_LIFETIME))
+        .await
 }
 
 #[allow(clippy::unused_async, reason = "all handlers have the same signature")]
 pub(super) async fn get_authorities(
-    call: &Call,
+    call: &ApiCall,
     _: v1::GetAuthoritiesRequest,
 ) -> Result<v1::GetAuthoritiesResponse, CallError> {
-    let root = active_root(call, &call.local_state())?;
+    let root = active_root_key(call, &call.local_state())?;
     let active = authority(&root).map_err(|error| CallError::Internal(error.to_string()))?;
-    let (ca_pem, now) = (call.context.tls.authorities_pem(), runtime::duration(Span(call.now().0)));
+    let (ca_pem, now) = (call.context.tls.authorities_pem(), runtime::to_duration(Span(call.now().0)));
     let is_from =
-        |authorities: &str| call.certificate.as_ref().is_some_and(|it| it.0.is_vouched_by(authorities, now));
+        |authorities: &str| call.certificate.as_ref().is_some_and(|it| it.0.is_issued_by(authorities, now));
     Ok(v1::GetAuthoritiesResponse { must_renew: is_from(&ca_pem) && !is_from(active.pem()), ca_pem })
 }
 
-fn active_root(call: &Call, state: &State) -> Result<Arc<RootKey>, KeyError> {
-    call.context.keys.root_keys(state).into_iter().next().ok_or(KeyError::NotYet)
+fn active_root_key(call: &ApiCall, state: &State) -> Result<Arc<RootKey>, KeyError> {
+    call.context.keys.root_keys(state).into_iter().next().ok_or(KeyError::NoDataKey)
 }
 
-async fn sign(
-    call: &Call,
+async fn sign_and_record(
+    call: &ApiCall,
     name: CertificateName,
     request_pem: &str,
     lifetime: Span,
 ) -> Result<v1::IssueCertificateResponse, CallError> {
-    if request_pem.len() > REQUEST_BYTES {
-        return Err(FieldError::new("request_pem", format!("is longer than {REQUEST_BYTES} bytes")).into());
+    if request_pem.len() > MAX_REQUEST_PEM_BYTES {
+        return Err(
+            FieldError::new("request_pem", format!("is longer than {MAX_REQUEST_PEM_BYTES} bytes")).into()
+        );
     }
     let bytes = tls::new_serial();
-    let serial = serial(&bytes)?;
+    let serial = serial_from_bytes(&bytes)?;
     let port = &call.context.tls;
-    let root = active_root(call, &*call.current_state().await?)?;
-    let signed = port.sign(&root, request_pem, name.as_str(), &bytes, runtime::duration(lifetime));
+    let root = active_root_key(call, &*call.current_state().await?)?;
+    let signed = port.sign_client_certificate(
+        &root,
+        request_pem,
+        name.as_str(),
+        &bytes,
+        runtime::to_duration(lifetime),
+    );
     let certificate_pem = signed.map_err(|error| FieldError::new("request_pem", error.to_string()))?;
     let expires = call.now().plus(lifetime);
     // Record the certificate before returning it, so that every node can revoke it.
@@ -97,46 +106,46 @@ async fn sign(
 }
 
 pub(super) async fn list_certificates(
-    call: &Call,
+    call: &ApiCall,
     request: v1::ListCertificatesRequest,
 ) -> Result<v1::ListCertificatesResponse, CallError> {
     let state = call.current_state().await?;
     let token = request.page_token.as_str();
     // Revoked nodes are listed after the client certificates, so a page that starts with a node has no certificates.
     let (serial, node) = if token.starts_with("node-") { (None, token) } else { (Some(token), "") };
-    let serial = serial.map(page::after::<Serial>).transpose()?;
+    let serial = serial.map(page::parse_page_token::<CertificateSerial>).transpose()?;
     let clients = serial.map(|after| state.certificates().range((after, Bound::Unbounded)));
     let clients = clients.into_iter().flatten().map(|(serial, row)| {
-        let outdated = Some(row.recorded) < state.root_key_replaced();
+        let outdated = Some(row.recorded) < state.root_key_replaced_at();
         (serial.to_string(), v1::Certificate { outdated, ..row.into() })
     });
-    let nodes = state.revoked_nodes().range((page::after::<NodeId>(node)?, Bound::Unbounded));
+    let nodes = state.revoked_nodes().range((page::parse_page_token::<NodeId>(node)?, Bound::Unbounded));
     let nodes = nodes.map(|(node, row)| (node.to_string(), v1::Certificate::from(row)));
     let page = page::page_or_all(clients.chain(nodes), request.page_size)?;
-    Ok(v1::ListCertificatesResponse { certificates: page.rows, next_page_token: page.next })
+    Ok(v1::ListCertificatesResponse { certificates: page.rows, next_page_token: page.next_token })
 }
 
 pub(super) async fn revoke_certificate(
-    call: &Call,
+    call: &ApiCall,
     request: v1::RevokeCertificateRequest,
 ) -> Result<v1::RevokeCertificateResponse, CallError> {
     use v1::revoke_certificate_request::Party as WireParty;
     let party = match request.party {
         Some(WireParty::Serial(serial)) => {
-            call.note_object("certificate", &serial);
-            Party::Certificate(api::parse("serial", &serial)?)
+            call.record_object("certificate", &serial);
+            CertificateSubject::Certificate(api::parse("serial", &serial)?)
         }
         Some(WireParty::Node(node)) => {
-            call.note_object("node", &NodeId(node).to_string());
-            Party::Node(NodeId(node))
+            call.record_object("node", &NodeId(node).to_string());
+            CertificateSubject::Node(NodeId(node))
         }
         None => return Err(FieldError::new("party", "name a serial or a node".to_owned()).into()),
     };
     let code: ReasonCode = api::parse("reason_code", &request.reason_code)?;
     let state = call.current_state().await?;
     let recorded = match &party {
-        Party::Certificate(serial) => state.certificates().contains(serial),
-        Party::Node(node) => {
+        CertificateSubject::Certificate(serial) => state.certificates().contains(serial),
+        CertificateSubject::Node(node) => {
             check_majority(call, &state, *node)?;
             true
         }
@@ -146,7 +155,7 @@ pub(super) async fn revoke_certificate(
 }
 
 /// Refuses to revoke a voter if the other reachable voters are not a majority.
-fn check_majority(call: &Call, state: &State, node: NodeId) -> Result<(), CallError> {
+fn check_majority(call: &ApiCall, state: &State, node: NodeId) -> Result<(), CallError> {
     let view = call.context.consensus.view();
     let voters: BTreeSet<NodeId> =
         view.members.iter().filter(|member| member.voter).map(|member| member.id).collect();
@@ -155,7 +164,7 @@ fn check_majority(call: &Call, state: &State, node: NodeId) -> Result<(), CallEr
     }
     let remaining = voters
         .iter()
-        .filter(|id| **id != node && !state.revoked_nodes().contains(id) && view.reaches(state, **id))
+        .filter(|id| **id != node && !state.revoked_nodes().contains(id) && view.can_reach(state, **id))
         .count();
     if remaining * 2 > voters.len() {
         return Ok(());
@@ -167,7 +176,7 @@ fn check_majority(call: &Call, state: &State, node: NodeId) -> Result<(), CallEr
     Err(CallError::refused(Code::ClusterCannot, message))
 }
 
-fn serial(bytes: &[u8]) -> Result<Serial, CallError> {
+fn serial_from_bytes(bytes: &[u8]) -> Result<CertificateSerial, CallError> {
     let text: String = hex::encode(bytes);
     text.parse().map_err(|error| CallError::Internal(format!("generated an invalid serial: {error}")))
 }
@@ -179,7 +188,7 @@ mod tests {
     use tonic::{Code as Status, Request};
 
     use super::*;
-    use crate::testing::Node;
+    use crate::testing::TestNode;
 
     fn issue_request(name: &str) -> v1::IssueCertificateRequest {
         let key = rcgen::KeyPair::generate().unwrap();
@@ -192,14 +201,14 @@ mod tests {
         v1::RevokeCertificateRequest { party: Some(party), reason_code, reason }
     }
 
-    async fn listed(node: &Node) -> Vec<v1::Certificate> {
+    async fn listed(node: &TestNode) -> Vec<v1::Certificate> {
         let request: Request<_> = node.request("auditor", v1::ListCertificatesRequest::default());
         node.admin().list_certificates(request).await.unwrap().into_inner().certificates
     }
 
     #[tokio::test]
     async fn a_certificate_is_recorded_before_it_is_returned_and_can_be_revoked() {
-        let node = Node::start();
+        let node = TestNode::start();
         let admin = node.admin();
         let issued =
             admin.issue_certificate(node.request("admin", issue_request("ci"))).await.unwrap().into_inner();
@@ -221,7 +230,7 @@ mod tests {
 
     #[tokio::test]
     async fn invalid_requests_and_unauthorized_callers_are_refused() {
-        let node = Node::start();
+        let node = TestNode::start();
         let admin = node.admin();
         let error = admin.issue_certificate(node.request("operator", issue_request("ci"))).await.unwrap_err();
         assert_eq!(error.code(), Status::PermissionDenied);
@@ -236,7 +245,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_node_without_which_the_cluster_would_stop_is_not_revoked() {
-        let node = Node::start();
+        let node = TestNode::start();
         let announce = AnnounceNode { id: NodeId(1), client_address: "n:1".into(), version: "0".into() };
         node.cluster.apply("node-1", announce.into()).unwrap();
         let last = node.request("admin", revoke_request(WireParty::Node(1)));

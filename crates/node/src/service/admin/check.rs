@@ -11,51 +11,49 @@ use api::{
 use futures::{StreamExt as _, stream};
 use model::{
     State,
-    command::{CheckedLogin, CheckedStores, RecordLoginChecks},
+    command::{LoginCheckResult, RecordLoginChecks, StoreCheckResult},
     level::Level,
     name::{CredentialName, TemplateName},
     process::attempt::Liveness,
     refusal::Code,
 };
-use provider_sdk::{Fault, IssueSeverity, Place, PlaceKind, PreflightIssue};
+use provider_sdk::{Fault, IssueSeverity, PlaceKind, PreflightIssue, TargetPlace};
 use tokio::time::Instant;
 use workers::{
-    steps::{RepairMode, StoreLook},
-    task::Check,
+    steps::{RepairMode, StoreCheckReport},
+    task::TargetCheck,
 };
 
 use super::resource;
-use crate::{
-    error::CallError,
-    reconcile::{access, task},
-    service::{
-        call::Call,
-        watch::{self, Depth},
-    },
-};
+use crate::error::CallError;
+use crate::reconcile::access;
+use crate::reconcile::task;
+use crate::service::call::ApiCall;
+use crate::service::target_survey;
+use crate::service::target_survey::SurveyDepth;
 
 /// Time limit for one target.
 const TIMEOUT: Duration = Duration::from_secs(9);
 /// The maximum number of templates that are checked at a target concurrently.
-const TEMPLATES_AT_ONCE: usize = 4;
+const MAX_CONCURRENT_TEMPLATES: usize = 4;
 
 #[expect(clippy::wildcard_enum_match_arm, reason = "a new kind needs nothing here")]
-pub(crate) async fn check(call: &Call, request: v1::CheckRequest) -> Result<v1::CheckResponse, CallError> {
+pub(crate) async fn check(call: &ApiCall, request: v1::CheckRequest) -> Result<v1::CheckResponse, CallError> {
     let kind = Kind::named(request.kind)?;
     let name = request.name.as_str();
-    call.note_object(kind.as_str(), name);
+    call.record_object(kind.as_str(), name);
     let (state, keys) = (call.current_state().await?, &*call.context.keys);
     let target_check = match kind {
         Kind::Target => {
             let name = api::parse("name", name)?;
-            state.targets().get(&name).ok_or_else(|| resource::unknown(kind, name.as_str()))?;
-            task::check(&state, keys, &name, None)
+            state.targets().get(&name).ok_or_else(|| resource::unknown_resource(kind, name.as_str()))?;
+            task::build_check(&state, keys, &name, None)
         }
         Kind::Credential => {
             let name = api::parse("name", name)?;
             let row = state.credentials().get(&name);
-            let row = row.ok_or_else(|| resource::unknown(kind, name.as_str()))?;
-            task::check(&state, keys, &row.target, Some(row))
+            let row = row.ok_or_else(|| resource::unknown_resource(kind, name.as_str()))?;
+            task::build_check(&state, keys, &row.target, Some(row))
         }
         _ => {
             return Err(FieldError::new("kind", "only targets and credentials are checked").into());
@@ -72,7 +70,13 @@ pub(crate) async fn check(call: &Call, request: v1::CheckRequest) -> Result<v1::
     };
     let watch = async {
         if kind == Kind::Target {
-            watch::look(&call.context, &target_check.target.name, Depth::Everything, TIMEOUT).await
+            target_survey::survey_target(
+                &call.context,
+                &target_check.target.name,
+                SurveyDepth::Everything,
+                TIMEOUT,
+            )
+            .await
         } else {
             Ok(())
         }
@@ -82,39 +86,39 @@ pub(crate) async fn check(call: &Call, request: v1::CheckRequest) -> Result<v1::
         watch,
         check_templates(call, &state, kind, &target_check),
         workers::check(target_check.clone(), tools(), TIMEOUT),
-        look_at_stores(call, &state, kind, name)
+        inspect_stores(call, &state, kind, name)
     );
     let store_report = store_report?;
     let mut obstacles: Vec<_> = match checked {
         Ok(issues) => {
-            record_login_check(call, &state, kind, name, &issues, store_report.in_words()).await?;
+            record_login_check(call, &state, kind, name, &issues, store_report.summary()).await?;
             let watch_notice = watched.err().map(|error| {
                 PreflightIssue::notice(format!("its sessions and rights are not watched: {error}"))
             });
             let template_issues = template_issues.into_iter().filter(|(_, it)| !issues.contains(it));
             let template_issues = template_issues.map(|(name, it)| v1::Obstacle {
                 what: format!("template `{name}`: {}", it.message),
-                ..to_wire(&it)
+                ..issue_to_wire(&it)
             });
-            issues.iter().chain(&watch_notice).map(to_wire).chain(template_issues).collect()
+            issues.iter().chain(&watch_notice).map(issue_to_wire).chain(template_issues).collect()
         }
-        Err(fault) => vec![unreachable(&fault)],
+        Err(fault) => vec![fault_to_wire(&fault)],
     };
     let credential = name.parse().ok().filter(|_| kind == Kind::Credential);
     if let Some(row) = credential.and_then(|name| state.credentials().get(&name)) {
-        obstacles.extend(access::shared_admin_obstacles(&state, keys, row).iter().map(to_wire));
+        obstacles.extend(access::shared_admin_issues(&state, keys, row).iter().map(issue_to_wire));
     }
-    obstacles.extend(store_report.wrong.iter().map(to_wire));
-    Ok(v1::CheckResponse { obstacles, places: places.iter().map(place).collect() })
+    obstacles.extend(store_report.issues.iter().map(issue_to_wire));
+    Ok(v1::CheckResponse { obstacles, places: places.iter().map(place_to_wire).collect() })
 }
 
 /// Finds issues that prevent a target from granting leases their `may`, and roles that are too broad for autonomous
 /// identities.
 async fn check_templates(
-    call: &Call,
+    call: &ApiCall,
     state: &State,
     kind: Kind,
-    target_check: &Check,
+    target_check: &TargetCheck,
 ) -> Vec<(TemplateName, PreflightIssue)> {
     let until = Instant::now() + TIMEOUT;
     let templates = state
@@ -124,7 +128,7 @@ async fn check_templates(
     let all = templates.map(|row| (row.name.clone(), task::template_access(state, row)));
     let checks = all.filter(|(_, it)| it.may.is_some() || it.is_confined).map(|(name, it)| async move {
         let remaining = until.saturating_duration_since(Instant::now());
-        let check = Check { template: Some(it), ..target_check.clone() };
+        let check = TargetCheck { template: Some(it), ..target_check.clone() };
         let found = match remaining.is_zero() {
             true => Err(Fault::unreachable("the check timed out")),
             false => workers::check(check, Arc::clone(&call.context.tools), remaining).await,
@@ -134,32 +138,37 @@ async fn check_templates(
         found.into_iter().map(|it| (name.clone(), it)).collect::<Vec<_>>()
     });
     let checks: Vec<_> = checks.collect();
-    stream::iter(checks).buffered(TEMPLATES_AT_ONCE).concat().await
+    stream::iter(checks).buffered(MAX_CONCURRENT_TEMPLATES).concat().await
 }
 
 /// Finds problems in a credential's stores.
-async fn look_at_stores(call: &Call, state: &State, kind: Kind, name: &str) -> Result<StoreLook, CallError> {
+async fn inspect_stores(
+    call: &ApiCall,
+    state: &State,
+    kind: Kind,
+    name: &str,
+) -> Result<StoreCheckReport, CallError> {
     let row = name.parse().ok().and_then(|name| state.credentials().get(&name));
     let Some(row) = row.filter(|row| kind == Kind::Credential && !row.stores.is_empty()) else {
-        return Ok(StoreLook::default());
+        return Ok(StoreCheckReport::default());
     };
-    let published = task::publication(state, &*call.context.keys, row);
+    let published = task::build_publication(state, &*call.context.keys, row);
     let published = published.map_err(|error| CallError::Keys(error.to_string()))?;
     let tools = Arc::clone(&call.context.tools);
-    Ok(workers::look_at_stores(published, tools, TIMEOUT, RepairMode::Never).await)
+    Ok(workers::check_stores(published, tools, TIMEOUT, RepairMode::Never).await)
 }
 
 /// Lists the logins at a target, each with the credential that manages it.
 pub(super) async fn list_logins(
-    call: &Call,
+    call: &ApiCall,
     request: v1::ListLoginsRequest,
 ) -> Result<v1::ListLoginsResponse, CallError> {
-    call.note_object(Kind::Target.as_str(), &request.target);
+    call.record_object(Kind::Target.as_str(), &request.target);
     let (state, keys) = (call.current_state().await?, &*call.context.keys);
     let target = api::parse("target", &request.target)?;
-    state.targets().get(&target).ok_or_else(|| resource::unknown(Kind::Target, &request.target))?;
+    state.targets().get(&target).ok_or_else(|| resource::unknown_resource(Kind::Target, &request.target))?;
     let target_check =
-        task::check(&state, keys, &target, None).map_err(|error| CallError::Keys(error.to_string()))?;
+        task::build_check(&state, keys, &target, None).map_err(|error| CallError::Keys(error.to_string()))?;
     let found = workers::list_logins(target_check, Arc::clone(&call.context.tools), TIMEOUT).await;
     let found = found.map_err(|fault| CallError::refused(Code::InvalidRequest, fault.message))?;
     let managed: BTreeMap<&str, &CredentialName> = state
@@ -177,7 +186,7 @@ pub(super) async fn list_logins(
 
 /// Records whether the current version logs in, and any problems in its stores, for `revolve status`.
 async fn record_login_check(
-    call: &Call,
+    call: &ApiCall,
     state: &State,
     kind: Kind,
     name: &str,
@@ -202,19 +211,19 @@ async fn record_login_check(
     };
     if !is_unchanged {
         let note = refused.map(|it| it.message.clone()).unwrap_or_default();
-        let stores = (!wrong.is_empty()).then(|| CheckedStores {
+        let stores = (!wrong.is_empty()).then(|| StoreCheckResult {
             credential: credential.clone(),
             version,
             wrong,
             mended: String::new(),
         });
-        let login_checks = vec![CheckedLogin { credential, version, found, note }];
+        let login_checks = vec![LoginCheckResult { credential, version, found, note }];
         call.propose(RecordLoginChecks { login_checks, stores: stores.into_iter().collect() }).await?;
     }
     Ok(())
 }
 
-fn to_wire(issue: &PreflightIssue) -> v1::Obstacle {
+fn issue_to_wire(issue: &PreflightIssue) -> v1::Obstacle {
     let weight = match issue.severity {
         IssueSeverity::Notice => IssueWeight::Notice,
         IssueSeverity::Missing => IssueWeight::Missing,
@@ -224,7 +233,7 @@ fn to_wire(issue: &PreflightIssue) -> v1::Obstacle {
     v1::Obstacle { weight: weight.as_str().to_owned(), what: issue.message.clone(), mend }
 }
 
-fn place(place: &Place) -> v1::Place {
+fn place_to_wire(place: &TargetPlace) -> v1::Place {
     let hindrance = place.hindrance.clone().unwrap_or_default();
     let kind = match place.kind {
         PlaceKind::Server => EndpointKind::Server,
@@ -234,7 +243,7 @@ fn place(place: &Place) -> v1::Place {
     v1::Place { name: place.name.clone(), kind: kind.as_str().to_owned(), hindrance }
 }
 
-fn unreachable(fault: &Fault) -> v1::Obstacle {
+fn fault_to_wire(fault: &Fault) -> v1::Obstacle {
     v1::Obstacle {
         weight: IssueWeight::Unanswered.as_str().to_owned(),
         what: fault.message.clone(),

@@ -10,13 +10,13 @@ use model::{
 use crate::{
     consensus::{ClusterView, MemberChange},
     error::CallError,
-    service::call::Call,
+    service::call::ApiCall,
 };
 
 /// Uses only local information, so that it works without a leader.
 #[allow(clippy::unused_async, reason = "all handlers have the same signature")]
 pub(super) async fn get_cluster(
-    call: &Call,
+    call: &ApiCall,
     _: v1::GetClusterRequest,
 ) -> Result<v1::GetClusterResponse, CallError> {
     let state = call.context.consensus.local();
@@ -24,7 +24,7 @@ pub(super) async fn get_cluster(
     let awaited: Vec<v1::Member> = admitted_nodes(&state, &view).collect();
     let last_log = view.last_log;
     let ids = view.members.iter().map(|member| member.id);
-    let reached: Vec<NodeId> = ids.filter(|id| view.reaches(&state, *id)).collect();
+    let reached: Vec<NodeId> = ids.filter(|id| view.can_reach(&state, *id)).collect();
     let members = view.members.into_iter().map(|member| {
         let is_leader = view.leader == Some(member.id);
         let node = state.nodes().get(&member.id);
@@ -58,10 +58,10 @@ pub(super) async fn get_cluster(
         applied: view.applied,
         digest: view.digest.to_string(),
         members: members.chain(awaited).collect(),
-        clock_off_ms: view.clock_off,
+        clock_off_ms: view.clock_offset_ms,
         peer_certificate_expires_ms: view.certificate_expires.0,
-        client_certificate_expires_ms: call.context.tls.expires().unwrap_or_default().0,
-        certificate_lifetime_ms: call.context.tls.lifetime().0,
+        client_certificate_expires_ms: call.context.tls.certificate_expiry().unwrap_or_default().0,
+        certificate_lifetime_ms: call.context.tls.certificate_lifetime().0,
         last_backup: state.last_backup().map(|row| v1::LastBackup {
             at_ms: row.at.0,
             by: row.by.clone(),
@@ -69,11 +69,11 @@ pub(super) async fn get_cluster(
             revision: row.revision,
             ledger_entry: row.ledger,
         }),
-        founded_ms: state.founded().0,
-        unready: view.unready,
+        founded_ms: state.founded_at().0,
+        unready: view.unready_reasons,
         disk_full: view.disk_full,
-        version: crate::version::current().to_owned(),
-        changing: view.changing,
+        version: crate::version::current_version().to_owned(),
+        changing: view.is_changing_voters,
         feature_level: state.level().0,
     })
 }
@@ -97,7 +97,7 @@ fn admitted_nodes<'a>(state: &'a State, view: &ClusterView) -> impl Iterator<Ite
 }
 
 pub(super) async fn promote_node(
-    call: &Call,
+    call: &ApiCall,
     request: v1::PromoteNodeRequest,
 ) -> Result<v1::PromoteNodeResponse, CallError> {
     let node = record_change(call, request.node, ClusterChange::Promote, request.reason).await?;
@@ -108,11 +108,11 @@ pub(super) async fn promote_node(
 /// First checks that the cluster can continue without the node. Once the removal is committed, the leader completes it
 /// even if this call is cancelled.
 pub(super) async fn remove_node(
-    call: &Call,
+    call: &ApiCall,
     request: v1::RemoveNodeRequest,
 ) -> Result<v1::RemoveNodeResponse, CallError> {
     let node = NodeId(request.node);
-    call.note_object("node", &node.to_string());
+    call.record_object("node", &node.to_string());
     call.context.operations.change_members(MemberChange::CheckRemove(node)).await?;
     let highest = call.context.consensus.view().highest_id();
     call.propose(RemoveNode { node, reason: request.reason, highest }).await?;
@@ -124,7 +124,7 @@ pub(super) async fn remove_node(
 }
 
 pub(super) async fn transfer_leader(
-    call: &Call,
+    call: &ApiCall,
     request: v1::TransferLeaderRequest,
 ) -> Result<v1::TransferLeaderResponse, CallError> {
     let node = record_change(call, request.node, ClusterChange::TransferLeader, request.reason).await?;
@@ -133,7 +133,7 @@ pub(super) async fn transfer_leader(
 }
 
 pub(super) async fn permit_rejoin(
-    call: &Call,
+    call: &ApiCall,
     request: v1::PermitRejoinRequest,
 ) -> Result<v1::PermitRejoinResponse, CallError> {
     let node = record_change(call, request.node, ClusterChange::Rejoin, request.reason).await?;
@@ -143,13 +143,13 @@ pub(super) async fn permit_rejoin(
 
 /// Records the caller, the change and the reason before the change is made.
 async fn record_change(
-    call: &Call,
+    call: &ApiCall,
     node: u64,
     change: ClusterChange,
     reason: String,
 ) -> Result<NodeId, CallError> {
     let node = NodeId(node);
-    call.note_object("node", &node.to_string());
+    call.record_object("node", &node.to_string());
     call.propose(ChangeCluster { node, change, reason }).await?;
     Ok(node)
 }

@@ -3,13 +3,13 @@
 use api::{resource::Kind, v1};
 use model::command::ReplayConsumer;
 
-use crate::{error::CallError, service::call::Call};
+use crate::{error::CallError, service::call::ApiCall};
 
 pub(super) async fn replay_consumer(
-    call: &Call,
+    call: &ApiCall,
     request: v1::ReplayConsumerRequest,
 ) -> Result<v1::ReplayConsumerResponse, CallError> {
-    call.note_object(Kind::Consumer.as_str(), &request.name);
+    call.record_object(Kind::Consumer.as_str(), &request.name);
     let name = api::parse("name", &request.name)?;
     call.propose(ReplayConsumer { name, after: request.after_revision }).await?;
     Ok(v1::ReplayConsumerResponse {})

@@ -4,14 +4,14 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use api::v1;
-use model::{State, command::RecordCollection, time::Time};
+use model::{State, command::RecordDebugCollection, time::Time};
 use serde_json::{Value, json};
 
 use crate::{
     error::CallError,
     logs,
     service::{
-        call::Call,
+        call::ApiCall,
         context::NodeInfo,
         metrics,
         stream::{StreamEnd, StreamSender},
@@ -19,18 +19,18 @@ use crate::{
 };
 
 /// The maximum number of file bytes in one message.
-const PIECE_BYTES: usize = 64 << 10;
+const CHUNK_BYTES: usize = 64 << 10;
 /// The timeout for the audit record. A node without a leader still responds.
 const AUDIT_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(super) async fn collect_debug(
-    call: Arc<Call>,
+    call: Arc<ApiCall>,
     request: v1::CollectDebugRequest,
     sender: Arc<StreamSender<v1::CollectDebugResponse>>,
 ) -> Result<(), StreamEnd> {
     let is_audited = record_request(&call, request.reason).await?;
-    for (file, content) in files(&call, is_audited) {
-        for piece in content.as_bytes().chunks(PIECE_BYTES) {
+    for (file, content) in bundle_files(&call, is_audited) {
+        for piece in content.as_bytes().chunks(CHUNK_BYTES) {
             let message = v1::CollectDebugResponse { file: file.to_owned(), piece: piece.to_vec() };
             sender.send(message).await?;
         }
@@ -39,10 +39,10 @@ pub(super) async fn collect_debug(
 }
 
 /// Records the request in the audit log. Returns `false` if no leader could commit it, and an error if it is refused.
-async fn record_request(call: &Call, reason: String) -> Result<bool, CallError> {
+async fn record_request(call: &ApiCall, reason: String) -> Result<bool, CallError> {
     let node = call.context.consensus.view().node;
-    call.note_object("node", &node.to_string());
-    let record = call.propose(RecordCollection { node, reason });
+    call.record_object("node", &node.to_string());
+    let record = call.propose(RecordDebugCollection { node, reason });
     match tokio::time::timeout(AUDIT_TIMEOUT, record).await {
         Ok(Ok(_)) => Ok(true),
         Ok(Err(error @ CallError::RefusedByModel(_))) => Err(error),
@@ -57,25 +57,25 @@ async fn record_request(call: &Call, reason: String) -> Result<bool, CallError> 
     }
 }
 
-fn files(call: &Call, is_audited: bool) -> Vec<(&'static str, String)> {
+fn bundle_files(call: &ApiCall, is_audited: bool) -> Vec<(&'static str, String)> {
     let (state, now) = (call.local_state(), call.now());
     let mut files = vec![
-        ("about.json", pretty(&about(is_audited, now))),
-        ("summary.json", pretty(&summary(&state, now))),
-        ("log.txt", logs::ring().lines().join("\n") + "\n"),
+        ("about.json", pretty_json(&bundle_metadata(is_audited, now))),
+        ("summary.json", pretty_json(&state_summary(&state, now))),
+        ("log.txt", logs::log_buffer().lines().join("\n") + "\n"),
     ];
     if let Some(NodeInfo { cluster, settings, .. }) = &call.context.node {
         let status = cluster.status();
-        files.push(("metrics.txt", metrics::of_node(call, &status)));
+        files.push(("metrics.txt", metrics::render_node_metrics(call, &status)));
         files.push(("cluster.txt", format!("{status:#?}\n")));
-        files.push(("settings.json", pretty(settings)));
+        files.push(("settings.json", pretty_json(settings)));
     }
     files
 }
 
-fn about(is_audited: bool, now: Time) -> Value {
+fn bundle_metadata(is_audited: bool, now: Time) -> Value {
     json!({
-        "version": crate::version::current(),
+        "version": crate::version::current_version(),
         "timeZoneData": crate::time_zones::bundled_release(),
         "process": std::process::id(),
         "nowMs": now.0,
@@ -83,13 +83,13 @@ fn about(is_audited: bool, now: Time) -> Value {
     })
 }
 
-fn summary(state: &State, now: Time) -> Value {
+fn state_summary(state: &State, now: Time) -> Value {
     let rotations = count_by(state.rotations().values().map(|row| row.stage.as_str()));
     let versions = count_by(state.versions().values().map(|row| row.state.as_str()));
     let grants = count_by(state.grants().values().map(|row| row.stage.as_str()));
     let open = state.open_jobs().count();
     let oldest = state.rotations().values().filter(|row| row.ended.is_none()).map(|row| row.started).min();
-    let outstanding = state.consumers().values().map(|row| state.outstanding_of(row).count()).max();
+    let outstanding = state.consumers().values().map(|row| state.outstanding_events(row).count()).max();
     json!({
         "digest": state.digest().to_string(),
         "revision": state.revision(),
@@ -122,7 +122,7 @@ fn count_by<'a>(labels: impl Iterator<Item = &'a str>) -> BTreeMap<&'a str, usiz
     counts
 }
 
-fn pretty(value: &Value) -> String {
+fn pretty_json(value: &Value) -> String {
     format!("{value:#}\n")
 }
 
@@ -137,16 +137,20 @@ mod tests {
     use v1::admin_service_server::AdminService as _;
 
     use super::*;
-    use crate::testing::Node;
+    use crate::testing::TestNode;
 
-    fn node() -> Node {
-        let node = Node::start();
+    fn node() -> TestNode {
+        let node = TestNode::start();
         let announced = AnnounceNode { id: NodeId(1), client_address: "n:1".into(), version: "0.1.0".into() };
         node.cluster.apply("node-1", announced.into()).unwrap();
         node
     }
 
-    async fn collected(node: &Node, token: &str, reason: &str) -> Result<BTreeMap<String, String>, Status> {
+    async fn collected(
+        node: &TestNode,
+        token: &str,
+        reason: &str,
+    ) -> Result<BTreeMap<String, String>, Status> {
         let request = node.request(token, v1::CollectDebugRequest { reason: reason.into() });
         let mut stream = node.admin().collect_debug(request).await?.into_inner();
         let mut files = BTreeMap::<String, String>::new();
@@ -157,11 +161,11 @@ mod tests {
         Ok(files)
     }
 
-    fn recorded(node: &Node) -> Vec<String> {
+    fn recorded(node: &TestNode) -> Vec<String> {
         let reason = |(_, command)| {
-            if let Command::RecordCollection(body) = command { Some(body.reason) } else { None }
+            if let Command::RecordDebugCollection(body) = command { Some(body.reason) } else { None }
         };
-        node.cluster.proposed().into_iter().filter_map(reason).collect()
+        node.cluster.proposed_commands().into_iter().filter_map(reason).collect()
     }
 
     #[tokio::test]
@@ -173,7 +177,7 @@ mod tests {
         assert!(files.contains_key("log.txt"));
         assert_eq!(recorded(&node), ["a slow disk"]);
 
-        node.cluster.lose_leader(true);
+        node.cluster.set_leaderless(true);
         let files = collected(&node, "admin", "no leader").await.unwrap();
         assert!(files["about.json"].contains("\"audited\": false"), "{files:?}");
         assert_eq!(recorded(&node), ["a slow disk"]);

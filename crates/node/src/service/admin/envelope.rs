@@ -10,29 +10,29 @@ use model::{
     outcome::CommandEffect,
     process::{
         attempt::Liveness,
-        envelope::{ExpiringKey, Holder},
+        envelope::{EnvelopeKeyHolder, ExpiringKey},
     },
     refusal::Code,
     time::Span,
 };
 use workers::envelope::{self, EnvelopeError, PublicKey};
 
-use super::grant::parse_id;
+use super::grant::parse_grant_id;
 use crate::{
     error::CallError,
-    service::{call::Call, envelope_watch},
+    service::{call::ApiCall, envelope_watch},
 };
 
-const LOGIN_WITHIN: Duration = Duration::from_secs(10);
+const LOGIN_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(super) async fn seal_envelope(
-    call: &Call,
+    call: &ApiCall,
     request: v1::SealEnvelopeRequest,
 ) -> Result<v1::SealEnvelopeResponse, CallError> {
-    call.note_object("target", &request.target);
+    call.record_object("target", &request.target);
     let target = api::parse("target", &request.target)?;
-    if request.holders.len() > caps::ENVELOPE_HOLDERS {
-        let message = format!("an envelope has at most {} holders", caps::ENVELOPE_HOLDERS);
+    if request.holders.len() > caps::MAX_ENVELOPE_HOLDERS {
+        let message = format!("an envelope has at most {} holders", caps::MAX_ENVELOPE_HOLDERS);
         return Err(CallError::refused(Code::TooLong, message));
     }
     let command = SealEnvelope {
@@ -40,13 +40,13 @@ pub(super) async fn seal_envelope(
         role: request.role,
         ttl: if request.ttl_ms == 0 { caps::ENVELOPE_TTL } else { Span(request.ttl_ms) },
         threshold: u8::try_from(request.threshold).unwrap_or(u8::MAX),
-        holders: try_join_all(request.holders.iter().map(holder)).await?,
+        holders: try_join_all(request.holders.iter().map(parse_holder)).await?,
         reason: request.reason,
     };
     let expiring = envelope::expiring_keys(&command.holders, call.now().plus(command.ttl)).await;
     let expiring = expiring.map_err(|error| CallError::refused(Code::InvalidRequest, error.to_string()))?;
     let effect = call.propose_once(command).await?;
-    let CommandEffect::Requested(id) = effect else { return Err(CallError::unexpected(&effect)) };
+    let CommandEffect::Requested(id) = effect else { return Err(CallError::unexpected_effect(&effect)) };
     Ok(v1::SealEnvelopeResponse {
         id: id.to_string(),
         warnings: expiring.iter().map(expiry_warning).collect(),
@@ -62,24 +62,24 @@ fn expiry_warning(key: &ExpiringKey) -> String {
     )
 }
 
-async fn holder(wire: &v1::EnvelopeHolder) -> Result<Holder, CallError> {
+async fn parse_holder(wire: &v1::EnvelopeHolder) -> Result<EnvelopeKeyHolder, CallError> {
     let name: String = wire.name.chars().take(caps::PLACE_BYTES).collect();
     let unusable =
-        |error: EnvelopeError| CallError::refused(Code::InvalidRequest, error.of(&name).to_string());
+        |error: EnvelopeError| CallError::refused(Code::InvalidRequest, error.for_holder(&name).to_string());
     let key = PublicKey::parse(&wire.key).map_err(unusable)?;
     let fingerprint = key.fingerprint().await.map_err(unusable)?;
-    Ok(Holder { name: wire.name.clone(), key: key.as_str().to_owned(), fingerprint })
+    Ok(EnvelopeKeyHolder { name: wire.name.clone(), key: key.as_str().to_owned(), fingerprint })
 }
 
 /// Encrypts on the node, so that the password never reaches the caller.
 pub(super) async fn print_envelope(
-    call: &Call,
+    call: &ApiCall,
     request: v1::PrintEnvelopeRequest,
 ) -> Result<v1::PrintEnvelopeResponse, CallError> {
-    let id = parse_id(call, &request.id)?;
+    let id = parse_grant_id(call, &request.id)?;
     let state = call.current_state().await?;
     let (grant, sealed) = state.sealed_envelope(id).map_err(CallError::Refused)?;
-    let trial = envelope_watch::trial(&call.context, &state, grant)?;
+    let trial = envelope_watch::envelope_login_trial(&call.context, &state, grant)?;
     let text = envelope::print(grant, sealed, &trial.target, &trial.login.password().into()).await;
     let text = text.map_err(|error| CallError::refused(Code::InvalidRequest, error.to_string()))?;
     call.propose(PrintEnvelope { id }).await?;
@@ -87,14 +87,14 @@ pub(super) async fn print_envelope(
 }
 
 pub(super) async fn drill_envelope(
-    call: &Call,
+    call: &ApiCall,
     request: v1::DrillEnvelopeRequest,
 ) -> Result<v1::DrillEnvelopeResponse, CallError> {
-    let id = parse_id(call, &request.id)?;
+    let id = parse_grant_id(call, &request.id)?;
     let state = call.current_state().await?;
     let (grant, _) = state.sealed_envelope(id).map_err(CallError::Refused)?;
     call.check_token_scope(&state, &DrillEnvelope { id, has_passed: false }.into())?;
-    let trial = envelope_watch::trial(&call.context, &state, grant)?;
+    let trial = envelope_watch::envelope_login_trial(&call.context, &state, grant)?;
     let proof = envelope::drill_proof(&trial.login.password().into());
     if aws_lc_rs::constant_time::verify_slices_are_equal(proof.as_bytes(), request.proof.as_bytes()).is_err()
     {
@@ -102,9 +102,9 @@ pub(super) async fn drill_envelope(
         return Err(CallError::refused(Code::InvalidRequest, message));
     }
     // Check for an opening first, because the drill's login would overwrite the trace of an earlier login.
-    envelope_watch::look(&call.context, &state, id).await?;
+    envelope_watch::check_for_opening(&call.context, &state, id).await?;
     call.propose(DrillEnvelope { id, has_passed: false }).await?;
-    let (liveness, reason) = workers::try_login(trial, Arc::clone(&call.context.tools), LOGIN_WITHIN).await;
+    let (liveness, reason) = workers::try_login(trial, Arc::clone(&call.context.tools), LOGIN_TIMEOUT).await;
     if liveness != Liveness::Live {
         return Err(CallError::refused(
             Code::TargetUnready,

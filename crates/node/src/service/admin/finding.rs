@@ -8,14 +8,17 @@ use model::{
     command::CloseFinding,
     finding::Kind,
     name::NodeId,
-    resource::notification::Selector,
+    resource::notification::ResourceSelector,
     time::{Span, Time},
 };
 
-use crate::{consensus::ClusterView, error::CallError, pace::aside, service::call::Call};
+use crate::consensus::ClusterView;
+use crate::cooperative::run_blocking;
+use crate::error::CallError;
+use crate::service::call::ApiCall;
 
 pub(super) async fn list_findings(
-    call: &Call,
+    call: &ApiCall,
     request: v1::ListFindingsRequest,
 ) -> Result<v1::ListFindingsResponse, CallError> {
     let kinds = match request.kind.as_str() {
@@ -23,28 +26,33 @@ pub(super) async fn list_findings(
         kind => vec![api::parse("kind", kind)?],
     };
     let state = call.current_state().await?;
-    Ok(v1::ListFindingsResponse { findings: current(call, &state, kinds) })
+    Ok(v1::ListFindingsResponse { findings: current_findings(call, &state, kinds) })
 }
 
 pub(super) async fn close_finding(
-    call: &Call,
+    call: &ApiCall,
     request: v1::CloseFindingRequest,
 ) -> Result<v1::CloseFindingResponse, CallError> {
-    call.note_object("finding", &request.id);
+    call.record_object("finding", &request.id);
     call.propose(CloseFinding { id: api::parse("id", &request.id)?, reason: request.reason }).await?;
     Ok(v1::CloseFindingResponse {})
 }
 
 /// Returns the findings in the order that every view uses: by severity, then by cause.
-pub fn current(call: &Call, state: &State, kinds: impl IntoIterator<Item = Kind>) -> Vec<v1::Finding> {
-    let silent = silent(&call.context.consensus.view(), call.now());
+pub fn current_findings(
+    call: &ApiCall,
+    state: &State,
+    kinds: impl IntoIterator<Item = Kind>,
+) -> Vec<v1::Finding> {
+    let silent = unreachable_nodes(&call.context.consensus.view(), call.now());
     // Several kinds scan every credential, which in a large cluster takes longer than the heartbeat timeout.
-    let found = aside(|| state.found(kinds, &Selector::default(), call.now(), &silent));
+    let found =
+        run_blocking(|| state.findings_of_kinds(kinds, &ResourceSelector::default(), call.now(), &silent));
     found.into_iter().map(Into::into).collect()
 }
 
 /// Returns the nodes that the leader cannot reach, with the time since when.
-pub fn silent(view: &ClusterView, now: Time) -> BTreeMap<NodeId, Time> {
+pub fn unreachable_nodes(view: &ClusterView, now: Time) -> BTreeMap<NodeId, Time> {
     let unreachable = view.members.iter().filter(|member| member.reachable == Some(false));
     let since = |silent: std::time::Duration| {
         let silent = Span(u64::try_from(silent.as_millis()).unwrap_or(u64::MAX));

@@ -12,60 +12,60 @@ use model::{
 };
 use secrecy::ExposeSecret as _;
 
-use super::{page, secret::connection};
-use crate::{error::CallError, service::call::Call};
+use super::{page, secret::connection_params};
+use crate::{error::CallError, service::call::ApiCall};
 
 pub(super) async fn request_grant(
-    call: &Call,
+    call: &ApiCall,
     request: v1::RequestGrantRequest,
 ) -> Result<v1::RequestGrantResponse, CallError> {
-    call.note_object("target", &request.target);
+    call.record_object("target", &request.target);
     let effect = call.propose_once(RequestGrant::try_from(request)?).await?;
-    let CommandEffect::Requested(id) = effect else { return Err(CallError::unexpected(&effect)) };
+    let CommandEffect::Requested(id) = effect else { return Err(CallError::unexpected_effect(&effect)) };
     Ok(v1::RequestGrantResponse { id: id.to_string() })
 }
 
 pub(super) async fn approve_grant(
-    call: &Call,
+    call: &ApiCall,
     request: v1::ApproveGrantRequest,
 ) -> Result<v1::ApproveGrantResponse, CallError> {
-    call.propose(ApproveGrant { id: parse_id(call, &request.id)? }).await?;
+    call.propose(ApproveGrant { id: parse_grant_id(call, &request.id)? }).await?;
     Ok(v1::ApproveGrantResponse {})
 }
 
 pub(super) async fn deny_grant(
-    call: &Call,
+    call: &ApiCall,
     request: v1::DenyGrantRequest,
 ) -> Result<v1::DenyGrantResponse, CallError> {
-    call.propose(DenyGrant { id: parse_id(call, &request.id)?, reason: request.reason }).await?;
+    call.propose(DenyGrant { id: parse_grant_id(call, &request.id)?, reason: request.reason }).await?;
     Ok(v1::DenyGrantResponse {})
 }
 
 pub(super) async fn end_grant(
-    call: &Call,
+    call: &ApiCall,
     request: v1::EndGrantRequest,
 ) -> Result<v1::EndGrantResponse, CallError> {
-    call.propose(EndGrant { id: parse_id(call, &request.id)?, reason: request.reason }).await?;
+    call.propose(EndGrant { id: parse_grant_id(call, &request.id)?, reason: request.reason }).await?;
     Ok(v1::EndGrantResponse {})
 }
 
 pub(super) async fn review_grant(
-    call: &Call,
+    call: &ApiCall,
     request: v1::ReviewGrantRequest,
 ) -> Result<v1::ReviewGrantResponse, CallError> {
-    call.propose(ReviewGrant { id: parse_id(call, &request.id)?, note: request.note }).await?;
+    call.propose(ReviewGrant { id: parse_grant_id(call, &request.id)?, note: request.note }).await?;
     Ok(v1::ReviewGrantResponse {})
 }
 
 /// Returns the secret once. It is unsealed before the command is proposed, so that a failure to unseal does not use up
 /// the single reveal.
 pub(super) async fn reveal_grant(
-    call: &Call,
+    call: &ApiCall,
     request: v1::RevealGrantRequest,
 ) -> Result<v1::RevealGrantResponse, CallError> {
-    let id = parse_id(call, &request.id)?;
+    let id = parse_grant_id(call, &request.id)?;
     let state = call.current_state().await?;
-    let grant = find(&state, id)?;
+    let grant = find_grant(&state, id)?;
     let opened = match &grant.sealed {
         Some(sealed) if state.is_same_person(&grant.requester, &call.caller.principal) => {
             let opened = call.context.keys.open(&state, sealed, &associated::grant(id));
@@ -80,35 +80,38 @@ pub(super) async fn reveal_grant(
         username: grant.principal.clone().unwrap_or_default(),
         password: password.expose_secret().to_owned(),
         expires_ms: grant.expires.map_or(0, |at| at.0),
-        connection: connection(&state, &grant.target),
+        connection: connection_params(&state, &grant.target),
     })
 }
 
 pub(super) async fn get_grant(
-    call: &Call,
+    call: &ApiCall,
     request: v1::GetGrantRequest,
 ) -> Result<v1::GetGrantResponse, CallError> {
-    let id = parse_id(call, &request.id)?;
+    let id = parse_grant_id(call, &request.id)?;
     let state = call.current_state().await?;
-    Ok(v1::GetGrantResponse { grant: Some(find(&state, id)?.into()) })
+    Ok(v1::GetGrantResponse { grant: Some(find_grant(&state, id)?.into()) })
 }
 
 pub(super) async fn list_grants(
-    call: &Call,
+    call: &ApiCall,
     request: v1::ListGrantsRequest,
 ) -> Result<v1::ListGrantsResponse, CallError> {
     let state = call.current_state().await?;
     let is_listed = |row: &Grant| row.lease.is_none() && (!request.open_only || !row.stage.is_terminal());
-    let page = page::newest(state.grants(), request.limit, &request.page_token, is_listed, |row| row.into())?;
-    Ok(v1::ListGrantsResponse { grants: page.rows, next_page_token: page.next })
+    let page =
+        page::paginate_newest_first(state.grants(), request.limit, &request.page_token, is_listed, |row| {
+            row.into()
+        })?;
+    Ok(v1::ListGrantsResponse { grants: page.rows, next_page_token: page.next_token })
 }
 
-pub(super) fn parse_id(call: &Call, text: &str) -> Result<GrantId, CallError> {
-    call.note_object("grant", text);
+pub(super) fn parse_grant_id(call: &ApiCall, text: &str) -> Result<GrantId, CallError> {
+    call.record_object("grant", text);
     Ok(api::parse("id", text)?)
 }
 
-fn find(state: &State, id: GrantId) -> Result<&Grant, CallError> {
+fn find_grant(state: &State, id: GrantId) -> Result<&Grant, CallError> {
     let unknown = || CallError::refused(Code::UnknownGrant, format!("there is no grant `{id}`"));
     state.grants().get(&id).ok_or_else(unknown)
 }

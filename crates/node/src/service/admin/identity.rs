@@ -4,51 +4,51 @@ use api::{FieldError, v1};
 use model::{
     command::{LockIdentity, RecordDeparture, ReviewIdentity, SetRisk, UnlockIdentity},
     outcome::CommandEffect,
-    resource::activity::{Answers, Risk},
+    resource::activity::{ReviewAnswers, RiskLevel},
     time::Time,
 };
 
-use crate::{error::CallError, service::call::Call};
+use crate::{error::CallError, service::call::ApiCall};
 
 pub(super) async fn lock_identity(
-    call: &Call,
+    call: &ApiCall,
     request: v1::LockIdentityRequest,
 ) -> Result<v1::LockIdentityResponse, CallError> {
-    call.note_object("identity", &request.name);
+    call.record_object("identity", &request.name);
     let command = LockIdentity { name: api::parse("name", &request.name)?, reason: request.reason };
     let effect = call.propose_once(command).await?;
     let CommandEffect::Revoked { id, revisions } = effect else {
-        return Err(CallError::unexpected(&effect));
+        return Err(CallError::unexpected_effect(&effect));
     };
     Ok(v1::LockIdentityResponse { id: id.to_string(), revisions })
 }
 
 pub(super) async fn unlock_identity(
-    call: &Call,
+    call: &ApiCall,
     request: v1::UnlockIdentityRequest,
 ) -> Result<v1::UnlockIdentityResponse, CallError> {
-    call.note_object("identity", &request.name);
+    call.record_object("identity", &request.name);
     call.propose(UnlockIdentity { name: api::parse("name", &request.name)?, reason: request.reason }).await?;
     Ok(v1::UnlockIdentityResponse {})
 }
 
 pub(super) async fn review_identity(
-    call: &Call,
+    call: &ApiCall,
     request: v1::ReviewIdentityRequest,
 ) -> Result<v1::ReviewIdentityResponse, CallError> {
-    call.note_object("identity", &request.name);
+    call.record_object("identity", &request.name);
     let v1::ReviewIdentityRequest { name, may, when, ends, owner, used, next_ms } = request;
-    let answers = Answers { may, when, ends, owner, used };
+    let answers = ReviewAnswers { may, when, ends, owner, used };
     call.propose(ReviewIdentity { name: api::parse("name", &name)?, answers, next: Time(next_ms) }).await?;
     Ok(v1::ReviewIdentityResponse {})
 }
 
 pub(super) async fn set_risk(
-    call: &Call,
+    call: &ApiCall,
     request: v1::SetRiskRequest,
 ) -> Result<v1::SetRiskResponse, CallError> {
-    call.note_object("identity", &request.name);
-    let risk = Risk::ALL.into_iter().find(|risk| risk.as_str() == request.risk);
+    call.record_object("identity", &request.name);
+    let risk = RiskLevel::ALL.into_iter().find(|risk| risk.as_str() == request.risk);
     let risk = risk.ok_or_else(|| FieldError::new("risk", "use one of `low`, `elevated`, `high`"))?;
     let name = api::parse("name", &request.name)?;
     call.propose(SetRisk { name, risk, reason: request.reason }).await?;
@@ -56,15 +56,15 @@ pub(super) async fn set_risk(
 }
 
 pub(super) async fn record_departure(
-    call: &Call,
+    call: &ApiCall,
     request: v1::RecordDepartureRequest,
 ) -> Result<v1::RecordDepartureResponse, CallError> {
-    call.note_object("owner", &request.owner);
+    call.record_object("owner", &request.owner);
     let v1::RecordDepartureRequest { owner, returned, reason } = request;
     let before = call.current_state().await?;
     call.propose(RecordDeparture { owner: owner.clone(), has_left: !returned, reason }).await?;
     let (after, mut response) = (call.local_state(), v1::RecordDepartureResponse::default());
-    for token in before.tokens_named_after(&owner).into_iter().filter(|_| !returned) {
+    for token in before.tokens_of_owner(&owner).into_iter().filter(|_| !returned) {
         match after.tokens().get(&token.name) {
             Some(row) if row.revoked.is_some() => response.revoked_tokens.push(row.name.to_string()),
             Some(row) if row.is_live(call.now()) => response.kept_tokens.push(row.name.to_string()),

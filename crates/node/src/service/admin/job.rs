@@ -11,39 +11,39 @@ use model::{
 };
 
 use super::page;
-use crate::{error::CallError, service::call::Call};
+use crate::{error::CallError, service::call::ApiCall};
 
 pub(super) async fn start_job(
-    call: &Call,
+    call: &ApiCall,
     request: v1::StartJobRequest,
 ) -> Result<v1::StartJobResponse, CallError> {
-    let (credential, name) = named(call, &request.credential, &request.name)?;
+    let (credential, name) = parse_job_key(call, &request.credential, &request.name)?;
     let command = StartJob {
         credential: credential.clone(),
         name: name.clone(),
-        consumer: own_consumer(call)?,
+        consumer: caller_consumer(call)?,
         version: Some(request.version).filter(|number| *number > 0),
         ttl: Span(request.ttl_ms),
     };
     call.propose(command).await?;
-    Ok(v1::StartJobResponse { job: Some(committed(call, credential, &name)?) })
+    Ok(v1::StartJobResponse { job: Some(committed_job(call, credential, &name)?) })
 }
 
 pub(super) async fn renew_job(
-    call: &Call,
+    call: &ApiCall,
     request: v1::RenewJobRequest,
 ) -> Result<v1::RenewJobResponse, CallError> {
-    let (credential, name) = named(call, &request.credential, &request.name)?;
-    let consumer = own_consumer(call)?;
+    let (credential, name) = parse_job_key(call, &request.credential, &request.name)?;
+    let consumer = caller_consumer(call)?;
     call.propose(RenewJob { credential: credential.clone(), name: name.clone(), consumer }).await?;
-    Ok(v1::RenewJobResponse { job: Some(committed(call, credential, &name)?) })
+    Ok(v1::RenewJobResponse { job: Some(committed_job(call, credential, &name)?) })
 }
 
 pub(super) async fn end_job(
-    call: &Call,
+    call: &ApiCall,
     request: v1::EndJobRequest,
 ) -> Result<v1::EndJobResponse, CallError> {
-    let (credential, name) = named(call, &request.credential, &request.name)?;
+    let (credential, name) = parse_job_key(call, &request.credential, &request.name)?;
     let consumer = call.caller.consumer.clone();
     call.propose(EndJob { credential, name, consumer, reason: request.reason }).await?;
     Ok(v1::EndJobResponse {})
@@ -51,7 +51,7 @@ pub(super) async fn end_job(
 
 /// A consumer sees only its own jobs.
 pub(super) async fn list_jobs(
-    call: &Call,
+    call: &ApiCall,
     request: v1::ListJobsRequest,
 ) -> Result<v1::ListJobsResponse, CallError> {
     let credential: Option<CredentialName> = match request.credential.as_str() {
@@ -71,22 +71,30 @@ pub(super) async fn list_jobs(
         .filter(|row| credential.as_ref().is_none_or(|name| *name == row.credential))
         .filter(|row| call.caller.consumer.as_ref().is_none_or(|own| *own == row.consumer))
         .map(|row| (format!("{}/{}", row.credential, row.name), consumer_job::to_wire(&state, row)));
-    let page = page::rows(rows, request.limit);
-    Ok(v1::ListJobsResponse { jobs: page.rows, next_page_token: page.next })
+    let page = page::paginate(rows, request.limit);
+    Ok(v1::ListJobsResponse { jobs: page.rows, next_page_token: page.next_token })
 }
 
-fn named(call: &Call, credential: &str, name: &str) -> Result<(CredentialName, JobName), CallError> {
-    call.note_object("job", &format!("{credential}/{name}"));
+fn parse_job_key(
+    call: &ApiCall,
+    credential: &str,
+    name: &str,
+) -> Result<(CredentialName, JobName), CallError> {
+    call.record_object("job", &format!("{credential}/{name}"));
     Ok((api::parse("credential", credential)?, api::parse("name", name)?))
 }
 
-fn own_consumer(call: &Call) -> Result<ConsumerName, CallError> {
+fn caller_consumer(call: &ApiCall) -> Result<ConsumerName, CallError> {
     let not_a_consumer =
         || CallError::refused(Code::PermissionDenied, "the token does not belong to a consumer");
     call.caller.consumer.clone().ok_or_else(not_a_consumer)
 }
 
-fn committed(call: &Call, credential: CredentialName, name: &JobName) -> Result<v1::ConsumerJob, CallError> {
+fn committed_job(
+    call: &ApiCall,
+    credential: CredentialName,
+    name: &JobName,
+) -> Result<v1::ConsumerJob, CallError> {
     let state = call.local_state();
     let row = state.consumer_jobs().get(&(credential, name.to_string()));
     let ended = || CallError::refused(Code::UnknownJob, format!("job `{name}` has already ended"));

@@ -9,18 +9,18 @@ use model::{
 };
 use secrecy::ExposeSecret as _;
 
-use crate::{error::CallError, join::JoinToken, service::call::Call};
+use crate::{error::CallError, join::JoinToken, service::call::ApiCall};
 
-const TTL: Span = Span::hours(1);
+const DEFAULT_TTL: Span = Span::hours(1);
 
 pub(super) async fn create_join_token(
-    call: &Call,
+    call: &ApiCall,
     request: v1::CreateJoinTokenRequest,
 ) -> Result<v1::CreateJoinTokenResponse, CallError> {
     let name = if request.name.is_empty() { random_name()? } else { api::parse("name", &request.name)? };
-    call.note_object("join-token", name.as_str());
+    call.record_object("join-token", name.as_str());
     let token = JoinToken::generate(name.clone(), call.context.tls.authority_fingerprint());
-    let ttl = if request.ttl_ms == 0 { TTL } else { Span(request.ttl_ms) };
+    let ttl = if request.ttl_ms == 0 { DEFAULT_TTL } else { Span(request.ttl_ms) };
     let command = CreateJoinToken { name: name.clone(), hash: token.hash(), ttl, reason: request.reason };
     call.propose(command).await?;
     let expires = call.local_state().join_tokens().get(&name).map_or(0, |row| row.expires.0);
@@ -37,7 +37,7 @@ fn random_name() -> Result<JoinTokenName, FieldError> {
 }
 
 pub(super) async fn list_join_tokens(
-    call: &Call,
+    call: &ApiCall,
     _: v1::ListJoinTokensRequest,
 ) -> Result<v1::ListJoinTokensResponse, CallError> {
     let state = call.current_state().await?;
@@ -45,10 +45,10 @@ pub(super) async fn list_join_tokens(
 }
 
 pub(super) async fn revoke_join_token(
-    call: &Call,
+    call: &ApiCall,
     request: v1::RevokeJoinTokenRequest,
 ) -> Result<v1::RevokeJoinTokenResponse, CallError> {
-    call.note_object("join-token", &request.name);
+    call.record_object("join-token", &request.name);
     let name = api::parse("name", &request.name)?;
     if !call.current_state().await?.join_tokens().contains(&name) {
         return Err(CallError::refused(Code::UnknownToken, format!("there is no join token `{name}`")));

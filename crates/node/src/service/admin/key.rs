@@ -11,17 +11,17 @@ use model::{
     refusal::Code,
 };
 
-use crate::{error::CallError, service::call::Call};
+use crate::{error::CallError, service::call::ApiCall};
 
 pub(super) async fn get_key_status(
-    call: &Call,
+    call: &ApiCall,
     _: v1::GetKeyStatusRequest,
 ) -> Result<v1::GetKeyStatusResponse, CallError> {
     let state = call.current_state().await?;
     let data_keys = state.data_keys().values().map(|row| v1::DataKey {
         id: row.id,
         state: row.state.as_str().to_owned(),
-        values: state.sealed_under(row.id),
+        values: state.count_sealed_under(row.id),
         root_key: row.root.map(|root| root.to_string()).unwrap_or_default(),
         created_ms: row.created.0,
         since_ms: row.since.0,
@@ -32,7 +32,7 @@ pub(super) async fn get_key_status(
         let wraps = row.state == RootKeyState::Held && wrapping == Some(row.id);
         if wraps { RootKeyState::Active } else { row.state }
     };
-    let members = members(call);
+    let members = member_ids(call);
     let root_keys = state.root_keys().values().map(|row| v1::RootKey {
         id: row.id.to_string(),
         state: effective_state(row).as_str().to_owned(),
@@ -49,27 +49,27 @@ pub(super) async fn get_key_status(
 
 /// The old key still unseals existing secrets. The leader reseals them, and then destroys the old key.
 pub(super) async fn rotate_data_key(
-    call: &Call,
+    call: &ApiCall,
     request: v1::RotateDataKeyRequest,
 ) -> Result<v1::RotateDataKeyResponse, CallError> {
     let state = call.current_state().await?;
-    let retiring = state.data_key().map_or(0, |key| key.id);
+    let retiring = state.active_data_key().map_or(0, |key| key.id);
     let added = call.context.keys.new_data_key(&state, request.reason)?;
     let id = added.id;
-    call.note_object("data-key", &id.to_string());
+    call.record_object("data-key", &id.to_string());
     call.propose(added).await?;
     Ok(v1::RotateDataKeyResponse { id, retiring })
 }
 
 /// Rewraps the data keys with the new root key, which all nodes must hold in addition to the active one.
 pub(super) async fn rotate_root_key(
-    call: &Call,
+    call: &ApiCall,
     request: v1::RotateRootKeyRequest,
 ) -> Result<v1::RotateRootKeyResponse, CallError> {
     let state = call.current_state().await?;
-    let nodes = members(call);
+    let nodes = member_ids(call);
     let new = next_root_key(&state, call.context.keys.active_root_key(&state)?, &nodes)?;
-    call.note_object("root-key", &new.id.to_string());
+    call.record_object("root-key", &new.id.to_string());
     let rewrap = call.context.keys.rewrap(&state, new.id, nodes, request.reason)?;
     let (id, former) = (rewrap.to.to_string(), rewrap.from.to_string());
     call.propose(rewrap).await?;
@@ -77,7 +77,7 @@ pub(super) async fn rotate_root_key(
 }
 
 pub(super) async fn rotate_signing_key(
-    call: &Call,
+    call: &ApiCall,
     request: v1::RotateSigningKeyRequest,
 ) -> Result<v1::RotateSigningKeyResponse, CallError> {
     let state = call.current_state().await?;
@@ -89,14 +89,14 @@ pub(super) async fn rotate_signing_key(
 }
 
 pub(super) async fn finish_root_key(
-    call: &Call,
+    call: &ApiCall,
     request: v1::FinishRootKeyRequest,
 ) -> Result<v1::FinishRootKeyResponse, CallError> {
     let state = call.current_state().await?;
     let not_rotating = || CallError::refused(Code::Conflict, "no root key is being replaced");
     let id = state.leaving_root_key().ok_or_else(not_rotating)?.id;
-    call.note_object("root-key", &id.to_string());
-    call.propose(FinishRootKey { id, nodes: members(call), reason: request.reason }).await?;
+    call.record_object("root-key", &id.to_string());
+    call.propose(FinishRootKey { id, nodes: member_ids(call), reason: request.reason }).await?;
     Ok(v1::FinishRootKeyResponse { retired: id.to_string() })
 }
 
@@ -126,6 +126,6 @@ fn next_root_key<'a>(
     Err(CallError::refused(Code::KeyNotHeld, message))
 }
 
-fn members(call: &Call) -> BTreeSet<NodeId> {
+fn member_ids(call: &ApiCall) -> BTreeSet<NodeId> {
     call.context.consensus.view().members.into_iter().map(|member| member.id).collect()
 }

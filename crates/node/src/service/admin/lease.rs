@@ -6,7 +6,7 @@ use api::{FieldError, v1};
 use model::{
     State,
     access::token::Role,
-    command::{EndLeases, EnterStep, IssueLease, RenewLease, ShowLease},
+    command::{EndLeases, EnterStep, IssueLease, RenewLease, RevealLease},
     level::Level,
     name::GrantId,
     outcome::CommandEffect,
@@ -20,31 +20,31 @@ use model::{
 };
 use secrecy::ExposeSecret as _;
 
-use super::{page, secret::connection};
-use crate::{error::CallError, service::call::Call};
+use super::{page, secret::connection_params};
+use crate::{error::CallError, service::call::ApiCall};
 
 /// How long a target may take to create a login or update its expiry. Clients wait ten seconds.
-const READY_WITHIN: Duration = Duration::from_secs(9);
+const ACTIVATION_TIMEOUT: Duration = Duration::from_secs(9);
 
 pub(super) async fn issue_lease(
-    call: &Call,
+    call: &ApiCall,
     mut request: v1::IssueLeaseRequest,
 ) -> Result<v1::IssueLeaseResponse, CallError> {
-    own_identity(call, &mut request.identity)?;
+    restrict_to_own_identity(call, &mut request.identity)?;
     if request.identity.is_empty() {
         return Err(
             FieldError::new("identity", "your token has no identity; name one with `--identity`").into()
         );
     }
-    call.note_object("identity", &request.identity);
+    call.record_object("identity", &request.identity);
     let command = IssueLease::try_from(request)?;
     enter_named_step(call, &command).await?;
-    lend(call, command).await
+    issue_and_reveal_lease(call, command).await
 }
 
 /// Enters the step that a lease request names in its declared task, unless that step lacks the login or the login is
 /// only available through a gate.
-async fn enter_named_step(call: &Call, command: &IssueLease) -> Result<(), CallError> {
+async fn enter_named_step(call: &ApiCall, command: &IssueLease) -> Result<(), CallError> {
     if command.step.is_empty() {
         return Ok(());
     }
@@ -52,7 +52,7 @@ async fn enter_named_step(call: &Call, command: &IssueLease) -> Result<(), CallE
     let Some((task, _)) = state.declared_task(&command.task) else { return Ok(()) };
     let login = TaskLogin { target: command.target.clone(), role: command.role.clone() };
     let has_login = task.steps.iter().any(|step| step.name == command.step && step.logins.contains(&login));
-    let is_entered = task.present().is_some_and(|step| step.name == command.step);
+    let is_entered = task.current_step().is_some_and(|step| step.name == command.step);
     if task.identity == command.identity
         && has_login
         && !is_entered
@@ -64,10 +64,13 @@ async fn enter_named_step(call: &Call, command: &IssueLease) -> Result<(), CallE
 }
 
 /// Creates a login and returns it once it works.
-pub(crate) async fn lend(call: &Call, command: IssueLease) -> Result<v1::IssueLeaseResponse, CallError> {
+pub(crate) async fn issue_and_reveal_lease(
+    call: &ApiCall,
+    command: IssueLease,
+) -> Result<v1::IssueLeaseResponse, CallError> {
     let effect = call.propose_once(IssueLease { from: call.address.clone(), ..command }).await?;
-    let CommandEffect::Requested(id) = effect else { return Err(CallError::unexpected(&effect)) };
-    let grant = match ready(call, id).await {
+    let CommandEffect::Requested(id) = effect else { return Err(CallError::unexpected_effect(&effect)) };
+    let grant = match wait_until_active(call, id).await {
         Ok(grant) => grant,
         Err(error) => {
             // End the lease, because no caller would ever receive its secret.
@@ -77,39 +80,39 @@ pub(crate) async fn lend(call: &Call, command: IssueLease) -> Result<v1::IssueLe
             return Err(error);
         }
     };
-    let sealed = grant.sealed.as_ref().ok_or_else(|| ended(&grant))?;
+    let sealed = grant.sealed.as_ref().ok_or_else(|| lease_ended_error(&grant))?;
     let state = call.local_state();
     let password = call.context.keys.open(&state, sealed, &associated::grant(id))?;
     // If this node dies before this commit, no caller receives the login and the leader ends the lease.
     if state.level() >= Level::THIRD {
-        call.propose(ShowLease { id }).await?;
+        call.propose(RevealLease { id }).await?;
     }
     Ok(v1::IssueLeaseResponse {
         id: id.to_string(),
         username: grant.principal.clone().unwrap_or_default(),
         password: password.expose_secret().to_owned(),
         expires_ms: grant.expires.map_or(0, |at| at.0),
-        connection: connection(&state, &grant.target),
+        connection: connection_params(&state, &grant.target),
         target: grant.target.to_string(),
         role: grant.role,
     })
 }
 
 pub(super) async fn renew_lease(
-    call: &Call,
+    call: &ApiCall,
     request: v1::RenewLeaseRequest,
 ) -> Result<v1::RenewLeaseResponse, CallError> {
-    call.note_object("lease", &request.id);
+    call.record_object("lease", &request.id);
     let command = RenewLease { from: call.address.clone(), ..RenewLease::try_from(request)? };
-    check_own(call, command.id).await?;
+    check_lease_owner(call, command.id).await?;
     let id = command.id;
     call.propose(command).await?;
-    let grant = ready(call, id).await?;
+    let grant = wait_until_active(call, id).await?;
     Ok(v1::RenewLeaseResponse { expires_ms: grant.expires.map_or(0, |at| at.0) })
 }
 
 pub(super) async fn end_leases(
-    call: &Call,
+    call: &ApiCall,
     mut request: v1::EndLeasesRequest,
 ) -> Result<v1::EndLeasesResponse, CallError> {
     if request.id.is_empty() && request.task.is_empty() && request.identity.is_empty() {
@@ -121,20 +124,20 @@ pub(super) async fn end_leases(
         // The author of a task may cancel it.
         request.identity = task.identity.to_string();
     } else if call.caller.role == Role::Workload {
-        own_identity(call, &mut request.identity)?;
+        restrict_to_own_identity(call, &mut request.identity)?;
     }
-    call.note_object("task", &request.task);
+    call.record_object("task", &request.task);
     let command = EndLeases::try_from(request)?;
     if let Some(id) = command.id {
-        call.note_object("lease", &id.to_string());
+        call.record_object("lease", &id.to_string());
     }
-    check_meant(&state, &command)?;
+    check_selection_matches(&state, &command)?;
     call.propose(command).await?;
     Ok(v1::EndLeasesResponse {})
 }
 
 /// Refuses a selection that matches no lease, so that a caller with a typo does not believe that leases have ended.
-fn check_meant(state: &State, command: &EndLeases) -> Result<(), CallError> {
+fn check_selection_matches(state: &State, command: &EndLeases) -> Result<(), CallError> {
     let EndLeases { id, task, step, identity, .. } = command;
     let is_selected = |lease: &Lease| {
         (task.is_empty() || *task == lease.task)
@@ -145,7 +148,7 @@ fn check_meant(state: &State, command: &EndLeases) -> Result<(), CallError> {
     let is_task = stored_task.is_some_and(|task| identity.as_ref().is_none_or(|name| *name == task.identity));
     let is_known = match id {
         Some(id) => state.grants().get(id).and_then(|row| row.lease.as_ref()).is_some_and(is_selected),
-        None => is_task || state.has_admitted(command) || state.has_leased(is_selected),
+        None => is_task || state.has_matching_caller(command) || state.has_lease_matching(is_selected),
     };
     if is_known {
         return Ok(());
@@ -166,7 +169,7 @@ fn check_meant(state: &State, command: &EndLeases) -> Result<(), CallError> {
 }
 
 pub(super) async fn list_leases(
-    call: &Call,
+    call: &ApiCall,
     request: v1::ListLeasesRequest,
 ) -> Result<v1::ListLeasesResponse, CallError> {
     let state = call.current_state().await?;
@@ -177,12 +180,15 @@ pub(super) async fn list_leases(
     let leases = state.grants().range((Bound::Included(GrantId::FIRST_LEASE), before)).rev();
     let selected = leases.filter(|(_, row)| !request.open_only || !row.stage.is_terminal());
     let rows = selected.filter_map(|(id, row)| Some((*id, v1::Lease::of(row)?)));
-    let page = page::rows(rows, if request.limit == 0 { page::NEWEST_ROWS } else { request.limit });
-    Ok(v1::ListLeasesResponse { leases: page.rows, next_page_token: page.next })
+    let page = page::paginate(
+        rows,
+        if request.limit == 0 { page::DEFAULT_NEWEST_FIRST_ROWS } else { request.limit },
+    );
+    Ok(v1::ListLeasesResponse { leases: page.rows, next_page_token: page.next_token })
 }
 
 /// A workload may act only for its own identity, which is also the default.
-pub(super) fn own_identity(call: &Call, identity: &mut String) -> Result<(), CallError> {
+pub(super) fn restrict_to_own_identity(call: &ApiCall, identity: &mut String) -> Result<(), CallError> {
     let Some(own) = &call.caller.identity else { return Ok(()) };
     if identity.is_empty() {
         own.as_str().clone_into(identity);
@@ -195,7 +201,7 @@ pub(super) fn own_identity(call: &Call, identity: &mut String) -> Result<(), Cal
 }
 
 /// Refuses a workload's access to another identity's lease.
-async fn check_own(call: &Call, id: GrantId) -> Result<(), CallError> {
+async fn check_lease_owner(call: &ApiCall, id: GrantId) -> Result<(), CallError> {
     let Some(own) = &call.caller.identity else { return Ok(()) };
     let state = call.current_state().await?;
     let is_own = |row: &Grant| row.lease.as_ref().is_some_and(|lease| lease.identity == *own);
@@ -206,7 +212,7 @@ async fn check_own(call: &Call, id: GrantId) -> Result<(), CallError> {
 }
 
 /// Waits until the lease's current terms are in effect at the target.
-pub(crate) async fn ready(call: &Call, id: GrantId) -> Result<Grant, CallError> {
+pub(crate) async fn wait_until_active(call: &ApiCall, id: GrantId) -> Result<Grant, CallError> {
     let consensus = &call.context.consensus;
     let mut progress = consensus.watch();
     let waiting = async {
@@ -215,7 +221,7 @@ pub(crate) async fn ready(call: &Call, id: GrantId) -> Result<Grant, CallError> 
             let state = consensus.local();
             match state.grants().get(&id) {
                 Some(grant) if grant.stage == GrantStage::Active => return Ok(grant.clone()),
-                Some(grant) if grant.ended.is_some() => return Err(ended(grant)),
+                Some(grant) if grant.ended.is_some() => return Err(lease_ended_error(grant)),
                 Some(_) | None => {}
             }
             progress.changed().await.map_err(|_| CallError::ShuttingDown)?;
@@ -223,10 +229,10 @@ pub(crate) async fn ready(call: &Call, id: GrantId) -> Result<Grant, CallError> 
     };
     let timed_out =
         || CallError::refused(Code::TargetUnready, format!("the target did not activate {id} in time"));
-    tokio::time::timeout(READY_WITHIN, waiting).await.unwrap_or_else(|_| Err(timed_out()))
+    tokio::time::timeout(ACTIVATION_TIMEOUT, waiting).await.unwrap_or_else(|_| Err(timed_out()))
 }
 
-fn ended(grant: &Grant) -> CallError {
+fn lease_ended_error(grant: &Grant) -> CallError {
     let reason = grant.notes.first().map_or("it was ended during this request", String::as_str);
     CallError::refused(Code::WrongStage, format!("{} has no login: {reason}", grant.id))
 }

@@ -8,8 +8,8 @@ use model::ledger::LedgerEntry;
 use crate::{
     error::CallError,
     service::{
-        call::Call,
-        stream::{StreamEnd, StreamSender, send_from},
+        call::ApiCall,
+        stream::{StreamEnd, StreamSender, send_rows_after},
     },
 };
 
@@ -17,7 +17,7 @@ use crate::{
 const BATCH_BYTES: usize = 256 * 1024;
 
 pub(super) async fn get_ledger(
-    call: &Call,
+    call: &ApiCall,
     _: v1::GetLedgerRequest,
 ) -> Result<v1::GetLedgerResponse, CallError> {
     let state = call.current_state().await?;
@@ -31,14 +31,14 @@ pub(super) async fn get_ledger(
 }
 
 pub(super) async fn watch_ledger(
-    call: Arc<Call>,
+    call: Arc<ApiCall>,
     request: v1::WatchLedgerRequest,
     sender: Arc<StreamSender<v1::WatchLedgerResponse>>,
 ) -> Result<(), StreamEnd> {
     let head = call.current_state().await?.ledger_head().sequence;
     let operations = &call.context.operations;
     let entries_after = async |sent: u64| {
-        let entries = operations.ledger(sent, BATCH_BYTES).await.map_err(|error| {
+        let entries = operations.read_ledger(sent, BATCH_BYTES).await.map_err(|error| {
             CallError::Internal(format!("failed to read this node's ledger; try another node: {error}"))
         })?;
         if entries.is_empty() {
@@ -54,7 +54,7 @@ pub(super) async fn watch_ledger(
         };
         Ok(entries.iter().map(message).collect())
     };
-    let sent = send_from(&call, &sender, request.after, request.follow, entries_after).await?;
+    let sent = send_rows_after(&call, &sender, request.after, request.follow, entries_after).await?;
     if sent >= head {
         return Ok(());
     }

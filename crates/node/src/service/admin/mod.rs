@@ -41,20 +41,20 @@ use v1::admin_service_server::{AdminService, AdminServiceServer};
 
 use super::{
     context::ServiceContext,
-    stream::{self, Messages},
+    stream::{self, ResponseStream},
 };
 use crate::auth::permission::Action;
 
-pub struct Service {
+pub struct AdminHandler {
     context: Arc<ServiceContext>,
 }
 
-impl Service {
+impl AdminHandler {
     pub const fn new(context: Arc<ServiceContext>) -> Self {
         Self { context }
     }
 
-    pub fn mount(context: Arc<ServiceContext>) -> AdminServiceServer<Self> {
+    pub fn grpc_server(context: Arc<ServiceContext>) -> AdminServiceServer<Self> {
         AdminServiceServer::new(Self::new(context))
             .max_decoding_message_size(api::REQUEST_BYTES)
             .max_encoding_message_size(api::MESSAGE_BYTES)
@@ -68,17 +68,17 @@ macro_rules! service {
         streams { $($stream:ident($stream_request:ident) -> $name:ident<$message:ident> = $needed:ident $stream_module:ident;)* }
     ) => {
         #[tonic::async_trait]
-        impl AdminService for Service {
+        impl AdminService for AdminHandler {
             $(async fn $call(&self, request: Request<v1::$request>) -> Result<Response<v1::$response>, Status> {
                 let call = self.context.authorize(&request, Action::$action).await?;
                 call.respond($module::$call(&call, request.into_inner()).await)
             })*
 
-            $(type $name = Messages<v1::$message>;
+            $(type $name = ResponseStream<v1::$message>;
 
             async fn $stream(&self, request: Request<v1::$stream_request>) -> Result<Response<Self::$name>, Status> {
                 let call = self.context.authorize(&request, Action::$needed).await?;
-                stream::open(call, |call, sender| $stream_module::$stream(call, request.into_inner(), sender))
+                stream::open_stream(call, |call, sender| $stream_module::$stream(call, request.into_inner(), sender))
             })*
         }
     };

@@ -3,29 +3,29 @@
 use std::time::Duration;
 
 use api::{resource::Kind, v1};
-use model::command::RecordNews;
-use provider_sdk::notify::Message;
+use model::command::RecordNotificationDelivery;
+use provider_sdk::notify::NotificationMessage;
 
 use super::resource;
-use crate::{error::CallError, reconcile::notifications::delivery, service::call::Call};
+use crate::{error::CallError, reconcile::notifications::delivery, service::call::ApiCall};
 
 /// Time limit for one message, because the caller waits for it.
 const TIMEOUT: Duration = Duration::from_secs(9);
 
 pub(super) async fn test_notification(
-    call: &Call,
+    call: &ApiCall,
     request: v1::TestNotificationRequest,
 ) -> Result<v1::TestNotificationResponse, CallError> {
-    call.note_object(Kind::Notification.as_str(), &request.name);
+    call.record_object(Kind::Notification.as_str(), &request.name);
     let (state, keys) = (call.current_state().await?, &*call.context.keys);
     let row = state.notifications().get(&api::parse("name", &request.name)?);
-    let row = row.ok_or_else(|| resource::unknown(Kind::Notification, &request.name))?;
-    let message = Message::test(&row.name, delivery::cluster(&state), call.now());
-    let sent = delivery::send(&state, keys, row, &message, TIMEOUT).await;
+    let row = row.ok_or_else(|| resource::unknown_resource(Kind::Notification, &request.name))?;
+    let message = NotificationMessage::test(&row.name, delivery::cluster_id(&state), call.now());
+    let sent = delivery::send_message(&state, keys, row, &message, TIMEOUT).await;
     if sent.is_ok() && row.failure.is_some() {
-        let recovered = RecordNews::empty(row.name.clone(), row.since);
+        let recovered = RecordNotificationDelivery::empty(row.name.clone(), row.since);
         // Records that the notification works again. If this fails, the next delivery records it.
-        drop(call.context.consensus.propose(call.actor(&state), recovered.into()).await);
+        drop(call.context.consensus.propose(call.audit_actor(&state), recovered.into()).await);
     }
     Ok(match sent {
         Ok(answer) => v1::TestNotificationResponse { delivered: true, answer },

@@ -10,40 +10,47 @@ use model::{
 use crate::error::CallError;
 
 /// The default and maximum number of rows in a page.
-const PAGE_ROWS: u32 = 1_000;
+const MAX_PAGE_ROWS: u32 = 1_000;
 /// The default number of rows for a list that is sorted newest first.
-pub(super) const NEWEST_ROWS: u32 = 100;
+pub(super) const DEFAULT_NEWEST_FIRST_ROWS: u32 = 100;
 /// A page ends once it is larger than this.
-const PAGE_BYTES: usize = 1 << 20;
+const MAX_PAGE_BYTES: usize = 1 << 20;
 /// The size limit of an unpaginated list: 4 MiB, which every client accepts, minus room for the last row.
-const WHOLE_BYTES: usize = (4 << 20) - (64 << 10);
+const MAX_UNPAGINATED_BYTES: usize = (4 << 20) - (64 << 10);
 
 /// `next` is the token of the next page, and empty on the last one.
-pub(super) struct Page<M> {
+pub(super) struct ListPage<M> {
     pub(super) rows: Vec<M>,
-    pub(super) next: String,
+    pub(super) next_token: String,
 }
 
 /// Returns as many of `rows` as fit on one page.
-pub(super) fn rows<K: Display, M: WireMessage>(rows: impl Iterator<Item = (K, M)>, size: u32) -> Page<M> {
-    fill(rows, if size == 0 { PAGE_ROWS } else { size.min(PAGE_ROWS) }, PAGE_BYTES)
+pub(super) fn paginate<K: Display, M: WireMessage>(
+    rows: impl Iterator<Item = (K, M)>,
+    size: u32,
+) -> ListPage<M> {
+    fill_page(rows, if size == 0 { MAX_PAGE_ROWS } else { size.min(MAX_PAGE_ROWS) }, MAX_PAGE_BYTES)
 }
 
 /// Returns a page of the rows before `token`, newest first.
-pub(super) fn newest<R, M>(
+pub(super) fn paginate_newest_first<R, M>(
     table: &Table<R>,
     limit: u32,
     token: &str,
     include: impl Fn(&R) -> bool,
     to_wire: impl Fn(&R) -> M,
-) -> Result<Page<M>, CallError>
+) -> Result<ListPage<M>, CallError>
 where
     R: Row<Key: FromStr<Err: Display> + Display>,
     M: WireMessage,
 {
-    let rows = table.range((Bound::Unbounded, after::<R::Key>(token)?)).rev();
+    let rows = table.range((Bound::Unbounded, parse_page_token::<R::Key>(token)?)).rev();
     let rows = rows.filter(|(_, row)| include(row)).map(|(key, row)| (key, to_wire(row)));
-    Ok(fill(rows, if limit == 0 { NEWEST_ROWS } else { limit.min(PAGE_ROWS) }, PAGE_BYTES))
+    Ok(fill_page(
+        rows,
+        if limit == 0 { DEFAULT_NEWEST_FIRST_ROWS } else { limit.min(MAX_PAGE_ROWS) },
+        MAX_PAGE_BYTES,
+    ))
 }
 
 /// Returns a page, or the whole list if `size` is 0. Clients that predate pagination would mistake a page for the whole
@@ -51,35 +58,35 @@ where
 pub(super) fn page_or_all<K: Display, M: WireMessage>(
     rows: impl Iterator<Item = (K, M)>,
     size: u32,
-) -> Result<Page<M>, CallError> {
+) -> Result<ListPage<M>, CallError> {
     if size > 0 {
-        return Ok(fill(rows, size.min(PAGE_ROWS), PAGE_BYTES));
+        return Ok(fill_page(rows, size.min(MAX_PAGE_ROWS), MAX_PAGE_BYTES));
     }
-    let all = fill(rows, u32::MAX, WHOLE_BYTES);
-    if all.next.is_empty() {
+    let all = fill_page(rows, u32::MAX, MAX_UNPAGINATED_BYTES);
+    if all.next_token.is_empty() {
         return Ok(all);
     }
     let message = "the list does not fit into one response: set `page_size` to paginate";
     Err(CallError::refused(Code::TooLong, message))
 }
 
-pub(super) fn after<K: FromStr<Err: Display>>(token: &str) -> Result<Bound<K>, CallError> {
+pub(super) fn parse_page_token<K: FromStr<Err: Display>>(token: &str) -> Result<Bound<K>, CallError> {
     match token {
         "" => Ok(Bound::Unbounded),
         token => Ok(Bound::Excluded(api::parse("page_token", token)?)),
     }
 }
 
-fn fill<K: Display, M: WireMessage>(
+fn fill_page<K: Display, M: WireMessage>(
     rows: impl Iterator<Item = (K, M)>,
     max_rows: u32,
     max_bytes: usize,
-) -> Page<M> {
+) -> ListPage<M> {
     let max_rows = usize::try_from(max_rows).unwrap_or(usize::MAX);
-    let (mut page, mut bytes, mut last) = (Page { rows: Vec::new(), next: String::new() }, 0, None);
+    let (mut page, mut bytes, mut last) = (ListPage { rows: Vec::new(), next_token: String::new() }, 0, None);
     for (key, row) in rows {
         if page.rows.len() >= max_rows || bytes > max_bytes {
-            page.next = last.map_or_else(String::new, |key: K| key.to_string());
+            page.next_token = last.map_or_else(String::new, |key: K| key.to_string());
             break;
         }
         bytes += row.wire_size();

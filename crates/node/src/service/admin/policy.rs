@@ -1,17 +1,17 @@
 //! Simulates policy changes against past requests.
 
 use api::{FieldError, v1};
-use model::{State, access::decision::Verdict, refusal::Code, time::Span};
-use policy::{Policies, PolicyEntity};
+use model::{State, access::decision::DecisionVerdict, refusal::Code, time::Span};
+use policy::{PolicyEngine, PolicyEntity};
 
-use crate::{
-    error::CallError,
-    pace::aside,
-    service::{call::Call, policy_evaluator, policy_evaluator::ChangedDecision},
-};
+use crate::cooperative::run_blocking;
+use crate::error::CallError;
+use crate::service::call::ApiCall;
+use crate::service::policy_evaluator;
+use crate::service::policy_evaluator::ChangedDecision;
 
 pub(super) async fn simulate_policies(
-    call: &Call,
+    call: &ApiCall,
     request: v1::SimulatePoliciesRequest,
 ) -> Result<v1::SimulatePoliciesResponse, CallError> {
     let state = call.current_state().await?;
@@ -20,35 +20,40 @@ pub(super) async fn simulate_policies(
     if let Some(unknown) = without.iter().find(|name| !is_known(name)) {
         return Err(CallError::refused(Code::UnknownPolicy, format!("there is no policy `{unknown}`")));
     }
-    let proposed = read(&state, &policies, &without)?;
-    let (judged, changed) =
-        aside(|| policy_evaluator::simulate(&state, &proposed, Span(since_ms), call.now()));
-    Ok(v1::SimulatePoliciesResponse { judged, changed: changed.into_iter().map(show).collect() })
+    let proposed = proposed_policies(&state, &policies, &without)?;
+    let (judged, changed) = run_blocking(|| {
+        policy_evaluator::replay_recorded_requests(&state, &proposed, Span(since_ms), call.now())
+    });
+    Ok(v1::SimulatePoliciesResponse { judged, changed: changed.into_iter().map(decision_to_wire).collect() })
 }
 
 /// The current policies with the requested additions, replacements and removals.
-fn read(state: &State, put: &[v1::Policy], without: &[String]) -> Result<Policies, FieldError> {
+fn proposed_policies(
+    state: &State,
+    put: &[v1::Policy],
+    without: &[String],
+) -> Result<PolicyEngine, FieldError> {
     let is_retained =
         |name: &str| !without.iter().any(|it| it == name) && !put.iter().any(|it| it.name == name);
     let current = state.policies().values().map(|row| (row.name.as_str(), row.text.as_str()));
     let put = put.iter().map(|it| (it.name.as_str(), it.policy.as_str()));
-    Policies::read_declared(put.clone())
-        .and_then(|_| Policies::read(current.filter(|(name, _)| is_retained(name)).chain(put)))
+    PolicyEngine::parse_strict(put.clone())
+        .and_then(|_| PolicyEngine::parse(current.filter(|(name, _)| is_retained(name)).chain(put)))
         .map_err(|error| FieldError::new("policies", error))
 }
 
-fn show(changed: ChangedDecision) -> v1::ChangedAnswer {
+fn decision_to_wire(changed: ChangedDecision) -> v1::ChangedAnswer {
     let name = |entity: &PolicyEntity| format!("{} {}", entity.kind.as_str().to_lowercase(), entity.name);
     let (denied, why) = match changed.verdict {
-        Verdict::Allowed { by } if by.is_empty() => (false, "the role allows it".to_owned()),
-        Verdict::Allowed { by } => (false, by),
-        Verdict::Denied { why } => (true, why),
+        DecisionVerdict::Allowed { by } if by.is_empty() => (false, "the role allows it".to_owned()),
+        DecisionVerdict::Allowed { by } => (false, by),
+        DecisionVerdict::Denied { why } => (true, why),
     };
     v1::ChangedAnswer {
         at_ms: changed.at.0,
-        principal: name(&changed.question.principal),
-        action: changed.question.action.as_str().to_owned(),
-        resource: name(&changed.question.resource),
+        principal: name(&changed.request.principal),
+        action: changed.request.action.as_str().to_owned(),
+        resource: name(&changed.request.resource),
         denied,
         why,
     }

@@ -19,40 +19,40 @@ use crate::{
     consensus::ConsensusError,
     error::CallError,
     service::{
-        call::Call,
+        call::ApiCall,
         stream::{StreamEnd, StreamSender},
     },
 };
 
 pub(super) async fn get_resource(
-    call: &Call,
+    call: &ApiCall,
     request: v1::GetResourceRequest,
 ) -> Result<v1::GetResourceResponse, CallError> {
     let kind = Kind::named(request.kind)?;
-    call.note_object(kind.as_str(), &request.name);
+    call.record_object(kind.as_str(), &request.name);
     let state = call.current_state().await?;
     let resource =
-        kind.get(&state, &request.name, call.now())?.ok_or_else(|| unknown(kind, &request.name))?;
+        kind.get(&state, &request.name, call.now())?.ok_or_else(|| unknown_resource(kind, &request.name))?;
     Ok(v1::GetResourceResponse { resource: Some(resource) })
 }
 
 pub(super) async fn list_resources(
-    call: &Call,
+    call: &ApiCall,
     request: v1::ListResourcesRequest,
 ) -> Result<v1::ListResourcesResponse, CallError> {
     let kind = Kind::named(request.kind)?;
     let (state, now) = (call.current_state().await?, call.now());
-    let page = page::rows(kind.list(&state, &request.page_token, now)?, request.page_size);
-    Ok(v1::ListResourcesResponse { resources: page.rows, next_page_token: page.next })
+    let page = page::paginate(kind.list(&state, &request.page_token, now)?, request.page_size);
+    Ok(v1::ListResourcesResponse { resources: page.rows, next_page_token: page.next_token })
 }
 
 pub(super) async fn remove_resource(
-    call: &Call,
+    call: &ApiCall,
     request: v1::RemoveResourceRequest,
 ) -> Result<v1::RemoveResourceResponse, CallError> {
     let kind = Kind::named(request.kind)?;
     let name = request.name.as_str();
-    call.note_object(kind.as_str(), name);
+    call.record_object(kind.as_str(), name);
     if kind == Kind::Policy && call.caller.role != Role::Admin {
         let message =
             format!("removing policy `{name}` may widen other users' access: an admin has to remove it");
@@ -63,31 +63,31 @@ pub(super) async fn remove_resource(
 }
 
 pub(super) async fn release_credential(
-    call: &Call,
+    call: &ApiCall,
     request: v1::ReleaseCredentialRequest,
 ) -> Result<v1::ReleaseCredentialResponse, CallError> {
-    call.note_object(Kind::Credential.as_str(), &request.name);
+    call.record_object(Kind::Credential.as_str(), &request.name);
     let name = api::parse("name", &request.name)?;
     call.propose(ReleaseCredential { name, reason: request.reason }).await?;
     Ok(v1::ReleaseCredentialResponse {})
 }
 
 pub(super) async fn forget_old_servers(
-    call: &Call,
+    call: &ApiCall,
     request: v1::ForgetOldServersRequest,
 ) -> Result<v1::ForgetOldServersResponse, CallError> {
-    call.note_object(Kind::Target.as_str(), &request.name);
+    call.record_object(Kind::Target.as_str(), &request.name);
     let name = api::parse("name", &request.name)?;
     call.propose(ForgetOldServers { name, reason: request.reason }).await?;
     Ok(v1::ForgetOldServersResponse {})
 }
 
-pub(super) fn unknown(kind: Kind, name: &str) -> CallError {
+pub(super) fn unknown_resource(kind: Kind, name: &str) -> CallError {
     CallError::refused(kind.unknown(), format!("there is no {kind} `{name}`"))
 }
 
 pub(super) async fn watch_resources(
-    call: Arc<Call>,
+    call: Arc<ApiCall>,
     request: v1::WatchResourcesRequest,
     sender: Arc<StreamSender<v1::WatchResourcesResponse>>,
 ) -> Result<(), StreamEnd> {
@@ -98,11 +98,11 @@ pub(super) async fn watch_resources(
     require_generations(&sent)?;
     let mut page_token = String::new();
     loop {
-        let page = page::rows(kind.list(&sent, &page_token, call.now()).map_err(CallError::from)?, 0);
+        let page = page::paginate(kind.list(&sent, &page_token, call.now()).map_err(CallError::from)?, 0);
         for resource in page.rows {
             send(Event::Resource(resource)).await?;
         }
-        page_token = page.next;
+        page_token = page.next_token;
         if page_token.is_empty() {
             break;
         }

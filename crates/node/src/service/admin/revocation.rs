@@ -3,7 +3,7 @@
 use api::v1;
 use model::{
     State,
-    command::{LiftRevocation, Revoke, WaiveReceipt},
+    command::{CreateRevocation, LiftRevocation, WaiveReceipt},
     feed::event::Revocation,
     name::RevocationId,
     outcome::CommandEffect,
@@ -12,48 +12,57 @@ use model::{
 };
 
 use super::page;
-use crate::{error::CallError, service::call::Call};
+use crate::{error::CallError, service::call::ApiCall};
 
 pub(super) async fn create_revocation(
-    call: &Call,
+    call: &ApiCall,
     request: v1::CreateRevocationRequest,
 ) -> Result<v1::CreateRevocationResponse, CallError> {
-    state(call, request.try_into()?).await
+    propose_revocation(call, request.try_into()?).await
 }
 
 pub(super) async fn revoke_credentials(
-    call: &Call,
+    call: &ApiCall,
     request: v1::RevokeCredentialsRequest,
 ) -> Result<v1::CreateRevocationResponse, CallError> {
-    state(call, request.try_into()?).await
+    propose_revocation(call, request.try_into()?).await
 }
 
-async fn state(call: &Call, revoke: Revoke) -> Result<v1::CreateRevocationResponse, CallError> {
+async fn propose_revocation(
+    call: &ApiCall,
+    revoke: CreateRevocation,
+) -> Result<v1::CreateRevocationResponse, CallError> {
     let effect = call.propose_once(revoke).await?;
     let CommandEffect::Revoked { id, revisions } = effect else {
-        return Err(CallError::unexpected(&effect));
+        return Err(CallError::unexpected_effect(&effect));
     };
     Ok(v1::CreateRevocationResponse { id: id.to_string(), revisions })
 }
 
 pub(super) async fn list_revocations(
-    call: &Call,
+    call: &ApiCall,
     request: v1::ListRevocationsRequest,
 ) -> Result<v1::ListRevocationsResponse, CallError> {
     let state = call.current_state().await?;
     let to_wire = |row: &Revocation| api::document::revocation::to_wire(&state, row);
-    let page = page::newest(state.revocations(), request.limit, &request.page_token, |_| true, to_wire)?;
-    Ok(v1::ListRevocationsResponse { revocations: page.rows, next_page_token: page.next })
+    let page = page::paginate_newest_first(
+        state.revocations(),
+        request.limit,
+        &request.page_token,
+        |_| true,
+        to_wire,
+    )?;
+    Ok(v1::ListRevocationsResponse { revocations: page.rows, next_page_token: page.next_token })
 }
 
 pub(super) async fn get_revocation(
-    call: &Call,
+    call: &ApiCall,
     request: v1::GetRevocationRequest,
 ) -> Result<v1::GetRevocationResponse, CallError> {
-    call.note_object("revocation", &request.id);
+    call.record_object("revocation", &request.id);
     let id: RevocationId = api::parse("id", &request.id)?;
     let state = call.current_state().await?;
-    let row = find(&state, id)?;
+    let row = find_revocation(&state, id)?;
     Ok(v1::GetRevocationResponse {
         revocation: Some(api::document::revocation::to_wire(&state, row)),
         receipts: api::document::revocation::receipts(&state, row, call.now()),
@@ -62,10 +71,10 @@ pub(super) async fn get_revocation(
 }
 
 pub(super) async fn lift_revocation(
-    call: &Call,
+    call: &ApiCall,
     request: v1::LiftRevocationRequest,
 ) -> Result<v1::LiftRevocationResponse, CallError> {
-    call.note_object("revocation", &request.id);
+    call.record_object("revocation", &request.id);
     let id: RevocationId = api::parse("id", &request.id)?;
     match call.propose(LiftRevocation { id, reason: request.reason }).await? {
         CommandEffect::Revoked { revisions, .. } => Ok(v1::LiftRevocationResponse { revisions }),
@@ -76,22 +85,22 @@ pub(super) async fn lift_revocation(
         | CommandEffect::Begun { .. }
         | CommandEffect::Requested(_)
         | CommandEffect::Admitted(_)
-        | CommandEffect::Answered { .. }) => Err(CallError::unexpected(&other)),
+        | CommandEffect::Answered { .. }) => Err(CallError::unexpected_effect(&other)),
     }
 }
 
 pub(super) async fn waive_receipt(
-    call: &Call,
+    call: &ApiCall,
     request: v1::WaiveReceiptRequest,
 ) -> Result<v1::WaiveReceiptResponse, CallError> {
-    call.note_object("consumer", &request.consumer);
+    call.record_object("consumer", &request.consumer);
     let consumer = api::parse("consumer", &request.consumer)?;
     let v1::WaiveReceiptRequest { revision, reason, lasts_ms, .. } = request;
     call.propose(WaiveReceipt { consumer, revision, reason, lasts: Span(lasts_ms) }).await?;
     Ok(v1::WaiveReceiptResponse {})
 }
 
-fn find(state: &State, id: RevocationId) -> Result<&Revocation, CallError> {
+fn find_revocation(state: &State, id: RevocationId) -> Result<&Revocation, CallError> {
     let unknown = || CallError::refused(Code::UnknownRevocation, format!("there is no revocation `{id}`"));
     state.revocations().get(&id).ok_or_else(unknown)
 }

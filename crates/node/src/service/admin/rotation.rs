@@ -14,10 +14,10 @@ use secrecy::{ExposeSecret as _, SecretString};
 use workers::channel::webhook::SigningKey;
 
 use super::page;
-use crate::{error::CallError, service::call::Call};
+use crate::{error::CallError, service::call::ApiCall};
 
 pub(super) async fn list_rotations(
-    call: &Call,
+    call: &ApiCall,
     request: v1::ListRotationsRequest,
 ) -> Result<v1::ListRotationsResponse, CallError> {
     let credential: Option<CredentialName> = match request.credential.as_str() {
@@ -30,15 +30,21 @@ pub(super) async fn list_rotations(
             && (!request.open_only || !row.stage.is_terminal())
     };
     let to_wire = |row: &Rotation| api::document::rotation::to_wire(&state, row);
-    let page = page::newest(state.rotations(), request.limit, &request.page_token, is_listed, to_wire)?;
-    Ok(v1::ListRotationsResponse { rotations: page.rows, next_page_token: page.next })
+    let page = page::paginate_newest_first(
+        state.rotations(),
+        request.limit,
+        &request.page_token,
+        is_listed,
+        to_wire,
+    )?;
+    Ok(v1::ListRotationsResponse { rotations: page.rows, next_page_token: page.next_token })
 }
 
 pub(super) async fn get_rotation(
-    call: &Call,
+    call: &ApiCall,
     request: v1::GetRotationRequest,
 ) -> Result<v1::GetRotationResponse, CallError> {
-    call.note_object("rotation", &request.id);
+    call.record_object("rotation", &request.id);
     let id: RotationId = api::parse("id", &request.id)?;
     let state = call.current_state().await?;
     let row = state
@@ -49,28 +55,28 @@ pub(super) async fn get_rotation(
 }
 
 pub(super) async fn abort_rotation(
-    call: &Call,
+    call: &ApiCall,
     request: v1::AbortRotationRequest,
 ) -> Result<v1::AbortRotationResponse, CallError> {
-    call.note_object("rotation", &request.id);
+    call.record_object("rotation", &request.id);
     call.propose(AbortRotation { id: api::parse("id", &request.id)?, reason: request.reason }).await?;
     Ok(v1::AbortRotationResponse {})
 }
 
 pub(super) async fn retry_rotation(
-    call: &Call,
+    call: &ApiCall,
     request: v1::RetryRotationRequest,
 ) -> Result<v1::RetryRotationResponse, CallError> {
-    call.note_object("rotation", &request.id);
+    call.record_object("rotation", &request.id);
     call.propose(RetryRotation { id: api::parse("id", &request.id)? }).await?;
     Ok(v1::RetryRotationResponse {})
 }
 
 pub(super) async fn confirm_rotation(
-    call: &Call,
+    call: &ApiCall,
     request: v1::ConfirmRotationRequest,
 ) -> Result<v1::ConfirmRotationResponse, CallError> {
-    call.note_object("rotation", &request.id);
+    call.record_object("rotation", &request.id);
     let v1::ConfirmRotationRequest { id, evidence, mut principal, secret } = request;
     let (id, secret): (RotationId, SecretString) = (api::parse("id", &id)?, secret.into());
     let mut sealed = None;
@@ -84,8 +90,8 @@ pub(super) async fn confirm_rotation(
         if principal.is_empty() {
             principal.clone_from(&version.principal);
         }
-        refuse_known(call, &state, version, &principal, &secret)?;
-        refuse_unfit(&state, version, &secret)?;
+        check_value_is_new(call, &state, version, &principal, &secret)?;
+        check_signing_format(&state, version, &secret)?;
         let associated_data = associated::version(&version.credential, version.number);
         let keys = &call.context.keys;
         sealed = Some(
@@ -98,7 +104,7 @@ pub(super) async fn confirm_rotation(
 }
 
 /// A webhook signing secret must have a valid format.
-fn refuse_unfit(state: &State, candidate: &Version, secret: &SecretString) -> Result<(), CallError> {
+fn check_signing_format(state: &State, candidate: &Version, secret: &SecretString) -> Result<(), CallError> {
     let signs = |row: &Consumer| row.channel.signing_credential() == Some(&candidate.credential);
     let Some(consumer) = state.consumers().values().find(|row| signs(row)) else { return Ok(()) };
     let parsed = SigningKey::read(secret.expose_secret()).map(drop);
@@ -109,8 +115,8 @@ fn refuse_unfit(state: &State, candidate: &Version, secret: &SecretString) -> Re
 }
 
 /// Refuses an earlier value, in case the user supplies the previous file by mistake.
-fn refuse_known(
-    call: &Call,
+fn check_value_is_new(
+    call: &ApiCall,
     state: &State,
     candidate: &Version,
     principal: &str,

@@ -8,24 +8,24 @@ use model::{
     command::{PauseSchedule, ResumeSchedule, TriggerSchedule},
     outcome::CommandEffect,
     refusal::Code,
-    resource::schedule::Horizon,
+    resource::schedule::ForecastHorizon,
     time::Time,
-    timing::{Clock, Timing},
+    timing::{CronRules, Timing},
 };
 
-pub(super) use self::deferrals::show_deferrals;
-use super::resource::unknown;
-use crate::{error::CallError, service::call::Call, time_zones::ClusterTimeZones};
+pub(super) use self::deferrals::annotate_deferrals;
+use super::resource::unknown_resource;
+use crate::{error::CallError, service::call::ApiCall, time_zones::ClusterTimeZones};
 
 /// Default number of fire times.
-const PREVIEW: u32 = 5;
-const PREVIEW_MAX: u32 = 100;
+const DEFAULT_PREVIEW_COUNT: u32 = 5;
+const MAX_PREVIEW_COUNT: u32 = 100;
 
 pub(super) async fn pause_schedule(
-    call: &Call,
+    call: &ApiCall,
     request: v1::PauseScheduleRequest,
 ) -> Result<v1::PauseScheduleResponse, CallError> {
-    call.note_object("schedule", &request.name);
+    call.record_object("schedule", &request.name);
     let name = api::parse("name", &request.name)?;
     let until = (request.until_ms > 0).then_some(Time(request.until_ms));
     call.propose(PauseSchedule { name, reason: request.reason, until }).await?;
@@ -33,43 +33,46 @@ pub(super) async fn pause_schedule(
 }
 
 pub(super) async fn resume_schedule(
-    call: &Call,
+    call: &ApiCall,
     request: v1::ResumeScheduleRequest,
 ) -> Result<v1::ResumeScheduleResponse, CallError> {
-    call.note_object("schedule", &request.name);
+    call.record_object("schedule", &request.name);
     call.propose(ResumeSchedule { name: api::parse("name", &request.name)? }).await?;
     Ok(v1::ResumeScheduleResponse {})
 }
 
 pub(super) async fn trigger_schedule(
-    call: &Call,
+    call: &ApiCall,
     request: v1::TriggerScheduleRequest,
 ) -> Result<v1::TriggerScheduleResponse, CallError> {
-    call.note_object("schedule", &request.name);
+    call.record_object("schedule", &request.name);
     let effect = call.propose_once(TriggerSchedule { name: api::parse("name", &request.name)? }).await?;
-    let CommandEffect::Started(id) = effect else { return Err(CallError::unexpected(&effect)) };
+    let CommandEffect::Started(id) = effect else { return Err(CallError::unexpected_effect(&effect)) };
     Ok(v1::TriggerScheduleResponse { rotation: id.to_string() })
 }
 
 pub(super) async fn preview_schedule(
-    call: &Call,
+    call: &ApiCall,
     request: v1::PreviewScheduleRequest,
 ) -> Result<v1::PreviewScheduleResponse, CallError> {
-    if request.count > PREVIEW_MAX {
-        let error =
-            FieldError::new("count", format!("must be at most {PREVIEW_MAX}")).with_code(Code::OutOfRange);
+    if request.count > MAX_PREVIEW_COUNT {
+        let error = FieldError::new("count", format!("must be at most {MAX_PREVIEW_COUNT}"))
+            .with_code(Code::OutOfRange);
         return Err(error.into());
     }
-    let count = if request.count == 0 { PREVIEW } else { request.count };
+    let count = if request.count == 0 { DEFAULT_PREVIEW_COUNT } else { request.count };
     let after = if request.after_ms == 0 { call.now() } else { Time(request.after_ms) };
     if !request.schedule.is_empty() {
         if request.timing.is_some_and(|timing| timing != v1::Timing::default()) {
             return Err(FieldError::new("schedule", "cannot be combined with a timing").into());
         }
-        call.note_object("schedule", &request.schedule);
+        call.record_object("schedule", &request.schedule);
         let (name, state) = (api::parse("schedule", &request.schedule)?, call.current_state().await?);
-        let row = state.schedules().get(&name).ok_or_else(|| unknown(Kind::Schedule, &request.schedule))?;
-        let horizon = Horizon { from: after, until: Time::MAX, each: count as usize };
+        let row = state
+            .schedules()
+            .get(&name)
+            .ok_or_else(|| unknown_resource(Kind::Schedule, &request.schedule))?;
+        let horizon = ForecastHorizon { from: after, until: Time::MAX, max_per_schedule: count as usize };
         let next = deferrals::fire_times(&state, row, call.now(), horizon);
         return Ok(v1::PreviewScheduleResponse { next });
     }
@@ -82,7 +85,11 @@ pub(super) async fn preview_schedule(
 fn fire_times(state: &State, timing: &Timing, after: Time, count: u32) -> Vec<v1::FireTime> {
     let count = usize::try_from(count).unwrap_or(usize::MAX);
     timing
-        .preview_by(Clock { zones: &ClusterTimeZones(state), ..Clock::default() }, after, count)
+        .preview_with_rules(
+            CronRules { zones: &ClusterTimeZones(state), ..CronRules::default() },
+            after,
+            count,
+        )
         .iter()
         .map(v1::FireTime::from)
         .collect()
@@ -90,5 +97,5 @@ fn fire_times(state: &State, timing: &Timing, after: Time, count: u32) -> Vec<v1
 
 /// The fire times shown with a declared schedule.
 pub(super) fn next_fire_times(state: &State, timing: &Timing, now: Time) -> Vec<v1::FireTime> {
-    fire_times(state, timing, now, PREVIEW)
+    fire_times(state, timing, now, DEFAULT_PREVIEW_COUNT)
 }

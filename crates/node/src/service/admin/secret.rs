@@ -6,7 +6,7 @@ use api::v1;
 use model::{
     State,
     access::token::Role,
-    command::RecordRead,
+    command::RecordSecretRead,
     feed::event::{Event, EventSubject},
     level::Level,
     name::{CredentialName, TargetName},
@@ -17,25 +17,25 @@ use model::{
     },
     sealed::associated,
 };
-use provider_sdk::{Material, secret::PASSWORD, target::kind};
+use provider_sdk::{Material, secret::PASSWORD, target::find_target_kind};
 use secrecy::ExposeSecret as _;
 
-use crate::{auth::authenticator::Caller, error::CallError, reconcile::task, service::call::Call};
+use crate::{auth::authenticator::Caller, error::CallError, reconcile::task, service::call::ApiCall};
 
 /// Responds only after the read is recorded in the audit log.
 pub(super) async fn get_secret(
-    call: &Call,
+    call: &ApiCall,
     request: v1::GetSecretRequest,
 ) -> Result<v1::GetSecretResponse, CallError> {
-    call.note_object("credential", &request.credential);
+    call.record_object("credential", &request.credential);
     let name: CredentialName = api::parse("credential", &request.credential)?;
     let state = call.current_state().await?;
-    let credential = find(&state, &call.caller, &name)?;
-    read(call, &state, credential, readable(&state, credential)?).await
+    let credential = find_readable_credential(&state, &call.caller, &name)?;
+    read_secret_version(call, &state, credential, readable_version(&state, credential)?).await
 }
 
-pub(crate) async fn read(
-    call: &Call,
+pub(crate) async fn read_secret_version(
+    call: &ApiCall,
     state: &State,
     credential: &Credential,
     version: &Version,
@@ -49,39 +49,42 @@ pub(crate) async fn read(
     let reader = call.caller.consumer.clone().filter(|_| state.level() >= Level::SECOND);
     let is_watched = reader.is_some() && state.level() >= Level::THIRD;
     let address = if is_watched { call.address.clone() } else { String::new() };
-    call.propose(RecordRead { credential: name.clone(), version: version.number, reader, address }).await?;
+    call.propose(RecordSecretRead { credential: name.clone(), version: version.number, reader, address })
+        .await?;
     let is_gate = call.caller.consumer.as_ref().is_some_and(|consumer| state.check_gate(consumer).is_ok());
-    let connection = if is_gate { address_for_gate } else { address_of };
+    let connection = if is_gate { gate_connection_params } else { target_connection_params };
     Ok(v1::GetSecretResponse {
         version: version.number,
         username: version.principal.clone(),
         password: material.get(PASSWORD).to_owned(),
-        connection: task::target_of(state, credential).map(|target| connection(&target)).unwrap_or_default(),
-        secrets: beside_password(&material),
+        connection: task::credential_target(state, credential)
+            .map(|target| connection(&target))
+            .unwrap_or_default(),
+        secrets: secrets_except_password(&material),
     })
 }
 
-fn beside_password(material: &Material) -> BTreeMap<String, String> {
+fn secrets_except_password(material: &Material) -> BTreeMap<String, String> {
     let others = material.iter().filter(|(name, _)| *name != PASSWORD);
     others.map(|(name, secret)| (name.to_owned(), secret.expose_secret().to_owned())).collect()
 }
 
-pub(super) fn connection(state: &State, target: &TargetName) -> BTreeMap<String, String> {
-    state.targets().get(target).map(address_of).unwrap_or_default()
+pub(super) fn connection_params(state: &State, target: &TargetName) -> BTreeMap<String, String> {
+    state.targets().get(target).map(target_connection_params).unwrap_or_default()
 }
 
 /// A gate also gets the standbys, among which it finds the primary after a failover.
-pub(crate) fn address_for_gate(target: &Target) -> BTreeMap<String, String> {
-    let mut address = address_of(target);
-    let standbys = kind(&target.provider).map(|kind| kind.standbys(target)).unwrap_or_default();
+pub(crate) fn gate_connection_params(target: &Target) -> BTreeMap<String, String> {
+    let mut address = target_connection_params(target);
+    let standbys = find_target_kind(&target.provider).map(|kind| kind.standbys(target)).unwrap_or_default();
     if !standbys.is_empty() {
         address.insert("standbys".to_owned(), standbys.join(","));
     }
     address
 }
 
-fn address_of(target: &Target) -> BTreeMap<String, String> {
-    let Ok(address) = kind(&target.provider).and_then(|kind| kind.address(target)) else {
+fn target_connection_params(target: &Target) -> BTreeMap<String, String> {
+    let Ok(address) = find_target_kind(&target.provider).and_then(|kind| kind.address(target)) else {
         return BTreeMap::new();
     };
     let parts = [
@@ -94,12 +97,12 @@ fn address_of(target: &Target) -> BTreeMap<String, String> {
 }
 
 /// A consumer must be able to read the value that it has to switch to.
-fn is_about(event: &Event, name: &CredentialName) -> bool {
+fn is_about_credential(event: &Event, name: &CredentialName) -> bool {
     matches!(&event.about, EventSubject::Version { credential, .. } if credential == name)
 }
 
 /// Returns the same error to a consumer for a credential that it may not read as for one that does not exist.
-pub(crate) fn find<'a>(
+pub(crate) fn find_readable_credential<'a>(
     state: &'a State,
     caller: &Caller,
     name: &CredentialName,
@@ -108,8 +111,8 @@ pub(crate) fn find<'a>(
     if matches!(caller.role, Role::Consumer) {
         let consumer = caller.consumer.as_ref().and_then(|consumer| state.consumers().get(consumer));
         if let Some(consumer) = consumer
-            && let Some(event) = state.suspended_for(consumer, state.now())
-            && !state.outstanding_of(consumer).any(|event| is_about(event, name))
+            && let Some(event) = state.suspending_event(consumer, state.now())
+            && !state.outstanding_events(consumer).any(|event| is_about_credential(event, name))
         {
             let message = format!(
                 "consumer `{}` did not enforce revision {} in time, and gets no other secret until it does",
@@ -130,7 +133,7 @@ pub(crate) fn find<'a>(
     })
 }
 
-fn readable<'a>(state: &'a State, credential: &Credential) -> Result<&'a Version, CallError> {
+fn readable_version<'a>(state: &'a State, credential: &Credential) -> Result<&'a Version, CallError> {
     let name = &credential.name;
     let refuse = |message: String| Err(CallError::refused(Code::NoSecret, message));
     let Some(number) = credential.current else {

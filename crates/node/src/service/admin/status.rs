@@ -9,23 +9,25 @@ use model::{
     process::{
         attempt::{Job, Liveness},
         grant::{Grant, GrantStage},
-        rotation::{Rotation, Stage},
+        rotation::{Rotation, RotationStage},
     },
     resource::credential::VersionState,
     time::Time,
 };
 
 use super::finding;
-use crate::{error::CallError, pace::aside, service::call::Call};
+use crate::cooperative::run_blocking;
+use crate::error::CallError;
+use crate::service::call::ApiCall;
 
 /// The maximum number of entries in each list.
-const ROWS: usize = 100;
+const MAX_ROWS: usize = 100;
 /// The timeout for reading the current state. After it, the local state is used.
 const READ_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Works without a leader, when the status is needed most.
 pub(super) async fn get_status(
-    call: &Call,
+    call: &ApiCall,
     _: v1::GetStatusRequest,
 ) -> Result<v1::GetStatusResponse, CallError> {
     let read = tokio::time::timeout(READ_TIMEOUT, call.context.shared_read.read()).await;
@@ -34,56 +36,57 @@ pub(super) async fn get_status(
         Ok(Err(_)) | Err(_) => call.context.consensus.local(),
     };
     let now = call.now();
-    call.caller.check_alive(&state, now)?;
+    call.caller.check_token_valid(&state, now)?;
     let view = call.context.consensus.view();
     let voters = view.members.iter().filter(|member| member.voter);
-    let reachable = voters.clone().filter(|member| view.reaches(&state, member.id));
+    let reachable = voters.clone().filter(|member| view.can_reach(&state, member.id));
     let (voters, reachable) = (to_u32(voters.count()), to_u32(reachable.count()));
     Ok(v1::GetStatusResponse {
         leader: view.leader.map_or(0, |id| id.0),
         voters,
         reachable,
-        findings: finding::current(call, &state, Kind::ALL),
+        findings: finding::current_findings(call, &state, Kind::ALL),
         has_all_findings: true,
-        ..aside(|| summary(&state, now))
+        ..run_blocking(|| status_summary(&state, now))
     })
 }
 
-fn summary(state: &Arc<State>, now: Time) -> v1::GetStatusResponse {
-    let open: Vec<&Rotation> = state.open_jobs().filter_map(|job| rotation(state, job)).collect();
-    let grants: Vec<&Grant> = state.open_jobs().filter_map(|job| grant(state, job)).collect();
+fn status_summary(state: &Arc<State>, now: Time) -> v1::GetStatusResponse {
+    let open: Vec<&Rotation> = state.open_jobs().filter_map(|job| rotation_of_job(state, job)).collect();
+    let grants: Vec<&Grant> = state.open_jobs().filter_map(|job| grant_of_job(state, job)).collect();
     let to_wire = |row: &&Rotation| api::document::rotation::to_wire(state, row);
-    let quarantined = |row: &&&Rotation| matches!(row.stage, Stage::Quarantined);
-    let by_hand = |row: &&&Rotation| state.waits_for_person(Job::Rotation(row.id)).is_some();
-    let failing = |row: &&&Rotation| !matches!(row.stage, Stage::Quarantined) && row.progress.retry.count > 0;
+    let quarantined = |row: &&&Rotation| matches!(row.stage, RotationStage::Quarantined);
+    let by_hand = |row: &&&Rotation| state.pending_manual_step(Job::Rotation(row.id)).is_some();
+    let failing =
+        |row: &&&Rotation| !matches!(row.stage, RotationStage::Quarantined) && row.progress.retry.count > 0;
     let unacknowledged = state
         .consumers()
         .values()
-        .filter(|consumer| state.outstanding_of(consumer).next().is_some())
+        .filter(|consumer| state.outstanding_events(consumer).next().is_some())
         .map(|consumer| api::document::consumer::to_wire(state, consumer, now));
     v1::GetStatusResponse {
         revision: state.revision(),
         overdue_schedules: overdue_schedules(state, now),
-        failing: open.iter().filter(failing).map(to_wire).take(ROWS).collect(),
-        quarantined: open.iter().filter(quarantined).map(to_wire).take(ROWS).collect(),
-        by_hand: open.iter().filter(by_hand).map(to_wire).take(ROWS).collect(),
-        unacknowledged: unacknowledged.take(ROWS).collect(),
+        failing: open.iter().filter(failing).map(to_wire).take(MAX_ROWS).collect(),
+        quarantined: open.iter().filter(quarantined).map(to_wire).take(MAX_ROWS).collect(),
+        by_hand: open.iter().filter(by_hand).map(to_wire).take(MAX_ROWS).collect(),
+        unacknowledged: unacknowledged.take(MAX_ROWS).collect(),
         live_grants: grants
             .iter()
             .filter(|row| row.lease.is_none() && may_have_user(row) && !row.is_sealed())
-            .take(ROWS)
+            .take(MAX_ROWS)
             .map(|row| (*row).into())
             .collect(),
         awaiting_review: grants
             .iter()
             .filter(|row| matches!(row.stage, GrantStage::AwaitingReview))
-            .take(ROWS)
+            .take(MAX_ROWS)
             .map(|row| (*row).into())
             .collect(),
         waiting_grants: grants
             .iter()
             .filter(|row| matches!(row.stage, GrantStage::Requested))
-            .take(ROWS)
+            .take(MAX_ROWS)
             .map(|row| (*row).into())
             .collect(),
         overdue_reviews: overdue_reviews(state, now),
@@ -92,26 +95,26 @@ fn summary(state: &Arc<State>, now: Time) -> v1::GetStatusResponse {
         credentials: to_u32(state.credentials().len()),
         schedules: to_u32(state.schedules().len()),
         open_rotations: to_u32(open.len()),
-        observing: observing(state),
+        observing: restoration_status(state),
         refused_logins: state
             .refused_logins()
-            .take(ROWS)
+            .take(MAX_ROWS)
             .map(|check| format!("{}: {}", check.credential, check.note))
             .collect(),
         outdated_stores: state
-            .wrong_stores()
-            .take(ROWS)
+            .failed_store_checks()
+            .take(MAX_ROWS)
             .map(|check| format!("{}: {}", check.credential, check.stores))
             .collect(),
         failing_notifications: failing_notifications(state),
 
-        lost_secrets: state.lost().values().take(ROWS).map(|row| row.credential.to_string()).collect(),
+        lost_secrets: state.lost().values().take(MAX_ROWS).map(|row| row.credential.to_string()).collect(),
         ..Default::default()
     }
 }
 
 /// Returns `None` unless the cluster is observing after a restore.
-fn observing(state: &State) -> Option<v1::Restoration> {
+fn restoration_status(state: &State) -> Option<v1::Restoration> {
     let row = state.restoration().get(&0).filter(|_| state.is_observing())?;
     Some(v1::Restoration {
         at_ms: row.at.0,
@@ -120,12 +123,12 @@ fn observing(state: &State) -> Option<v1::Restoration> {
         backup_entry: row.backup.sequence,
         ledger_entry: row.ledger.sequence,
         accepted_loss: row.accepted_loss.clone(),
-        ..login_checks(state)
+        ..login_check_summary(state)
     })
 }
 
 /// Summarizes the login checks since the restore.
-fn login_checks(state: &State) -> v1::Restoration {
+fn login_check_summary(state: &State) -> v1::Restoration {
     let count = |found: &[Liveness]| {
         to_u32(state.login_checks().values().filter(|check| found.contains(&check.found)).count())
     };
@@ -144,23 +147,23 @@ fn login_checks(state: &State) -> v1::Restoration {
         })
     });
     v1::Restoration {
-        to_look_at: to_u32(state.looked_at()),
+        to_look_at: to_u32(state.restore_check_count()),
         log_in: count(&[Liveness::Live]),
         refused: count(&[Liveness::Refused, Liveness::Absent]),
         not_asked: count(&[Liveness::Unknown]),
-        odd: odd.take(ROWS).collect(),
+        odd: odd.take(MAX_ROWS).collect(),
         ..Default::default()
     }
 }
 
-fn rotation(state: &State, job: Job) -> Option<&Rotation> {
+fn rotation_of_job(state: &State, job: Job) -> Option<&Rotation> {
     match job {
         Job::Rotation(id) => state.rotations().get(&id),
         Job::Grant(_) => None,
     }
 }
 
-fn grant(state: &State, job: Job) -> Option<&Grant> {
+fn grant_of_job(state: &State, job: Job) -> Option<&Grant> {
     match job {
         Job::Grant(id) => state.grants().get(&id),
         Job::Rotation(_) => None,
@@ -188,16 +191,16 @@ pub const fn may_have_user(grant: &Grant) -> bool {
 
 fn overdue_schedules(state: &State, now: Time) -> Vec<String> {
     let overdue = state.overdue_schedules(Time(now.0.saturating_sub(caps::SCHEDULE_OVERDUE_AFTER.0)));
-    overdue.take(ROWS).map(ToString::to_string).collect()
+    overdue.take(MAX_ROWS).map(ToString::to_string).collect()
 }
 
 fn overdue_reviews(state: &State, now: Time) -> Vec<String> {
-    state.reviews_due(now).take(ROWS).map(ToString::to_string).collect()
+    state.reviews_due(now).take(MAX_ROWS).map(ToString::to_string).collect()
 }
 
 fn failing_notifications(state: &State) -> Vec<String> {
     let failing = state.notifications().values().filter_map(|row| Some((row, row.failure.as_ref()?)));
-    failing.take(ROWS).map(|(row, failure)| format!("{}: {}", row.name, failure.why)).collect()
+    failing.take(MAX_ROWS).map(|(row, failure)| format!("{}: {}", row.name, failure.why)).collect()
 }
 
 fn to_u32(count: usize) -> u32 {

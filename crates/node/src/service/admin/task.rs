@@ -14,29 +14,29 @@ use model::{
 };
 
 use super::{
-    lease::{lend, own_identity},
+    lease::{issue_and_reveal_lease, restrict_to_own_identity},
     page,
 };
-use crate::{error::CallError, service::call::Call};
+use crate::{error::CallError, service::call::ApiCall};
 
 /// Marks an unverified name, so that policies on that name do not match.
-const UNPROVEN: &str = " (unproven)";
+const UNPROVEN_SUFFIX: &str = " (unproven)";
 
 pub(super) async fn start_task(
-    call: &Call,
+    call: &ApiCall,
     mut request: v1::StartTaskRequest,
 ) -> Result<v1::StartTaskResponse, CallError> {
-    call.note_object("task", &request.name);
+    call.record_object("task", &request.name);
     if request.parent.is_empty() {
-        own_identity(call, &mut request.identity)?;
-        prove_person(call, &mut request.on_behalf_of);
+        restrict_to_own_identity(call, &mut request.identity)?;
+        verify_on_behalf_of(call, &mut request.on_behalf_of);
     } else {
         // The holder of a task may delegate part of it to any identity.
         let state = call.current_state().await?;
         let parent = api::parse("parent", &request.parent)?;
-        check_own(call, &state, &parent)?;
+        check_task_owner(call, &state, &parent)?;
         if let Some(parent_task) = state.tasks().get(&parent)
-            && parent_task.on_behalf_of.strip_suffix(UNPROVEN) == Some(&request.on_behalf_of)
+            && parent_task.on_behalf_of.strip_suffix(UNPROVEN_SUFFIX) == Some(&request.on_behalf_of)
         {
             request.on_behalf_of.clone_from(&parent_task.on_behalf_of);
         }
@@ -51,33 +51,33 @@ pub(super) async fn start_task(
 }
 
 pub(super) async fn declare_task(
-    call: &Call,
+    call: &ApiCall,
     mut request: v1::DeclareTaskRequest,
 ) -> Result<v1::DeclareTaskResponse, CallError> {
-    call.note_object("task", &request.name);
-    prove_person(call, &mut request.on_behalf_of);
+    call.record_object("task", &request.name);
+    verify_on_behalf_of(call, &mut request.on_behalf_of);
     call.propose(DeclareTask::try_from(request)?).await?;
     Ok(v1::DeclareTaskResponse {})
 }
 
 /// A person's name counts as verified only when that person starts the task.
-fn prove_person(call: &Call, name: &mut String) {
+fn verify_on_behalf_of(call: &ApiCall, name: &mut String) {
     let caller = &call.caller;
     if caller.role != Role::Workload && call.local_state().is_same_person(&caller.principal, name) {
         name.clone_from(&caller.principal);
     } else if !name.is_empty() {
-        name.push_str(UNPROVEN);
+        name.push_str(UNPROVEN_SUFFIX);
     }
 }
 
 /// Returns all logins of the step, or none.
 pub(super) async fn enter_step(
-    call: &Call,
+    call: &ApiCall,
     request: v1::EnterStepRequest,
 ) -> Result<v1::EnterStepResponse, CallError> {
-    call.note_object("task", &request.task);
+    call.record_object("task", &request.task);
     let command = EnterStep::try_from(request)?;
-    check_own(call, &*call.current_state().await?, &command.task)?;
+    check_task_owner(call, &*call.current_state().await?, &command.task)?;
     let end = |reason: &str| EndLeases {
         id: None,
         task: command.task.to_string(),
@@ -90,12 +90,15 @@ pub(super) async fn enter_step(
         call.propose(end("the step is entered again")).await?;
     }
     let state = call.local_state();
-    let task = state.tasks().get(&command.task).ok_or_else(|| unknown(&command.task))?;
+    let task = state.tasks().get(&command.task).ok_or_else(|| unknown_task(&command.task))?;
     let step = task.steps.iter().find(|step| step.name == command.step);
     // Skip gated logins: the gate gets them when the workload connects to it.
     let logins = step.into_iter().flat_map(|step| &step.logins);
     let logins = logins.filter(|login| !state.is_gated(&task.identity, login));
-    let issued = try_join_all(logins.map(|login| lend(call, wanted(task, &command.step, login)))).await;
+    let issued = try_join_all(
+        logins.map(|login| issue_and_reveal_lease(call, step_lease_command(task, &command.step, login))),
+    )
+    .await;
     match issued {
         Ok(logins) => Ok(v1::EnterStepResponse { logins }),
         Err(error) => {
@@ -105,7 +108,7 @@ pub(super) async fn enter_step(
     }
 }
 
-fn wanted(task: &Task, step: &str, login: &TaskLogin) -> IssueLease {
+fn step_lease_command(task: &Task, step: &str, login: &TaskLogin) -> IssueLease {
     IssueLease {
         identity: task.identity.clone(),
         target: login.target.clone(),
@@ -119,27 +122,27 @@ fn wanted(task: &Task, step: &str, login: &TaskLogin) -> IssueLease {
 }
 
 pub(super) async fn list_tasks(
-    call: &Call,
+    call: &ApiCall,
     request: v1::ListTasksRequest,
 ) -> Result<v1::ListTasksResponse, CallError> {
     let state = call.current_state().await?;
-    let after = page::after::<TaskName>(&request.page_token)?;
-    let page = page::rows(task::list(&state, after, request.open_only, call.now()), request.limit);
-    Ok(v1::ListTasksResponse { tasks: page.rows, next_page_token: page.next })
+    let after = page::parse_page_token::<TaskName>(&request.page_token)?;
+    let page = page::paginate(task::list(&state, after, request.open_only, call.now()), request.limit);
+    Ok(v1::ListTasksResponse { tasks: page.rows, next_page_token: page.next_token })
 }
 
 /// Refuses a workload's access to another identity's task. If the identity requires declared tasks, the model refuses
 /// instead, because it also raises a finding.
-fn check_own(call: &Call, state: &State, name: &TaskName) -> Result<(), CallError> {
+fn check_task_owner(call: &ApiCall, state: &State, name: &TaskName) -> Result<(), CallError> {
     let own = call.caller.identity.as_ref();
     let is_own = |task: &Task| own.is_none_or(|own| *own == task.identity);
     if own.is_some_and(|own| state.needs_declared_tasks(own)) || state.tasks().get(name).is_some_and(is_own) {
         Ok(())
     } else {
-        Err(unknown(name))
+        Err(unknown_task(name))
     }
 }
 
-fn unknown(name: &TaskName) -> CallError {
+fn unknown_task(name: &TaskName) -> CallError {
     CallError::refused(Code::UnknownTask, format!("there is no task `{name}` of yours"))
 }

@@ -5,45 +5,45 @@ use std::collections::BTreeSet;
 use api::{FieldError, v1};
 use model::{State, name::IdentityName, refusal::Code, time::Time};
 
-use super::{lease::own_identity, page};
+use super::{lease::restrict_to_own_identity, page};
 use crate::{
     error::CallError,
-    evidence::task_receipt::{Run, calls_of, runs, sign},
-    service::call::Call,
+    evidence::task_receipt::{TaskRun, find_runs, sign_receipt, summarize_calls},
+    service::call::ApiCall,
 };
 
 /// The maximum number of names or times listed in a refusal.
-const NAMED: usize = 5;
+const MAX_LISTED: usize = 5;
 
 pub(super) async fn get_task_receipt(
-    call: &Call,
+    call: &ApiCall,
     mut request: v1::GetTaskReceiptRequest,
 ) -> Result<v1::GetTaskReceiptResponse, CallError> {
-    call.note_object("task", &request.task);
-    own_identity(call, &mut request.identity)?;
+    call.record_object("task", &request.task);
+    restrict_to_own_identity(call, &mut request.identity)?;
     let state = call.current_state().await?;
-    let (run, runs) = find(&state, &request)?;
-    Ok(v1::GetTaskReceiptResponse { receipt: Some(signed(call, &state, &run)?), runs })
+    let (run, runs) = find_run(&state, &request)?;
+    Ok(v1::GetTaskReceiptResponse { receipt: Some(signed_receipt(call, &state, &run)?), runs })
 }
 
 pub(super) async fn get_task_calls(
-    call: &Call,
+    call: &ApiCall,
     request: v1::GetTaskCallsRequest,
 ) -> Result<v1::GetTaskCallsResponse, CallError> {
     let v1::GetTaskCallsRequest { task, mut identity, started_ms } = request;
-    call.note_object("task", &task);
-    own_identity(call, &mut identity)?;
+    call.record_object("task", &task);
+    restrict_to_own_identity(call, &mut identity)?;
     let state = call.current_state().await?;
-    let (run, runs) = find(&state, &v1::GetTaskReceiptRequest { task, identity, started_ms })?;
-    Ok(v1::GetTaskCallsResponse { runs, ..calls_of(&state, &run) })
+    let (run, runs) = find_run(&state, &v1::GetTaskReceiptRequest { task, identity, started_ms })?;
+    Ok(v1::GetTaskCallsResponse { runs, ..summarize_calls(&state, &run) })
 }
 
 pub(super) async fn list_task_receipts(
-    call: &Call,
+    call: &ApiCall,
     mut request: v1::ListTaskReceiptsRequest,
 ) -> Result<v1::ListTaskReceiptsResponse, CallError> {
-    call.note_object("identity", &request.identity);
-    own_identity(call, &mut request.identity)?;
+    call.record_object("identity", &request.identity);
+    restrict_to_own_identity(call, &mut request.identity)?;
     let identity: IdentityName = api::parse("identity", &request.identity)?;
     let after = match request.page_token.split_once('/') {
         None if request.page_token.is_empty() => None,
@@ -51,7 +51,7 @@ pub(super) async fn list_task_receipts(
         Some((started, task)) => Some((Time(api::parse("page_token", started)?), task)),
     };
     let state = call.current_state().await?;
-    let all = runs(&state, |own, _| *own == identity);
+    let all = find_runs(&state, |own, _| *own == identity);
     if all.is_empty() && !state.identities().contains(&identity) {
         return Err(CallError::refused(Code::UnknownIdentity, format!("there is no identity `{identity}`")));
     }
@@ -61,17 +61,20 @@ pub(super) async fn list_task_receipts(
     });
     let mut failure = None;
     let rows = selected.map_while(|run| {
-        let receipt = signed(call, &state, run).map_err(|error| failure = Some(error)).ok()?;
+        let receipt = signed_receipt(call, &state, run).map_err(|error| failure = Some(error)).ok()?;
         Some((format!("{}/{}", run.started.0, run.task), receipt))
     });
-    let page = page::rows(rows, if request.limit == 0 { page::NEWEST_ROWS } else { request.limit });
+    let page = page::paginate(
+        rows,
+        if request.limit == 0 { page::DEFAULT_NEWEST_FIRST_ROWS } else { request.limit },
+    );
     if let Some(error) = failure {
         return Err(error);
     }
     Ok(v1::ListTaskReceiptsResponse {
         receipts: page.rows,
-        next_page_token: page.next,
-        forgotten_until_ms: state.receipts_forgotten_until(&identity).map_or(0, |at| at.0),
+        next_page_token: page.next_token,
+        forgotten_until_ms: state.receipts_evicted_until(&identity).map_or(0, |at| at.0),
     })
 }
 
@@ -82,31 +85,34 @@ impl page::WireMessage for v1::TaskReceipt {
 }
 
 /// Returns the requested run, and the number of runs with that task name.
-fn find<'a>(state: &'a State, request: &v1::GetTaskReceiptRequest) -> Result<(Run<'a>, u64), CallError> {
+fn find_run<'a>(
+    state: &'a State,
+    request: &v1::GetTaskReceiptRequest,
+) -> Result<(TaskRun<'a>, u64), CallError> {
     let is_requested = |identity: &IdentityName, task: &str| {
         task == request.task && (request.identity.is_empty() || identity.as_str() == request.identity)
     };
-    let mut all = runs(state, is_requested);
+    let mut all = find_runs(state, is_requested);
     let identities: BTreeSet<&str> = all.iter().map(|run| run.identity.as_str()).collect();
     if identities.len() > 1 {
-        let names = identities.into_iter().take(NAMED).collect::<Vec<_>>().join(", ");
+        let names = identities.into_iter().take(MAX_LISTED).collect::<Vec<_>>().join(", ");
         let message =
             format!("several identities had a task with this name ({names}): choose one with `--identity`");
         return Err(FieldError::new("identity", message).into());
     }
-    let is_run = |run: &Run<'_>| request.started_ms == 0 || run.has_started_at(Time(request.started_ms));
-    let index = all.iter().position(is_run).ok_or_else(|| unknown(state, request, &all))?;
+    let is_run = |run: &TaskRun<'_>| request.started_ms == 0 || run.has_started_at(Time(request.started_ms));
+    let index = all.iter().position(is_run).ok_or_else(|| unknown_run(state, request, &all))?;
     let count = all.len() as u64;
     Ok((all.swap_remove(index), count))
 }
 
-fn signed(call: &Call, state: &State, run: &Run<'_>) -> Result<v1::TaskReceipt, CallError> {
-    Ok(v1::TaskReceipt { jws: sign(&call.context.keys, state, run, call.now())? })
+fn signed_receipt(call: &ApiCall, state: &State, run: &TaskRun<'_>) -> Result<v1::TaskReceipt, CallError> {
+    Ok(v1::TaskReceipt { jws: sign_receipt(&call.context.keys, state, run, call.now())? })
 }
 
-fn unknown(state: &State, request: &v1::GetTaskReceiptRequest, others: &[Run<'_>]) -> CallError {
+fn unknown_run(state: &State, request: &v1::GetTaskReceiptRequest, others: &[TaskRun<'_>]) -> CallError {
     let v1::GetTaskReceiptRequest { task, identity, .. } = request;
-    let forgotten = |name: &IdentityName| state.receipts_forgotten_until(name);
+    let forgotten = |name: &IdentityName| state.receipts_evicted_until(name);
     let (of_identity, until) = match identity.parse::<IdentityName>() {
         Ok(name) => (format!(" of `{name}`"), forgotten(&name)),
         Err(_) => (String::new(), state.identities().values().filter_map(|row| forgotten(&row.name)).max()),
@@ -114,7 +120,7 @@ fn unknown(state: &State, request: &v1::GetTaskReceiptRequest, others: &[Run<'_>
     let mut message = if others.is_empty() {
         format!("no task `{task}`{of_identity} is on record")
     } else {
-        let starts: Vec<String> = others.iter().take(NAMED).map(|run| run.started.to_string()).collect();
+        let starts: Vec<String> = others.iter().take(MAX_LISTED).map(|run| run.started.to_string()).collect();
         format!("no run of task `{task}` started then; the newest started at {}", starts.join(", "))
     };
     if let Some(until) = until {
@@ -129,6 +135,6 @@ fn unknown(state: &State, request: &v1::GetTaskReceiptRequest, others: &[Run<'_>
 
 fn newest_with_calls(state: &State, identity: &str) -> Vec<String> {
     let mut seen = BTreeSet::new();
-    let own = runs(state, |own, _| own.as_str() == identity).into_iter().filter(Run::has_calls);
-    own.map(|run| run.task).filter(|task| seen.insert(task.clone())).take(NAMED).collect()
+    let own = find_runs(state, |own, _| own.as_str() == identity).into_iter().filter(TaskRun::has_calls);
+    own.map(|run| run.task).filter(|task| seen.insert(task.clone())).take(MAX_LISTED).collect()
 }

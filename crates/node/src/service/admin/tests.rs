@@ -1,13 +1,13 @@
 //! The admin service as its callers see it, over the real model.
 
 mod approvals;
-mod detours;
 mod generations;
 mod jobs;
 mod keys;
 mod leases;
 mod lists;
 mod notifications;
+mod secret_redirects;
 mod tokens;
 mod usage;
 
@@ -20,7 +20,7 @@ use tonic::Code;
 use tonic_types::StatusExt as _;
 
 use super::*;
-use crate::{service::limits::Limits, testing::Node};
+use crate::{service::limits::ServiceLimits, testing::TestNode};
 
 const CANARY: &str = "canary-5e1f-secret";
 const REVIEW: u64 = 5_000_000_000_000;
@@ -83,7 +83,7 @@ fn everything() -> Vec<v1::Resource> {
 }
 
 async fn apply(
-    node: &Node,
+    node: &TestNode,
     resources: Vec<v1::Resource>,
     dry_run: bool,
 ) -> Result<v1::ApplyResponse, Status> {
@@ -101,7 +101,7 @@ fn actions(response: &v1::ApplyResponse) -> Vec<(Kind, v1::ChangeAction)> {
 
 #[tokio::test]
 async fn a_file_is_applied_in_the_order_its_references_need_and_again_without_effect() {
-    let node = Node::start();
+    let node = TestNode::start();
     let first = apply(&node, everything(), false).await.unwrap();
     let order = [Kind::Identity, Kind::Target, Kind::Credential, Kind::Consumer, Kind::Schedule];
     assert_eq!(actions(&first), order.map(|kind| (kind, v1::ChangeAction::Created)));
@@ -123,7 +123,7 @@ async fn a_file_is_applied_in_the_order_its_references_need_and_again_without_ef
 
 #[tokio::test]
 async fn the_resources_of_a_whole_repository_are_declared_at_once() {
-    let node = Node::start();
+    let node = TestNode::start();
     let named = |number: u32| {
         let Some(v1::resource::Kind::Identity(identity)) = identity().kind else { unreachable!() };
         v1::Identity { name: format!("app-{number}"), ..identity }.into()
@@ -137,7 +137,7 @@ async fn the_resources_of_a_whole_repository_are_declared_at_once() {
 
 #[tokio::test]
 async fn a_brief_response_reports_the_actions_without_the_resources() {
-    let node = Node::start();
+    let node = TestNode::start();
     let brief = |resources| {
         let request = v1::ApplyRequest { resources, brief: true, ..Default::default() };
         let (admin, request) = (node.admin(), node.request("operator", request));
@@ -159,14 +159,15 @@ async fn a_brief_response_reports_the_actions_without_the_resources() {
 
 #[tokio::test]
 async fn a_dry_run_shows_what_would_change_and_changes_nothing() {
-    let node = Node::start();
-    let (before, proposed) = (node.context.consensus.local().digest(), node.cluster.proposed().len());
+    let node = TestNode::start();
+    let (before, proposed) =
+        (node.context.consensus.local().digest(), node.cluster.proposed_commands().len());
     let planned = apply(&node, everything(), true).await.unwrap();
     assert_eq!(planned.changes.len(), 5);
     assert!(planned.changes.iter().all(|change| change.action() == v1::ChangeAction::Created));
     assert_eq!(planned.changes[4].next.len(), 5);
     assert_eq!(node.context.consensus.local().digest(), before);
-    assert_eq!(node.cluster.proposed().len(), proposed);
+    assert_eq!(node.cluster.proposed_commands().len(), proposed);
 
     let refused = apply(&node, vec![credential().into()], true).await.unwrap_err();
     assert_eq!((refused.code(), reason(&refused).as_str()), (Code::NotFound, "unknown_identity"));
@@ -174,7 +175,7 @@ async fn a_dry_run_shows_what_would_change_and_changes_nothing() {
 
 #[tokio::test]
 async fn one_malformed_resource_rejects_the_whole_file() {
-    let node = Node::start();
+    let node = TestNode::start();
     let bad: Vec<(v1::Resource, &str)> = vec![
         (v1::Target { provider: "abacus".into(), ..target() }.into(), "invalid_request"),
         (
@@ -202,7 +203,7 @@ async fn one_malformed_resource_rejects_the_whole_file() {
 
 #[tokio::test]
 async fn no_secret_is_in_any_response_command_or_record() {
-    let node = Node::start();
+    let node = TestNode::start();
     let applied = apply(&node, everything(), false).await.unwrap();
     assert_free_of_secrets(&format!("{applied:?}"));
     for kind in Kind::ALL {
@@ -220,7 +221,7 @@ async fn no_secret_is_in_any_response_command_or_record() {
             }
         }
     }
-    for (_, command) in node.cluster.proposed() {
+    for (_, command) in node.cluster.proposed_commands() {
         assert_free_of_secrets(&format!("{command:?}"));
     }
     for record in node.context.consensus.local().records() {
@@ -239,12 +240,12 @@ fn assert_free_of_secrets(text: &str) {
 
 #[tokio::test]
 async fn a_consumer_reads_what_its_subscription_covers_and_the_reading_is_recorded() {
-    let node = Node::start();
+    let node = TestNode::start();
     apply(&node, everything(), false).await.unwrap();
     let mut other = credential();
     (other.name, other.usernames) = ("billing-db".into(), vec!["billing_a".into(), "billing_b".into()]);
     apply(&node, vec![other.into()], false).await.unwrap();
-    node.issue("gate", Role::Consumer, Some("gate"), None);
+    node.issue_token("gate", Role::Consumer, Some("gate"), None);
     let get = |token: &str, name: &str| {
         let request = node.request(token, v1::GetSecretRequest { credential: name.into() });
         let admin = node.admin();
@@ -254,8 +255,8 @@ async fn a_consumer_reads_what_its_subscription_covers_and_the_reading_is_record
     let secret = get("gate", "orders-db").await.unwrap();
     assert_eq!((secret.version, secret.username.as_str(), secret.password.as_str()), (1, "orders_a", CANARY));
     assert_eq!(secret.connection["host"], "localhost");
-    let (actor, command) = node.cluster.proposed().pop().unwrap();
-    assert!(matches!(command, Command::RecordRead(_)) && actor == "gate");
+    let (actor, command) = node.cluster.proposed_commands().pop().unwrap();
+    assert!(matches!(command, Command::RecordSecretRead(_)) && actor == "gate");
     assert!(get("admin", "billing-db").await.is_ok());
 
     for (token, name) in
@@ -278,7 +279,7 @@ async fn a_consumer_reads_what_its_subscription_covers_and_the_reading_is_record
 
 #[tokio::test]
 async fn a_revocation_shows_the_receipt_status_of_every_consumer() {
-    let node = Node::start();
+    let node = TestNode::start();
     apply(&node, everything(), false).await.unwrap();
     let subject = v1::revocation_subject::Subject::Version(v1::VersionRef {
         credential: "orders-db".into(),
@@ -319,7 +320,7 @@ async fn a_revocation_shows_the_receipt_status_of_every_consumer() {
 
 #[tokio::test]
 async fn a_requester_cannot_approve_their_own_grant() {
-    let node = Node::start();
+    let node = TestNode::start();
     apply(&node, everything(), false).await.unwrap();
     let request = v1::RequestGrantRequest {
         target: "db".into(),
@@ -343,7 +344,7 @@ async fn a_requester_cannot_approve_their_own_grant() {
 
 #[tokio::test]
 async fn tokens_are_shown_once_and_stop_working_when_revoked_or_expired() {
-    let node = Node::start();
+    let node = TestNode::start();
     let issue = v1::IssueTokenRequest {
         name: "ci".into(),
         role: "auditor".into(),
@@ -376,7 +377,7 @@ async fn tokens_are_shown_once_and_stop_working_when_revoked_or_expired() {
 
 #[tokio::test]
 async fn calls_without_a_valid_token_are_refused_and_audited() {
-    let node = Node::start();
+    let node = TestNode::start();
     let refused = node.admin().get_status(Request::new(v1::GetStatusRequest {})).await.unwrap_err();
     assert_eq!((refused.code(), reason(&refused).as_str()), (Code::Unauthenticated, "unauthenticated"));
     let unknown = crate::auth::bearer_token::BearerToken::generate("admin".parse().unwrap()).to_text();
@@ -397,8 +398,8 @@ async fn calls_without_a_valid_token_are_refused_and_audited() {
 
 #[tokio::test]
 async fn status_works_without_a_leader_and_writes_do_not() {
-    let node = Node::start();
-    node.cluster.lose_leader(true);
+    let node = TestNode::start();
+    node.cluster.set_leaderless(true);
     let status =
         node.admin().get_status(node.request("auditor", v1::GetStatusRequest {})).await.unwrap().into_inner();
     assert_eq!((status.leader, status.voters), (0, 1));
@@ -409,7 +410,7 @@ async fn status_works_without_a_leader_and_writes_do_not() {
 
 #[tokio::test]
 async fn lists_continue_where_the_last_page_ended() {
-    let node = Node::start();
+    let node = TestNode::start();
     let named = |n: usize| match identity().kind {
         Some(v1::resource::Kind::Identity(row)) => v1::Identity { name: format!("i{n:03}"), ..row }.into(),
         _ => unreachable!("an identity"),
@@ -434,7 +435,7 @@ async fn lists_continue_where_the_last_page_ended() {
 
 #[tokio::test]
 async fn the_audit_log_is_followed_and_verified() {
-    let node = Node::start();
+    let node = TestNode::start();
     apply(&node, vec![identity()], false).await.unwrap();
     let request = v1::WatchAuditRequest { last: 1, follow: true, ..Default::default() };
     let mut stream = node.admin().watch_audit(node.request("auditor", request)).await.unwrap().into_inner();
@@ -457,7 +458,7 @@ async fn the_audit_log_is_followed_and_verified() {
 
 #[tokio::test]
 async fn calls_over_the_limit_are_refused_as_overloaded() {
-    let node = Node::start_with(Limits { calls: 0, ..Limits::default() });
+    let node = TestNode::start_with(ServiceLimits { max_concurrent_calls: 0, ..ServiceLimits::default() });
     let refused = apply(&node, vec![identity()], false).await.unwrap_err();
     assert_eq!((refused.code(), reason(&refused).as_str()), (Code::ResourceExhausted, "overloaded"));
 }
@@ -466,11 +467,12 @@ async fn calls_over_the_limit_are_refused_as_overloaded() {
 async fn over_the_wire_a_refusal_carries_its_code_and_what_to_do() {
     use v1::admin_service_client::AdminServiceClient;
 
-    let node = Node::start();
+    let node = TestNode::start();
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = format!("http://{}", listener.local_addr().unwrap());
     let incoming = tokio_stream::wrappers::TcpListenerStream::new(listener);
-    let router = tonic::transport::Server::builder().add_service(Service::mount(Arc::clone(&node.context)));
+    let router =
+        tonic::transport::Server::builder().add_service(AdminHandler::grpc_server(Arc::clone(&node.context)));
     tokio::spawn(router.serve_with_incoming(incoming));
     let mut client = AdminServiceClient::connect(address).await.unwrap();
 
@@ -491,7 +493,7 @@ async fn over_the_wire_a_refusal_carries_its_code_and_what_to_do() {
 
 #[tokio::test]
 async fn a_flood_of_unknown_tokens_does_not_block_valid_callers() {
-    let node = Node::start();
+    let node = TestNode::start();
     let unknown = crate::auth::bearer_token::BearerToken::generate("nobody".parse().unwrap()).to_text();
     let text = format!("Bearer {}", secrecy::ExposeSecret::expose_secret(&unknown));
     let flood = (0..2_000).map(|_| {

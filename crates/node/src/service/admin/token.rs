@@ -5,7 +5,7 @@ use std::ops::Bound;
 use api::v1;
 use model::{
     State,
-    access::token::{Role, Terms},
+    access::token::{Role, TokenTerms},
     caps,
     command::{IssueToken, RenewToken, RevokeToken},
     level::Level,
@@ -18,14 +18,14 @@ use super::page;
 use crate::{
     auth::{bearer_token::BearerToken, principal::check_principal},
     error::CallError,
-    service::call::Call,
+    service::call::ApiCall,
 };
 
 pub(super) async fn issue_token(
-    call: &Call,
+    call: &ApiCall,
     request: v1::IssueTokenRequest,
 ) -> Result<v1::IssueTokenResponse, CallError> {
-    call.note_object("token", &request.name);
+    call.record_object("token", &request.name);
     let bearer = BearerToken::generate(api::parse("name", &request.name)?);
     let principal = if request.principal.is_empty() { request.name } else { request.principal };
     check_principal(&principal)?;
@@ -37,7 +37,7 @@ pub(super) async fn issue_token(
         "" => None,
         name => Some(api::parse("identity", name)?),
     };
-    let (ttl, terms) = lifetime(call.local_state().level(), Span(request.ttl_ms), &request.reason);
+    let (ttl, terms) = token_lifetime(call.local_state().level(), Span(request.ttl_ms), &request.reason);
     let expires = ttl.map(|ttl| call.now().plus(ttl));
     let departure_warning = call.local_state().has_left(&principal).then(|| {
         format!(
@@ -66,25 +66,25 @@ pub(super) async fn issue_token(
 
 /// Returns a new token's lifetime. One above the maximum is shortened instead of refused, so that scripts that request
 /// it keep working.
-fn lifetime(level: Level, requested: Span, reason: &str) -> (Option<Span>, Terms) {
-    let longest = if reason.trim().is_empty() { caps::TOKEN_MAX } else { caps::TOKEN_EXCEPTED_MAX };
+fn token_lifetime(level: Level, requested: Span, reason: &str) -> (Option<Span>, TokenTerms) {
+    let longest = if reason.trim().is_empty() { caps::TOKEN_MAX } else { caps::TOKEN_MAX_WITH_REASON };
     match requested {
-        Span(0) if level < Level::THIRD => (None, Terms::Fixed),
-        Span(0) => (Some(caps::TOKEN_IDLE), Terms::Sliding),
-        requested => (Some(requested.min(longest)), Terms::Fixed),
+        Span(0) if level < Level::THIRD => (None, TokenTerms::Fixed),
+        Span(0) => (Some(caps::TOKEN_IDLE_TIMEOUT), TokenTerms::Sliding),
+        requested => (Some(requested.min(longest)), TokenTerms::Fixed),
     }
 }
 
 /// Extends the caller's own token when it is about to expire.
 pub(super) async fn renew_token(
-    call: &Call,
+    call: &ApiCall,
     _: v1::RenewTokenRequest,
 ) -> Result<v1::RenewTokenResponse, CallError> {
     let name = &call.caller.token;
-    call.note_object("token", name.as_str());
+    call.record_object("token", name.as_str());
     let expiry = |state: &State| state.tokens().get(name).and_then(|token| token.expires);
     let state = call.current_state().await?;
-    if state.tokens().get(name).and_then(|token| token.renewal(call.now())).is_none() {
+    if state.tokens().get(name).and_then(|token| token.renewed_expiry(call.now())).is_none() {
         return Ok(v1::RenewTokenResponse { expires_ms: expiry(&state).map_or(0, |at| at.0) });
     }
     call.propose(RenewToken { name: name.clone() }).await?;
@@ -92,20 +92,21 @@ pub(super) async fn renew_token(
 }
 
 pub(super) async fn list_tokens(
-    call: &Call,
+    call: &ApiCall,
     request: v1::ListTokensRequest,
 ) -> Result<v1::ListTokensResponse, CallError> {
     let state = call.current_state().await?;
-    let rows = state.tokens().range((page::after::<TokenName>(&request.page_token)?, Bound::Unbounded));
+    let rows =
+        state.tokens().range((page::parse_page_token::<TokenName>(&request.page_token)?, Bound::Unbounded));
     let page = page::page_or_all(rows.map(|(name, row)| (name, v1::Token::from(row))), request.page_size)?;
-    Ok(v1::ListTokensResponse { tokens: page.rows, next_page_token: page.next })
+    Ok(v1::ListTokensResponse { tokens: page.rows, next_page_token: page.next_token })
 }
 
 pub(super) async fn revoke_token(
-    call: &Call,
+    call: &ApiCall,
     request: v1::RevokeTokenRequest,
 ) -> Result<v1::RevokeTokenResponse, CallError> {
-    call.note_object("token", &request.name);
+    call.record_object("token", &request.name);
     let name = api::parse("name", &request.name)?;
     call.propose(RevokeToken { name, reason: request.reason }).await?;
     Ok(v1::RevokeTokenResponse {})

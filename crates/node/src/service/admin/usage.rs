@@ -5,20 +5,22 @@ use model::{
     caps,
     name::{IdentityName, TargetName},
     time::{Span, Time},
-    usage::{Access, RightUsage, Threshold, UsageSum},
+    usage::{AccessSource, RightUsage, UnusedThreshold, UsageSum},
 };
 
-use super::resource::unknown;
-use crate::{error::CallError, pace::aside, service::call::Call};
+use super::resource::unknown_resource;
+use crate::cooperative::run_blocking;
+use crate::error::CallError;
+use crate::service::call::ApiCall;
 
 /// The maximum number of templates and credentials in one response.
-const LISTED: usize = 100;
+const MAX_LISTED_ACCESSES: usize = 100;
 
 pub(super) async fn get_reach(
-    call: &Call,
+    call: &ApiCall,
     request: v1::GetReachRequest,
 ) -> Result<v1::GetReachResponse, CallError> {
-    call.note_object("identity", &request.name);
+    call.record_object("identity", &request.name);
     let identity: IdentityName = api::parse("name", &request.name)?;
     let window = if request.window_ms == 0 { caps::UNUSED_AFTER } else { Span(request.window_ms) };
     if window > caps::UNUSED_AFTER {
@@ -28,34 +30,35 @@ pub(super) async fn get_reach(
     }
     let state = call.current_state().await?;
     if !state.identities().contains(&identity) {
-        return Err(unknown(Kind::Identity, &request.name));
+        return Err(unknown_resource(Kind::Identity, &request.name));
     }
     let from = Time(call.now().0.saturating_sub(window.0));
-    let all = aside(|| state.accesses_of(&identity));
-    let accesses = all.iter().take(LISTED);
-    let accesses =
-        accesses.map(|(access, target)| describe(access, target, state.usage_sum(&identity, access), from));
+    let all = run_blocking(|| state.accesses_of(&identity));
+    let accesses = all.iter().take(MAX_LISTED_ACCESSES);
+    let accesses = accesses.map(|(access, target)| {
+        access_usage_to_wire(access, target, state.usage_sum(&identity, access), from)
+    });
     Ok(v1::GetReachResponse {
         accesses: accesses.collect(),
         identity: request.name,
         window_ms: window.0,
-        unlisted: all.len().saturating_sub(LISTED) as u64,
+        unlisted: all.len().saturating_sub(MAX_LISTED_ACCESSES) as u64,
     })
 }
 
 pub(super) async fn suggest_template(
-    call: &Call,
+    call: &ApiCall,
     request: v1::SuggestTemplateRequest,
 ) -> Result<v1::SuggestTemplateResponse, CallError> {
-    call.note_object("template", &request.name);
+    call.record_object("template", &request.name);
     let name = api::parse("name", &request.name)?;
-    let default = Threshold::default();
-    let threshold = Threshold {
+    let default = UnusedThreshold::default();
+    let threshold = UnusedThreshold {
         runs: if request.min_tasks == 0 { default.runs } else { request.min_tasks.into() },
         age: request.min_age_ms.map_or(default.age, Span),
     };
     let (state, now) = (call.current_state().await?, call.now());
-    let suggestion = state.suggest(&name, threshold, now)?;
+    let suggestion = state.suggest_template(&name, threshold, now)?;
     let declared = Kind::LeaseTemplate.get(&state, &request.name, now)?.unwrap_or_default();
     let narrower = v1::Resource::from(v1::LeaseTemplate::from(&suggestion.template));
     Ok(v1::SuggestTemplateResponse {
@@ -66,8 +69,13 @@ pub(super) async fn suggest_template(
     })
 }
 
-fn describe(access: &Access, target: &TargetName, sum: Option<&UsageSum>, from: Time) -> v1::AccessUsage {
-    let (kind, name) = access.parts();
+fn access_usage_to_wire(
+    access: &AccessSource,
+    target: &TargetName,
+    sum: Option<&UsageSum>,
+    from: Time,
+) -> v1::AccessUsage {
+    let (kind, name) = access.kind_and_name();
     let named = v1::AccessUsage {
         kind: kind.to_owned(),
         name: name.to_owned(),
@@ -76,8 +84,8 @@ fn describe(access: &Access, target: &TargetName, sum: Option<&UsageSum>, from: 
     };
     let Some(sum) = sum else {
         let gap = match access {
-            Access::Template(_) => "no lease has ended yet",
-            Access::Credential(_) => "its target does not report usage, or has not responded yet",
+            AccessSource::Template(_) => "no lease has ended yet",
+            AccessSource::Credential(_) => "its target does not report usage, or has not responded yet",
         };
         return v1::AccessUsage { gap: gap.to_owned(), ..named };
     };

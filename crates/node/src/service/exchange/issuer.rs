@@ -15,7 +15,7 @@ use tokio::sync::Semaphore;
 
 use super::{
     key_cache::KeyCache,
-    key_reader::{KeyReader, Source},
+    key_reader::{IssuerKeySource, KeyReader},
     key_set::KeySet,
 };
 use crate::{
@@ -25,40 +25,43 @@ use crate::{
 };
 
 /// Limits on concurrent exchanges, so that unauthenticated callers cannot starve others.
-const PEOPLE_AT_ONCE: usize = 64;
-const WORKLOADS_AT_ONCE: usize = 1_024;
+const MAX_CONCURRENT_SIGN_INS: usize = 64;
+const MAX_CONCURRENT_EXCHANGES: usize = 1_024;
 
-pub(crate) struct Issuers {
-    caches: Mutex<BTreeMap<Source, Arc<KeyCache>>>,
+pub(crate) struct IssuerRegistry {
+    caches: Mutex<BTreeMap<IssuerKeySource, Arc<KeyCache>>>,
     /// Limits concurrent sign-ins of people.
-    pub(super) exchanging: Semaphore,
-    pub(super) workloads: Semaphore,
+    pub(super) sign_in_permits: Semaphore,
+    pub(super) workload_permits: Semaphore,
 }
 
-impl Default for Issuers {
+impl Default for IssuerRegistry {
     fn default() -> Self {
         Self {
             caches: Mutex::default(),
-            exchanging: Semaphore::new(PEOPLE_AT_ONCE),
-            workloads: Semaphore::new(WORKLOADS_AT_ONCE),
+            sign_in_permits: Semaphore::new(MAX_CONCURRENT_SIGN_INS),
+            workload_permits: Semaphore::new(MAX_CONCURRENT_EXCHANGES),
         }
     }
 }
 
-impl Issuers {
-    pub(super) fn cache(&self, source: &Source) -> Arc<KeyCache> {
-        Arc::clone(self.caches().entry(source.clone()).or_default())
+impl IssuerRegistry {
+    pub(super) fn key_cache(&self, source: &IssuerKeySource) -> Arc<KeyCache> {
+        Arc::clone(self.lock_caches().entry(source.clone()).or_default())
     }
 
     /// Drops the caches of sources that are no longer declared, and returns the remaining ones.
-    pub(super) fn retain(&self, declared: &BTreeSet<Source>) -> Vec<(Source, Arc<KeyCache>)> {
-        let mut caches = self.caches();
+    pub(super) fn retain_declared(
+        &self,
+        declared: &BTreeSet<IssuerKeySource>,
+    ) -> Vec<(IssuerKeySource, Arc<KeyCache>)> {
+        let mut caches = self.lock_caches();
         // A cache that a caller holds may belong to a declaration that is newer than `declared`.
         caches.retain(|source, cache| declared.contains(source) || Arc::strong_count(cache) > 1);
         caches.iter().map(|(source, cache)| (source.clone(), Arc::clone(cache))).collect()
     }
 
-    fn caches(&self) -> MutexGuard<'_, BTreeMap<Source, Arc<KeyCache>>> {
+    fn lock_caches(&self) -> MutexGuard<'_, BTreeMap<IssuerKeySource, Arc<KeyCache>>> {
         self.caches.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -71,56 +74,61 @@ pub struct TrustedIssuer<'a> {
     pub keys: &'a str,
 }
 
-pub fn refused(reason: &str) -> CallError {
+pub fn invalid_proof(reason: &str) -> CallError {
     CallError::refused(Code::InvalidProof, format!("the proof is refused: {reason}"))
 }
 
 /// Builds the error for a temporary failure, which the caller should retry.
-pub(super) fn unavailable(reason: &str) -> CallError {
+pub(super) fn issuer_unavailable(reason: &str) -> CallError {
     CallError::refused(Code::ClusterCannot, format!("the proof cannot be checked now: {reason}"))
 }
 
 /// Checks the signature, validity period, issuer and audience.
-pub async fn verify(
+pub async fn verify_jwt(
     context: &ServiceContext,
     proof: &str,
     trusted: TrustedIssuer<'_>,
 ) -> Result<(), CallError> {
-    verify_from(context, proof, trusted, trusted.keys.is_empty().then(|| Source::discovered(trusted.issuer)))
-        .await
+    verify_jwt_with_source(
+        context,
+        proof,
+        trusted,
+        trusted.keys.is_empty().then(|| IssuerKeySource::by_discovery(trusted.issuer)),
+    )
+    .await
 }
 
-/// Like [`verify`], with the keys from `source`, or those in `trusted` if there is no source. If the issuer is a SPIFFE
+/// Like [`verify_jwt`], with the keys from `source`, or those in `trusted` if there is no source. If the issuer is a SPIFFE
 /// trust domain, the caller must check `sub`.
-pub(super) async fn verify_from(
+pub(super) async fn verify_jwt_with_source(
     context: &ServiceContext,
     proof: &str,
     trusted: TrustedIssuer<'_>,
-    source: Option<Source>,
+    source: Option<IssuerKeySource>,
 ) -> Result<(), CallError> {
-    let invalid = |error: Error| refused(&in_words(&error, trusted));
+    let invalid = |error: Error| invalid_proof(&describe_jwt_error(&error, trusted));
     let (algorithm, key_id) = decode_header(proof).map(|header| (header.alg, header.kid)).map_err(invalid)?;
     if algorithm.family() == AlgorithmFamily::Hmac {
-        return Err(refused("it is signed with a shared secret (HMAC), which is not allowed"));
+        return Err(invalid_proof("it is signed with a shared secret (HMAC), which is not allowed"));
     }
     let keys = match source {
         Some(source) => {
             let fetch = KeyReader::new(context, &source).read();
-            context.issuers.cache(&source).get(key_id.as_deref(), fetch).await?
+            context.issuers.key_cache(&source).get_or_fetch(key_id.as_deref(), fetch).await?
         }
         None => KeySet::parse(trusted.keys.as_bytes())
             .map(Arc::new)
-            .ok_or_else(|| refused("`authentication.keys` is not a JWKS"))?,
+            .ok_or_else(|| invalid_proof("`authentication.keys` is not a JWKS"))?,
     };
     let key = keys
         .find(key_id.as_deref())
-        .ok_or_else(|| refused("its signing key is not one of the issuer's keys"))?;
+        .ok_or_else(|| invalid_proof("its signing key is not one of the issuer's keys"))?;
     let key = DecodingKey::from_jwk(key).map_err(invalid)?;
-    decode::<Value>(proof, &key, &validation(algorithm, trusted)).map(drop).map_err(invalid)
+    decode::<Value>(proof, &key, &jwt_validation(algorithm, trusted)).map(drop).map_err(invalid)
 }
 
 /// Explains a JWT error to the caller.
-fn in_words(error: &Error, trusted: TrustedIssuer<'_>) -> String {
+fn describe_jwt_error(error: &Error, trusted: TrustedIssuer<'_>) -> String {
     #[expect(clippy::wildcard_enum_match_arm, reason = "the library's enum is open")]
     match error.kind() {
         ErrorKind::InvalidToken | ErrorKind::Base64(_) | ErrorKind::Json(_) | ErrorKind::Utf8(_) => {
@@ -138,7 +146,7 @@ fn in_words(error: &Error, trusted: TrustedIssuer<'_>) -> String {
     }
 }
 
-fn validation(algorithm: Algorithm, trusted: TrustedIssuer<'_>) -> Validation {
+fn jwt_validation(algorithm: Algorithm, trusted: TrustedIssuer<'_>) -> Validation {
     let mut validation = Validation::new(algorithm);
     validation.set_audience(&[trusted.audience]);
     if is_trust_domain(trusted.issuer) {

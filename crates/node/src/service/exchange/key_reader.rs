@@ -13,7 +13,7 @@ use axum::http::Method;
 use model::resource::identity::{Identity, KeySource};
 use provider_sdk::{
     NodeSettings,
-    http::{Http, Reply, guard::Reach},
+    http::{OutboundHttpClient, ParsedResponse, guard::AddressGuard},
 };
 use rustls::{
     ClientConfig, RootCertStore,
@@ -25,80 +25,82 @@ use sha2::{Digest as _, Sha256};
 use zeroize::Zeroizing;
 
 use super::{
-    issuer::{refused, unavailable},
+    issuer::{invalid_proof, issuer_unavailable},
     key_cache::KeyCache,
     key_set::KeySet,
 };
 use crate::{
-    auth::claims::{Claims, is_trust_domain, trust_domain},
-    config::Config,
+    auth::claims::{JwtClaims, is_trust_domain, trust_domain},
+    config::NodeConfig,
     error::CallError,
     service::context::ServiceContext,
 };
 
-const READ_WITHIN: Duration = Duration::from_secs(5);
+const FETCH_TIMEOUT: Duration = Duration::from_secs(5);
 const MAX_REDIRECTS: usize = 3;
 /// Maximum number of bytes read from a local file.
-const FILE_BYTES: u64 = 1 << 20;
+const MAX_FILE_BYTES: u64 = 1 << 20;
 
 /// An issuer and the location of its keys.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Source {
+pub(super) struct IssuerKeySource {
     /// An issuer's URL, or a trust domain.
     pub(super) issuer: String,
-    from: KeySource,
+    location: KeySource,
 }
 
-impl Source {
-    pub(super) fn discovered(issuer: &str) -> Self {
-        Self { issuer: issuer.to_owned(), from: KeySource::default() }
+impl IssuerKeySource {
+    pub(super) fn by_discovery(issuer: &str) -> Self {
+        Self { issuer: issuer.to_owned(), location: KeySource::default() }
     }
 
     /// Returns `None` if the declaration contains the keys or CA certificates inline.
-    pub(super) fn of(identity: &Identity) -> Option<Self> {
+    pub(super) fn for_identity(identity: &Identity) -> Option<Self> {
         let auth = identity.authentication.as_ref()?;
         let from = identity.keys_from.as_deref().cloned();
         if auth.certificate.is_empty() {
-            auth.keys.is_empty().then(|| Self { issuer: auth.issuer.clone(), from: from.unwrap_or_default() })
+            auth.keys
+                .is_empty()
+                .then(|| Self { issuer: auth.issuer.clone(), location: from.unwrap_or_default() })
         } else {
-            Some(Self { issuer: trust_domain(&auth.certificate)?.to_owned(), from: from? })
+            Some(Self { issuer: trust_domain(&auth.certificate)?.to_owned(), location: from? })
         }
     }
 
     /// Whether the endpoint's own certificate belongs to the trust domain whose bundle it serves.
     fn is_self_serving(&self) -> bool {
-        trust_domain(&self.from.spiffe_id) == Some(self.issuer.as_str())
+        trust_domain(&self.location.spiffe_id) == Some(self.issuer.as_str())
     }
 }
 
 /// The local files involved in fetching keys: those that the node may send, and those that it stores.
 #[derive(Clone)]
-pub struct NodeFiles {
+pub struct KeyFetchFiles {
     settings: NodeSettings,
     /// The directory with the latest bundle of each self-serving endpoint.
-    bundles: PathBuf,
+    bundle_dir: PathBuf,
 }
 
-impl NodeFiles {
-    pub fn new(config: &Config) -> Self {
+impl KeyFetchFiles {
+    pub fn new(config: &NodeConfig) -> Self {
         let settings = NodeSettings { store_files: config.store_files.clone(), ..NodeSettings::default() };
-        Self { settings, bundles: config.data.join("bundles") }
+        Self { settings, bundle_dir: config.data.join("bundles") }
     }
 }
 
 /// A single fetch of an issuer's keys. It owns its data, so that it can outlive the call that triggered it.
 pub(super) struct KeyReader {
-    source: Source,
-    reach: Reach,
-    files: Option<NodeFiles>,
+    source: IssuerKeySource,
+    reach: AddressGuard,
+    files: Option<KeyFetchFiles>,
     cache: Arc<KeyCache>,
 }
 
 impl KeyReader {
-    pub(super) fn new(context: &ServiceContext, source: &Source) -> Self {
+    pub(super) fn new(context: &ServiceContext, source: &IssuerKeySource) -> Self {
         let files = context.node.as_ref().map(|node| node.files.clone());
-        let cache = context.issuers.cache(source);
-        Self { source: source.clone(), reach: context.limits.reach.clone(), files, cache }
+        let cache = context.issuers.key_cache(source);
+        Self { source: source.clone(), reach: context.limits.allowed_addresses.clone(), files, cache }
     }
 
     pub(super) async fn read(self) -> Result<KeySet, CallError> {
@@ -109,32 +111,32 @@ impl KeyReader {
 
     async fn fetch(self: Arc<Self>) -> Result<KeySet, CallError> {
         let reader = Arc::clone(&self);
-        let (http, token, known_sequence, latest) = blocking(move || {
-            let (http, latest) = reader.client()?;
+        let (http, token, known_sequence, latest) = run_blocking(move || {
+            let (http, latest) = reader.build_client()?;
             let known_sequence = match &latest {
                 Some(latest) => latest.sequence(),
-                None => reader.cache.known().and_then(|keys| keys.sequence),
+                None => reader.cache.cached_keys().and_then(|keys| keys.sequence),
             };
-            Ok::<_, CallError>((http, reader.token()?, known_sequence, latest))
+            Ok::<_, CallError>((http, reader.read_token_file()?, known_sequence, latest))
         })
         .await??;
-        let reply = if self.source.from.url.is_empty() {
-            self.get(&http, &self.discover(&http).await?, None).await?
+        let reply = if self.source.location.url.is_empty() {
+            self.get(&http, &self.discover_jwks_uri(&http).await?, None).await?
         } else {
-            self.get(&http, &self.source.from.url, token.as_deref().map(|it| it.trim())).await?
+            self.get(&http, &self.source.location.url, token.as_deref().map(|it| it.trim())).await?
         };
-        let keys =
-            KeySet::parse(&reply.body).ok_or_else(|| refused("the keys of its issuer are not a JWKS"))?;
+        let keys = KeySet::parse(&reply.body)
+            .ok_or_else(|| invalid_proof("the keys of its issuer are not a JWKS"))?;
         if let Some((served, known)) =
             keys.sequence.zip(known_sequence).filter(|(served, known)| served < known)
         {
-            return Err(unavailable(&format!(
+            return Err(issuer_unavailable(&format!(
                 "its trust domain serves an outdated bundle: `spiffe_sequence` is {served}, but {known} was already seen"
             )));
         }
         if let Some(latest) = latest.filter(|_| !keys.authorities.is_empty()) {
             let (authorities, sequence) = (keys.authorities.clone(), keys.sequence);
-            if let Err(error) = blocking(move || latest.write(&authorities, sequence)).await? {
+            if let Err(error) = run_blocking(move || latest.write(&authorities, sequence)).await? {
                 tracing::error!(issuer = self.source.issuer, %error, "failed to store the bundle in the data directory");
             }
         }
@@ -142,7 +144,7 @@ impl KeyReader {
     }
 
     /// Returns the `jwks_uri` from the issuer's discovery document.
-    async fn discover(&self, http: &Http) -> Result<String, CallError> {
+    async fn discover_jwks_uri(&self, http: &OutboundHttpClient) -> Result<String, CallError> {
         #[derive(Deserialize)]
         struct Metadata {
             jwks_uri: String,
@@ -151,21 +153,26 @@ impl KeyReader {
         let metadata = self.get(http, &url, None).await?.json::<Metadata>();
         metadata
             .map(|it| it.jwks_uri)
-            .map_err(|_| refused("its issuer's discovery document has no `jwks_uri`"))
+            .map_err(|_| invalid_proof("its issuer's discovery document has no `jwks_uri`"))
     }
 
-    async fn get(&self, http: &Http, url: &str, token: Option<&str>) -> Result<Reply, CallError> {
+    async fn get(
+        &self,
+        http: &OutboundHttpClient,
+        url: &str,
+        token: Option<&str>,
+    ) -> Result<ParsedResponse, CallError> {
         let mut url = url.to_owned();
         let mut reply = self.send(http, &url, token).await?;
         // Only a bundle endpoint may redirect (SPIFFE Federation, section 5.2.1.4). Only the declared URL gets the
         // token.
         for _ in 0..MAX_REDIRECTS {
-            let Some(next) = reply.redirect_from(&url).filter(|_| is_trust_domain(&self.source.issuer))
+            let Some(next) = reply.redirect_target(&url).filter(|_| is_trust_domain(&self.source.issuer))
             else {
                 break;
             };
             if !next.starts_with("https://") {
-                return Err(refused("its bundle endpoint redirects to a URL that is not `https`"));
+                return Err(invalid_proof("its bundle endpoint redirects to a URL that is not `https`"));
             }
             reply = self.send(http, &next, None).await?;
             url = next;
@@ -173,58 +180,74 @@ impl KeyReader {
         let reason = format!("its issuer responded with status {}", reply.status.as_u16());
         match reply.status.as_u16() {
             200..=299 => Ok(reply),
-            401 | 403 => Err(refused(&format!("{reason}: see `keysFrom.tokenFile` of the identity"))),
-            408 | 429 | 500..=599 => Err(unavailable(&reason)),
-            _ => Err(refused(&format!("{reason}: check `issuer` and `keysFrom.url` of the identity"))),
+            401 | 403 => Err(invalid_proof(&format!("{reason}: see `keysFrom.tokenFile` of the identity"))),
+            408 | 429 | 500..=599 => Err(issuer_unavailable(&reason)),
+            _ => Err(invalid_proof(&format!("{reason}: check `issuer` and `keysFrom.url` of the identity"))),
         }
     }
 
-    async fn send(&self, http: &Http, url: &str, token: Option<&str>) -> Result<Reply, CallError> {
+    async fn send(
+        &self,
+        http: &OutboundHttpClient,
+        url: &str,
+        token: Option<&str>,
+    ) -> Result<ParsedResponse, CallError> {
         self.reach
             .check_url(url)
-            .map_err(|error| refused(&format!("its issuer may not be contacted: {error}")))?;
+            .map_err(|error| invalid_proof(&format!("its issuer may not be contacted: {error}")))?;
         let request = http.request(Method::GET, url);
         let request = match token {
             Some(token) => request.bearer_auth(token),
             None => request,
         };
-        http.send(request).await.map_err(|fault| unavailable(&format!("its issuer is unreachable: {fault}")))
+        http.send(request)
+            .await
+            .map_err(|fault| issuer_unavailable(&format!("its issuer is unreachable: {fault}")))
     }
 
-    fn client(&self) -> Result<(Http, Option<LatestBundle>), CallError> {
-        let KeySource { ca_file, spiffe_id, .. } = &self.source.from;
+    fn build_client(&self) -> Result<(OutboundHttpClient, Option<LatestBundle>), CallError> {
+        let KeySource { ca_file, spiffe_id, .. } = &self.source.location;
         let internal = |fault: provider_sdk::Fault| CallError::Internal(fault.message);
         if ca_file.is_empty() {
-            return Ok((Http::guarded(self.reach.clone(), READ_WITHIN).map_err(internal)?, None));
+            return Ok((
+                OutboundHttpClient::guarded(self.reach.clone(), FETCH_TIMEOUT).map_err(internal)?,
+                None,
+            ));
         }
         let declared = read_file("caFile", ca_file)?;
         let files = self.files.as_ref().filter(|_| self.source.is_self_serving());
-        let latest = files.map(|files| LatestBundle::new(&files.bundles, &self.source, &declared));
+        let latest = files.map(|files| LatestBundle::new(&files.bundle_dir, &self.source, &declared));
         let stored = latest.as_ref().and_then(LatestBundle::read);
         let config = tls_config(stored.as_deref().unwrap_or(&declared), spiffe_id)?;
-        Ok((Http::guarded_over(config, self.reach.clone(), READ_WITHIN).map_err(internal)?, latest))
+        Ok((
+            OutboundHttpClient::guarded_with_tls(config, self.reach.clone(), FETCH_TIMEOUT)
+                .map_err(internal)?,
+            latest,
+        ))
     }
 
     /// Rereads the token file each time, because Kubernetes rotates it. Only a JWT is ever sent, never a key or a token
     /// of this cluster.
-    fn token(&self) -> Result<Option<Zeroizing<String>>, CallError> {
-        let file = &self.source.from.token_file;
+    fn read_token_file(&self) -> Result<Option<Zeroizing<String>>, CallError> {
+        let file = &self.source.location.token_file;
         if file.is_empty() {
             return Ok(None);
         }
         if self.files.as_ref().is_some_and(|it| it.settings.check_store_file(Path::new(file)).is_err()) {
-            return Err(refused("`keysFrom.tokenFile` is not among the `store_files` of the node"));
+            return Err(invalid_proof("`keysFrom.tokenFile` is not among the `store_files` of the node"));
         }
         let token = Zeroizing::new(read_file("tokenFile", file)?);
         let is_one_word = token.trim().bytes().all(|byte| byte.is_ascii_graphic());
-        match Claims::read(token.trim()).filter(|_| is_one_word) {
+        match JwtClaims::parse_unverified(token.trim()).filter(|_| is_one_word) {
             Some(_) => Ok(Some(token)),
-            None => Err(refused("`keysFrom.tokenFile` does not contain a JWT, so the node does not send it")),
+            None => Err(invalid_proof(
+                "`keysFrom.tokenFile` does not contain a JWT, so the node does not send it",
+            )),
         }
     }
 }
 
-async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, CallError> {
+async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, CallError> {
     tokio::task::spawn_blocking(work).await.map_err(|panic| CallError::Internal(panic.to_string()))
 }
 
@@ -232,17 +255,18 @@ async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) 
 fn read_file(field: &str, path: &str) -> Result<String, CallError> {
     let mut text = String::new();
     let read = fs::metadata(path).and_then(|metadata| match metadata.is_file() {
-        true => File::open(path)?.take(FILE_BYTES).read_to_string(&mut text),
+        true => File::open(path)?.take(MAX_FILE_BYTES).read_to_string(&mut text),
         false => Err(io::Error::other("it is not a regular file")),
     });
-    read.map(|_| text).map_err(|error| refused(&format!("the node cannot read `keysFrom.{field}`: {error}")))
+    read.map(|_| text)
+        .map_err(|error| invalid_proof(&format!("the node cannot read `keysFrom.{field}`: {error}")))
 }
 
 fn tls_config(authorities: &str, spiffe_id: &str) -> Result<ClientConfig, CallError> {
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(CertificateDer::pem_slice_iter(authorities.as_bytes()).flatten());
     if roots.is_empty() {
-        return Err(refused("`keysFrom.caFile` contains no PEM-encoded CA certificate"));
+        return Err(invalid_proof("`keysFrom.caFile` contains no PEM-encoded CA certificate"));
     }
     if !spiffe_id.is_empty() {
         return tls::spiffe_client_config(roots, spiffe_id)
@@ -259,37 +283,40 @@ fn tls_config(authorities: &str, spiffe_id: &str) -> Result<ClientConfig, CallEr
 struct LatestBundle {
     path: PathBuf,
     /// The first line of the file: the digest of the `caFile` that this bundle replaces.
-    origin: String,
+    ca_file_digest: String,
 }
 
 impl LatestBundle {
     /// Prefix of the line before the certificates. PEM parsers skip that line.
-    const SEQUENCE: &str = "spiffe_sequence ";
+    const SEQUENCE_PREFIX: &str = "spiffe_sequence ";
 
-    fn new(folder: &Path, source: &Source, declared: &str) -> Self {
-        let KeySource { url, ca_file, spiffe_id, .. } = &source.from;
+    fn new(folder: &Path, source: &IssuerKeySource, declared: &str) -> Self {
+        let KeySource { url, ca_file, spiffe_id, .. } = &source.location;
         let name = hex::encode(Sha256::digest(format!("{spiffe_id}\n{url}\n{ca_file}")));
-        Self { path: folder.join(name + ".pem"), origin: hex::encode(Sha256::digest(declared)) + "\n" }
+        Self {
+            path: folder.join(name + ".pem"),
+            ca_file_digest: hex::encode(Sha256::digest(declared)) + "\n",
+        }
     }
 
     fn read(&self) -> Option<String> {
-        Some(fs::read_to_string(&self.path).ok()?.strip_prefix(&self.origin)?.to_owned())
+        Some(fs::read_to_string(&self.path).ok()?.strip_prefix(&self.ca_file_digest)?.to_owned())
     }
 
     fn sequence(&self) -> Option<u64> {
-        self.read()?.lines().next()?.strip_prefix(Self::SEQUENCE)?.parse().ok()
+        self.read()?.lines().next()?.strip_prefix(Self::SEQUENCE_PREFIX)?.parse().ok()
     }
 
     fn write(&self, authorities: &str, sequence: Option<u64>) -> io::Result<()> {
-        let text =
-            sequence.map(|number| format!("{}{number}\n", Self::SEQUENCE)).unwrap_or_default() + authorities;
+        let text = sequence.map(|number| format!("{}{number}\n", Self::SEQUENCE_PREFIX)).unwrap_or_default()
+            + authorities;
         if self.read().as_ref() == Some(&text) {
             return Ok(());
         }
         self.path.parent().map_or(Ok(()), fs::create_dir_all)?;
         let temporary = self.path.with_extension("new");
         let mut file = File::create(&temporary)?;
-        file.write_all([self.origin.as_str(), &text].concat().as_bytes())?;
+        file.write_all([self.ca_file_digest.as_str(), &text].concat().as_bytes())?;
         file.sync_all()?;
         fs::rename(temporary, &self.path)
     }
@@ -313,10 +340,10 @@ mod tests {
             let from = KeySource { token_file: file.display().to_string(), ..KeySource::default() };
             let settings =
                 NodeSettings { store_files: Some(vec![allowed.clone()]), ..NodeSettings::default() };
-            let files = Some(NodeFiles { settings, bundles: PathBuf::new() });
-            let source = Source { issuer: String::new(), from };
-            let reader = KeyReader { source, reach: Reach::default(), files, cache: Arc::default() };
-            reader.token().map_err(|error| error.to_string())
+            let files = Some(KeyFetchFiles { settings, bundle_dir: PathBuf::new() });
+            let source = IssuerKeySource { issuer: String::new(), location: from };
+            let reader = KeyReader { source, reach: AddressGuard::default(), files, cache: Arc::default() };
+            reader.read_token_file().map_err(|error| error.to_string())
         };
         assert_eq!(token("allowed/token", Some(JWT)).unwrap().unwrap().as_str(), JWT);
         for (name, text, expected) in [
@@ -335,8 +362,9 @@ mod tests {
     #[test]
     fn the_latest_bundle_is_used_until_the_declared_file_changes() {
         let folder = tempfile::tempdir().unwrap();
-        let latest =
-            |declared| LatestBundle::new(folder.path(), &Source::discovered("spiffe://corp"), declared);
+        let latest = |declared| {
+            LatestBundle::new(folder.path(), &IssuerKeySource::by_discovery("spiffe://corp"), declared)
+        };
         assert_eq!(latest("first").read(), None);
         latest("first").write("second", None).unwrap();
         assert_eq!(latest("first").read().as_deref(), Some("second"));

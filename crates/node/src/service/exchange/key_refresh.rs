@@ -5,62 +5,64 @@ use std::{collections::BTreeSet, error::Error, sync::Arc, time::Duration};
 
 use model::State;
 
-use super::key_reader::{KeyReader, Source};
-use crate::{pace::aside, service::context::ServiceContext};
+use super::key_reader::{IssuerKeySource, KeyReader};
+use crate::cooperative::run_blocking;
+use crate::service::context::ServiceContext;
 
-const TICK: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Runs until the node shuts down.
 pub async fn run(context: Arc<ServiceContext>) {
-    let (mut version, mut declared, mut accepted) = (None, Declared::default(), BTreeSet::new());
+    let (mut version, mut declared, mut accepted) = (None, DeclaredKeySources::default(), BTreeSet::new());
     loop {
         let state = context.consensus.local();
         let current = Some((state.identities().digest(), state.sign_ins().digest()));
         if version != current {
-            (version, declared) = (current, aside(|| Declared::of(&state)));
+            (version, declared) = (current, run_blocking(|| DeclaredKeySources::from_state(&state)));
         }
         drop(state);
         // A TLS handshake cannot wait, so bundles are fetched eagerly. JWT keys are first fetched when a token needs
         // them.
-        let bundles: Vec<_> = declared.bundles.iter().map(|it| context.issuers.cache(it)).collect();
-        for (source, cache) in context.issuers.retain(&declared.sources) {
-            if cache.is_due() {
-                cache.start(KeyReader::new(&context, &source).read());
+        let bundles: Vec<_> = declared.bundles.iter().map(|it| context.issuers.key_cache(it)).collect();
+        for (source, cache) in context.issuers.retain_declared(&declared.sources) {
+            if cache.is_refresh_due() {
+                cache.start_fetch(KeyReader::new(&context, &source).read());
             }
         }
-        let fetched = bundles.iter().filter_map(|cache| Some(cache.known()?.authorities.clone()));
+        let fetched = bundles.iter().filter_map(|cache| Some(cache.cached_keys()?.authorities.clone()));
         let authorities: BTreeSet<String> =
             fetched.chain(declared.authorities.iter().cloned()).filter(|it| !it.is_empty()).collect();
         if authorities != accepted {
-            if let Err(error) = context.tls.invite(&authorities) {
+            if let Err(error) = context.tls.set_external_authorities(&authorities) {
                 tracing::error!(error = &error as &dyn Error, "failed to load the workload CAs");
             }
             accepted = authorities;
         }
-        if context.shutdown.run_until_cancelled(tokio::time::sleep(TICK)).await.is_none() {
+        if context.shutdown.run_until_cancelled(tokio::time::sleep(POLL_INTERVAL)).await.is_none() {
             return;
         }
     }
 }
 
 #[derive(Default)]
-struct Declared {
-    sources: BTreeSet<Source>,
+struct DeclaredKeySources {
+    sources: BTreeSet<IssuerKeySource>,
     /// The sources that publish CA certificates.
-    bundles: BTreeSet<Source>,
+    bundles: BTreeSet<IssuerKeySource>,
     /// The CA certificates that are declared inline, as PEM.
     authorities: BTreeSet<String>,
 }
 
-impl Declared {
-    fn of(state: &State) -> Self {
-        let sources = state.sign_ins().values().map(|row| Source::discovered(&row.issuer)).collect();
+impl DeclaredKeySources {
+    fn from_state(state: &State) -> Self {
+        let sources =
+            state.sign_ins().values().map(|row| IssuerKeySource::by_discovery(&row.issuer)).collect();
         let mut declared = Self { sources, ..Self::default() };
         for row in state.identities().values() {
             let Some(auth) = &row.authentication else { continue };
-            declared.sources.extend(Source::of(row));
+            declared.sources.extend(IssuerKeySource::for_identity(row));
             if !auth.certificate.is_empty() {
-                declared.bundles.extend(Source::of(row));
+                declared.bundles.extend(IssuerKeySource::for_identity(row));
                 declared.authorities.insert(auth.authorities.clone());
             }
         }

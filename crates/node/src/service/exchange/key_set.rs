@@ -23,7 +23,7 @@ pub struct KeySet {
 }
 
 #[derive(Deserialize)]
-struct Document {
+struct JwksDocument {
     keys: Vec<Value>,
     spiffe_refresh_hint: Option<u64>,
     spiffe_sequence: Option<u64>,
@@ -32,8 +32,10 @@ struct Document {
 impl KeySet {
     /// Skips keys that are unreadable or meant for another use, as both specifications require.
     pub fn parse(text: &[u8]) -> Option<Self> {
-        let Document { keys, spiffe_refresh_hint, spiffe_sequence } = serde_json::from_slice(text).ok()?;
-        let authorities = keys.iter().filter(|key| key["use"] == "x509-svid").filter_map(authority).collect();
+        let JwksDocument { keys, spiffe_refresh_hint, spiffe_sequence } =
+            serde_json::from_slice(text).ok()?;
+        let authorities =
+            keys.iter().filter(|key| key["use"] == "x509-svid").filter_map(authority_pem).collect();
         let signs = |key: &Value| matches!(key["use"].as_str(), None | Some("sig" | "jwt-svid"));
         let keys =
             keys.into_iter().filter(signs).filter_map(|key| serde_json::from_value(key).ok()).collect();
@@ -56,10 +58,10 @@ impl KeySet {
     }
 }
 
-fn authority(key: &Value) -> Option<String> {
+fn authority_pem(key: &Value) -> Option<String> {
     let certificate = BASE64_STANDARD.encode(BASE64_STANDARD.decode(key["x5c"][0].as_str()?).ok()?);
     let pem = format!("-----BEGIN CERTIFICATE-----\n{certificate}\n-----END CERTIFICATE-----\n");
-    tls::verifier_of([pem.as_str()]).is_ok().then_some(pem)
+    tls::build_client_verifier([pem.as_str()]).is_ok().then_some(pem)
 }
 
 #[cfg(test)]

@@ -8,16 +8,16 @@ mod tests;
 use jsonwebtoken::dangerous::insecure_decode_claims;
 use model::{
     State,
-    access::token::{SIGNED_IN, Terms},
+    access::token::{SIGN_IN_TOKEN_PREFIX, TokenTerms},
     level::Level,
     refusal::Code,
-    resource::sign_in::{Flow, SignIn},
+    resource::sign_in::{SignIn, SignInFlow},
 };
 use serde_json::Value;
 
 use super::{
-    issuer::{TrustedIssuer, refused, verify},
-    workload::{ExchangedToken, TokenSpec, issue, subject},
+    issuer::{TrustedIssuer, invalid_proof, verify_jwt},
+    workload::{ExchangedToken, TokenSpec, describe_subject, issue_token},
 };
 use crate::{
     auth::{authenticator::ANONYMOUS, permission::Action},
@@ -35,44 +35,45 @@ pub async fn sign_in(context: &ServiceContext, proof: &str) -> Option<Result<Exc
         Err(error) => return Some(Err(error.into())),
     };
     let rows =
-        state.sign_ins().values().filter(|row| row.issuer == issuer && is_for(&claims, &row.client_id));
+        state.sign_ins().values().filter(|row| row.issuer == issuer && has_audience(&claims, &row.client_id));
     // For all other sign-ins, only the nodes ever receive ID tokens.
-    let accepts_client_token = |row: &SignIn| row.offers(Flow::Device) && row.client_secret.is_none();
+    let accepts_client_token =
+        |row: &SignIn| row.allows_flow(SignInFlow::Device) && row.client_secret.is_none();
     let row = rows.min_by_key(|row| !accepts_client_token(row))?;
     if !accepts_client_token(row) {
         let reason =
             format!("sign-in `{}` goes through the nodes: use `revolve login` or the dashboard", row.name);
-        return Some(Err(audited(context, row, refused(&reason))));
+        return Some(Err(audit_refusal(context, row, invalid_proof(&reason))));
     }
-    Some(sign_in_at(context, row, proof).await)
+    Some(sign_in_with(context, row, proof).await)
 }
 
 /// Like [`sign_in`], for an ID token of the sign-in `row`.
-pub async fn sign_in_at(
+pub async fn sign_in_with(
     context: &ServiceContext,
     row: &SignIn,
     proof: &str,
 ) -> Result<ExchangedToken, CallError> {
     let signed_in = async {
-        let Ok(_permit) = context.issuers.exchanging.try_acquire() else {
+        let Ok(_permit) = context.issuers.sign_in_permits.try_acquire() else {
             return Err(CallError::Overloaded("concurrent sign-ins"));
         };
         let trusted = TrustedIssuer { issuer: &row.issuer, audience: &row.client_id, keys: &row.keys };
-        verify(context, proof, trusted).await?;
-        let claims = insecure_decode_claims(proof).map_err(|_| refused("it is not a JWT"))?;
+        verify_jwt(context, proof, trusted).await?;
+        let claims = insecure_decode_claims(proof).map_err(|_| invalid_proof("it is not a JWT"))?;
         let state = context.shared_read.read().await?.state;
-        let spec = token_for(&state, row, &claims, subject(proof))?;
-        issue(context, format!("sign-in/{}", row.name), spec).await
+        let spec = person_token_spec(&state, row, &claims, describe_subject(proof))?;
+        issue_token(context, format!("sign-in/{}", row.name), spec).await
     };
-    signed_in.await.map_err(|error| audited(context, row, error))
+    signed_in.await.map_err(|error| audit_refusal(context, row, error))
 }
 
-fn audited(context: &ServiceContext, row: &SignIn, error: CallError) -> CallError {
-    drop(context.refuse("", ANONYMOUS, Action::SignIn, &format!("sign-in/{}", row.name), &error));
+fn audit_refusal(context: &ServiceContext, row: &SignIn, error: CallError) -> CallError {
+    drop(context.error_status("", ANONYMOUS, Action::SignIn, &format!("sign-in/{}", row.name), &error));
     error
 }
 
-fn is_for(claims: &Value, client: &str) -> bool {
+fn has_audience(claims: &Value, client: &str) -> bool {
     match &claims["aud"] {
         Value::String(one) => one == client,
         Value::Array(all) => all.iter().any(|one| one == client),
@@ -80,18 +81,23 @@ fn is_for(claims: &Value, client: &str) -> bool {
     }
 }
 
-fn token_for(state: &State, row: &SignIn, claims: &Value, reason: String) -> Result<TokenSpec, CallError> {
-    let address = claims::address(row, claims)?;
-    let account = claims::account(row, claims, address);
+fn person_token_spec(
+    state: &State,
+    row: &SignIn,
+    claims: &Value,
+    reason: String,
+) -> Result<TokenSpec, CallError> {
+    let address = claims::read_address(row, claims)?;
+    let account = claims::read_account(row, claims, address);
     let (principal, left_as) = match &account {
-        Some(account) => (state.principal_of(account), state.left_as(account)),
+        Some(account) => (state.principal_of(account), state.departure_name_of(account)),
         None => (address.to_owned(), state.has_left(address).then(|| address.to_owned())),
     };
     if let Some(name) = left_as {
-        return Err(refused(&format!("`{name}` has left; `revolve owner return` reverses that")));
+        return Err(invalid_proof(&format!("`{name}` has left; `revolve owner return` reverses that")));
     }
-    let groups = claims::groups(row, claims, &principal)?;
-    let role = row.role_of(groups.iter().copied()).ok_or_else(|| {
+    let groups = claims::read_groups(row, claims, &principal)?;
+    let role = row.role_for_groups(groups.iter().copied()).ok_or_else(|| {
         let message = format!(
             "none of the groups of `{principal}` has a role here: see `roles` of sign-in `{}`",
             row.name
@@ -99,9 +105,17 @@ fn token_for(state: &State, row: &SignIn, claims: &Value, reason: String) -> Res
         CallError::refused(Code::PermissionDenied, message)
     })?;
     let terms = if state.level() >= Level::THIRD {
-        Terms::SignedIn { account, groups: claims::kept_groups(state, row, groups) }
+        TokenTerms::SignedIn { account, groups: claims::groups_to_store(state, row, groups) }
     } else {
-        Terms::Fixed
+        TokenTerms::Fixed
     };
-    Ok(TokenSpec { beginning: SIGNED_IN, principal, role, identity: None, lasts: row.lasts, reason, terms })
+    Ok(TokenSpec {
+        name_prefix: SIGN_IN_TOKEN_PREFIX,
+        principal,
+        role,
+        identity: None,
+        ttl: row.lasts,
+        reason,
+        terms,
+    })
 }

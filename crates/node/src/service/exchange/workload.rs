@@ -1,34 +1,34 @@
 //! Exchanges a workload's JWT (from Kubernetes or a pipeline, say) or certificate for a short-lived cluster token (RFC
 //! 8693, RFC 8705), so that the workload stores no secret.
 
-pub(crate) mod at_gate;
+pub(crate) mod gate_proof;
 
 use std::{collections::BTreeMap, time::Duration};
 
 use jsonwebtoken::dangerous::insecure_decode_claims;
 use model::{
     State,
-    access::token::{EXCHANGED, Role, Terms},
+    access::token::{EXCHANGED_TOKEN_PREFIX, Role, TokenTerms},
     command::IssueToken,
     level::Level,
     name::IdentityName,
-    resource::identity::{Authentication, Identity},
+    resource::identity::{Identity, WorkloadAuthentication},
     time::Span,
 };
 use secrecy::SecretString;
 use serde_json::Value;
 use sha2::{Digest as _, Sha256};
-use tls::Chain;
+use tls::CertificateChain;
 
 use super::{
-    issuer::{TrustedIssuer, refused, verify_from},
-    key_reader::Source,
+    issuer::{TrustedIssuer, invalid_proof, verify_jwt_with_source},
+    key_reader::IssuerKeySource,
 };
 use crate::{
     auth::{
         authenticator::{ANONYMOUS, ClientAddress},
         bearer_token::BearerToken,
-        claims::Claims,
+        claims::JwtClaims,
         permission::Action,
     },
     error::CallError,
@@ -36,9 +36,9 @@ use crate::{
 };
 
 /// Maximum length of a proof's subject in the audit log.
-const SUBJECT_BYTES: usize = 200;
+const MAX_SUBJECT_BYTES: usize = 200;
 /// Maximum length of a claim quoted in a refusal.
-const SHOWN_CHARS: usize = 400;
+const MAX_QUOTED_CHARS: usize = 400;
 
 pub struct ExchangedToken {
     pub token: SecretString,
@@ -47,15 +47,15 @@ pub struct ExchangedToken {
 
 /// Restricts the identities that a proof may authenticate.
 #[derive(Clone, Copy)]
-enum Among<'a> {
+enum IdentityFilter<'a> {
     /// The identities that the caller names in the form field `field`, or all if it names none.
     Named { field: &'static str, names: &'a [String] },
     /// The identities that a gate's listener accepts.
     Listener(&'a [String]),
 }
 
-impl Among<'_> {
-    fn has(self, identity: &IdentityName) -> bool {
+impl IdentityFilter<'_> {
+    fn allows(self, identity: &IdentityName) -> bool {
         match self {
             Self::Named { names: [], .. } => true,
             Self::Named { names, .. } | Self::Listener(names) => {
@@ -65,7 +65,7 @@ impl Among<'_> {
     }
 
     /// The phrase with which a refusal says that none of these identities matched.
-    fn none(self) -> String {
+    fn no_match_phrase(self) -> String {
         match self {
             Self::Named { names: [], .. } => "no identity".to_owned(),
             Self::Named { field, .. } => format!("no identity named in `{field}`"),
@@ -74,7 +74,7 @@ impl Among<'_> {
     }
 
     /// Returns the single matching identity, `None` if there is no match, and an error if there are several.
-    fn one_of(self, matched: &[IdentityName]) -> Option<Result<IdentityName, CallError>> {
+    fn single_match(self, matched: &[IdentityName]) -> Option<Result<IdentityName, CallError>> {
         let (first, second) = match matched {
             [] => return None,
             [one] => return Some(Ok(one.clone())),
@@ -84,13 +84,13 @@ impl Among<'_> {
             Self::Named { field, .. } => format!("name one as `{field}`, or with `--identity`"),
             Self::Listener(_) => "name only one of them in `identities` of the listener".to_owned(),
         };
-        Some(Err(refused(&format!("it matches both `{first}` and `{second}`: {remedy}"))))
+        Some(Err(invalid_proof(&format!("it matches both `{first}` and `{second}`: {remedy}"))))
     }
 }
 
 /// Verifies a workload's JWT and issues a token for its identity. If `requested` is not empty, only those identities
 /// are considered.
-pub async fn exchange(
+pub async fn exchange_jwt(
     context: &ServiceContext,
     proof: &str,
     requested: &[String],
@@ -98,67 +98,85 @@ pub async fn exchange(
 ) -> Result<ExchangedToken, CallError> {
     let _permit = context
         .issuers
-        .workloads
+        .workload_permits
         .try_acquire()
         .map_err(|_| CallError::Overloaded("concurrent workload token exchanges"))?;
     let state = context.shared_read.read().await?.state;
-    let identity =
-        identify(context, &state, proof, Among::Named { field: "audience", names: requested }).await;
+    let identity = identify_by_jwt(
+        context,
+        &state,
+        proof,
+        IdentityFilter::Named { field: "audience", names: requested },
+    )
+    .await;
     let identity = identity.inspect_err(|error| audit_refusal(context, error))?;
-    issue(context, identity.to_string(), token_for(&identity, subject(proof), jwt_terms(&state, proof, from)))
-        .await
+    issue_token(
+        context,
+        identity.to_string(),
+        workload_token_spec(&identity, describe_subject(proof), jwt_terms(&state, proof, from)),
+    )
+    .await
 }
 
-/// Like [`exchange`], for the client certificate of the connection (RFC 8705).
+/// Like [`exchange_jwt`], for the client certificate of the connection (RFC 8705).
 pub async fn exchange_certificate(
     context: &ServiceContext,
-    chain: &Chain,
+    chain: &CertificateChain,
     requested: Option<&str>,
     from: Option<&ClientAddress>,
 ) -> Result<ExchangedToken, CallError> {
     let state = context.shared_read.read().await?.state;
     let requested = requested.map(str::to_owned);
-    let identity =
-        certified(context, &state, chain, Among::Named { field: "client_id", names: requested.as_slice() });
+    let identity = identify_by_certificate(
+        context,
+        &state,
+        chain,
+        IdentityFilter::Named { field: "client_id", names: requested.as_slice() },
+    );
     let identity = identity.inspect_err(|error| audit_refusal(context, error))?;
-    let info = tls::facts(&chain.leaf).map_err(|error| refused(&error.to_string()))?;
-    let terms = terms(&state, &chain.leaf, BTreeMap::new(), from);
-    issue(context, identity.to_string(), token_for(&identity, format!("certificate {}", info.serial), terms))
-        .await
+    let info = tls::parse_certificate(&chain.leaf).map_err(|error| invalid_proof(&error.to_string()))?;
+    let terms = exchange_terms(&state, &chain.leaf, BTreeMap::new(), from);
+    issue_token(
+        context,
+        identity.to_string(),
+        workload_token_spec(&identity, format!("certificate {}", info.serial), terms),
+    )
+    .await
 }
 
-fn jwt_terms(state: &State, proof: &str, from: Option<&ClientAddress>) -> Terms {
+fn jwt_terms(state: &State, proof: &str, from: Option<&ClientAddress>) -> TokenTerms {
     // Omit the signature, because an attacker can re-encode some signatures.
     let signed = proof.rsplit_once('.').map_or(proof, |(signed, _)| signed);
-    let claims = Claims::read(proof).map(|claims| claims.kept()).unwrap_or_default();
-    terms(state, signed.as_bytes(), claims, from)
+    let claims =
+        JwtClaims::parse_unverified(proof).map(|claims| claims.bindable_claims()).unwrap_or_default();
+    exchange_terms(state, signed.as_bytes(), claims, from)
 }
 
-fn terms(
+fn exchange_terms(
     state: &State,
     proof: &[u8],
     claims: BTreeMap<String, String>,
     from: Option<&ClientAddress>,
-) -> Terms {
+) -> TokenTerms {
     if state.level() < Level::THIRD {
-        return Terms::Fixed;
+        return TokenTerms::Fixed;
     }
     let from = from.map(|ClientAddress(from)| from.to_string()).unwrap_or_default();
-    Terms::Exchanged { proof: Sha256::digest(proof).into(), from, claims }
+    TokenTerms::Exchanged { proof: Sha256::digest(proof).into(), from, claims }
 }
 
 /// Audits the refusal and discards the gRPC status, because the caller gets an OAuth error.
 fn audit_refusal(context: &ServiceContext, error: &CallError) {
-    drop(context.refuse("", ANONYMOUS, Action::Lease, "", error));
+    drop(context.error_status("", ANONYMOUS, Action::Lease, "", error));
 }
 
-fn token_for(identity: &IdentityName, reason: String, terms: Terms) -> TokenSpec {
+fn workload_token_spec(identity: &IdentityName, reason: String, terms: TokenTerms) -> TokenSpec {
     TokenSpec {
-        beginning: EXCHANGED,
+        name_prefix: EXCHANGED_TOKEN_PREFIX,
         principal: identity.to_string(),
         role: Role::Workload,
         identity: Some(identity.clone()),
-        lasts: model::caps::EXCHANGED_TOKEN,
+        ttl: model::caps::EXCHANGED_TOKEN_TTL,
         reason,
         terms,
     }
@@ -166,21 +184,21 @@ fn token_for(identity: &IdentityName, reason: String, terms: Terms) -> TokenSpec
 
 pub(super) struct TokenSpec {
     /// The prefix of the token's name.
-    pub(super) beginning: &'static str,
+    pub(super) name_prefix: &'static str,
     pub(super) principal: String,
     pub(super) role: Role,
     pub(super) identity: Option<IdentityName>,
-    pub(super) lasts: Span,
+    pub(super) ttl: Span,
     pub(super) reason: String,
-    pub(super) terms: Terms,
+    pub(super) terms: TokenTerms,
 }
 
-pub(super) async fn issue(
+pub(super) async fn issue_token(
     context: &ServiceContext,
     actor: String,
     spec: TokenSpec,
 ) -> Result<ExchangedToken, CallError> {
-    let TokenSpec { beginning, principal, role, identity, lasts, reason, terms } = spec;
+    let TokenSpec { name_prefix: beginning, principal, role, identity, ttl: lasts, reason, terms } = spec;
     let expires = context.consensus.now().plus(lasts);
     let name = format!("{beginning}{:013}.{:08x}", expires.0, rand::random::<u32>());
     let bearer = BearerToken::generate(api::parse("name", &name)?);
@@ -203,29 +221,29 @@ pub(super) async fn issue(
 }
 
 /// Returns the one identity that the client certificate authenticates.
-fn certified(
+fn identify_by_certificate(
     context: &ServiceContext,
     state: &State,
-    chain: &Chain,
-    among: Among<'_>,
+    chain: &CertificateChain,
+    among: IdentityFilter<'_>,
 ) -> Result<IdentityName, CallError> {
-    let info = tls::facts(&chain.leaf).map_err(|error| refused(&error.to_string()))?;
+    let info = tls::parse_certificate(&chain.leaf).map_err(|error| invalid_proof(&error.to_string()))?;
     let now = Duration::from_millis(context.consensus.now().0);
-    let is_cluster_issued = chain.is_vouched_by(&context.tls.authorities_pem(), now);
-    let matches_certificate = |row: &Identity, auth: &Authentication| {
+    let is_cluster_issued = chain.is_issued_by(&context.tls.authorities_pem(), now);
+    let matches_certificate = |row: &Identity, auth: &WorkloadAuthentication| {
         // A valid SVID has exactly one URI.
         let matches_svid = info.uris.as_slice() == [auth.certificate.as_str()];
-        let published = || context.issuers.cache(&Source::of(row)?).known();
+        let published = || context.issuers.key_cache(&IssuerKeySource::for_identity(row)?).cached_keys();
         if row.keys_from.is_some() {
-            matches_svid && published().is_some_and(|it| chain.is_vouched_by(&it.authorities, now))
+            matches_svid && published().is_some_and(|it| chain.is_issued_by(&it.authorities, now))
         } else if auth.authorities.is_empty() {
             is_cluster_issued && auth.certificate == info.name
         } else {
-            matches_svid && chain.is_vouched_by(&auth.authorities, now)
+            matches_svid && chain.is_issued_by(&auth.authorities, now)
         }
     };
     let is_candidate = |row: &&Identity| {
-        among.has(&row.name)
+        among.allows(&row.name)
             && row
                 .authentication
                 .as_ref()
@@ -233,75 +251,95 @@ fn certified(
     };
     let matched: Vec<_> =
         state.identities().values().filter(is_candidate).map(|row| row.name.clone()).collect();
-    among.one_of(&matched).unwrap_or_else(|| {
-        let none = if matches!(among, Among::Listener(_)) { among.none() } else { "no identity".to_owned() };
-        let name = shown(info.uris.first().unwrap_or(&info.name));
-        Err(refused(&format!("{none} matches the client certificate `{name}` and its issuing CA")))
+    among.single_match(&matched).unwrap_or_else(|| {
+        let none = if matches!(among, IdentityFilter::Listener(_)) {
+            among.no_match_phrase()
+        } else {
+            "no identity".to_owned()
+        };
+        let name = sanitize_claim(info.uris.first().unwrap_or(&info.name));
+        Err(invalid_proof(&format!("{none} matches the client certificate `{name}` and its issuing CA")))
     })
 }
 
 /// Returns the one identity that the JWT authenticates.
-async fn identify(
+async fn identify_by_jwt(
     context: &ServiceContext,
     state: &State,
     proof: &str,
-    among: Among<'_>,
+    among: IdentityFilter<'_>,
 ) -> Result<IdentityName, CallError> {
     let mut matched = Vec::new();
     let mut failure = None;
-    for row in candidates(state, proof, among)? {
-        let Some(Authentication { issuer, audience, keys, .. }) = &row.authentication else { continue };
-        match verify_from(context, proof, TrustedIssuer { issuer, audience, keys }, Source::of(row)).await {
+    for row in candidate_identities(state, proof, among)? {
+        let Some(WorkloadAuthentication { issuer, audience, keys, .. }) = &row.authentication else {
+            continue;
+        };
+        match verify_jwt_with_source(
+            context,
+            proof,
+            TrustedIssuer { issuer, audience, keys },
+            IssuerKeySource::for_identity(row),
+        )
+        .await
+        {
             Ok(()) => matched.push(row.name.clone()),
             Err(error) => failure = Some(error),
         }
     }
     among
-        .one_of(&matched)
-        .unwrap_or_else(|| Err(failure.unwrap_or_else(|| refused("it matches no identity"))))
+        .single_match(&matched)
+        .unwrap_or_else(|| Err(failure.unwrap_or_else(|| invalid_proof("it matches no identity"))))
 }
 
 /// Returns the identities whose declarations match the JWT's claims. Does not verify the signature.
-fn candidates<'a>(state: &'a State, proof: &str, among: Among<'_>) -> Result<Vec<&'a Identity>, CallError> {
+fn candidate_identities<'a>(
+    state: &'a State,
+    proof: &str,
+    among: IdentityFilter<'_>,
+) -> Result<Vec<&'a Identity>, CallError> {
     if BearerToken::parse(proof).is_ok() {
-        return Err(refused(
+        return Err(invalid_proof(
             "it is a token of this cluster and needs no exchange: use `--token-file` without `--proof`",
         ));
     }
-    let claims = Claims::read(proof).ok_or_else(|| refused("it is not a JWT"))?;
+    let claims = JwtClaims::parse_unverified(proof).ok_or_else(|| invalid_proof("it is not a JWT"))?;
     let is_candidate = |row: &&Identity| {
-        row.authentication.as_ref().is_some_and(|auth| claims.is_of_issuer(auth) && claims.has_claims(auth))
-            && among.has(&row.name)
+        row.authentication
+            .as_ref()
+            .is_some_and(|auth| claims.matches_issuer(auth) && claims.matches_claims(auth))
+            && among.allows(&row.name)
     };
     let mut found: Vec<_> = state.identities().values().filter(is_candidate).collect();
     let matches_audience =
-        |row: &&Identity| row.authentication.as_ref().is_some_and(|auth| claims.is_for(auth));
+        |row: &&Identity| row.authentication.as_ref().is_some_and(|auth| claims.matches_audience(auth));
     // If no audience matches, keep all candidates, so that the refusal can name the declared audience.
     if found.iter().any(matches_audience) {
         found.retain(matches_audience);
     }
     if found.is_empty() {
-        let none = among.none();
-        let (subject, issuer) = (shown(claims.text("sub")), shown(claims.text("iss")));
+        let none = among.no_match_phrase();
+        let (subject, issuer) =
+            (sanitize_claim(claims.string_claim("sub")), sanitize_claim(claims.string_claim("iss")));
         let issuer =
             if issuer.is_empty() { "it has no `iss`".into() } else { format!("its `iss` is `{issuer}`") };
-        return Err(refused(&format!(
+        return Err(invalid_proof(&format!(
             "{none} matches its issuer and claims; its `sub` is `{subject}`, and {issuer}; `revolve identity explain` compares them"
         )));
     }
     Ok(found)
 }
 
-fn shown(text: &str) -> String {
-    text.chars().filter(|c| !c.is_control()).take(SHOWN_CHARS).collect()
+fn sanitize_claim(text: &str) -> String {
+    text.chars().filter(|c| !c.is_control()).take(MAX_QUOTED_CHARS).collect()
 }
 
 /// Describes the JWT's subject and issuer for the audit log.
-pub(super) fn subject(proof: &str) -> String {
+pub(super) fn describe_subject(proof: &str) -> String {
     let claims: Value = insecure_decode_claims(proof).unwrap_or_default();
     let text = |name: &str| claims[name].as_str().unwrap_or_default().to_owned();
     let mut subject = format!("{} of {}", text("sub"), text("iss"));
-    subject.truncate(subject.floor_char_boundary(SUBJECT_BYTES));
+    subject.truncate(subject.floor_char_boundary(MAX_SUBJECT_BYTES));
     subject.retain(|c| !c.is_control());
     subject
 }

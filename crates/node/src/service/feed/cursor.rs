@@ -3,13 +3,13 @@
 use api::v1;
 use model::{State, resource::consumer::Subscription};
 
-use super::{snapshot::snapshot, view::View};
+use super::{snapshot::build_snapshot, view::FeedView};
 use crate::{error::CallError, service::feed_batches::FeedBatches};
 
-const BATCH: usize = 128;
+const MAX_BATCH_EVENTS: usize = 128;
 
-pub(super) struct Cursor {
-    view: View,
+pub(super) struct FeedCursor {
+    view: FeedView,
     /// Every event up to this revision has been sent.
     revision: u64,
     /// The revision of the last event of this stream.
@@ -18,14 +18,14 @@ pub(super) struct Cursor {
     subscription: Option<Subscription>,
 }
 
-pub enum Next {
+pub enum FeedBatch {
     Snapshot(v1::Snapshot),
     Events(Vec<v1::Event>),
-    Nothing,
+    Empty,
 }
 
-impl Cursor {
-    pub(super) const fn new(view: View, revision: u64) -> Self {
+impl FeedCursor {
+    pub(super) const fn new(view: FeedView, revision: u64) -> Self {
         Self { view, revision, previous: 0, subscription: None }
     }
 
@@ -33,49 +33,49 @@ impl Cursor {
         self.revision
     }
 
-    /// Returns the next batch. The caller then calls [`Self::deliver`], sends the batch and calls [`Self::pass`].
-    pub(super) fn next(&mut self, state: &State) -> Result<Next, CallError> {
-        let visible = self.view.events_in(state)?;
+    /// Returns the next batch. The caller then calls [`Self::record_delivery`], sends the batch and calls [`Self::advance_to`].
+    pub(super) fn next_batch(&mut self, state: &State) -> Result<FeedBatch, CallError> {
+        let visible = self.view.visible_events(state)?;
         let subscription = visible.subscription();
         let changed = self.subscription.as_ref().is_some_and(|last| *last != subscription);
         if self.subscription.is_none() {
-            self.previous = visible.last_up_to(state, self.revision);
+            self.previous = visible.last_revision_up_to(state, self.revision);
         }
-        let needs_snapshot = changed || visible.is_behind(state, self.revision);
+        let needs_snapshot = changed || visible.needs_snapshot(state, self.revision);
         if needs_snapshot {
-            let snapshot = snapshot(state, &subscription);
+            let snapshot = build_snapshot(state, &subscription);
             self.subscription = Some(subscription);
-            return Ok(Next::Snapshot(snapshot));
+            return Ok(FeedBatch::Snapshot(snapshot));
         }
         self.subscription = Some(subscription);
         let mut events = Vec::new();
-        for event in visible.after(state, self.revision).take(BATCH) {
-            events.push(visible.show(event, self.previous));
+        for event in visible.events_after(state, self.revision).take(MAX_BATCH_EVENTS) {
+            events.push(visible.wire_event(event, self.previous));
             self.previous = event.revision;
         }
         if !events.is_empty() {
-            return Ok(Next::Events(events));
+            return Ok(FeedBatch::Events(events));
         }
         self.revision = self.revision.max(state.revision());
-        Ok(Next::Nothing)
+        Ok(FeedBatch::Empty)
     }
 
     /// Commits the delivery. Call this before sending, so that no acknowledgement arrives for an event that is recorded
     /// as never sent.
-    pub(super) async fn deliver(&self, batches: &FeedBatches, upto: u64) -> Result<(), CallError> {
-        match self.view.receiver() {
-            Some(consumer) => batches.deliver(consumer, upto).await,
+    pub(super) async fn record_delivery(&self, batches: &FeedBatches, upto: u64) -> Result<(), CallError> {
+        match self.view.delivery_consumer() {
+            Some(consumer) => batches.record_delivery(consumer, upto).await,
             None => Ok(()),
         }
     }
 
     /// Records that every event up to `revision` has been sent.
-    pub(super) const fn pass(&mut self, revision: u64) {
+    pub(super) const fn advance_to(&mut self, revision: u64) {
         self.revision = revision;
     }
 
-    /// Like [`Self::pass`], after a snapshot, which replaces all earlier events.
-    pub(super) const fn pass_snapshot(&mut self, revision: u64) {
+    /// Like [`Self::advance_to`], after a snapshot, which replaces all earlier events.
+    pub(super) const fn advance_past_snapshot(&mut self, revision: u64) {
         self.revision = revision;
         self.previous = revision;
     }

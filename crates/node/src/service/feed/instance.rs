@@ -11,33 +11,33 @@ use model::{
 };
 use tonic::Request;
 
-use super::{own_consumer, view::View};
-use crate::{error::CallError, service::call::Call};
+use super::{caller_consumer, view::FeedView};
+use crate::{error::CallError, service::call::ApiCall};
 
 /// How often an open stream checks whether its instance is due to be reported.
 const CHECK_INTERVAL: Duration = Duration::from_secs(30);
-const RETRY_PAUSE: Duration = Duration::from_secs(2);
+const RETRY_DELAY: Duration = Duration::from_secs(2);
 
 /// Returns the instance name from the request's metadata, or an empty string.
-pub(super) fn named_in<M>(request: &Request<M>) -> String {
+pub(super) fn instance_name<M>(request: &Request<M>) -> String {
     let name = request.metadata().get(api::INSTANCE).and_then(|name| name.to_str().ok());
     name.unwrap_or_default().to_owned()
 }
 
 /// Builds the report for the instance that reads a feed. Returns `None` unless the reader is a named instance.
-pub(super) fn reader_of<M>(request: &Request<M>, view: &View) -> Option<ReportInstance> {
-    let View::Own(consumer) = view else { return None };
-    let instance = Some(named_in(request)).filter(|name| !name.is_empty())?;
+pub(super) fn instance_report<M>(request: &Request<M>, view: &FeedView) -> Option<ReportInstance> {
+    let FeedView::Own(consumer) = view else { return None };
+    let instance = Some(instance_name(request)).filter(|name| !name.is_empty())?;
     let list = request.metadata().get(api::INSTANCE_CREDENTIALS).and_then(|list| list.to_str().ok());
     // Without a valid list, rotations of every credential wait for this instance, which is the safe default.
     let credentials: Option<Vec<CredentialName>> =
         list.and_then(|list| list.split(',').map(|name| name.parse().ok()).collect());
-    let credentials = credentials.filter(|it| it.len() <= caps::INSTANCE_CREDENTIALS).unwrap_or_default();
+    let credentials = credentials.filter(|it| it.len() <= caps::MAX_INSTANCE_CREDENTIALS).unwrap_or_default();
     Some(ReportInstance { consumer: consumer.clone(), instance, credentials })
 }
 
 /// Records that an instance is running, unless that was done recently.
-pub(super) async fn report(call: &Call, reader: &ReportInstance) -> Result<(), CallError> {
+pub(super) async fn report_instance(call: &ApiCall, reader: &ReportInstance) -> Result<(), CallError> {
     if !call.local_state().needs_instance_report(reader, call.now()) {
         return Ok(());
     }
@@ -46,10 +46,10 @@ pub(super) async fn report(call: &Call, reader: &ReportInstance) -> Result<(), C
 
 /// Reports an instance for as long as its stream is open. A failure must not close the stream, because it carries
 /// revocations.
-pub(super) async fn keep_reporting(call: &Call, reader: Option<ReportInstance>) -> Infallible {
+pub(super) async fn keep_reporting(call: &ApiCall, reader: Option<ReportInstance>) -> Infallible {
     let Some(reader) = reader else { return std::future::pending().await };
     loop {
-        let pause = match report(call, &reader).await {
+        let pause = match report_instance(call, &reader).await {
             Ok(()) => CHECK_INTERVAL,
             Err(error @ CallError::RefusedByModel(_)) => {
                 tracing::warn!(%error, "failed to record the instance as running");
@@ -57,19 +57,19 @@ pub(super) async fn keep_reporting(call: &Call, reader: Option<ReportInstance>) 
             }
             Err(error) => {
                 tracing::debug!(%error, "failed to report an instance; retrying");
-                RETRY_PAUSE
+                RETRY_DELAY
             }
         };
         tokio::time::sleep(pause).await;
     }
 }
 
-pub(super) async fn leave(
-    call: &Call,
+pub(super) async fn leave_instance(
+    call: &ApiCall,
     request: v1::LeaveInstanceRequest,
 ) -> Result<v1::LeaveInstanceResponse, CallError> {
-    let consumer = own_consumer(&call.caller)?;
-    call.note_object("consumer", consumer.as_str());
+    let consumer = caller_consumer(&call.caller)?;
+    call.record_object("consumer", consumer.as_str());
     // Below feature level 4 instances are not tracked, so there is nothing to remove.
     if call.current_state().await?.level() >= Level::FOURTH {
         call.propose(RemoveInstance { consumer, instance: request.instance }).await?;

@@ -19,9 +19,9 @@ pub(crate) mod webhooks;
 use std::{sync::Arc, time::Duration};
 
 use api::{FieldError, v1};
-pub(crate) use checkpoint::Checkpoints;
-pub use checkpoint::sign_list;
-use model::{access::token::Role, caps, command::Answer, name::ConsumerName, refusal::Code};
+pub(crate) use checkpoint::CheckpointCache;
+pub use checkpoint::sign_snapshot;
+use model::{access::token::Role, caps, command::ConsumerAck, name::ConsumerName, refusal::Code};
 pub use poll::PollOptions;
 pub(crate) use poll::PollResult;
 use tonic::{Request, Response, Status};
@@ -31,107 +31,116 @@ use v1::{
     instance_service_server::{InstanceService, InstanceServiceServer},
     turn_service_server::{TurnService, TurnServiceServer},
 };
-use view::View;
+use view::FeedView;
 
 use crate::{
     auth::{authenticator::Caller, permission::Action},
     error::CallError,
     service::{
-        call::Call,
+        call::ApiCall,
         context::ServiceContext,
-        stream::{self, Messages},
+        stream::{self, ResponseStream},
     },
 };
 
 /// Large enough for an acknowledgement with the maximum number of ranges.
-const REQUEST_BYTES: usize = 256 << 10;
+const MAX_REQUEST_BYTES: usize = 256 << 10;
 /// Default time between heartbeats, and its limits.
-const HEARTBEAT: Duration = Duration::from_secs(10);
+const DEFAULT_HEARTBEAT: Duration = Duration::from_secs(10);
 const HEARTBEAT_MIN: Duration = Duration::from_secs(1);
 const HEARTBEAT_MAX: Duration = Duration::from_secs(300);
 
-pub struct Service {
+pub struct FeedHandler {
     context: Arc<ServiceContext>,
 }
 
-impl Service {
+impl FeedHandler {
     pub const fn new(context: Arc<ServiceContext>) -> Self {
         Self { context }
     }
 
     #[must_use]
-    pub fn mount(context: Arc<ServiceContext>) -> FeedServiceServer<Self> {
+    pub fn grpc_server(context: Arc<ServiceContext>) -> FeedServiceServer<Self> {
         FeedServiceServer::new(Self::new(context))
-            .max_decoding_message_size(REQUEST_BYTES)
+            .max_decoding_message_size(MAX_REQUEST_BYTES)
             .max_encoding_message_size(api::MESSAGE_BYTES)
     }
 
     #[must_use]
-    pub fn mount_checkpoints(context: Arc<ServiceContext>) -> CheckpointServiceServer<Self> {
-        CheckpointServiceServer::new(Self::new(context)).max_decoding_message_size(REQUEST_BYTES)
+    pub fn checkpoint_grpc_server(context: Arc<ServiceContext>) -> CheckpointServiceServer<Self> {
+        CheckpointServiceServer::new(Self::new(context)).max_decoding_message_size(MAX_REQUEST_BYTES)
     }
 
     #[must_use]
-    pub fn mount_turns(context: Arc<ServiceContext>) -> TurnServiceServer<Self> {
-        TurnServiceServer::new(Self::new(context)).max_decoding_message_size(REQUEST_BYTES)
+    pub fn turn_grpc_server(context: Arc<ServiceContext>) -> TurnServiceServer<Self> {
+        TurnServiceServer::new(Self::new(context)).max_decoding_message_size(MAX_REQUEST_BYTES)
     }
 
     #[must_use]
-    pub fn mount_instances(context: Arc<ServiceContext>) -> InstanceServiceServer<Self> {
-        InstanceServiceServer::new(Self::new(context)).max_decoding_message_size(REQUEST_BYTES)
+    pub fn instance_grpc_server(context: Arc<ServiceContext>) -> InstanceServiceServer<Self> {
+        InstanceServiceServer::new(Self::new(context)).max_decoding_message_size(MAX_REQUEST_BYTES)
     }
 }
 
-impl Service {
+impl FeedHandler {
     /// Returns the next events to a reader that polls instead of keeping a stream open.
     pub async fn poll(&self, request: Request<PollOptions>) -> Result<PollResult, Status> {
-        let (call, view) = self.open(&request, |options| &options.watch).await?;
+        let (call, view) = self.authorize_reader(&request, |options| &options.watch).await?;
         // A long poll counts against the stream limit, not the call limit.
         let call = call.without_slot();
-        let reader = instance::reader_of(&request, &view);
+        let reader = instance::instance_report(&request, &view);
         if let Some(reader) = &reader
-            && let Err(error) = instance::report(&call, reader).await
+            && let Err(error) = instance::report_instance(&call, reader).await
         {
             tracing::warn!(%error, "failed to record the instance as running");
         }
-        poll::poll(&call, &view, request.into_inner()).await.map_err(|error| call.refuse(&error))
+        poll::poll_events(&call, &view, request.into_inner()).await.map_err(|error| call.error_status(&error))
     }
 
     /// Returns a snapshot and the subscription's digest, for a reader that has lost its position.
-    pub async fn start(&self, request: Request<PollOptions>) -> Result<(v1::Snapshot, String), Status> {
-        let (call, view) = self.open(&request, |options| &options.watch).await?;
-        poll::start(&call, &view).await.map_err(|error| call.refuse(&error))
+    pub async fn get_snapshot(
+        &self,
+        request: Request<PollOptions>,
+    ) -> Result<(v1::Snapshot, String), Status> {
+        let (call, view) = self.authorize_reader(&request, |options| &options.watch).await?;
+        poll::get_snapshot(&call, &view).await.map_err(|error| call.error_status(&error))
     }
 
-    async fn open<M>(
+    async fn authorize_reader<M>(
         &self,
         request: &Request<M>,
         watch: impl Fn(&M) -> &v1::WatchRequest + Sync,
-    ) -> Result<(Call, View), Status> {
+    ) -> Result<(ApiCall, FeedView), Status> {
         let watch = watch(request.get_ref());
-        let action =
-            |caller: &Caller| if is_own(caller, watch) { Action::WatchOwnFeed } else { Action::WatchAnyFeed };
+        let action = |caller: &Caller| {
+            if is_own_feed(caller, watch) { Action::WatchOwnFeed } else { Action::WatchAnyFeed }
+        };
         let call = self.context.authorize_as(request, Action::WatchOwnFeed, action).await?;
-        let view = view_of(&call.caller, watch).map_err(|error| call.refuse(&error))?;
+        let view = requested_view(&call.caller, watch).map_err(|error| call.error_status(&error))?;
         Ok((call, view))
     }
 }
 
 #[tonic::async_trait]
-impl FeedService for Service {
-    type WatchStream = Messages<v1::WatchResponse>;
+impl FeedService for FeedHandler {
+    type WatchStream = ResponseStream<v1::WatchResponse>;
 
     async fn watch(&self, request: Request<v1::WatchRequest>) -> Result<Response<Self::WatchStream>, Status> {
-        let (call, view) = self.open(&request, |watch| watch).await?;
-        let reader = instance::reader_of(&request, &view);
+        let (call, view) = self.authorize_reader(&request, |watch| watch).await?;
+        let reader = instance::instance_report(&request, &view);
         let request = request.into_inner();
         let heartbeat = match request.heartbeat_ms {
-            0 => HEARTBEAT,
+            0 => DEFAULT_HEARTBEAT,
             ms => Duration::from_millis(ms).clamp(HEARTBEAT_MIN, HEARTBEAT_MAX),
         };
-        stream::open(call, |call, sender| async move {
-            let events =
-                watch::follow(Arc::clone(&call), view.clone(), request.after_revision, heartbeat, sender);
+        stream::open_stream(call, |call, sender| async move {
+            let events = watch::stream_feed(
+                Arc::clone(&call),
+                view.clone(),
+                request.after_revision,
+                heartbeat,
+                sender,
+            );
             tokio::select! {
                 biased;
                 never = instance::keep_reporting(&call, reader) => match never {},
@@ -145,13 +154,13 @@ impl FeedService for Service {
         request: Request<v1::AcknowledgeRequest>,
     ) -> Result<Response<v1::AcknowledgeResponse>, Status> {
         let call = self.context.authorize(&request, Action::Acknowledge).await?;
-        let instance = instance::named_in(&request);
-        call.respond(acknowledge(&call, request.into_inner(), instance).await)
+        let instance = instance::instance_name(&request);
+        call.respond(acknowledge_events(&call, request.into_inner(), instance).await)
     }
 }
 
 #[tonic::async_trait]
-impl CheckpointService for Service {
+impl CheckpointService for FeedHandler {
     async fn get_checkpoint(
         &self,
         request: Request<v1::GetCheckpointRequest>,
@@ -161,76 +170,77 @@ impl CheckpointService for Service {
             all,
             ..Default::default()
         });
-        let (call, view) = self.open(&request, |watch| watch).await?;
-        call.respond(poll::end(&call, &view).await)
+        let (call, view) = self.authorize_reader(&request, |watch| watch).await?;
+        call.respond(poll::get_checkpoint(&call, &view).await)
     }
 }
 
 #[tonic::async_trait]
-impl TurnService for Service {
+impl TurnService for FeedHandler {
     async fn take_turn(
         &self,
         request: Request<v1::TakeTurnRequest>,
     ) -> Result<Response<v1::TakeTurnResponse>, Status> {
         let call = self.context.authorize(&request, Action::Acknowledge).await?;
-        call.respond(turn::take(&call, request.into_inner()).await)
+        call.respond(turn::take_turn(&call, request.into_inner()).await)
     }
 }
 
 #[tonic::async_trait]
-impl InstanceService for Service {
+impl InstanceService for FeedHandler {
     async fn leave(
         &self,
         request: Request<v1::LeaveInstanceRequest>,
     ) -> Result<Response<v1::LeaveInstanceResponse>, Status> {
         let call = self.context.authorize(&request, Action::Acknowledge).await?;
-        call.respond(instance::leave(&call, request.into_inner()).await)
+        call.respond(instance::leave_instance(&call, request.into_inner()).await)
     }
 }
 
 /// The token determines the consumer, so a request cannot acknowledge for another one.
-async fn acknowledge(
-    call: &Call,
+async fn acknowledge_events(
+    call: &ApiCall,
     request: v1::AcknowledgeRequest,
     instance: String,
 ) -> Result<v1::AcknowledgeResponse, CallError> {
-    let consumer = own_consumer(&call.caller)?;
-    call.note_object("consumer", consumer.as_str());
-    if request.ranges.len() > caps::ACK_RANGES {
-        let problem = format!("has {} entries; the maximum is {}", request.ranges.len(), caps::ACK_RANGES);
+    let consumer = caller_consumer(&call.caller)?;
+    call.record_object("consumer", consumer.as_str());
+    if request.ranges.len() > caps::MAX_ACK_RANGES {
+        let problem =
+            format!("has {} entries; the maximum is {}", request.ranges.len(), caps::MAX_ACK_RANGES);
         return Err(FieldError::new("ranges", problem).with_code(Code::TooLong).into());
     }
     if request.detail.len() > caps::TEXT_BYTES {
         let problem = format!("has {} bytes; the maximum is {}", request.detail.len(), caps::TEXT_BYTES);
         return Err(FieldError::new("detail", problem).with_code(Code::TooLong).into());
     }
-    let answer = Answer {
+    let answer = ConsumerAck {
         consumer,
         receipt: api::document::consumer::receipt(request.stage, request.detail)?,
         ranges: request.ranges.iter().map(|range| (range.first, range.last)).collect(),
     };
-    let enforced_up_to = call.context.batches.answer(answer, instance).await?;
+    let enforced_up_to = call.context.feed_batches.acknowledge(answer, instance).await?;
     Ok(v1::AcknowledgeResponse { enforced_up_to })
 }
 
-fn is_own(caller: &Caller, request: &v1::WatchRequest) -> bool {
+fn is_own_feed(caller: &Caller, request: &v1::WatchRequest) -> bool {
     let named = || caller.consumer.as_ref().is_some_and(|own| own.as_str() == request.consumer);
     matches!(caller.role, Role::Consumer) && !request.all && (request.consumer.is_empty() || named())
 }
 
-fn view_of(caller: &Caller, request: &v1::WatchRequest) -> Result<View, CallError> {
-    if is_own(caller, request) {
-        return Ok(View::Own(own_consumer(caller)?));
+fn requested_view(caller: &Caller, request: &v1::WatchRequest) -> Result<FeedView, CallError> {
+    if is_own_feed(caller, request) {
+        return Ok(FeedView::Own(caller_consumer(caller)?));
     }
     match (request.consumer.as_str(), request.all) {
-        ("", true) => Ok(View::Whole),
+        ("", true) => Ok(FeedView::All),
         ("", false) => Err(FieldError::new("consumer", "is required unless `all` is set").into()),
-        (name, false) => Ok(View::Observed(api::parse("consumer", name)?)),
+        (name, false) => Ok(FeedView::Observed(api::parse("consumer", name)?)),
         (_, true) => Err(FieldError::new("all", "cannot be combined with `consumer`").into()),
     }
 }
 
-pub fn own_consumer(caller: &Caller) -> Result<ConsumerName, CallError> {
+pub fn caller_consumer(caller: &Caller) -> Result<ConsumerName, CallError> {
     let unbound = || CallError::refused(Code::ConsumerBinding, "the token does not belong to a consumer");
     caller.consumer.clone().ok_or_else(unbound)
 }

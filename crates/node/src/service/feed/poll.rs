@@ -7,8 +7,8 @@ use model::{State, resource::consumer::Subscription, time::Time};
 use sha2::{Digest as _, Sha256};
 use tokio::time::Instant;
 
-use super::{snapshot, view::View, watch::check_cursor};
-use crate::{consensus::shared_read::CompleteState, error::CallError, service::call::Call};
+use super::{snapshot, view::FeedView, watch::check_cursor};
+use crate::{consensus::shared_read::LinearizedState, error::CallError, service::call::ApiCall};
 
 #[derive(Debug, Default)]
 pub struct PollOptions {
@@ -30,31 +30,35 @@ pub struct PollResult {
     pub checkpoint: String,
 }
 
-pub(super) async fn poll(call: &Call, view: &View, options: PollOptions) -> Result<PollResult, CallError> {
+pub(super) async fn poll_events(
+    call: &ApiCall,
+    view: &FeedView,
+    options: PollOptions,
+) -> Result<PollResult, CallError> {
     let context = &call.context;
     let _permit = call.stream_permit()?;
     let (after, until) = (options.watch.after_revision, Instant::now() + options.wait);
-    let mut revisions = context.batches.revisions();
+    let mut revisions = context.feed_batches.watch_revisions();
     let mut complete = context.shared_read.read().await?;
     check_cursor(after, &complete.state)?;
     loop {
         // Mark the revision as seen before reading the state, so that an event in between wakes the loop again.
         revisions.borrow_and_update();
-        let (events, up_to) = next(&complete.state, view, after, options.limit)?;
+        let (events, up_to) = events_after(&complete.state, view, after, options.limit)?;
         if !events.is_empty() || Instant::now() >= until {
-            call.caller.check_alive(&context.consensus.local(), call.now())?;
-            if let (Some(consumer), false) = (view.receiver(), events.is_empty()) {
-                context.batches.deliver(consumer, up_to).await?;
+            call.caller.check_token_valid(&context.consensus.local(), call.now())?;
+            if let (Some(consumer), false) = (view.delivery_consumer(), events.is_empty()) {
+                context.feed_batches.record_delivery(consumer, up_to).await?;
             }
-            let checkpoint = super::checkpoint::sign(&context.keys, &complete, up_to)?;
-            let subscription = digest(&view.events_in(&complete.state)?.subscription());
+            let checkpoint = super::checkpoint::sign_checkpoint(&context.keys, &complete, up_to)?;
+            let subscription = subscription_digest(&view.visible_events(&complete.state)?.subscription());
             return Ok(PollResult { events, up_to, at: complete.at, subscription, checkpoint });
         }
         tokio::select! {
             changed = revisions.changed() => {
                 changed.map_err(|_| CallError::ShuttingDown)?;
                 let state = context.consensus.local();
-                complete = CompleteState { at: state.now(), state };
+                complete = LinearizedState { at: state.now(), state };
             }
             () = tokio::time::sleep_until(until) => complete = context.shared_read.read().await?,
             () = context.shutdown.cancelled() => return Err(CallError::ShuttingDown),
@@ -63,15 +67,20 @@ pub(super) async fn poll(call: &Call, view: &View, options: PollOptions) -> Resu
 }
 
 /// Returns the events after a revision, and the revision up to which they are complete.
-fn next(state: &State, view: &View, after: u64, limit: usize) -> Result<(Vec<v1::Event>, u64), CallError> {
-    let visible = view.events_in(state)?;
-    if visible.is_behind(state, after) {
+fn events_after(
+    state: &State,
+    view: &FeedView,
+    after: u64,
+    limit: usize,
+) -> Result<(Vec<v1::Event>, u64), CallError> {
+    let visible = view.visible_events(state)?;
+    if visible.needs_snapshot(state, after) {
         return Err(CallError::HistoryGone { starts_after: state.history_starts_after() });
     }
-    let mut previous = visible.last_up_to(state, after);
+    let mut previous = visible.last_revision_up_to(state, after);
     let mut events = Vec::new();
-    for event in visible.after(state, after).take(limit) {
-        events.push(visible.show(event, previous));
+    for event in visible.events_after(state, after).take(limit) {
+        events.push(visible.wire_event(event, previous));
         previous = event.revision;
     }
     let up_to = if events.len() == limit { previous } else { state.revision().max(after) };
@@ -79,27 +88,30 @@ fn next(state: &State, view: &View, after: u64, limit: usize) -> Result<(Vec<v1:
 }
 
 /// Returns a signed checkpoint for the last revision of a stream.
-pub(super) async fn end(call: &Call, view: &View) -> Result<v1::GetCheckpointResponse, CallError> {
+pub(super) async fn get_checkpoint(
+    call: &ApiCall,
+    view: &FeedView,
+) -> Result<v1::GetCheckpointResponse, CallError> {
     let complete = call.context.shared_read.read().await?;
     let state = &complete.state;
-    let revision = view.events_in(state)?.last_up_to(state, state.revision());
-    let checkpoint = super::checkpoint::sign(&call.context.keys, &complete, revision)?;
+    let revision = view.visible_events(state)?.last_revision_up_to(state, state.revision());
+    let checkpoint = super::checkpoint::sign_checkpoint(&call.context.keys, &complete, revision)?;
     Ok(v1::GetCheckpointResponse { revision, checkpoint })
 }
 
 /// Returns a snapshot and the subscription's digest, for a reader that has lost its position.
-pub async fn start(call: &Call, view: &View) -> Result<(v1::Snapshot, String), CallError> {
+pub async fn get_snapshot(call: &ApiCall, view: &FeedView) -> Result<(v1::Snapshot, String), CallError> {
     let state = call.current_state().await?;
-    let subscription = view.events_in(&state)?.subscription();
-    let snapshot = snapshot::snapshot(&state, &subscription);
-    if let Some(consumer) = view.receiver() {
-        call.context.batches.deliver(consumer, snapshot.revision).await?;
+    let subscription = view.visible_events(&state)?.subscription();
+    let snapshot = snapshot::build_snapshot(&state, &subscription);
+    if let Some(consumer) = view.delivery_consumer() {
+        call.context.feed_batches.record_delivery(consumer, snapshot.revision).await?;
     }
-    Ok((snapshot, digest(&subscription)))
+    Ok((snapshot, subscription_digest(&subscription)))
 }
 
 /// Lets a reader detect that its subscription changed between polls.
-fn digest(subscription: &Subscription) -> String {
+fn subscription_digest(subscription: &Subscription) -> String {
     let text = format!("{subscription:?}");
     hex::encode(&Sha256::digest(text)[..8])
 }

@@ -12,7 +12,7 @@ use crate::{consensus::Consensus, error::CallError, keys::Keyring};
 
 /// Creates the first key once a consumer needs it. Rotates the key on schedule, and after a restore, because the backup
 /// may hold a key that has since been withdrawn.
-pub(super) async fn renew(
+pub(super) async fn create_or_rotate_key(
     consensus: &Arc<dyn Consensus>,
     keys: &Keyring,
     state: &State,

@@ -7,7 +7,7 @@ use model::{
 };
 
 /// Lists the subscribed versions that are valid or may become valid again. All other versions are invalid.
-pub fn snapshot(state: &State, subscription: &Subscription) -> v1::Snapshot {
+pub fn build_snapshot(state: &State, subscription: &Subscription) -> v1::Snapshot {
     let all = state.credentials();
     let covered: Vec<_> = if subscription.all || !subscription.targets.is_empty() {
         all.values().filter(|row| subscription.covers_credential(&row.name, &row.target)).collect()

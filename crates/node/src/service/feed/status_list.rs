@@ -16,20 +16,20 @@ use model::{
 use serde::Serialize;
 use sha2::{Digest as _, Sha256};
 
-use crate::{auth::authenticator::Caller, error::CallError, keys::Keyring, service::call::Call};
+use crate::{auth::authenticator::Caller, error::CallError, keys::Keyring, service::call::ApiCall};
 
 /// How long a reader may cache a list, in seconds.
-pub const TTL: u64 = 60;
+pub const CACHE_TTL_SECS: u64 = 60;
 /// How long until a list expires, in seconds.
-const GOOD_FOR: u64 = 10 * TTL;
+const LIFETIME_SECS: u64 = 10 * CACHE_TTL_SECS;
 /// How often a reader gets a new list even if nothing has changed, so that its copy does not expire.
-const RENEWED_EVERY: u64 = GOOD_FOR / 2;
+const REISSUE_INTERVAL_SECS: u64 = LIFETIME_SECS / 2;
 const MEDIA_TYPE: &str = "statuslist+jwt";
 /// Bits per version.
-const BITS: usize = 2;
+const BITS_PER_STATUS: usize = 2;
 
 #[derive(Clone, Copy)]
-enum Status {
+enum StatusListValue {
     Valid = 0,
     /// Permanently invalid.
     Invalid = 1,
@@ -38,16 +38,16 @@ enum Status {
 }
 
 #[derive(Serialize)]
-struct Claims<'a> {
+struct StatusListClaims<'a> {
     sub: &'a str,
     iat: u64,
     exp: u64,
     ttl: u64,
-    status_list: List,
+    status_list: EncodedStatusList,
 }
 
 #[derive(Serialize)]
-struct List {
+struct EncodedStatusList {
     bits: usize,
     lst: String,
 }
@@ -61,8 +61,8 @@ pub struct StatusList {
 }
 
 /// Builds a credential's list. `uri` is the address at which it was requested.
-pub async fn read(call: &Call, name: &str, uri: String) -> Result<StatusList, CallError> {
-    call.note_object("credential", name);
+pub async fn build_status_list(call: &ApiCall, name: &str, uri: String) -> Result<StatusList, CallError> {
+    call.record_object("credential", name);
     let name: CredentialName = api::parse("credential", name)?;
     let state = call.current_state().await?;
     let is_known = state.versions_of(&name).next().is_some() && may_read(&state, &call.caller, &name);
@@ -71,17 +71,19 @@ pub async fn read(call: &Call, name: &str, uri: String) -> Result<StatusList, Ca
         return Err(CallError::refused(Code::UnknownCredential, message));
     }
     let at = call.now();
-    let packed = pack(state.versions_of(&name).map(|version| (version.number, status(&state, version))));
+    let packed = pack_statuses(
+        state.versions_of(&name).map(|version| (version.number, version_status(&state, version))),
+    );
     let mut hash = Sha256::new();
     hash.update(uri.as_bytes());
-    hash.update((at.0 / 1_000 / RENEWED_EVERY).to_be_bytes());
+    hash.update((at.0 / 1_000 / REISSUE_INTERVAL_SECS).to_be_bytes());
     hash.update(&packed);
     let tag = hex::encode(&hash.finalize()[..8]);
     Ok(StatusList { tag, uri, packed, at })
 }
 
 /// The credentials whose lists the caller may read.
-pub async fn names(call: &Call) -> Result<Vec<CredentialName>, CallError> {
+pub async fn readable_credentials(call: &ApiCall) -> Result<Vec<CredentialName>, CallError> {
     let state = call.current_state().await?;
     let names = state.credentials().iter().map(|(name, _)| name);
     Ok(names.filter(|name| may_read(&state, &call.caller, name)).cloned().collect())
@@ -91,12 +93,12 @@ impl StatusList {
     pub fn sign(&self, keys: &Keyring, state: &State) -> Result<String, CallError> {
         let iat = self.at.0 / 1_000;
         let lst = compress(&self.packed).map_err(|error| CallError::Internal(error.to_string()))?;
-        let claims = Claims {
+        let claims = StatusListClaims {
             sub: &self.uri,
             iat,
-            exp: iat + GOOD_FOR,
-            ttl: TTL,
-            status_list: List { bits: BITS, lst },
+            exp: iat + LIFETIME_SECS,
+            ttl: CACHE_TTL_SECS,
+            status_list: EncodedStatusList { bits: BITS_PER_STATUS, lst },
         };
         Ok(keys.sign(state, MEDIA_TYPE, &claims)?)
     }
@@ -112,33 +114,34 @@ fn may_read(state: &State, caller: &Caller, name: &CredentialName) -> bool {
     state.credentials().get(name).is_none_or(|row| covers(&row.target))
 }
 
-fn status(state: &State, version: &Version) -> Status {
+fn version_status(state: &State, version: &Version) -> StatusListValue {
     match version.state {
-        VersionState::Prepared => Status::Suspended,
+        VersionState::Prepared => StatusListValue::Suspended,
         VersionState::Active | VersionState::Tainted
             if state.is_held(&version.credential, version.number) =>
         {
-            Status::Suspended
+            StatusListValue::Suspended
         }
-        VersionState::Active | VersionState::Tainted => Status::Valid,
-        VersionState::Revoked | VersionState::Destroyed => Status::Invalid,
+        VersionState::Active | VersionState::Tainted => StatusListValue::Valid,
+        VersionState::Revoked | VersionState::Destroyed => StatusListValue::Invalid,
     }
 }
 
 /// Packs statuses starting at the lowest bits of the first byte. Missing version numbers are marked invalid.
-fn pack(statuses: impl Iterator<Item = (u32, Status)>) -> Vec<u8> {
-    let per_byte = 8 / BITS;
+fn pack_statuses(statuses: impl Iterator<Item = (u32, StatusListValue)>) -> Vec<u8> {
+    let per_byte = 8 / BITS_PER_STATUS;
     let mut packed: Vec<u8> = Vec::new();
     let mut next_index = 0;
     for (number, status) in statuses {
         let index = usize::try_from(number).unwrap_or(usize::MAX);
-        for (index, status) in (next_index..index).map(|gap| (gap, Status::Invalid)).chain([(index, status)])
+        for (index, status) in
+            (next_index..index).map(|gap| (gap, StatusListValue::Invalid)).chain([(index, status)])
         {
             if index / per_byte == packed.len() {
                 packed.push(0);
             }
             if let Some(byte) = packed.last_mut() {
-                *byte |= (status as u8) << (index % per_byte * BITS);
+                *byte |= (status as u8) << (index % per_byte * BITS_PER_STATUS);
             }
         }
         next_index = index + 1;
@@ -158,12 +161,13 @@ mod tests {
 
     #[test]
     fn the_list_is_packed_and_compressed_as_the_example_of_the_draft() {
-        use Status::{Invalid, Suspended, Valid};
+        use StatusListValue::{Invalid, Suspended, Valid};
         // The draft's statuses are 1, 2, 0, 3, 0, 1, 0, 1, 1, 2, 3, 3. Revolve never uses status 3.
-        let packed = pack((0..).zip([Invalid, Suspended, Valid, Valid, Valid, Invalid, Valid, Invalid]));
+        let packed =
+            pack_statuses((0..).zip([Invalid, Suspended, Valid, Valid, Valid, Invalid, Valid, Invalid]));
         assert_eq!(packed, [0b0000_1001, 0b0100_0100]);
         assert_eq!(
-            pack([(1, Valid), (4, Suspended)].into_iter()),
+            pack_statuses([(1, Valid), (4, Suspended)].into_iter()),
             [0b0101_0001, 0b0000_0010],
             "the rest is invalid"
         );

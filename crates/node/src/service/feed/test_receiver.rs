@@ -7,7 +7,7 @@ use std::{
 };
 
 use model::{State, resource::consumer::Consumer};
-use provider_sdk::http::guard::Reach;
+use provider_sdk::http::guard::AddressGuard;
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     net::{TcpListener, TcpStream},
@@ -15,23 +15,23 @@ use tokio::{
     time::timeout,
 };
 
-use crate::{service::limits::Limits, testing::Node};
+use crate::{service::limits::ServiceLimits, testing::TestNode};
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Debug)]
-pub struct Posted {
+pub struct ReceivedRequest {
     pub headers: BTreeMap<String, String>,
     pub body: String,
 }
 
-pub struct Receiver {
+pub struct TestReceiver {
     pub url: String,
-    posted: watch::Receiver<Vec<Posted>>,
+    posted: watch::Receiver<Vec<ReceivedRequest>>,
     answers: Arc<Mutex<Vec<(u16, &'static str)>>>,
 }
 
-impl Receiver {
+impl TestReceiver {
     pub async fn start(status: u16, body: &'static str) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}/hook", listener.local_addr().unwrap());
@@ -40,7 +40,7 @@ impl Receiver {
         let script = Arc::clone(&answers);
         tokio::spawn(async move {
             while let Ok((mut stream, _)) = listener.accept().await {
-                let Some(request) = read(&mut stream).await else { continue };
+                let Some(request) = read_request(&mut stream).await else { continue };
                 let (status, body) = {
                     let mut script = script.lock().unwrap();
                     if script.len() > 1 { script.remove(0) } else { script[0] }
@@ -56,14 +56,14 @@ impl Receiver {
     }
 
     /// Sends these responses in order, then repeats the last one.
-    pub fn answer_with(&self, answers: &[(u16, &'static str)]) {
+    pub fn respond_with(&self, answers: &[(u16, &'static str)]) {
         *self.answers.lock().unwrap() = answers.to_vec();
     }
 
     /// Waits for at least `count` requests, and returns all received so far.
-    pub async fn posted(&self, count: usize) -> Vec<Posted> {
+    pub async fn wait_for_requests(&self, count: usize) -> Vec<ReceivedRequest> {
         let mut posted = self.posted.clone();
-        let arrived = timeout(PATIENCE, posted.wait_for(|all| all.len() >= count)).await.is_ok();
+        let arrived = timeout(TIMEOUT, posted.wait_for(|all| all.len() >= count)).await.is_ok();
         let all = self.posted.borrow().clone();
         assert!(arrived, "expected {count} requests, got {all:?}");
         all
@@ -71,13 +71,13 @@ impl Receiver {
 }
 
 /// A node that may post to localhost.
-pub fn posting_node() -> Node {
-    let reach = Reach::new(vec!["127.0.0.0/8".parse().unwrap()]);
-    Node::start_with(Limits { reach, ..Limits::default() })
+pub fn posting_node() -> TestNode {
+    let reach = AddressGuard::new(vec!["127.0.0.0/8".parse().unwrap()]);
+    TestNode::start_with(ServiceLimits { allowed_addresses: reach, ..ServiceLimits::default() })
 }
 
 /// Waits until the state satisfies `condition`.
-pub(crate) async fn state(node: &Node, condition: impl Fn(&State) -> bool) -> Arc<State> {
+pub(crate) async fn wait_for_state(node: &TestNode, condition: impl Fn(&State) -> bool) -> Arc<State> {
     let mut changes = node.context.consensus.watch();
     let waiting = async {
         loop {
@@ -89,16 +89,16 @@ pub(crate) async fn state(node: &Node, condition: impl Fn(&State) -> bool) -> Ar
             changes.changed().await.unwrap();
         }
     };
-    timeout(PATIENCE, waiting).await.unwrap()
+    timeout(TIMEOUT, waiting).await.unwrap()
 }
 
 /// Waits until the only consumer satisfies `condition`.
-pub async fn row(node: &Node, condition: impl Fn(&Consumer) -> bool) -> Consumer {
-    let state = state(node, |state| state.consumers().values().any(&condition)).await;
+pub async fn wait_for_consumer(node: &TestNode, condition: impl Fn(&Consumer) -> bool) -> Consumer {
+    let state = wait_for_state(node, |state| state.consumers().values().any(&condition)).await;
     state.consumers().values().next().unwrap().clone()
 }
 
-async fn read(stream: &mut TcpStream) -> Option<Posted> {
+async fn read_request(stream: &mut TcpStream) -> Option<ReceivedRequest> {
     let mut bytes = Vec::new();
     loop {
         stream.read_buf(&mut bytes).await.ok().filter(|read| *read > 0)?;
@@ -108,7 +108,7 @@ async fn read(stream: &mut TcpStream) -> Option<Posted> {
         let headers: BTreeMap<_, _> =
             headers.map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
         if headers["content-length"] == body.len().to_string() {
-            return Some(Posted { headers, body: body.to_owned() });
+            return Some(ReceivedRequest { headers, body: body.to_owned() });
         }
     }
 }

@@ -6,8 +6,8 @@ use api::v1;
 use futures::StreamExt as _;
 use model::{
     access::token::Role,
-    command::{Command, PutConsumer, PutCredential, PutIdentity, PutTarget, Revoke},
-    feed::event::{ReasonCode, Subject},
+    command::{Command, CreateRevocation, PutConsumer, PutCredential, PutIdentity, PutTarget},
+    feed::event::{ReasonCode, RevocationSubject},
     resource::{
         consumer::{Channel, Subscription},
         credential::Strategy,
@@ -23,17 +23,17 @@ use v1::{
 };
 
 use super::*;
-use crate::{service::limits::Limits, testing::Node};
+use crate::{service::limits::ServiceLimits, testing::TestNode};
 
 const PATIENCE: Duration = Duration::from_secs(60);
 
 /// A node with two credentials, a consumer `gate` of the first one, and a consumer `all` of both.
-fn node() -> Node {
-    node_with(Limits::default())
+fn node() -> TestNode {
+    node_with(ServiceLimits::default())
 }
 
-fn node_with(limits: Limits) -> Node {
-    let node = Node::start_with(limits);
+fn node_with(limits: ServiceLimits) -> TestNode {
+    let node = TestNode::start_with(limits);
     let put = |command: Command| node.cluster.apply("test", command).unwrap();
     put(PutIdentity {
         name: "orders".parse().unwrap(),
@@ -72,7 +72,7 @@ fn node_with(limits: Limits) -> Node {
             stores: vec![],
             workloads: vec![],
             shared: None,
-            adopt: Some(model::command::Adopt { username: name.into(), version: 1, sealed }),
+            adopt: Some(model::command::AdoptedSecret { username: name.into(), version: 1, sealed }),
             unrotated: None,
             settings: Default::default(),
         }
@@ -87,7 +87,7 @@ fn node_with(limits: Limits) -> Node {
     node
 }
 
-fn register(node: &Node, name: &str, subscription: Subscription) {
+fn register(node: &TestNode, name: &str, subscription: Subscription) {
     let command = PutConsumer {
         name: name.parse().unwrap(),
         owner: "x".into(),
@@ -101,22 +101,26 @@ fn register(node: &Node, name: &str, subscription: Subscription) {
     };
     node.cluster.apply("test", command.into()).unwrap();
     if !node.context.consensus.local().tokens().contains(&name.parse().unwrap()) {
-        node.issue(name, Role::Consumer, Some(name), None);
+        node.issue_token(name, Role::Consumer, Some(name), None);
     }
 }
 
 /// Two events about `credential`.
-fn hold_and_lift(node: &Node, credential: &str) {
-    let subject = Subject::Version(credential.parse().unwrap(), 1);
-    let revoke =
-        Revoke { subject, code: ReasonCode::Hold, reason: "drill".into(), ack_within: Span::minutes(1) };
+fn hold_and_lift(node: &TestNode, credential: &str) {
+    let subject = RevocationSubject::Version(credential.parse().unwrap(), 1);
+    let revoke = CreateRevocation {
+        subject,
+        code: ReasonCode::Hold,
+        reason: "drill".into(),
+        ack_within: Span::minutes(1),
+    };
     let held = node.cluster.apply("test", revoke.into()).unwrap();
     let model::outcome::CommandEffect::Revoked { id, .. } = held else { panic!("{held:?}") };
     let lift = model::command::LiftRevocation { id, reason: "over".into() };
     node.cluster.apply("test", lift.into()).unwrap();
 }
 
-async fn watch(node: &Node, token: &str, request: v1::WatchRequest) -> Messages<v1::WatchResponse> {
+async fn watch(node: &TestNode, token: &str, request: v1::WatchRequest) -> ResponseStream<v1::WatchResponse> {
     node.feed().watch(node.request(token, request)).await.unwrap().into_inner()
 }
 
@@ -124,12 +128,12 @@ fn from(after_revision: u64) -> v1::WatchRequest {
     v1::WatchRequest { after_revision, ..Default::default() }
 }
 
-async fn next(stream: &mut Messages<v1::WatchResponse>) -> Result<Message, Status> {
+async fn next(stream: &mut ResponseStream<v1::WatchResponse>) -> Result<Message, Status> {
     let next = tokio::time::timeout(PATIENCE, stream.next()).await.expect("a message arrives in time");
     next.expect("the stream is still open").map(|response| response.message.unwrap())
 }
 
-async fn next_event(stream: &mut Messages<v1::WatchResponse>) -> v1::Event {
+async fn next_event(stream: &mut ResponseStream<v1::WatchResponse>) -> v1::Event {
     loop {
         match next(stream).await.unwrap() {
             Message::Event(event) => return event,
@@ -140,7 +144,7 @@ async fn next_event(stream: &mut Messages<v1::WatchResponse>) -> v1::Event {
 }
 
 async fn answer(
-    node: &Node,
+    node: &TestNode,
     token: &str,
     stage: v1::ReceiptStage,
     ranges: &[(u64, u64)],
@@ -218,7 +222,7 @@ async fn watching_another_consumer_needs_the_right_role_and_is_not_a_delivery() 
 async fn a_consumer_behind_the_kept_history_is_given_a_snapshot_then_the_tail() {
     let node = node();
     hold_and_lift(&node, "first");
-    for _ in 0..model::caps::FEED_EVENTS / 2 + 1 {
+    for _ in 0..model::caps::MAX_FEED_EVENTS / 2 + 1 {
         hold_and_lift(&node, "second");
     }
     assert!(node.context.consensus.local().history_starts_after() > 2);
@@ -262,12 +266,13 @@ async fn a_cursor_from_another_cluster_is_refused() {
 
 #[tokio::test]
 async fn a_stalled_reader_is_disconnected() {
-    let node = node_with(Limits { send_timeout: Duration::from_millis(50), ..Limits::default() });
+    let node =
+        node_with(ServiceLimits { send_timeout: Duration::from_millis(50), ..ServiceLimits::default() });
     for _ in 0..100 {
         hold_and_lift(&node, "first");
     }
     let stream = watch(&node, "gate", from(0)).await;
-    while node.context.streams.open() > 0 {
+    while node.context.stream_limit.open_count() > 0 {
         tokio::task::yield_now().await;
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
@@ -279,7 +284,8 @@ async fn a_stalled_reader_is_disconnected() {
 
 #[tokio::test]
 async fn acknowledgements_share_one_log_entry_and_are_refused_individually() {
-    let node = node_with(Limits { feed_linger: Duration::from_millis(50), ..Limits::default() });
+    let node =
+        node_with(ServiceLimits { feed_linger: Duration::from_millis(50), ..ServiceLimits::default() });
     hold_and_lift(&node, "first");
     let names: Vec<_> = (0..20).map(|n| format!("c{n}")).collect();
     for name in &names {
@@ -287,7 +293,7 @@ async fn acknowledgements_share_one_log_entry_and_are_refused_individually() {
     }
     hold_and_lift(&node, "first");
     for name in &names {
-        node.context.batches.deliver(&name.parse().unwrap(), 4).await.unwrap();
+        node.context.feed_batches.record_delivery(&name.parse().unwrap(), 4).await.unwrap();
     }
     let before = entries(&node);
     let answers = names.iter().enumerate().map(|(n, name)| {
@@ -306,14 +312,19 @@ async fn acknowledgements_share_one_log_entry_and_are_refused_individually() {
     assert_eq!(refused.as_deref(), Some("unknown_revision"), "the refused acknowledgement is audited");
 }
 
-fn entries(node: &Node) -> usize {
-    node.cluster.proposed().iter().filter(|(_, command)| matches!(command, Command::Acknowledge(_))).count()
+fn entries(node: &TestNode) -> usize {
+    node.cluster
+        .proposed_commands()
+        .iter()
+        .filter(|(_, command)| matches!(command, Command::AcknowledgeEvents(_)))
+        .count()
 }
 
 #[tokio::test]
 async fn deliveries_of_many_streams_go_into_few_entries() {
     // Long enough for all streams to wake within it on a busy host.
-    let node = node_with(Limits { feed_linger: Duration::from_millis(500), ..Limits::default() });
+    let node =
+        node_with(ServiceLimits { feed_linger: Duration::from_millis(500), ..ServiceLimits::default() });
     let names: Vec<_> = (0..50).map(|n| format!("c{n}")).collect();
     let mut streams = Vec::new();
     for name in &names {
@@ -329,8 +340,12 @@ async fn deliveries_of_many_streams_go_into_few_entries() {
     for stream in &mut streams {
         next_event(stream).await;
     }
-    let deliveries =
-        node.cluster.proposed().iter().filter(|(_, command)| matches!(command, Command::Deliver(_))).count();
+    let deliveries = node
+        .cluster
+        .proposed_commands()
+        .iter()
+        .filter(|(_, command)| matches!(command, Command::RecordDelivery(_)))
+        .count();
     assert!(deliveries <= 4, "{deliveries} entries for 50 streams");
 }
 
@@ -363,7 +378,7 @@ async fn a_stream_ends_with_its_token_and_with_the_node() {
     assert_eq!(reason(&next(&mut stream).await.unwrap_err()), "token_dead");
 
     let expires = Some(node.context.consensus.now().plus(Span::hours(1)));
-    node.issue("late", Role::Consumer, Some("gate"), expires);
+    node.issue_token("late", Role::Consumer, Some("gate"), expires);
     let mut stream = watch(&node, "late", from(0)).await;
     assert!(next(&mut stream).await.is_ok());
     node.cluster.advance(Span::hours(2));
@@ -373,14 +388,14 @@ async fn a_stream_ends_with_its_token_and_with_the_node() {
     assert!(next(&mut stream).await.is_ok());
     node.shutdown.cancel();
     assert_eq!(reason(&next(&mut stream).await.unwrap_err()), "shutting_down");
-    while node.context.streams.open() > 0 {
+    while node.context.stream_limit.open_count() > 0 {
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }
 
 #[tokio::test]
 async fn one_token_cannot_take_all_streams() {
-    let node = node_with(Limits { streams_per_token: 2, ..Limits::default() });
+    let node = node_with(ServiceLimits { streams_per_token: 2, ..ServiceLimits::default() });
     let _open = [watch(&node, "gate", from(0)).await, watch(&node, "gate", from(0)).await];
     let refused = node.feed().watch(node.request("gate", from(0))).await.err().unwrap();
     assert_eq!((refused.code(), reason(&refused).as_str()), (Code::ResourceExhausted, "overloaded"));

@@ -14,33 +14,33 @@ use model::{
 use crate::error::CallError;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum View {
+pub enum FeedView {
     /// The caller's own consumer. Sent events count as delivered.
     Own(ConsumerName),
     /// A consumer to which this node pushes events. Sent events count as delivered.
-    Kept(ConsumerName),
+    Pushed(ConsumerName),
     /// Another consumer's stream. Sent events do not count as delivered.
     Observed(ConsumerName),
-    Whole,
+    All,
 }
 
 pub enum VisibleEvents<'a> {
     Stream(&'a Consumer),
     /// The state tracks what this consumer has received, and so whether it needs a snapshot.
-    Kept(&'a Consumer),
-    Whole,
+    Tracked(&'a Consumer),
+    All,
 }
 
-impl View {
+impl FeedView {
     /// The consumer to whom events are delivered.
-    pub(super) const fn receiver(&self) -> Option<&ConsumerName> {
+    pub(super) const fn delivery_consumer(&self) -> Option<&ConsumerName> {
         match self {
-            Self::Own(name) | Self::Kept(name) => Some(name),
-            Self::Observed(_) | Self::Whole => None,
+            Self::Own(name) | Self::Pushed(name) => Some(name),
+            Self::Observed(_) | Self::All => None,
         }
     }
 
-    pub(super) fn events_in<'a>(&self, state: &'a State) -> Result<VisibleEvents<'a>, CallError> {
+    pub(super) fn visible_events<'a>(&self, state: &'a State) -> Result<VisibleEvents<'a>, CallError> {
         let consumer = |name| {
             let unknown =
                 || CallError::refused(Code::UnknownConsumer, format!("there is no consumer `{name}`"));
@@ -48,8 +48,8 @@ impl View {
         };
         match self {
             Self::Own(name) | Self::Observed(name) => consumer(name).map(VisibleEvents::Stream),
-            Self::Kept(name) => consumer(name).map(VisibleEvents::Kept),
-            Self::Whole => Ok(VisibleEvents::Whole),
+            Self::Pushed(name) => consumer(name).map(VisibleEvents::Tracked),
+            Self::All => Ok(VisibleEvents::All),
         }
     }
 }
@@ -57,58 +57,58 @@ impl View {
 impl VisibleEvents<'_> {
     pub fn subscription(&self) -> Subscription {
         match self {
-            Self::Stream(consumer) | Self::Kept(consumer) => consumer.subscription.clone(),
-            Self::Whole => Subscription { all: true, ..Subscription::default() },
+            Self::Stream(consumer) | Self::Tracked(consumer) => consumer.subscription.clone(),
+            Self::All => Subscription { all: true, ..Subscription::default() },
         }
     }
 
     /// Converts an event to its wire format, with the deadline that applies to this reader.
-    pub fn show(&self, event: &Event, previous: u64) -> v1::Event {
+    pub fn wire_event(&self, event: &Event, previous: u64) -> v1::Event {
         let wire = to_wire(event, previous);
         match self {
-            Self::Stream(consumer) | Self::Kept(consumer) => {
+            Self::Stream(consumer) | Self::Tracked(consumer) => {
                 v1::Event { deadline_ms: consumer.deadline(event).0, ..wire }
             }
-            Self::Whole => wire,
+            Self::All => wire,
         }
     }
 
-    pub fn after<'a>(&'a self, state: &'a State, cursor: u64) -> impl Iterator<Item = &'a Event> {
+    pub fn events_after<'a>(&'a self, state: &'a State, cursor: u64) -> impl Iterator<Item = &'a Event> {
         let rest = state.events().range((Bound::Excluded(cursor), Bound::Unbounded));
         rest.map(|(_, event)| event).filter(|event| self.includes(event))
     }
 
     /// Returns the revision of the last event up to `cursor`, or 0 if there is none. If that event may have been pruned
     /// from the history, returns the highest revision that it could have.
-    pub fn last_up_to(&self, state: &State, cursor: u64) -> u64 {
+    pub fn last_revision_up_to(&self, state: &State, cursor: u64) -> u64 {
         let starts_after = state.history_starts_after();
-        let pruned = if self.since() < starts_after { cursor.min(starts_after) } else { 0 };
+        let pruned = if self.start_revision() < starts_after { cursor.min(starts_after) } else { 0 };
         let retained = state.events().range(..=cursor).rev().map(|(_, event)| event);
         retained.filter(|event| self.includes(event)).map(|event| event.revision).next().unwrap_or(pruned)
     }
 
     /// Whether events after `cursor` may have been pruned from the history.
-    pub(super) fn is_behind(&self, state: &State, cursor: u64) -> bool {
-        if let Self::Kept(consumer) = self {
+    pub(super) fn needs_snapshot(&self, state: &State, cursor: u64) -> bool {
+        if let Self::Tracked(consumer) = self {
             return consumer.needs_snapshot;
         }
         // A reader that starts from zero gets a snapshot, even if none of the pruned events concerned it.
-        let position = if cursor > 0 { cursor.max(self.since()) } else { 0 };
+        let position = if cursor > 0 { cursor.max(self.start_revision()) } else { 0 };
         position < state.history_starts_after()
     }
 
     /// Events up to this revision are not part of the stream.
-    const fn since(&self) -> u64 {
+    const fn start_revision(&self) -> u64 {
         match self {
-            Self::Stream(consumer) | Self::Kept(consumer) => consumer.since,
-            Self::Whole => 0,
+            Self::Stream(consumer) | Self::Tracked(consumer) => consumer.since,
+            Self::All => 0,
         }
     }
 
     fn includes(&self, event: &Event) -> bool {
         match self {
-            Self::Stream(consumer) | Self::Kept(consumer) => consumer.is_owed(event),
-            Self::Whole => true,
+            Self::Stream(consumer) | Self::Tracked(consumer) => consumer.is_recipient_of(event),
+            Self::All => true,
         }
     }
 }

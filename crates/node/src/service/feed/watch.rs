@@ -8,14 +8,14 @@ use tokio::time::Instant;
 use v1::watch_response::Message;
 
 use super::{
-    cursor::{Cursor, Next},
-    view::View,
+    cursor::{FeedBatch, FeedCursor},
+    view::FeedView,
 };
 use crate::{
-    consensus::shared_read::CompleteState,
+    consensus::shared_read::LinearizedState,
     error::CallError,
     service::{
-        call::Call,
+        call::ApiCall,
         stream::{StreamEnd, StreamSender},
     },
 };
@@ -26,38 +26,38 @@ const PAUSE_PER_STREAM: Duration = Duration::from_millis(2);
 const FEW_STREAMS: usize = 32;
 const MAX_PAUSE: Duration = Duration::from_millis(500);
 /// The timeout for reading the current state before a heartbeat.
-const HEARTBEAT_READ: Duration = Duration::from_secs(2);
+const HEARTBEAT_READ_TIMEOUT: Duration = Duration::from_secs(2);
 
-type Responses = StreamSender<v1::WatchResponse>;
+type WatchSender = StreamSender<v1::WatchResponse>;
 
-pub async fn follow(
-    call: Arc<Call>,
-    view: View,
+pub async fn stream_feed(
+    call: Arc<ApiCall>,
+    view: FeedView,
     after: u64,
     heartbeat: Duration,
-    sender: Arc<Responses>,
+    sender: Arc<WatchSender>,
 ) -> Result<(), StreamEnd> {
-    let mut follower = Follower {
+    let mut follower = FeedWatcher {
         call: &call,
-        cursor: Cursor::new(view, after),
+        cursor: FeedCursor::new(view, after),
         paused_until: Instant::now(),
         sender: &sender,
     };
     follower.run(heartbeat).await.map(|never| match never {})
 }
 
-struct Follower<'a> {
-    call: &'a Call,
-    cursor: Cursor,
+struct FeedWatcher<'a> {
+    call: &'a ApiCall,
+    cursor: FeedCursor,
     /// No event is sent before this instant.
     paused_until: Instant,
-    sender: &'a Responses,
+    sender: &'a WatchSender,
 }
 
-impl Follower<'_> {
+impl FeedWatcher<'_> {
     async fn run(&mut self, heartbeat: Duration) -> Result<std::convert::Infallible, StreamEnd> {
         let context = &self.call.context;
-        let mut revisions = context.batches.revisions();
+        let mut revisions = context.feed_batches.watch_revisions();
         // The cursor may come from a node that is ahead of this one, so check it against the current state. A cursor
         // beyond that state belongs to another cluster.
         let mut complete = context.shared_read.read().await.map_err(CallError::from)?;
@@ -65,16 +65,16 @@ impl Follower<'_> {
         // The first heartbeat tells the reader that it has caught up.
         let mut due = Instant::now();
         loop {
-            match self.cursor.next(&complete.state)? {
-                Next::Snapshot(snapshot) => {
+            match self.cursor.next_batch(&complete.state)? {
+                FeedBatch::Snapshot(snapshot) => {
                     self.send_snapshot(snapshot).await?;
                     continue;
                 }
-                Next::Events(events) => {
+                FeedBatch::Events(events) => {
                     self.send_events(events).await?;
                     continue;
                 }
-                Next::Nothing => {
+                FeedBatch::Empty => {
                     if Instant::now() >= due {
                         self.send(Message::Heartbeat(v1::Heartbeat {
                             revision: self.cursor.revision(),
@@ -85,21 +85,21 @@ impl Follower<'_> {
                     }
                 }
             }
-            complete = self.wait(&mut revisions, due).await?;
+            complete = self.wait_for_change(&mut revisions, due).await?;
         }
     }
 
     /// Waits for a new event or the next heartbeat, and returns the state to send from.
-    async fn wait(
+    async fn wait_for_change(
         &self,
         revisions: &mut tokio::sync::watch::Receiver<u64>,
         due: Instant,
-    ) -> Result<CompleteState, StreamEnd> {
+    ) -> Result<LinearizedState, StreamEnd> {
         tokio::time::sleep_until(self.paused_until).await;
         let context = &self.call.context;
         let local = || {
             let state = context.consensus.local();
-            CompleteState { at: state.now(), state }
+            LinearizedState { at: state.now(), state }
         };
         // Mark the revision as seen before reading the state, so that an event in between wakes the loop again.
         if *revisions.borrow_and_update() > self.cursor.revision() {
@@ -113,7 +113,7 @@ impl Follower<'_> {
             () = tokio::time::sleep_until(due) => {
                 // Only the cluster can confirm that the state is current. A partitioned node repeats the last time that
                 // it could confirm.
-                let read = tokio::time::timeout(HEARTBEAT_READ, context.shared_read.read()).await;
+                let read = tokio::time::timeout(HEARTBEAT_READ_TIMEOUT, context.shared_read.read()).await;
                 Ok(read.ok().and_then(Result::ok).unwrap_or_else(local))
             }
         }
@@ -121,22 +121,22 @@ impl Follower<'_> {
 
     async fn send_snapshot(&mut self, snapshot: v1::Snapshot) -> Result<(), StreamEnd> {
         let revision = snapshot.revision;
-        self.cursor.deliver(&self.call.context.batches, revision).await?;
+        self.cursor.record_delivery(&self.call.context.feed_batches, revision).await?;
         self.send(Message::Snapshot(snapshot)).await?;
-        self.cursor.pass_snapshot(revision);
+        self.cursor.advance_past_snapshot(revision);
         Ok(())
     }
 
     async fn send_events(&mut self, events: Vec<v1::Event>) -> Result<(), StreamEnd> {
         let Some(last) = events.last().map(|event| event.revision) else { return Ok(()) };
-        let batches = &self.call.context.batches;
-        self.cursor.deliver(batches, last).await?;
-        batches.take_turn().await;
+        let batches = &self.call.context.feed_batches;
+        self.cursor.record_delivery(batches, last).await?;
+        batches.wait_for_send_permit().await;
         for event in events {
             self.send(Message::Event(event)).await?;
         }
-        self.cursor.pass(last);
-        self.paused_until = Instant::now() + pause_among(self.call.context.streams.open());
+        self.cursor.advance_to(last);
+        self.paused_until = Instant::now() + pause_for_streams(self.call.context.stream_limit.open_count());
         Ok(())
     }
 
@@ -155,7 +155,7 @@ pub(super) fn check_cursor(after: u64, current: &State) -> Result<(), CallError>
     Err(CallError::refused(Code::UnknownRevision, message))
 }
 
-fn pause_among(streams: usize) -> Duration {
+fn pause_for_streams(streams: usize) -> Duration {
     let streams = u32::try_from(streams.saturating_sub(FEW_STREAMS)).unwrap_or(u32::MAX);
     PAUSE_PER_STREAM.saturating_mul(streams).min(MAX_PAUSE)
 }

@@ -15,17 +15,17 @@ use std::{
     time::Duration,
 };
 
-use cluster::Progress;
+use cluster::RaftProgress;
 use model::{
     State,
     name::ConsumerName,
     resource::{
         consumer::{Channel, Consumer, Subscription},
-        signals::{Delivery, StreamStatus},
+        signals::{StreamDelivery, StreamStatus},
     },
 };
-use provider_sdk::{Fault, http::Http};
-use sender::Sender;
+use provider_sdk::{Fault, http::OutboundHttpClient};
+use sender::PushSender;
 use tokio::sync::Semaphore;
 use tokio_util::task::AbortOnDropHandle;
 use workers::channel::webhook;
@@ -34,37 +34,39 @@ use super::signing_key;
 use crate::service::context::ServiceContext;
 
 /// The minimum time between two scans for consumers to post to.
-const LOOK_PAUSE: Duration = Duration::from_millis(100);
+const MIN_SCAN_INTERVAL: Duration = Duration::from_millis(100);
 /// First attempts and retries have separate concurrency limits, so that many dead endpoints do not delay the others.
-const SENT_AT_ONCE: usize = 1_024;
-const REPEATED_AT_ONCE: usize = 256;
+const MAX_CONCURRENT_FIRST_ATTEMPTS: usize = 1_024;
+const MAX_CONCURRENT_RETRIES: usize = 256;
 
 /// Delivers messages whenever this node is the leader, until shutdown.
 pub async fn run(context: &Arc<ServiceContext>) {
-    let client = Arc::new(Client {
-        http: Http::guarded(context.limits.reach.clone(), webhook::ANSWERED_WITHIN),
-        sent: Semaphore::new(SENT_AT_ONCE),
-        repeated: Semaphore::new(REPEATED_AT_ONCE),
+    let client = Arc::new(PushClient {
+        http: OutboundHttpClient::guarded(context.limits.allowed_addresses.clone(), webhook::REQUEST_TIMEOUT),
+        first_attempt_slots: Semaphore::new(MAX_CONCURRENT_FIRST_ATTEMPTS),
+        retry_slots: Semaphore::new(MAX_CONCURRENT_RETRIES),
     });
     let mut senders = BTreeMap::new();
     let mut progress = context.consensus.watch();
     loop {
         let is_leader = progress.borrow_and_update().is_leader;
         // Read the senders' progress before the state. The state then includes that progress, unless it was rewound.
-        senders
-            .values_mut()
-            .for_each(|running: &mut SenderHandle| running.received = running.passed.load(Ordering::SeqCst));
+        senders.values_mut().for_each(|running: &mut SenderHandle| {
+            running.received = running.committed_revision.load(Ordering::SeqCst)
+        });
         let state = context.consensus.local();
         // A restored cluster that is not yet confirmed may be a copy of a running one, so it sends nothing.
         if is_leader && !state.is_observing() {
-            if let Err(error) = signing_key::renew(&context.consensus, &context.keys, &state).await {
+            if let Err(error) =
+                signing_key::create_or_rotate_key(&context.consensus, &context.keys, &state).await
+            {
                 tracing::debug!(%error, "failed to create or rotate the signing key");
             }
-            keep_senders(context, &client, &context.consensus.local(), &mut senders);
+            reconcile_senders(context, &client, &context.consensus.local(), &mut senders);
         } else {
             senders.clear();
         }
-        let change = Progress::next(&mut progress, LOOK_PAUSE);
+        let change = RaftProgress::wait_for_change(&mut progress, MIN_SCAN_INTERVAL);
         if !matches!(context.shutdown.run_until_cancelled(change).await, Some(Ok(()))) {
             return;
         }
@@ -72,59 +74,59 @@ pub async fn run(context: &Arc<ServiceContext>) {
 }
 
 /// Runs one sender per consumer, and restarts senders that are out of date.
-fn keep_senders(
+fn reconcile_senders(
     context: &Arc<ServiceContext>,
-    client: &Arc<Client>,
+    client: &Arc<PushClient>,
     state: &State,
     senders: &mut BTreeMap<ConsumerName, SenderHandle>,
 ) {
-    senders.retain(|name, _| state.consumers().get(name).is_some_and(is_posted));
-    for (name, row) in state.consumers().iter().filter(|(_, row)| is_posted(row)) {
+    senders.retain(|name, _| state.consumers().get(name).is_some_and(needs_push_delivery));
+    for (name, row) in state.consumers().iter().filter(|(_, row)| needs_push_delivery(row)) {
         let can_sign = message::can_sign(state, &row.channel);
         if let Some(running) = senders.get_mut(name)
-            && running.may_go_on(row, can_sign)
-            && !running.is_woken(row)
+            && running.can_continue(row, can_sign)
+            && !running.is_retry_requested(row)
         {
-            running.verify(&row.channel);
+            running.spawn_verifications(&row.channel);
             continue;
         }
         let passed = Arc::new(AtomicU64::new(row.received.cursor()));
-        let sender = Arc::new(Sender {
+        let sender = Arc::new(PushSender {
             context: Arc::clone(context),
             client: Arc::clone(client),
             consumer: name.clone(),
-            origin: message::origin(state, name),
-            passed: Arc::clone(&passed),
+            id_seed: message::message_id_seed(state, name),
+            committed_revision: Arc::clone(&passed),
             stuck_at: AtomicU64::default(),
         });
         let mut running = SenderHandle {
             channel: row.channel.clone(),
             subscription: row.subscription.clone(),
             received: row.received.cursor(),
-            passed,
+            committed_revision: passed,
             can_sign,
-            _task: threads::spawn(Arc::clone(&sender).run()),
-            verifying: None,
+            _task: threads::spawn_on_webhook_runtime(Arc::clone(&sender).run()),
+            verification_task: None,
             sender,
         };
-        running.verify(&row.channel);
+        running.spawn_verifications(&row.channel);
         senders.insert(name.clone(), running);
     }
 }
 
-fn is_posted(row: &Consumer) -> bool {
+fn needs_push_delivery(row: &Consumer) -> bool {
     match &row.channel {
         Channel::Feed => false,
         Channel::Webhook(_) => !row.is_gone,
         Channel::Signals(stream) => {
             stream.status == StreamStatus::Enabled
-                && matches!(stream.settings.delivery, Delivery::Push { .. })
+                && matches!(stream.settings.delivery, StreamDelivery::Push { .. })
         }
     }
 }
 
 /// Compares only the delivery settings.
-fn is_same_way(one: &Channel, other: &Channel) -> bool {
+fn has_same_delivery_settings(one: &Channel, other: &Channel) -> bool {
     match (one.stream(), other.stream()) {
         (Some(one), Some(other)) => one.id == other.id && one.settings == other.settings,
         _ => one == other,
@@ -135,41 +137,42 @@ struct SenderHandle {
     channel: Channel,
     subscription: Subscription,
     received: u64,
-    passed: Arc<AtomicU64>,
+    committed_revision: Arc<AtomicU64>,
     can_sign: bool,
-    sender: Arc<Sender>,
+    sender: Arc<PushSender>,
     _task: AbortOnDropHandle<()>,
-    verifying: Option<AbortOnDropHandle<()>>,
+    verification_task: Option<AbortOnDropHandle<()>>,
 }
 
 impl SenderHandle {
     /// A sender must be restarted if its settings or keys have changed, or if events must be sent again.
-    fn may_go_on(&self, row: &Consumer, can_sign: bool) -> bool {
-        is_same_way(&self.channel, &row.channel)
+    fn can_continue(&self, row: &Consumer, can_sign: bool) -> bool {
+        has_same_delivery_settings(&self.channel, &row.channel)
             && self.subscription == row.subscription
             && self.received <= row.received.cursor()
             && self.can_sign == can_sign
     }
 
     /// Whether a user requested a retry during backoff, which clears the failure from the state.
-    fn is_woken(&self, row: &Consumer) -> bool {
+    fn is_retry_requested(&self, row: &Consumer) -> bool {
         let stuck_at = self.sender.stuck_at.load(Ordering::SeqCst);
         row.undelivered.is_empty() && stuck_at == row.received.cursor() + 1
     }
 
     /// Sends verifications separately, so that they do not wait behind queued events.
-    fn verify(&mut self, channel: &Channel) {
+    fn spawn_verifications(&mut self, channel: &Channel) {
         let has_pending = channel.stream().is_some_and(|stream| !stream.verifications.is_empty());
-        if has_pending && self.verifying.as_ref().is_none_or(AbortOnDropHandle::is_finished) {
-            self.verifying = Some(threads::spawn(Arc::clone(&self.sender).verify()));
+        if has_pending && self.verification_task.as_ref().is_none_or(AbortOnDropHandle::is_finished) {
+            self.verification_task =
+                Some(threads::spawn_on_webhook_runtime(Arc::clone(&self.sender).send_verifications()));
         }
     }
 }
 
-struct Client {
-    http: Result<Http, Fault>,
-    sent: Semaphore,
-    repeated: Semaphore,
+struct PushClient {
+    http: Result<OutboundHttpClient, Fault>,
+    first_attempt_slots: Semaphore,
+    retry_slots: Semaphore,
 }
 
 #[cfg(test)]

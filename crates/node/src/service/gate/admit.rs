@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, net::IpAddr};
 use api::{FieldError, v1};
 use model::{
     State,
-    access::token::EXCHANGED,
+    access::token::EXCHANGED_TOKEN_PREFIX,
     caps,
     command::{AdmitCaller, EnterStep, IssueLease},
     name::{ConsumerName, IdentityName},
@@ -14,25 +14,20 @@ use model::{
     time::Span,
 };
 
-use super::{own_gate, review::gate_identity};
-use crate::{
-    error::CallError,
-    service::{
-        admin::lease::lend,
-        call::Call,
-        exchange::workload::{
-            at_gate,
-            at_gate::{Proof, Proven},
-        },
-        policy_evaluator::proof_word,
-    },
-};
+use super::{caller_gate, review::gate_identity};
+use crate::error::CallError;
+use crate::service::admin::lease::issue_and_reveal_lease;
+use crate::service::call::ApiCall;
+use crate::service::exchange::workload::gate_proof;
+use crate::service::exchange::workload::gate_proof::VerifiedWorkload;
+use crate::service::exchange::workload::gate_proof::WorkloadProof;
+use crate::service::policy_evaluator::proof_kind;
 
 /// The maximum number of logins listed in a refusal.
-const NAMED: usize = 5;
+const MAX_LISTED_LOGINS: usize = 5;
 
 /// A validated admission request.
-struct Wanted {
+struct AdmissionRequest {
     gate: ConsumerName,
     listener: String,
     task: String,
@@ -42,28 +37,34 @@ struct Wanted {
     identities: Vec<String>,
 }
 
-pub(super) async fn admit(call: &Call, request: v1::AdmitRequest) -> Result<v1::AdmitResponse, CallError> {
+pub(super) async fn admit_caller(
+    call: &ApiCall,
+    request: v1::AdmitRequest,
+) -> Result<v1::AdmitResponse, CallError> {
     let state = call.current_state().await?;
-    let admission = Wanted::read(&state, own_gate(call, &state)?, &request)?;
-    call.note_object("consumer", admission.gate.as_str());
+    let admission = AdmissionRequest::parse(&state, caller_gate(call, &state)?, &request)?;
+    call.record_object("consumer", admission.gate.as_str());
     if admission.login.is_some() {
-        check_unsuspended(&state, &admission.gate)?;
+        check_not_suspended(&state, &admission.gate)?;
     }
-    let proof = Proof::read(request.token, request.certificates)?;
-    let proven = at_gate::prove(call, &state, &proof, &admission.identities, admission.address).await?;
-    let workload = call.in_place_of(proven.caller.clone(), admission.address.to_string());
-    let lease = let_in(&workload, &admission, &proven.identity).await.map_err(of_the_caller)?;
-    Ok(response(call, &admission, proven, lease))
+    let proof = WorkloadProof::from_parts(request.token, request.certificates)?;
+    let proven =
+        gate_proof::verify_proof(call, &state, &proof, &admission.identities, admission.address).await?;
+    let workload = call.for_gate_caller(proven.caller.clone(), admission.address.to_string());
+    let lease = commit_admission(&workload, &admission, &proven.identity).await.map_err(as_proof_error)?;
+    Ok(admit_response(call, &admission, proven, lease))
 }
 
-impl Wanted {
-    fn read(state: &State, gate: ConsumerName, request: &v1::AdmitRequest) -> Result<Self, CallError> {
+impl AdmissionRequest {
+    fn parse(state: &State, gate: ConsumerName, request: &v1::AdmitRequest) -> Result<Self, CallError> {
         check_name("task", &request.task, caps::GATE_TASK_BYTES)?;
         check_name("listener", &request.listener, caps::NAME_BYTES)?;
-        if request.identities.len() > caps::LIST {
-            return Err(
-                FieldError::new("identities", format!("must have at most {} entries", caps::LIST)).into()
-            );
+        if request.identities.len() > caps::MAX_LIST_ENTRIES {
+            return Err(FieldError::new(
+                "identities",
+                format!("must have at most {} entries", caps::MAX_LIST_ENTRIES),
+            )
+            .into());
         }
         let address: IpAddr =
             request.address.parse().map_err(|_| FieldError::new("address", "is not an IP address"))?;
@@ -73,7 +74,7 @@ impl Wanted {
             check_name("role", &request.role, caps::TEXT_BYTES)?;
             let login =
                 TaskLogin { target: api::parse("target", &request.target)?, role: request.role.clone() };
-            let identities = entrusted(state, &gate, &login, &request.identities)?;
+            let identities = allowed_identities(state, &gate, &login, &request.identities)?;
             (Some(login), identities)
         };
         if identities.is_empty() {
@@ -95,7 +96,7 @@ pub(super) fn check_name(field: &str, name: &str, max_bytes: usize) -> Result<()
 
 /// Returns the identities to which templates issue the login through this gate. Proofs of other identities are ignored,
 /// because a certificate is public and only the gate has verified that the caller holds its key.
-fn entrusted(
+fn allowed_identities(
     state: &State,
     gate: &ConsumerName,
     login: &TaskLogin,
@@ -112,7 +113,7 @@ fn entrusted(
         let recipients = if listener_identities.is_empty() { "" } else { " to an identity of this listener" };
         let message = format!(
             "no template issues `{target}/{role}`{recipients} with `gates: [{gate}]`; {}",
-            lent_to(state, gate)
+            describe_gate_logins(state, gate)
         );
         return Err(CallError::refused(Code::NotLeased, message));
     }
@@ -120,19 +121,19 @@ fn entrusted(
 }
 
 /// Describes the logins that templates issue through the gate, for a refusal.
-fn lent_to(state: &State, gate: &ConsumerName) -> String {
+fn describe_gate_logins(state: &State, gate: &ConsumerName) -> String {
     let templates = state.templates().values().filter(|row| row.gates.contains(gate));
     let logins: BTreeSet<String> = templates.map(|row| format!("`{}/{}`", row.target, row.role)).collect();
     if logins.is_empty() {
         return "no template issues a login through this gate".to_owned();
     }
-    let more = if logins.len() > NAMED { " and more" } else { "" };
-    let named: Vec<String> = logins.into_iter().take(NAMED).collect();
+    let more = if logins.len() > MAX_LISTED_LOGINS { " and more" } else { "" };
+    let named: Vec<String> = logins.into_iter().take(MAX_LISTED_LOGINS).collect();
     format!("this gate can use {}{more}", named.join(", "))
 }
 
-fn check_unsuspended(state: &State, gate: &ConsumerName) -> Result<(), CallError> {
-    let Some(event) = state.consumers().get(gate).and_then(|row| state.suspended_for(row, state.now()))
+fn check_not_suspended(state: &State, gate: &ConsumerName) -> Result<(), CallError> {
+    let Some(event) = state.consumers().get(gate).and_then(|row| state.suspending_event(row, state.now()))
     else {
         return Ok(());
     };
@@ -144,9 +145,9 @@ fn check_unsuspended(state: &State, gate: &ConsumerName) -> Result<(), CallError
 }
 
 /// Commits the admission. Returns the lease if the request names a login.
-async fn let_in(
-    workload: &Call,
-    admission: &Wanted,
+async fn commit_admission(
+    workload: &ApiCall,
+    admission: &AdmissionRequest,
     identity: &IdentityName,
 ) -> Result<Option<v1::IssueLeaseResponse>, CallError> {
     let (gate, identity, task) = (admission.gate.clone(), identity.clone(), admission.task.clone());
@@ -157,7 +158,7 @@ async fn let_in(
             .await?;
         return Ok(None);
     };
-    if let Some(first) = first_step(&workload.local_state(), &identity, &task, login) {
+    if let Some(first) = enter_first_step_command(&workload.local_state(), &identity, &task, login) {
         workload.propose(first).await?;
     }
     let TaskLogin { target, role } = login.clone();
@@ -171,22 +172,27 @@ async fn let_in(
         from,
         gate: Some(gate),
     };
-    lend(workload, lease).await.map(Some)
+    issue_and_reveal_lease(workload, lease).await.map(Some)
 }
 
 /// A workload that connects only to its gate cannot enter a step, so the first step is entered on its behalf.
-fn first_step(state: &State, identity: &IdentityName, task: &str, login: &TaskLogin) -> Option<EnterStep> {
-    let task = with_steps(state, task).filter(|task| task.identity == *identity && task.entered == 0)?;
+fn enter_first_step_command(
+    state: &State,
+    identity: &IdentityName,
+    task: &str,
+    login: &TaskLogin,
+) -> Option<EnterStep> {
+    let task = find_task(state, task).filter(|task| task.identity == *identity && task.entered == 0)?;
     let step = task.steps.first().filter(|step| step.logins.contains(login))?;
     Some(EnterStep { task: task.name.clone(), step: step.name.clone() })
 }
 
-fn with_steps<'a>(state: &'a State, task: &str) -> Option<&'a Task> {
+fn find_task<'a>(state: &'a State, task: &str) -> Option<&'a Task> {
     state.tasks().get(&task.parse().ok()?)
 }
 
 /// Reports the workload's dead token as an invalid proof, so that the gate does not mistake it for its own token.
-fn of_the_caller(error: CallError) -> CallError {
+fn as_proof_error(error: CallError) -> CallError {
     if let CallError::Refused(refusal) = &error
         && refusal.code == Code::TokenDead
     {
@@ -195,14 +201,14 @@ fn of_the_caller(error: CallError) -> CallError {
     error
 }
 
-fn response(
-    call: &Call,
-    admission: &Wanted,
-    proven: Proven,
+fn admit_response(
+    call: &ApiCall,
+    admission: &AdmissionRequest,
+    proven: VerifiedWorkload,
     issued: Option<v1::IssueLeaseResponse>,
 ) -> v1::AdmitResponse {
     let state = call.local_state();
-    let task = with_steps(&state, &admission.task);
+    let task = find_task(&state, &admission.task);
     let issued = issued.unwrap_or_default();
     let target = admission.login.as_ref().and_then(|login| state.targets().get(&login.target));
     let root = state.declared_root(&proven.identity, &admission.task);
@@ -222,10 +228,10 @@ fn response(
         step: root.or(task).map(Task::step_name).unwrap_or_default().to_owned(),
         root_task: root.map(|root| root.name.to_string()).unwrap_or_default(),
         on_behalf_of: task.map(|task| task.on_behalf_of.clone()).unwrap_or_default(),
-        proof: proof_word(proven.caller.token.as_str().starts_with(EXCHANGED)).to_owned(),
+        proof: proof_kind(proven.caller.token.as_str().starts_with(EXCHANGED_TOKEN_PREFIX)).to_owned(),
         username: issued.username,
         password: issued.password,
-        connection: target.map(crate::service::admin::secret::address_for_gate).unwrap_or_default(),
+        connection: target.map(crate::service::admin::secret::gate_connection_params).unwrap_or_default(),
         expires_ms: issued.expires_ms,
         provider: target.map(|row| row.provider.clone()).unwrap_or_default(),
         limit_key: format!("{identity}/{}/{limited_task}", started.0),

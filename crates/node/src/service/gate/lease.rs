@@ -10,22 +10,28 @@ use model::{
     time::Span,
 };
 
-use super::own_gate;
+use super::caller_gate;
 use crate::{
     error::CallError,
-    service::{admin::lease::ready, call::Call},
+    service::{admin::lease::wait_until_active, call::ApiCall},
 };
 
-pub(super) async fn extend(call: &Call, request: v1::ExtendRequest) -> Result<v1::ExtendResponse, CallError> {
-    let (id, lease) = own_lease(call, &request.lease).await?;
+pub(super) async fn extend_gate_lease(
+    call: &ApiCall,
+    request: v1::ExtendRequest,
+) -> Result<v1::ExtendResponse, CallError> {
+    let (id, lease) = find_gate_lease(call, &request.lease).await?;
     // Policies keep seeing the address of the gate's caller.
-    let call = call.in_place_of(call.caller.clone(), lease.issued_to);
+    let call = call.for_gate_caller(call.caller.clone(), lease.issued_to);
     call.propose(RenewLease { id, ttl: Span(0), from: String::new() }).await?;
-    Ok(v1::ExtendResponse { expires_ms: ready(&call, id).await?.expires.map_or(0, |at| at.0) })
+    Ok(v1::ExtendResponse { expires_ms: wait_until_active(&call, id).await?.expires.map_or(0, |at| at.0) })
 }
 
-pub(super) async fn leave(call: &Call, request: v1::LeaveRequest) -> Result<v1::LeaveResponse, CallError> {
-    let (id, _) = own_lease(call, &request.lease).await?;
+pub(super) async fn end_gate_lease(
+    call: &ApiCall,
+    request: v1::LeaveRequest,
+) -> Result<v1::LeaveResponse, CallError> {
+    let (id, _) = find_gate_lease(call, &request.lease).await?;
     // Sanitize the reason instead of refusing it, so that invalid text cannot keep the lease active.
     let mut reason = request.reason.replace(char::is_control, " ");
     reason.truncate(reason.floor_char_boundary(caps::TEXT_BYTES));
@@ -38,11 +44,11 @@ pub(super) async fn leave(call: &Call, request: v1::LeaveRequest) -> Result<v1::
 }
 
 /// Returns the same error for another gate's lease as for a lease that does not exist.
-async fn own_lease(call: &Call, id: &str) -> Result<(GrantId, Lease), CallError> {
+async fn find_gate_lease(call: &ApiCall, id: &str) -> Result<(GrantId, Lease), CallError> {
     let state = call.current_state().await?;
-    let gate = own_gate(call, &state)?;
+    let gate = caller_gate(call, &state)?;
     let id: GrantId = api::parse("lease", id)?;
-    call.note_object("lease", &id.to_string());
+    call.record_object("lease", &id.to_string());
     let row = state.grants().get(&id).filter(|_| state.gate_of(id) == Some(&gate));
     let unknown = || CallError::refused(Code::UnknownLease, format!("gate `{gate}` has no lease {id}"));
     Ok((id, row.and_then(|row| row.lease.clone()).ok_or_else(unknown)?))

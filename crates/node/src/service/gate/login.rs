@@ -8,39 +8,40 @@ use api::v1::{
 };
 use tonic::{Request, Response, Status};
 
-use super::{Service, own_gate};
+use super::{GateHandler, caller_gate};
 use crate::{
     auth::permission::Action,
     error::CallError,
-    service::{admin::secret, call::Call, context::ServiceContext},
+    service::{admin::secret, call::ApiCall, context::ServiceContext},
 };
 
-impl Service {
-    pub fn mount_logins(context: Arc<ServiceContext>) -> GateLoginServiceServer<Self> {
+impl GateHandler {
+    pub fn login_grpc_server(context: Arc<ServiceContext>) -> GateLoginServiceServer<Self> {
         GateLoginServiceServer::new(Self { context }).max_decoding_message_size(api::REQUEST_BYTES)
     }
 }
 
 #[tonic::async_trait]
-impl GateLoginService for Service {
+impl GateLoginService for GateHandler {
     async fn get_previous_login(
         &self,
         request: Request<v1::GetPreviousLoginRequest>,
     ) -> Result<Response<v1::GetPreviousLoginResponse>, Status> {
         let call = self.context.authorize(&request, Action::RunGate).await?;
-        call.respond(previous_login(&call, &request.into_inner().credential).await)
+        call.respond(get_previous_login(&call, &request.into_inner().credential).await)
     }
 }
 
-async fn previous_login(call: &Call, name: &str) -> Result<v1::GetPreviousLoginResponse, CallError> {
-    call.note_object("credential", name);
+async fn get_previous_login(call: &ApiCall, name: &str) -> Result<v1::GetPreviousLoginResponse, CallError> {
+    call.record_object("credential", name);
     let state = call.current_state().await?;
-    own_gate(call, &state)?;
-    let credential = secret::find(&state, &call.caller, &api::parse("credential", name)?)?;
+    caller_gate(call, &state)?;
+    let credential =
+        secret::find_readable_credential(&state, &call.caller, &api::parse("credential", name)?)?;
     let Some(version) = state.replaced_version_of(credential) else {
         return Ok(v1::GetPreviousLoginResponse::default());
     };
     let v1::GetSecretResponse { version, username, password, .. } =
-        secret::read(call, &state, credential, version).await?;
+        secret::read_secret_version(call, &state, credential, version).await?;
     Ok(v1::GetPreviousLoginResponse { version, username, password })
 }

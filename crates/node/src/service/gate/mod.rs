@@ -18,17 +18,17 @@ use model::{State, name::ConsumerName, refusal::Code};
 use tonic::{Request, Response, Status};
 
 use super::{
-    call::Call,
-    context::{OnlyReads, ServiceContext},
+    call::ApiCall,
+    context::{ReadOnlyRequest, ServiceContext},
 };
 use crate::{auth::permission::Action, error::CallError};
 
-pub struct Service {
+pub struct GateHandler {
     context: Arc<ServiceContext>,
 }
 
-impl Service {
-    pub fn mount(context: Arc<ServiceContext>) -> GateServiceServer<Self> {
+impl GateHandler {
+    pub fn grpc_server(context: Arc<ServiceContext>) -> GateServiceServer<Self> {
         GateServiceServer::new(Self { context })
             .max_decoding_message_size(api::REQUEST_BYTES)
             .max_encoding_message_size(api::MESSAGE_BYTES)
@@ -36,10 +36,10 @@ impl Service {
 }
 
 #[tonic::async_trait]
-impl GateService for Service {
+impl GateService for GateHandler {
     async fn admit(&self, request: Request<v1::AdmitRequest>) -> Result<Response<v1::AdmitResponse>, Status> {
         let call = self.context.authorize(&request, Action::RunGate).await?;
-        call.respond(admit::admit(&call, request.into_inner()).await)
+        call.respond(admit::admit_caller(&call, request.into_inner()).await)
     }
 
     async fn extend(
@@ -47,12 +47,12 @@ impl GateService for Service {
         request: Request<v1::ExtendRequest>,
     ) -> Result<Response<v1::ExtendResponse>, Status> {
         let call = self.context.authorize(&request, Action::RunGate).await?;
-        call.respond(lease::extend(&call, request.into_inner()).await)
+        call.respond(lease::extend_gate_lease(&call, request.into_inner()).await)
     }
 
     async fn leave(&self, request: Request<v1::LeaveRequest>) -> Result<Response<v1::LeaveResponse>, Status> {
         let call = self.context.authorize(&request, Action::RunGate).await?;
-        call.respond(lease::leave(&call, request.into_inner()).await)
+        call.respond(lease::end_gate_lease(&call, request.into_inner()).await)
     }
 
     async fn review(
@@ -60,14 +60,14 @@ impl GateService for Service {
         mut request: Request<v1::ReviewRequest>,
     ) -> Result<Response<v1::ReviewResponse>, Status> {
         // Count a review as a read, so that it does not queue behind lease requests to a slow target.
-        request.extensions_mut().insert(OnlyReads);
+        request.extensions_mut().insert(ReadOnlyRequest);
         let call = self.context.authorize(&request, Action::RunGate).await?;
-        call.respond(review::review(&call, request.into_inner()).await)
+        call.respond(review::review_sessions(&call, request.into_inner()).await)
     }
 }
 
 /// Returns the caller's consumer, or an error if that consumer is not declared as a gate.
-pub(crate) fn own_gate(call: &Call, state: &State) -> Result<ConsumerName, CallError> {
+pub(crate) fn caller_gate(call: &ApiCall, state: &State) -> Result<ConsumerName, CallError> {
     let refused = |message| CallError::refused(Code::PermissionDenied, message);
     let name = call
         .caller

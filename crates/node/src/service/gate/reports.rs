@@ -17,49 +17,49 @@ use model::{
 
 use super::{
     admit::check_name,
-    review::{check_count, covered},
+    review::{check_count, subscribed_credential},
 };
-use crate::service::call::Call;
+use crate::service::call::ApiCall;
 
 /// How long a review waits for its commits. Its response may close sessions, which is more urgent.
 const WRITE_TIMEOUT: Duration = Duration::from_millis(400);
 
-pub(super) struct Reports {
+pub(super) struct GateReports {
     /// `None` for a gate of version 0.3.
     passwords: Option<ReportPasswords>,
-    uses: ReportLimitUse,
+    limit_usage: ReportLimitUse,
     is_dry_run: bool,
 }
 
-impl Reports {
+impl GateReports {
     /// Ignores credentials and tasks that do not belong to the gate.
-    pub(super) fn read(
+    pub(super) fn parse(
         state: &State,
         gate: &ConsumerName,
         request: &v1::ReviewRequest,
     ) -> Result<Self, FieldError> {
-        check_count("uses", request.uses.len(), caps::LIST)?;
-        let counters = request.uses.iter().filter_map(|wire| read_use(state, gate, wire)).collect();
-        let passwords = request.fixed_passwords.as_ref().map(|wire| read_passwords(state, gate, wire));
+        check_count("uses", request.uses.len(), caps::MAX_LIST_ENTRIES)?;
+        let counters = request.uses.iter().filter_map(|wire| parse_usage_report(state, gate, wire)).collect();
+        let passwords = request.fixed_passwords.as_ref().map(|wire| parse_password_report(state, gate, wire));
         Ok(Self {
             passwords: passwords.transpose()?,
-            uses: ReportLimitUse { gate: gate.clone(), counters },
+            limit_usage: ReportLimitUse { gate: gate.clone(), counters },
             is_dry_run: request.fixed_passwords.as_ref().is_some_and(|wire| wire.dry_run),
         })
     }
 
     /// Commits the changes and returns the resulting state. The next review retries anything that fails.
-    pub(super) async fn commit(&self, call: &Call, state: Arc<State>) -> Arc<State> {
+    pub(super) async fn commit(&self, call: &ApiCall, state: Arc<State>) -> Arc<State> {
         if self.is_dry_run || state.level() < Level::FOURTH {
             return state;
         }
         let now = call.now().max(state.now());
         let counters: Vec<_> =
-            self.uses.counters.iter().filter(|it| it.is_due(&state, now)).cloned().collect();
+            self.limit_usage.counters.iter().filter(|it| it.is_due(&state, now)).cloned().collect();
         let mut commands: Vec<Command> =
-            self.passwords.iter().filter(|it| it.is_news(&state)).map(|it| it.clone().into()).collect();
+            self.passwords.iter().filter(|it| it.changes_state(&state)).map(|it| it.clone().into()).collect();
         if !counters.is_empty() {
-            commands.push(ReportLimitUse { gate: self.uses.gate.clone(), counters }.into());
+            commands.push(ReportLimitUse { gate: self.limit_usage.gate.clone(), counters }.into());
         }
         if commands.is_empty() {
             return state;
@@ -79,7 +79,7 @@ impl Reports {
 
     /// Maps each listener to the revocation that invalidated its password.
     pub(super) fn ended_passwords(&self, state: &State) -> BTreeMap<String, String> {
-        let ended = self.passwords.iter().flat_map(|report| report.ended(state));
+        let ended = self.passwords.iter().flat_map(|report| report.revoked_listeners(state));
         ended.map(|(listener, revocation)| (listener.to_owned(), revocation.to_string())).collect()
     }
 
@@ -89,32 +89,34 @@ impl Reports {
             let LimitUse { rows, bytes, requests } = reported.used_elsewhere(state, now);
             (reported.counter, v1::LimitUse { rows, bytes, requests })
         };
-        self.uses.counters.iter().map(entry).collect()
+        self.limit_usage.counters.iter().map(entry).collect()
     }
 }
 
-fn read_passwords(
+fn parse_password_report(
     state: &State,
     gate: &ConsumerName,
     wire: &v1::FixedPasswordReport,
 ) -> Result<ReportPasswords, FieldError> {
-    check_count("fixed_passwords", wire.passwords.len(), caps::LIST)?;
+    check_count("fixed_passwords", wire.passwords.len(), caps::MAX_LIST_ENTRIES)?;
     let mut passwords = Vec::new();
     for password in &wire.passwords {
         check_name("listener", &password.listener, caps::NAME_BYTES)?;
         let fingerprint = password.fingerprint.as_slice().try_into();
         let fingerprint = fingerprint.map_err(|_| FieldError::new("fingerprint", "must be 16 bytes long"))?;
-        passwords.extend(covered(state, gate, &password.credential).map(|row| ReportedPassword {
-            listener: password.listener.clone(),
-            credential: row.name.clone(),
-            fingerprint,
-            is_refused: password.refused,
+        passwords.extend(subscribed_credential(state, gate, &password.credential).map(|row| {
+            ReportedPassword {
+                listener: password.listener.clone(),
+                credential: row.name.clone(),
+                fingerprint,
+                is_refused: password.refused,
+            }
         }));
     }
     Ok(ReportPasswords { gate: gate.clone(), passwords, is_complete: wire.complete })
 }
 
-fn read_use(state: &State, gate: &ConsumerName, wire: &v1::TaskUseReport) -> Option<ReportedUse> {
+fn parse_usage_report(state: &State, gate: &ConsumerName, wire: &v1::TaskUseReport) -> Option<ReportedUse> {
     let session = wire.session.as_ref()?;
     let identity: IdentityName = session.identity.parse().ok()?;
     let is_own = state.was_admitted_by(gate, &identity, &session.task, session.lease.parse().ok());

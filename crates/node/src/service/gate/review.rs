@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use api::{FieldError, document::grant::end_reason, v1};
 use model::{
     State,
-    access::certificate::Serial,
+    access::certificate::CertificateSerial,
     caps,
     level::Level,
     name::{ConsumerName, GrantId, IdentityName},
@@ -15,13 +15,13 @@ use model::{
     time::Time,
 };
 
-use super::{own_gate, reports::Reports};
-use crate::{
-    error::CallError,
-    pace::Pace,
-    reconcile::task::target_of,
-    service::{admin::secret::address_for_gate, call::Call, policy_evaluator},
-};
+use super::{caller_gate, reports::GateReports};
+use crate::cooperative::YieldTimer;
+use crate::error::CallError;
+use crate::reconcile::task::credential_target;
+use crate::service::admin::secret::gate_connection_params;
+use crate::service::call::ApiCall;
+use crate::service::policy_evaluator;
 
 /// Why a gate must close a session. The message is sent to the gate.
 #[derive(Debug, thiserror::Error)]
@@ -39,36 +39,44 @@ enum SessionReviewError {
     #[error("the token has expired or was revoked")]
     TokenInvalid,
     #[error("certificate {0} was revoked")]
-    CertificateRevoked(Serial),
+    CertificateRevoked(CertificateSerial),
 }
 
-struct Review<'a> {
+struct SessionReview<'a> {
     state: &'a State,
     gate: &'a ConsumerName,
     now: Time,
     /// The identities of the credentials that the gate uses and may read.
-    of_credentials: BTreeSet<IdentityName>,
+    credential_identities: BTreeSet<IdentityName>,
 }
 
-pub(super) async fn review(call: &Call, request: v1::ReviewRequest) -> Result<v1::ReviewResponse, CallError> {
+pub(super) async fn review_sessions(
+    call: &ApiCall,
+    request: v1::ReviewRequest,
+) -> Result<v1::ReviewResponse, CallError> {
     let state = call.current_state().await?;
-    let gate = own_gate(call, &state)?;
-    check_count("sessions", request.sessions.len(), caps::GATE_SESSIONS)?;
-    check_count("credentials", request.credentials.len(), caps::LIST)?;
-    let reports = Reports::read(&state, &gate, &request)?;
+    let gate = caller_gate(call, &state)?;
+    check_count("sessions", request.sessions.len(), caps::MAX_GATE_SESSIONS)?;
+    check_count("credentials", request.credentials.len(), caps::MAX_LIST_ENTRIES)?;
+    let reports = GateReports::parse(&state, &gate, &request)?;
     let state = reports.commit(call, state).await;
     let credentials: Vec<&Credential> =
-        request.credentials.iter().filter_map(|name| covered(&state, &gate, name)).collect();
+        request.credentials.iter().filter_map(|name| subscribed_credential(&state, &gate, name)).collect();
     let of_credentials = credentials.iter().map(|row| row.identity.clone()).collect();
-    let review = Review { state: &state, gate: &gate, now: call.now().max(state.now()), of_credentials };
-    let (mut identities, mut ended) = (review.of_credentials.clone(), BTreeMap::new());
-    let mut pace = Pace::new();
+    let review = SessionReview {
+        state: &state,
+        gate: &gate,
+        now: call.now().max(state.now()),
+        credential_identities: of_credentials,
+    };
+    let (mut identities, mut ended) = (review.credential_identities.clone(), BTreeMap::new());
+    let mut pace = YieldTimer::new();
     for session in &request.sessions {
-        match review.check(session) {
+        match review.check_session(session) {
             Ok(identity) => drop(identities.insert(identity)),
             Err(error) => drop(ended.insert(session.id, error.to_string())),
         }
-        pace.part_done().await;
+        pace.yield_if_due().await;
     }
     // Use a digest of the policy texts, because a counter could repeat after a restore.
     let policy_version = state.policies().digest().to_string();
@@ -98,21 +106,25 @@ pub(super) fn check_count(field: &str, count: usize, max: usize) -> Result<(), F
     }
 }
 
-pub(super) fn covered<'a>(state: &'a State, gate: &ConsumerName, name: &str) -> Option<&'a Credential> {
+pub(super) fn subscribed_credential<'a>(
+    state: &'a State,
+    gate: &ConsumerName,
+    name: &str,
+) -> Option<&'a Credential> {
     let row = state.credentials().get(&name.parse().ok()?).filter(|row| row.settings.access_for.is_none())?;
     state.consumers().get(gate)?.subscription.covers_credential(&row.name, &row.target).then_some(row)
 }
 
-impl Review<'_> {
+impl SessionReview<'_> {
     /// Returns the identity of a session that may continue. The gate's claims count only if the state confirms them.
-    fn check(&self, session: &v1::GateSession) -> Result<IdentityName, SessionReviewError> {
+    fn check_session(&self, session: &v1::GateSession) -> Result<IdentityName, SessionReviewError> {
         let identity: IdentityName =
             session.identity.parse().map_err(|_| SessionReviewError::UnknownSession)?;
         if session.admitted_ms == 0 {
             self.check_fixed_password(&identity)?;
         } else if session.lease.is_empty() {
             let key = (identity.clone(), session.task.clone(), self.gate.clone());
-            if let Some(reason) = self.state.end_of_caller(&key, Time(session.admitted_ms), self.now) {
+            if let Some(reason) = self.state.caller_end_reason(&key, Time(session.admitted_ms), self.now) {
                 return Err(SessionReviewError::AdmissionEnded { reason });
             }
         } else {
@@ -124,7 +136,7 @@ impl Review<'_> {
     }
 
     fn check_fixed_password(&self, identity: &IdentityName) -> Result<(), SessionReviewError> {
-        if !self.of_credentials.contains(identity) {
+        if !self.credential_identities.contains(identity) {
             return Err(SessionReviewError::NoCredential {
                 gate: self.gate.clone(),
                 identity: identity.clone(),
@@ -173,7 +185,7 @@ impl Review<'_> {
 }
 
 pub(super) fn gate_identity(state: &State, name: &IdentityName) -> v1::GateIdentity {
-    let attributes = policy_evaluator::identity(state, name).attributes.into_iter();
+    let attributes = policy_evaluator::identity_entity(state, name).attributes.into_iter();
     v1::GateIdentity {
         name: name.to_string(),
         attributes: attributes.filter_map(|(name, value)| Some((name, value.as_str()?.to_owned()))).collect(),
@@ -188,7 +200,9 @@ fn gate_credential(state: &State, row: &Credential) -> v1::GateCredential {
         target: row.target.to_string(),
         provider: state.targets().get(&row.target).map(|target| target.provider.clone()).unwrap_or_default(),
         strategy: row.strategy.as_str().to_owned(),
-        connection: target_of(state, row).map(|target| address_for_gate(&target)).unwrap_or_default(),
+        connection: credential_target(state, row)
+            .map(|target| gate_connection_params(&target))
+            .unwrap_or_default(),
         overdue_versions: state.overdue_versions_of(row).to_vec(),
     }
 }

@@ -12,14 +12,17 @@ use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
 use jsonwebtoken::{Algorithm, EncodingKey, Header};
 use model::{
     access::token::Role,
-    command::{Begin, Command, Finish, IssueToken, PutConsumer, PutIdentity, PutLeaseTemplate, PutPolicy},
+    command::{
+        BeginAttempt, Command, FinishAttempt, IssueToken, PutConsumer, PutIdentity, PutLeaseTemplate,
+        PutPolicy,
+    },
     name::NodeId,
     outcome::CommandEffect,
     process::{
         attempt::{Job, Step, StepOutcome},
         grant::GrantStage,
     },
-    resource::identity::Authentication,
+    resource::identity::WorkloadAuthentication,
     sealed::associated,
 };
 use secrecy::ExposeSecret as _;
@@ -29,8 +32,8 @@ use tonic_types::StatusExt as _;
 use super::*;
 use crate::{
     auth::{authenticator::ClientAddress, bearer_token::BearerToken},
-    service::limits::Limits,
-    testing::{Node, declare},
+    service::limits::ServiceLimits,
+    testing::{TestNode, declare_credentials},
 };
 
 const ISSUER: &str = "https://issuer.example";
@@ -38,8 +41,8 @@ const ISSUER: &str = "https://issuer.example";
 const JWT_EXPIRES: u64 = 4_100_000_000;
 const GATE_ADDRESS: [u8; 4] = [192, 0, 2, 1];
 
-struct Scene {
-    node: Node,
+struct GateFixture {
+    node: TestNode,
     key: EncodingKey,
     /// The token of `job`.
     token: String,
@@ -48,18 +51,18 @@ struct Scene {
 /// The code of a refusal, and its message.
 type Refused = (String, String);
 
-impl Scene {
+impl GateFixture {
     fn start() -> Self {
-        Self::start_with(Limits::default())
+        Self::start_with(ServiceLimits::default())
     }
 
-    fn start_with(limits: Limits) -> Self {
-        let node = Node::start_with(limits);
+    fn start_with(limits: ServiceLimits) -> Self {
+        let node = TestNode::start_with(limits);
         let pair = Ed25519KeyPair::generate().unwrap();
         let key = EncodingKey::from_ed_der(pair.to_pkcs8v1().unwrap().as_ref());
         let mut scene = Self { node, key, token: String::new() };
         scene.apply(model::command::RaiseLevel { to: model::level::Level::NEWEST });
-        declare(&scene.node.cluster, &scene.node.context.keys, ["orders-db".to_owned()]);
+        declare_credentials(&scene.node.cluster, &scene.node.context.keys, ["orders-db".to_owned()]);
         scene.declare_identities(&URL_SAFE_NO_PAD.encode(pair.public_key()));
         for (name, gate) in [("gate-1", true), ("gate-2", true), ("plain", false)] {
             let credentials = if name == "gate-2" { Vec::new() } else { vec!["orders-db".into()] };
@@ -72,16 +75,16 @@ impl Scene {
                 ..Default::default()
             };
             scene.apply(PutConsumer::try_from(wire).unwrap());
-            scene.node.issue(name, Role::Consumer, Some(name), None);
+            scene.node.issue_token(name, Role::Consumer, Some(name), None);
         }
         scene.apply(template(&["agent", "robot", "job"]));
         scene.token = scene.issue("job", Role::Workload);
-        tokio::spawn(make_logins(Arc::clone(&scene.node.context)));
+        tokio::spawn(simulate_worker(Arc::clone(&scene.node.context)));
         scene
     }
 
     fn declare_identities(&self, public_key: &str) {
-        let none = Authentication {
+        let none = WorkloadAuthentication {
             issuer: String::new(),
             audience: String::new(),
             claims: [].into(),
@@ -89,14 +92,14 @@ impl Scene {
             certificate: String::new(),
             authorities: String::new(),
         };
-        let jwt = Authentication {
+        let jwt = WorkloadAuthentication {
             issuer: ISSUER.into(),
             audience: "revolve".into(),
             claims: [("sub".into(), "agent".into())].into(),
             keys: json!({ "keys": [{ "kty": "OKP", "crv": "Ed25519", "x": public_key }] }).to_string(),
             ..none.clone()
         };
-        let certificate = Authentication { certificate: "robot".into(), ..none };
+        let certificate = WorkloadAuthentication { certificate: "robot".into(), ..none };
         for (name, authentication) in [("agent", Some(jwt)), ("robot", Some(certificate)), ("job", None)] {
             self.apply(PutIdentity {
                 name: name.parse().unwrap(),
@@ -148,14 +151,20 @@ impl Scene {
     fn certificate_under(&self, root: &workers::RootKey) -> Vec<u8> {
         let now = Duration::from_millis(self.state().now().0);
         let lifetime = Duration::from_secs(3_600);
-        let leaf =
-            tls::Leaf { name: "robot".into(), hosts: Vec::new(), serves: false, calls: true, lifetime };
-        let issued = crate::pki::authority(root).unwrap().issue(&leaf, &tls::Clock::new(move || now));
+        let leaf = tls::CertificateSpec {
+            name: "robot".into(),
+            hosts: Vec::new(),
+            server_auth: false,
+            client_auth: true,
+            lifetime,
+        };
+        let issued =
+            crate::pki::authority(root).unwrap().issue(&leaf, &tls::CertificateClock::new(move || now));
         issued.unwrap().certificate.to_vec()
     }
 
-    fn service(&self) -> Service {
-        Service { context: Arc::clone(&self.node.context) }
+    fn service(&self) -> GateHandler {
+        GateHandler { context: Arc::clone(&self.node.context) }
     }
 
     fn request<M>(&self, gate: &str, message: M) -> Request<M> {
@@ -165,7 +174,7 @@ impl Scene {
     }
 
     async fn admit_at(&self, gate: &str, request: v1::AdmitRequest) -> Result<v1::AdmitResponse, Refused> {
-        answer(self.service().admit(self.request(gate, request)).await)
+        into_result(self.service().admit(self.request(gate, request)).await)
     }
 
     async fn admit(&self, request: v1::AdmitRequest) -> Result<v1::AdmitResponse, Refused> {
@@ -177,11 +186,11 @@ impl Scene {
     }
 
     async fn review_at(&self, gate: &str, request: v1::ReviewRequest) -> Result<v1::ReviewResponse, Refused> {
-        answer(self.service().review(self.request(gate, request)).await)
+        into_result(self.service().review(self.request(gate, request)).await)
     }
 
     /// The reason why `gate-1` must close the session, if any.
-    async fn end_of(&self, session: &v1::GateSession) -> Option<String> {
+    async fn close_reason(&self, session: &v1::GateSession) -> Option<String> {
         let (sessions, credentials) = (vec![session.clone()], vec!["orders-db".into()]);
         let request = v1::ReviewRequest { sessions, credentials, ..Default::default() };
         self.review_at("gate-1", request).await.unwrap().ended.remove(&session.id)
@@ -189,7 +198,7 @@ impl Scene {
 
     async fn end_task(&self, task: &str) -> Result<v1::EndLeasesResponse, Refused> {
         let request = v1::EndLeasesRequest { task: task.into(), reason: "done".into(), ..Default::default() };
-        answer(self.node.admin().end_leases(self.node.request("operator", request)).await)
+        into_result(self.node.admin().end_leases(self.node.request("operator", request)).await)
     }
 }
 
@@ -223,7 +232,7 @@ fn without_lease(token: &str) -> v1::AdmitRequest {
     v1::AdmitRequest { identities, target: String::new(), role: String::new(), ..with_lease(token) }
 }
 
-fn answer<T>(result: Result<Response<T>, Status>) -> Result<T, Refused> {
+fn into_result<T>(result: Result<Response<T>, Status>) -> Result<T, Refused> {
     let refused =
         |status: Status| (status.get_details_error_info().unwrap().reason, status.message().to_owned());
     result.map(Response::into_inner).map_err(refused)
@@ -236,7 +245,7 @@ fn assert_refused<T: std::fmt::Debug>(result: Result<T, Refused>, code: &str, fr
 }
 
 /// Simulates a worker whose target creates every login immediately.
-async fn make_logins(context: Arc<ServiceContext>) {
+async fn simulate_worker(context: Arc<ServiceContext>) {
     let mut changes = context.consensus.watch();
     loop {
         let state = context.consensus.local();
@@ -251,10 +260,10 @@ async fn make_logins(context: Arc<ServiceContext>) {
                 continue;
             };
             let job = Job::Grant(id);
-            let begin = Begin { job, step, node: NodeId(1), measured: None };
+            let begin = BeginAttempt { job, step, node: NodeId(1), measured: None };
             let begun = context.consensus.propose("node-1".into(), begin.into()).await.unwrap();
             let Ok(CommandEffect::Begun { fence }) = begun else { panic!("{begun:?}") };
-            let finish = Finish { job, fence, outcome };
+            let finish = FinishAttempt { job, fence, outcome };
             context.consensus.propose("node-1".into(), finish.into()).await.unwrap().unwrap();
         }
         changes.changed().await.unwrap();

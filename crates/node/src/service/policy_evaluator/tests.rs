@@ -7,12 +7,12 @@ use model::{
     time::Span,
 };
 
-use crate::testing::{Node, declare};
+use crate::testing::{TestNode, declare_credentials};
 
 /// `orders` may lease `readers` at `db` for two hours, as far as `policy` allows.
-fn node_with(policy: &str) -> Node {
-    let node = Node::start_upgraded();
-    declare(&node.cluster, &node.context.keys, []);
+fn node_with(policy: &str) -> TestNode {
+    let node = TestNode::start_upgraded();
+    declare_credentials(&node.cluster, &node.context.keys, []);
     let template = PutLeaseTemplate::try_from(v1::LeaseTemplate {
         name: "read".into(),
         target: "db".into(),
@@ -34,16 +34,19 @@ fn request(ttl: Span) -> v1::IssueLeaseRequest {
 }
 
 /// Issues a lease without consulting the policies.
-fn open_lease(node: &Node, ttl: Span, from: &str) -> GrantId {
+fn open_lease(node: &TestNode, ttl: Span, from: &str) -> GrantId {
     let issue = IssueLease { from: from.into(), ..IssueLease::try_from(request(ttl)).unwrap() };
     let issued = node.cluster.apply("test", issue.into()).unwrap();
     let CommandEffect::Requested(id) = issued else { panic!("{issued:?}") };
     id
 }
 
-fn stays_open(node: &Node, id: GrantId) -> bool {
+fn stays_open(node: &TestNode, id: GrantId) -> bool {
     let state = node.context.consensus.local();
-    node.context.judge.allows(&state, state.grants().get(&id).unwrap(), state.now()).is_ok()
+    node.context
+        .policy_evaluator
+        .check_active_lease(&state, state.grants().get(&id).unwrap(), state.now())
+        .is_ok()
 }
 
 #[tokio::test]

@@ -1,39 +1,39 @@
 //! Parameters, credentials and client configuration that the AWS kinds share.
 
-mod answer;
+mod error;
 mod transport;
 
 use std::time::Duration;
 
-pub use answer::{fault, is};
 use aws_config::{BehaviorVersion, Region, SdkConfig, retry::RetryConfig, timeout::TimeoutConfig};
 use aws_sdk_secretsmanager::config::{Credentials, SharedCredentialsProvider};
+pub use error::{classify_error, has_error_code};
 use provider_sdk::{
     Fault, Material,
     http::check_url,
-    params::{AccessError, Form, Param, ParamError, Params},
+    params::{AccessError, Param, ParamError, ParamType, Params},
 };
 use secrecy::{ExposeSecret, SecretString};
 use serde::Deserialize;
 
-pub const REGION: Param = Param::required("region", Form::Text, "AWS region, such as `eu-west-1`");
+pub const REGION: Param = Param::required("region", ParamType::Text, "AWS region, such as `eu-west-1`");
 pub const ENDPOINT_URL: Param = Param::optional(
     "endpoint_url",
-    Form::Text,
+    ParamType::Text,
     "overrides the region's endpoint; `http` only for a loopback host",
 );
 pub const CONNECT_TIMEOUT: Param =
-    Param::default("connect_timeout", Form::Duration, "5s", "connection timeout");
+    Param::default("connect_timeout", ParamType::Duration, "5s", "connection timeout");
 pub const OPERATION_TIMEOUT: Param =
-    Param::default("operation_timeout", Form::Duration, "15s", "timeout for one call");
+    Param::default("operation_timeout", ParamType::Duration, "15s", "timeout for one call");
 pub const ACCESS: &[Param] = &[
     Param::optional(
         ACCESS_KEY_ID,
-        Form::Text,
+        ParamType::Text,
         "access key id; defaults to the node's ambient AWS credentials",
     ),
-    Param::optional(SECRET_ACCESS_KEY, Form::Text, "secret access key"),
-    Param::optional(SESSION_TOKEN, Form::Text, "session token, for temporary credentials"),
+    Param::optional(SECRET_ACCESS_KEY, ParamType::Text, "secret access key"),
+    Param::optional(SESSION_TOKEN, ParamType::Text, "session token, for temporary credentials"),
 ];
 
 const ACCESS_KEY_ID: &str = "access_key_id";
@@ -42,14 +42,14 @@ pub const SECRET_ACCESS_KEY: &str = "secret_access_key";
 const SESSION_TOKEN: &str = "session_token";
 
 #[derive(Clone, Debug)]
-pub struct Settings {
+pub struct AwsSettings {
     region: String,
     endpoint_url: Option<String>,
     connect_timeout: Duration,
     operation_timeout: Duration,
 }
 
-impl Settings {
+impl AwsSettings {
     pub fn read(params: Params<'_>) -> Result<Self, ParamError> {
         let endpoint_url = params.text("endpoint_url")?;
         if let Some(url) = endpoint_url {
@@ -78,9 +78,9 @@ impl Settings {
     /// Uses the given credentials, or else ambient ones: environment, profile, container or instance role. Each client
     /// sets its own endpoint, because the environment may name one per service. Retries are off: the model counts
     /// attempts.
-    pub async fn sdk_config(&self, access: Option<Access>) -> SdkConfig {
+    pub async fn sdk_config(&self, access: Option<AwsCredentials>) -> SdkConfig {
         let region = Region::new(self.region.clone());
-        let client = transport::client(self.connect_timeout, self.operation_timeout);
+        let client = transport::custom_http_client(self.connect_timeout, self.operation_timeout);
         let mut builder = match access {
             Some(access) => SdkConfig::builder()
                 .behavior_version(BehaviorVersion::latest())
@@ -105,13 +105,13 @@ impl Settings {
 
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Access {
+pub struct AwsCredentials {
     access_key_id: String,
     secret_access_key: SecretString,
     session_token: Option<SecretString>,
 }
 
-impl Access {
+impl AwsCredentials {
     /// Reads `{"access_key_id": …, "secret_access_key": …, "session_token": …}`; the last may be left out. Errors never
     /// quote the content.
     pub fn parse(json: &SecretString) -> Result<Self, AccessError> {
@@ -149,11 +149,11 @@ impl Access {
 
 #[cfg(test)]
 mod tests {
-    use provider_sdk::params::Description;
+    use provider_sdk::params::KindDescription;
 
     use super::*;
 
-    static KIND: Description = Description {
+    static KIND: KindDescription = KindDescription {
         name: "kind",
         about: "for tests",
         params: &[REGION, ENDPOINT_URL, CONNECT_TIMEOUT, OPERATION_TIMEOUT],
@@ -161,9 +161,9 @@ mod tests {
         is_open: false,
     };
 
-    fn parse(pairs: &[(&str, &str)]) -> Result<Settings, ParamError> {
+    fn parse(pairs: &[(&str, &str)]) -> Result<AwsSettings, ParamError> {
         let pairs = pairs.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
-        Settings::read(Params::read(&pairs.collect(), &KIND)?)
+        AwsSettings::read(Params::read(&pairs.collect(), &KIND)?)
     }
 
     #[test]
@@ -176,12 +176,12 @@ mod tests {
     #[test]
     fn invalid_access_is_rejected_without_being_quoted() {
         let good = r#"{"access_key_id":"AKIA","secret_access_key":"hunter2"}"#;
-        let access = Access::parse(&SecretString::from(good)).unwrap();
+        let access = AwsCredentials::parse(&SecretString::from(good)).unwrap();
         assert!(!format!("{access:?}").contains("hunter2"));
         for bad in
             [r#"{"access_key_id":"hunter2"}"#, r#"{"access_key_id":"a","secret":"hunter2"}"#, "hunter2"]
         {
-            let error = Access::parse(&SecretString::from(bad)).unwrap_err().to_string();
+            let error = AwsCredentials::parse(&SecretString::from(bad)).unwrap_err().to_string();
             assert!(!error.contains("hunter2"), "{error}");
         }
     }
@@ -190,9 +190,11 @@ mod tests {
     fn incomplete_access_is_rejected_with_the_missing_name() {
         let given =
             |names: &[&str]| Material::new(names.iter().map(|name| ((*name).to_owned(), "hunter2".into())));
-        assert!(Access::from_material(&given(&[])).unwrap().is_none());
-        assert!(Access::from_material(&given(&["access_key_id", "secret_access_key"])).unwrap().is_some());
-        let fault = Access::from_material(&given(&["access_key_id"])).unwrap_err();
+        assert!(AwsCredentials::from_material(&given(&[])).unwrap().is_none());
+        assert!(
+            AwsCredentials::from_material(&given(&["access_key_id", "secret_access_key"])).unwrap().is_some()
+        );
+        let fault = AwsCredentials::from_material(&given(&["access_key_id"])).unwrap_err();
         assert_eq!(fault.message, "the access lacks `secret_access_key`");
     }
 }

@@ -1,4 +1,4 @@
-//! Sends the requests of the AWS SDK through [`Http`], so that the node's proxy and CAs apply to them.
+//! Sends the requests of the AWS SDK through [`OutboundHttpClient`], so that the node's proxy and CAs apply to them.
 
 use std::{sync::Arc, time::Duration};
 
@@ -9,43 +9,49 @@ use aws_smithy_runtime_api::client::{
 };
 use provider_sdk::{
     Fault,
-    http::{Http, proxy::Proxy},
-    outbound::Outbound,
+    http::{OutboundHttpClient, proxy::OutboundProxy},
+    outbound::OutboundSettings,
 };
 
 #[derive(Debug)]
-struct Transport {
-    http: Result<Http, Fault>,
-    within: Duration,
+struct OutboundConnector {
+    http: Result<OutboundHttpClient, Fault>,
+    timeout: Duration,
 }
 
 /// Returns `None` if the node has neither a proxy nor a CA file. The SDK then uses its default client.
-pub(super) fn client(connect_timeout: Duration, operation_timeout: Duration) -> Option<SharedHttpClient> {
-    let outbound = Outbound::installed();
+pub(super) fn custom_http_client(
+    connect_timeout: Duration,
+    operation_timeout: Duration,
+) -> Option<SharedHttpClient> {
+    let outbound = OutboundSettings::installed();
     if outbound.proxy.is_none() && outbound.ca_file.is_none() {
         return None;
     }
     // The SDK's default client also honours the proxy environment variables.
-    let proxy = outbound.proxy.clone().unwrap_or_else(|| Arc::new(Proxy::from_environment()));
-    let http = Http::new(None, connect_timeout).map(|http| http.through(proxy));
+    let proxy = outbound.proxy.clone().unwrap_or_else(|| Arc::new(OutboundProxy::from_environment()));
+    let http = OutboundHttpClient::new(None, connect_timeout).map(|http| http.with_proxy(proxy));
     Some(http_client_fn(move |settings, _| {
         // The providers of ambient credentials have short timeouts of their own.
         let own = settings.read_timeout().map(|read| read + settings.connect_timeout().unwrap_or_default());
-        SharedHttpConnector::new(Transport { http: http.clone(), within: own.unwrap_or(operation_timeout) })
+        SharedHttpConnector::new(OutboundConnector {
+            http: http.clone(),
+            timeout: own.unwrap_or(operation_timeout),
+        })
     }))
 }
 
-impl HttpConnector for Transport {
+impl HttpConnector for OutboundConnector {
     fn call(&self, request: HttpRequest) -> HttpConnectorFuture {
-        let (http, time_limit) = (self.http.clone(), self.within);
+        let (http, time_limit) = (self.http.clone(), self.timeout);
         HttpConnectorFuture::new(async move {
-            exchange(http, request, time_limit).await.map_err(|fault| ConnectorError::io(fault.into()))
+            send_request(http, request, time_limit).await.map_err(|fault| ConnectorError::io(fault.into()))
         })
     }
 }
 
-async fn exchange(
-    http: Result<Http, Fault>,
+async fn send_request(
+    http: Result<OutboundHttpClient, Fault>,
     request: HttpRequest,
     time_limit: Duration,
 ) -> Result<HttpResponse, Fault> {
@@ -55,8 +61,8 @@ async fn exchange(
         sent = sent.header(name, value);
     }
     let body = request.body().bytes().ok_or_else(invalid_request)?.to_vec();
-    let received = http.exchange(sent.body(body).timeout(time_limit)).await?;
-    let invalid_response = |_| Fault::lost("failed to parse the response from AWS");
+    let received = http.send_raw(sent.body(body).timeout(time_limit)).await?;
+    let invalid_response = |_| Fault::response_lost("failed to parse the response from AWS");
     let status = received.status.as_u16().try_into().map_err(invalid_response)?;
     let mut response = HttpResponse::new(status, received.body.to_vec().into());
     for (name, value) in &received.headers {

@@ -9,27 +9,27 @@ use model::time::Time;
 use provider_sdk::{Fault, Login, PreflightIssue, Probe, TEMPORARY_PREFIX, TemporaryUser};
 use serde_json::json;
 
-use super::{MISSING, Users};
+use super::{IamProvider, NO_SUCH_ENTITY};
 use crate::client;
 
 /// IAM's error code for a name that already exists.
-const EXISTS: &str = "EntityAlreadyExists";
+const ALREADY_EXISTS: &str = "EntityAlreadyExists";
 /// IAM's error code for a user that cannot be deleted because it still has keys, policies or other attachments.
-const CONFLICT: &str = "DeleteConflict";
+const DELETE_CONFLICT: &str = "DeleteConflict";
 /// The name of the inline policy through which AWS itself expires a user.
-const END: &str = "revolve-end";
+const EXPIRY_POLICY: &str = "revolve-end";
 
-pub(super) fn is_lent(login: &Login) -> bool {
+pub(super) fn is_temporary_user(login: &Login) -> bool {
     login.principal.starts_with(TEMPORARY_PREFIX)
 }
 
-impl Users {
+impl IamProvider {
     /// Checks the break-glass groups.
     pub(super) async fn check_groups(&self, groups: &[String]) -> Result<Vec<PreflightIssue>, Fault> {
         let mut issues = Vec::new();
         for group in groups {
             let result = self.client().await.get_group().group_name(group).max_items(1).send().await;
-            if done(result.map(drop))?.is_none() {
+            if ignore_missing(result.map(drop))?.is_none() {
                 let fix = format!("aws iam create-group --group-name {group}");
                 issues.push(PreflightIssue::missing(format!("there is no IAM group `{group}`"), fix));
             }
@@ -38,20 +38,20 @@ impl Users {
     }
 
     /// Creates or updates the user. Sets its expiry before anything else.
-    pub(super) async fn lend(&self, temporary: &TemporaryUser) -> Result<String, Fault> {
+    pub(super) async fn install_console_user(&self, temporary: &TemporaryUser) -> Result<String, Fault> {
         let (client, user, group) = (self.client().await, &temporary.login.principal, &temporary.role);
-        let name = checked(user)?;
-        made(client.create_user().user_name(name).send().await.map(drop))?;
-        end(client, name, Some(temporary.valid_until)).await?;
+        let name = require_temporary_user(user)?;
+        ignore_existing(client.create_user().user_name(name).send().await.map(drop))?;
+        put_deny_policy(client, name, Some(temporary.valid_until)).await?;
         let joined = client.add_user_to_group().user_name(name).group_name(group).send().await;
-        if done(joined.map(drop))?.is_none() {
+        if ignore_missing(joined.map(drop))?.is_none() {
             return Err(Fault::rejected(format!("there is no IAM group `{group}`")));
         }
         let password = temporary.login.password();
         let first = client.create_login_profile().user_name(name).password(password).send().await;
-        if !made(first.map(drop)).map_err(|fault| without(fault, password))? {
+        if !ignore_existing(first.map(drop)).map_err(|fault| redact_password(fault, password))? {
             let again = client.update_login_profile().user_name(name).password(password).send().await;
-            done(again.map(drop)).map_err(|fault| without(fault, password))?;
+            ignore_missing(again.map(drop)).map_err(|fault| redact_password(fault, password))?;
         }
         Ok(format!(
             "`{user}` is in the group `{group}` until {}, and signs in at the console",
@@ -59,9 +59,9 @@ impl Users {
         ))
     }
 
-    pub(super) async fn has_password(&self, login: &Login) -> Probe {
+    pub(super) async fn probe_login_profile(&self, login: &Login) -> Probe {
         let result = self.client().await.get_login_profile().user_name(&login.principal).send().await;
-        match done(result.map(drop)) {
+        match ignore_missing(result.map(drop)) {
             Ok(Some(())) => Probe::Live,
             Ok(None) => Probe::Refused("IAM has no password for this user".into()),
             Err(fault) => Probe::Unknown(fault),
@@ -69,45 +69,47 @@ impl Users {
     }
 
     /// Denies the user all actions, also in open sessions, and deletes its password and keys.
-    pub(super) async fn close(&self, user: &str) -> Result<String, Fault> {
-        let (client, name) = (self.client().await, checked(user)?);
-        if end(client, name, None).await?.is_none() {
+    pub(super) async fn disable_console_user(&self, user: &str) -> Result<String, Fault> {
+        let (client, name) = (self.client().await, require_temporary_user(user)?);
+        if put_deny_policy(client, name, None).await?.is_none() {
             return Ok(format!("there is no IAM user `{user}`"));
         }
-        done(client.delete_login_profile().user_name(name).send().await.map(drop))?;
-        for key in self.keys(name).await?.unwrap_or_default() {
-            done(client.delete_access_key().user_name(name).access_key_id(key).send().await.map(drop))?;
+        ignore_missing(client.delete_login_profile().user_name(name).send().await.map(drop))?;
+        for key in self.list_key_ids(name).await?.unwrap_or_default() {
+            ignore_missing(
+                client.delete_access_key().user_name(name).access_key_id(key).send().await.map(drop),
+            )?;
         }
         Ok(format!("`{user}` has no password, and is forbidden everything"))
     }
 
     /// Removes the user, along with everything that was attached to it or that it created for itself.
-    pub(super) async fn remove_lent(&self, user: &str) -> Result<String, Fault> {
-        self.close(user).await?;
-        let (client, name) = (self.client().await, checked(user)?);
-        let groups = done(client.list_groups_for_user().user_name(name).send().await)?;
+    pub(super) async fn remove_console_user(&self, user: &str) -> Result<String, Fault> {
+        self.disable_console_user(user).await?;
+        let (client, name) = (self.client().await, require_temporary_user(user)?);
+        let groups = ignore_missing(client.list_groups_for_user().user_name(name).send().await)?;
         for group in groups.into_iter().flat_map(|found| found.groups) {
             let left = client.remove_user_from_group().user_name(name).group_name(group.group_name);
-            done(left.send().await.map(drop))?;
+            ignore_missing(left.send().await.map(drop))?;
         }
-        let attached = done(client.list_attached_user_policies().user_name(name).send().await)?;
+        let attached = ignore_missing(client.list_attached_user_policies().user_name(name).send().await)?;
         for policy in attached.into_iter().flat_map(|found| found.attached_policies.unwrap_or_default()) {
             let detached = client.detach_user_policy().user_name(name).set_policy_arn(policy.policy_arn);
-            done(detached.send().await.map(drop))?;
+            ignore_missing(detached.send().await.map(drop))?;
         }
-        let devices = done(client.list_mfa_devices().user_name(name).send().await)?;
+        let devices = ignore_missing(client.list_mfa_devices().user_name(name).send().await)?;
         for device in devices.into_iter().flat_map(|found| found.mfa_devices) {
             let serial = device.serial_number;
             let off = client.deactivate_mfa_device().user_name(name).serial_number(&serial).send().await;
-            done(off.map(drop))?;
-            done(client.delete_virtual_mfa_device().serial_number(serial).send().await.map(drop))?;
+            ignore_missing(off.map(drop))?;
+            ignore_missing(client.delete_virtual_mfa_device().serial_number(serial).send().await.map(drop))?;
         }
         // Look for other credentials only after a conflict, so that a normal removal needs no permissions for them.
         if !delete_user(client, name).await? {
-            end(client, name, None).await?;
+            put_deny_policy(client, name, None).await?;
             delete_other_credentials(client, name).await?;
             if !delete_user(client, name).await? {
-                end(client, name, None).await?;
+                put_deny_policy(client, name, None).await?;
                 return Err(Fault::retryable(format!(
                     "IAM cannot delete `{user}`, because something is still attached to it"
                 )));
@@ -120,42 +122,45 @@ impl Users {
 /// Deletes a user with its inline policies. Returns false if IAM refuses because the user still has something else.
 async fn delete_user(client: &Client, user: &str) -> Result<bool, Fault> {
     // Delete the deny-all policy last.
-    let policies = done(client.list_user_policies().user_name(user).send().await)?;
+    let policies = ignore_missing(client.list_user_policies().user_name(user).send().await)?;
     let mut policies = policies.map(|found| found.policy_names).unwrap_or_default();
-    policies.sort_by_key(|policy| policy == END);
+    policies.sort_by_key(|policy| policy == EXPIRY_POLICY);
     for policy in policies {
-        done(client.delete_user_policy().user_name(user).policy_name(policy).send().await.map(drop))?;
+        ignore_missing(
+            client.delete_user_policy().user_name(user).policy_name(policy).send().await.map(drop),
+        )?;
     }
     match client.delete_user().user_name(user).send().await {
-        Err(error) if client::is(&error, CONFLICT) => Ok(false),
-        deleted => done(deleted.map(drop)).map(|_| true),
+        Err(error) if client::has_error_code(&error, DELETE_CONFLICT) => Ok(false),
+        deleted => ignore_missing(deleted.map(drop)).map(|_| true),
     }
 }
 
 /// Deletes the SSH keys, signing certificates and service-specific credentials that a user has created for itself.
 async fn delete_other_credentials(client: &Client, user: &str) -> Result<(), Fault> {
-    let keys = done(client.list_ssh_public_keys().user_name(user).send().await)?;
+    let keys = ignore_missing(client.list_ssh_public_keys().user_name(user).send().await)?;
     for key in keys.and_then(|found| found.ssh_public_keys).unwrap_or_default() {
         let delete = client.delete_ssh_public_key().user_name(user).ssh_public_key_id(key.ssh_public_key_id);
-        done(delete.send().await.map(drop))?;
+        ignore_missing(delete.send().await.map(drop))?;
     }
-    let certificates = done(client.list_signing_certificates().user_name(user).send().await)?;
+    let certificates = ignore_missing(client.list_signing_certificates().user_name(user).send().await)?;
     for certificate in certificates.into_iter().flat_map(|found| found.certificates) {
         let delete =
             client.delete_signing_certificate().user_name(user).certificate_id(certificate.certificate_id);
-        done(delete.send().await.map(drop))?;
+        ignore_missing(delete.send().await.map(drop))?;
     }
-    let credentials = done(client.list_service_specific_credentials().user_name(user).send().await)?;
+    let credentials =
+        ignore_missing(client.list_service_specific_credentials().user_name(user).send().await)?;
     for credential in credentials.and_then(|found| found.service_specific_credentials).unwrap_or_default() {
         let delete = client.delete_service_specific_credential().user_name(user);
         let delete = delete.service_specific_credential_id(credential.service_specific_credential_id);
-        done(delete.send().await.map(drop))?;
+        ignore_missing(delete.send().await.map(drop))?;
     }
     Ok(())
 }
 
 /// Denies a user all actions from `at` on, or immediately if that is `None`. Returns `None` if the user does not exist.
-async fn end(client: &Client, user: &str, at: Option<Time>) -> Result<Option<()>, Fault> {
+async fn put_deny_policy(client: &Client, user: &str, at: Option<Time>) -> Result<Option<()>, Fault> {
     let mut statement = json!({ "Effect": "Deny", "Action": "*", "Resource": "*" });
     if let Some(at) = at {
         // IAM writes timestamps in whole seconds.
@@ -163,41 +168,41 @@ async fn end(client: &Client, user: &str, at: Option<Time>) -> Result<Option<()>
         statement["Condition"] = json!({ "DateGreaterThan": { "aws:CurrentTime": at } });
     }
     let document = json!({ "Version": "2012-10-17", "Statement": [statement] }).to_string();
-    let put = client.put_user_policy().user_name(user).policy_name(END).policy_document(document);
-    done(put.send().await.map(drop))
+    let put = client.put_user_policy().user_name(user).policy_name(EXPIRY_POLICY).policy_document(document);
+    ignore_missing(put.send().await.map(drop))
 }
 
 /// Converts the result of a call, mapping `NoSuchEntity` to `None`.
-fn done<T, E>(result: Result<T, SdkError<E>>) -> Result<Option<T>, Fault>
+fn ignore_missing<T, E>(result: Result<T, SdkError<E>>) -> Result<Option<T>, Fault>
 where
     E: ProvideErrorMetadata + std::error::Error + 'static,
 {
     match result {
         Ok(found) => Ok(Some(found)),
-        Err(error) if client::is(&error, MISSING) => Ok(None),
-        Err(error) => Err(client::fault(&error)),
+        Err(error) if client::has_error_code(&error, NO_SUCH_ENTITY) => Ok(None),
+        Err(error) => Err(client::classify_error(&error)),
     }
 }
 
 /// Converts the result of a create call. Returns false if the entity already existed.
-fn made<E>(result: Result<(), SdkError<E>>) -> Result<bool, Fault>
+fn ignore_existing<E>(result: Result<(), SdkError<E>>) -> Result<bool, Fault>
 where
     E: ProvideErrorMetadata + std::error::Error + 'static,
 {
     match result {
         Ok(()) => Ok(true),
-        Err(error) if client::is(&error, EXISTS) => Ok(false),
-        Err(error) => Err(client::fault(&error)),
+        Err(error) if client::has_error_code(&error, ALREADY_EXISTS) => Ok(false),
+        Err(error) => Err(client::classify_error(&error)),
     }
 }
 
-fn without(mut fault: Fault, password: &str) -> Fault {
+fn redact_password(mut fault: Fault, password: &str) -> Fault {
     fault.message = fault.message.replace(password, "…");
     fault
 }
 
 /// Rejects any name that is not a temporary user's.
-fn checked(user: &str) -> Result<&str, Fault> {
+fn require_temporary_user(user: &str) -> Result<&str, Fault> {
     let refused = || Fault::permanent(format!("`{user}` is not a temporary user"));
     Some(user).filter(|user| user.starts_with(TEMPORARY_PREFIX)).ok_or_else(refused)
 }
@@ -255,7 +260,7 @@ mod tests {
         let result =
             listed.map(|(_, list)| format!("<{list}><member></member></{list}>")).unwrap_or_default();
         let (status, body) = if action == "DeleteUser" && !attached.is_empty() {
-            (409, format!("<ErrorResponse><Error><Code>{CONFLICT}</Code></Error></ErrorResponse>"))
+            (409, format!("<ErrorResponse><Error><Code>{DELETE_CONFLICT}</Code></Error></ErrorResponse>"))
         } else {
             (200, format!("<{action}Response><{action}Result>{result}</{action}Result></{action}Response>"))
         };

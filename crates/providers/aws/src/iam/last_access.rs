@@ -5,28 +5,28 @@ use std::{collections::BTreeSet, time::Duration};
 use aws_sdk_iam::types::{JobStatusType, ServiceLastAccessed};
 use model::{
     process::attempt::FailureClass,
-    usage::{Action, Coverage, Right, Usage},
+    usage::{AccessAction, AccessRight, ObservedUsage, UsageCoverage},
 };
 use provider_sdk::{Fault, TEMPORARY_PREFIX};
 use tokio::time::sleep;
 
-use super::{MISSING, Users};
+use super::{IamProvider, NO_SUCH_ENTITY};
 use crate::client;
 
 /// Maximum number of requests for a report, including further pages. AWS takes several seconds to generate one.
-const LOOKS: u32 = 16;
-const BETWEEN_LOOKS: Duration = Duration::from_millis(500);
+const MAX_POLLS: u32 = 16;
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const SERVICES_PER_PAGE: i32 = 1_000;
-const LAST_ONLY: &str =
+const LAST_ACCESSED_GAP: &str =
     "AWS tells the last attempt at each service, up to four hours late; CloudTrail has each call";
-const NEEDED: &str =
+const PERMISSIONS_HINT: &str =
     "allow `iam:GetUser`, `iam:GenerateServiceLastAccessedDetails` and `iam:GetServiceLastAccessedDetails`";
 
-impl Users {
-    pub(super) async fn allowed_services(&self, principal: &str) -> Result<BTreeSet<Right>, Fault> {
+impl IamProvider {
+    pub(super) async fn allowed_services(&self, principal: &str) -> Result<BTreeSet<AccessRight>, Fault> {
         let Some((user, _)) = self.last_use(principal).await? else { return Ok(BTreeSet::new()) };
-        match self.report(&user).await {
-            Ok(services) => Ok(services.iter().map(right).collect()),
+        match self.last_accessed_report(&user).await {
+            Ok(services) => Ok(services.iter().map(service_right).collect()),
             // The report is optional, and `called_services` names the missing permissions.
             Err(fault) if fault.class == FailureClass::WrongCredential => Ok(BTreeSet::new()),
             Err(fault) => Err(fault),
@@ -34,28 +34,28 @@ impl Users {
     }
 
     /// Counts each service once. The report covers the user, and therefore all of its keys.
-    pub(super) async fn called_services(&self, principal: &str) -> Result<Usage, Fault> {
+    pub(super) async fn called_services(&self, principal: &str) -> Result<ObservedUsage, Fault> {
         let Some((user, last)) = self.last_use(principal).await? else {
-            return Ok(Usage::unmeasured(format!(
+            return Ok(ObservedUsage::unmeasured(format!(
                 "IAM does not know `{principal}`; CloudTrail has its calls"
             )));
         };
         let mut used = BTreeSet::from_iter(last);
-        let (source, gap) = match self.report(&user).await {
+        let (source, gap) = match self.last_accessed_report(&user).await {
             Ok(services) => {
-                used.extend(services.iter().filter(|it| it.last_authenticated.is_some()).map(right));
-                ("IAM last accessed", LAST_ONLY.to_owned())
+                used.extend(services.iter().filter(|it| it.last_authenticated.is_some()).map(service_right));
+                ("IAM last accessed", LAST_ACCESSED_GAP.to_owned())
             }
             Err(fault) => {
-                let gap = format!("IAM gave no report of services ({fault}): {NEEDED}");
+                let gap = format!("IAM gave no report of services ({fault}): {PERMISSIONS_HINT}");
                 if principal.starts_with(TEMPORARY_PREFIX) {
-                    return Ok(Usage::unmeasured(gap));
+                    return Ok(ObservedUsage::unmeasured(gap));
                 }
                 ("the key's last use", gap)
             }
         };
-        Ok(Usage {
-            coverage: Coverage::Partial,
+        Ok(ObservedUsage {
+            coverage: UsageCoverage::Partial,
             source: source.to_owned(),
             gap,
             used: used.into_iter().map(|right| (right, 1)).collect(),
@@ -64,32 +64,35 @@ impl Users {
     }
 
     /// Returns the user of a login and the service that its key called last, or `None` if the key no longer exists.
-    async fn last_use(&self, principal: &str) -> Result<Option<(String, Option<Right>)>, Fault> {
+    async fn last_use(&self, principal: &str) -> Result<Option<(String, Option<AccessRight>)>, Fault> {
         if principal.starts_with(TEMPORARY_PREFIX) {
             return Ok(Some((principal.to_owned(), None)));
         }
         let found = match self.client().await.get_access_key_last_used().access_key_id(principal).send().await
         {
             Ok(found) => found,
-            Err(error) if client::is(&error, MISSING) => return Ok(None),
-            Err(error) => return Err(client::fault(&error)),
+            Err(error) if client::has_error_code(&error, NO_SUCH_ENTITY) => return Ok(None),
+            Err(error) => return Err(client::classify_error(&error)),
         };
         let last = found.access_key_last_used.filter(|it| it.last_used_date.is_some());
-        Ok(found.user_name.map(|user| (user, last.map(|it| Right::new(Action::Other, it.service_name)))))
+        Ok(found
+            .user_name
+            .map(|user| (user, last.map(|it| AccessRight::new(AccessAction::Other, it.service_name)))))
     }
 
-    async fn report(&self, user: &str) -> Result<Vec<ServiceLastAccessed>, Fault> {
+    async fn last_accessed_report(&self, user: &str) -> Result<Vec<ServiceLastAccessed>, Fault> {
         let client = self.client().await;
-        let found = client.get_user().user_name(user).send().await.map_err(|error| client::fault(&error))?;
+        let found =
+            client.get_user().user_name(user).send().await.map_err(|error| client::classify_error(&error))?;
         let request = client.generate_service_last_accessed_details().set_arn(found.user.map(|it| it.arn));
-        let job = request.send().await.map_err(|error| client::fault(&error))?.job_id;
+        let job = request.send().await.map_err(|error| client::classify_error(&error))?.job_id;
         let (mut services, mut marker) = (Vec::new(), None);
-        for _ in 0..LOOKS {
+        for _ in 0..MAX_POLLS {
             let request = client.get_service_last_accessed_details().set_job_id(job.clone());
             let request = request.max_items(SERVICES_PER_PAGE).set_marker(marker.clone());
-            let page = request.send().await.map_err(|error| client::fault(&error))?;
+            let page = request.send().await.map_err(|error| client::classify_error(&error))?;
             if page.job_status == JobStatusType::InProgress {
-                sleep(BETWEEN_LOOKS).await;
+                sleep(POLL_INTERVAL).await;
                 continue;
             }
             if let Some(error) = page.error {
@@ -105,8 +108,8 @@ impl Users {
     }
 }
 
-fn right(service: &ServiceLastAccessed) -> Right {
-    Right::new(Action::Other, &service.service_namespace)
+fn service_right(service: &ServiceLastAccessed) -> AccessRight {
+    AccessRight::new(AccessAction::Other, &service.service_namespace)
 }
 
 #[cfg(test)]
@@ -139,11 +142,11 @@ mod tests {
 
     #[tokio::test]
     async fn the_report_is_awaited_and_read_to_its_last_page() {
-        let [s3, ec2] = ["s3", "ec2"].map(|service| Right::new(Action::Other, service));
+        let [s3, ec2] = ["s3", "ec2"].map(|service| AccessRight::new(AccessAction::Other, service));
         let running = (REPORT, "<JobStatus>IN_PROGRESS</JobStatus>");
         let iam = mock_iam(vec![USER, JOB, running, PAGES[0], PAGES[1], USER, JOB, PAGES[0], PAGES[1]]).await;
         let usage = iam.inspector().access_stats("revolve_bg_1").await.unwrap();
-        assert_eq!((usage.coverage, usage.used), (Coverage::Partial, vec![(s3.clone(), 1)]));
+        assert_eq!((usage.coverage, usage.used), (UsageCoverage::Partial, vec![(s3.clone(), 1)]));
         assert_eq!(iam.inspector().granted_rights("revolve_bg_1").await.unwrap(), [s3, ec2].into());
     }
 

@@ -15,24 +15,24 @@ use aws_sdk_sts::{
 use model::{
     resource::{credential::Strategy, target::Target},
     time::{Span, Time},
-    usage::{Right, Usage},
+    usage::{AccessRight, ObservedUsage},
 };
 use provider_sdk::{
-    Address, Capabilities, ClosedSessions, Fault, Inspector, InstallRequest, KeyIssuer, Login, LoginActivity,
-    Material, NodeSettings, Origin, PreflightIssue, Probe, Provider, Requirements, RetireRequest,
-    TemporaryUser, TemporaryUsers, Verification,
-    params::{Description, ParamError, Params},
+    Capabilities, ClosedSessions, Fault, Inspector, InstallRequest, KeyIssuer, Login, LoginActivity,
+    Material, NodeSettings, PreflightIssue, Probe, Provider, Requirements, RetireRequest, TargetAddress,
+    TemporaryUser, TemporaryUsers, ValueOrigin, Verification,
+    params::{KindDescription, ParamError, Params},
     provider,
-    target::{AccountNameError, StrategyError, TargetKind, refused},
+    target::{AccountNameError, StrategyError, TargetKind, invalid_target_fault},
 };
 use tokio::sync::OnceCell;
 
 use crate::{
     client,
-    client::{Access, SECRET_ACCESS_KEY, Settings},
+    client::{AwsCredentials, AwsSettings, SECRET_ACCESS_KEY},
 };
 
-static DESCRIPTION: Description = Description {
+static DESCRIPTION: KindDescription = KindDescription {
     name: "aws-iam",
     about: "access keys of AWS IAM users",
     params: &[client::REGION, client::ENDPOINT_URL, client::CONNECT_TIMEOUT, client::OPERATION_TIMEOUT],
@@ -41,26 +41,26 @@ static DESCRIPTION: Description = Description {
 };
 
 /// Maximum number of access keys per user.
-const KEYS: usize = 2;
+const MAX_KEYS_PER_USER: usize = 2;
 /// IAM's error code for a user or key that does not exist.
-const MISSING: &str = "NoSuchEntity";
+const NO_SUCH_ENTITY: &str = "NoSuchEntity";
 /// AWS only records the first use of a key within this interval (IAM User Guide, credential reports).
-const UNTOLD_FOR: Span = Span::minutes(15);
+const LAST_USED_GRANULARITY: Span = Span::minutes(15);
 /// STS error codes for a key that is not accepted.
-const DEAD: [&str; 2] = ["InvalidClientTokenId", "SignatureDoesNotMatch"];
+const INVALID_KEY_CODES: [&str; 2] = ["InvalidClientTokenId", "SignatureDoesNotMatch"];
 /// Message prefixes of a `SignatureDoesNotMatch` that is caused by clock skew and says nothing about the key.
-const WRONG_TIME: [&str; 2] = ["Signature expired", "Signature not yet current"];
+const CLOCK_SKEW_PREFIXES: [&str; 2] = ["Signature expired", "Signature not yet current"];
 
 pub struct AwsIam;
 
 impl TargetKind for AwsIam {
-    fn description(&self) -> &'static Description {
+    fn description(&self) -> &'static KindDescription {
         &DESCRIPTION
     }
 
     fn check(&self, target: &Target) -> Result<(), ParamError> {
-        settings(target)?;
-        match target.break_glass_roles.iter().find(|group| !is_name(group)) {
+        parse_settings(target)?;
+        match target.break_glass_roles.iter().find(|group| !is_iam_name(group)) {
             None => Ok(()),
             Some(group) => {
                 let error = AccountNameError::invalid(group, "an IAM group", NAME_RULE);
@@ -69,29 +69,29 @@ impl TargetKind for AwsIam {
         }
     }
 
-    fn supports(&self, _: &Target, strategy: &Strategy) -> Result<(), StrategyError> {
+    fn check_strategy(&self, _: &Target, strategy: &Strategy) -> Result<(), StrategyError> {
         let Strategy::Overlapping { username } = strategy else {
             return Err(StrategyError::NeedsOverlapping {
                 reason: "an IAM user has two access keys at a time",
             });
         };
-        if is_name(username) {
+        if is_iam_name(username) {
             return Ok(());
         }
         Err(AccountNameError::invalid(username, "an IAM user", NAME_RULE).into())
     }
 
     fn capabilities(&self, _: &Target) -> Capabilities {
-        Capabilities { origin: Origin::Issued, tells_sessions_apart: true, ends_by_itself: true }
+        Capabilities { origin: ValueOrigin::Issued, distinguishes_sessions: true, expires_users: true }
     }
 
-    fn address(&self, _: &Target) -> Result<Address, ParamError> {
-        Ok(Address { engine: DESCRIPTION.name.to_owned(), ..Address::default() })
+    fn address(&self, _: &Target) -> Result<TargetAddress, ParamError> {
+        Ok(TargetAddress { engine: DESCRIPTION.name.to_owned(), ..TargetAddress::default() })
     }
 
-    fn server(&self, target: &Target) -> Result<Address, ParamError> {
-        let host = settings(target)?.endpoint_url().map(str::to_owned);
-        Ok(Address { host, ..self.address(target)? })
+    fn server_address(&self, target: &Target) -> Result<TargetAddress, ParamError> {
+        let host = parse_settings(target)?.endpoint_url().map(str::to_owned);
+        Ok(TargetAddress { host, ..self.address(target)? })
     }
 
     fn connect(
@@ -100,30 +100,30 @@ impl TargetKind for AwsIam {
         access: Material,
         _: &NodeSettings,
     ) -> Result<Box<dyn Provider>, Fault> {
-        let settings = settings(target).map_err(|error| refused(target, &error))?;
-        let access = Access::from_material(&access)?;
-        Ok(Box::new(Users { settings, access, client: OnceCell::new() }))
+        let settings = parse_settings(target).map_err(|error| invalid_target_fault(target, &error))?;
+        let access = AwsCredentials::from_material(&access)?;
+        Ok(Box::new(IamProvider { settings, access, client: OnceCell::new() }))
     }
 }
 
 const NAME_RULE: &str = "letters, digits and _+=,.@- are allowed";
 
-fn is_name(text: &str) -> bool {
+fn is_iam_name(text: &str) -> bool {
     !text.is_empty() && text.chars().all(|c| c.is_ascii_alphanumeric() || "_+=,.@-".contains(c))
 }
 
-fn settings(target: &Target) -> Result<Settings, ParamError> {
-    Settings::read(Params::read(&target.params, &DESCRIPTION)?)
+fn parse_settings(target: &Target) -> Result<AwsSettings, ParamError> {
+    AwsSettings::read(Params::read(&target.params, &DESCRIPTION)?)
 }
 
-struct Users {
-    settings: Settings,
-    access: Option<Access>,
+struct IamProvider {
+    settings: AwsSettings,
+    access: Option<AwsCredentials>,
     /// Created on first use, because that fetches the credentials of a role.
     client: OnceCell<Client>,
 }
 
-impl Users {
+impl IamProvider {
     async fn client(&self) -> &Client {
         let connect = async || {
             let mut builder = config::Builder::from(&self.settings.sdk_config(self.access.clone()).await);
@@ -136,7 +136,10 @@ impl Users {
     }
 
     /// Tests credentials with STS `GetCallerIdentity`, which needs no permissions.
-    async fn identity(&self, access: Option<Access>) -> Result<(), SdkError<GetCallerIdentityError>> {
+    async fn get_caller_identity(
+        &self,
+        access: Option<AwsCredentials>,
+    ) -> Result<(), SdkError<GetCallerIdentityError>> {
         let mut builder = sts_config::Builder::from(&self.settings.sdk_config(access).await);
         if let Some(url) = self.settings.endpoint_url() {
             builder.set_endpoint_url(Some(url.to_owned()));
@@ -145,14 +148,14 @@ impl Users {
     }
 
     /// Lists the ids of a user's keys, including disabled ones. Returns `None` if the user does not exist.
-    async fn keys(&self, user: &str) -> Result<Option<Vec<String>>, Fault> {
+    async fn list_key_ids(&self, user: &str) -> Result<Option<Vec<String>>, Fault> {
         let (mut ids, mut marker) = (Vec::new(), None);
         loop {
             let request = self.client().await.list_access_keys().user_name(user).set_marker(marker);
             let page = match request.send().await {
                 Ok(page) => page,
-                Err(error) if client::is(&error, MISSING) => return Ok(None),
-                Err(error) => return Err(client::fault(&error)),
+                Err(error) if client::has_error_code(&error, NO_SUCH_ENTITY) => return Ok(None),
+                Err(error) => return Err(client::classify_error(&error)),
             };
             ids.extend(page.access_key_metadata.into_iter().filter_map(|key| key.access_key_id));
             if !page.is_truncated {
@@ -163,35 +166,37 @@ impl Users {
     }
 
     /// Returns the user that owns the key, or `None` if the key no longer exists.
-    async fn owner(&self, login: &Login) -> Result<Option<String>, Fault> {
+    async fn key_owner(&self, login: &Login) -> Result<Option<String>, Fault> {
         let request = self.client().await.get_access_key_last_used().access_key_id(&login.principal);
         let error = match request.send().await {
             Ok(found) => return Ok(found.user_name),
-            Err(error) if client::is(&error, MISSING) => return Ok(None),
+            Err(error) if client::has_error_code(&error, NO_SUCH_ENTITY) => return Ok(None),
             Err(error) => error,
         };
         // IAM may deny a request about a key that no longer exists.
         let is_dead = !login.material.is_empty() && matches!(self.probe(login).await, Probe::Refused(_));
-        if is_dead { Ok(None) } else { Err(client::fault(&error)) }
+        if is_dead { Ok(None) } else { Err(client::classify_error(&error)) }
     }
 }
 
 #[async_trait]
-impl Provider for Users {
+impl Provider for IamProvider {
     async fn check(&self, requirements: Requirements<'_>) -> Result<Vec<PreflightIssue>, Fault> {
         let mut issues = Vec::new();
         let users = requirements.strategy.map(Strategy::usernames).unwrap_or_default();
         if users.is_empty() {
-            self.identity(self.access.clone()).await.map_err(|error| client::fault(&error))?;
+            self.get_caller_identity(self.access.clone())
+                .await
+                .map_err(|error| client::classify_error(&error))?;
         }
         for user in users {
-            match self.keys(user).await? {
+            match self.list_key_ids(user).await? {
                 None => issues.push(PreflightIssue::missing(
                     format!("there is no IAM user `{user}`"),
                     format!("aws iam create-user --user-name {user}"),
                 )),
-                Some(keys) if keys.len() >= KEYS => issues.push(PreflightIssue::notice(format!(
-                    "`{user}` has {KEYS} access keys, the maximum: `{}`; a rotation needs a free slot",
+                Some(keys) if keys.len() >= MAX_KEYS_PER_USER => issues.push(PreflightIssue::notice(format!(
+                    "`{user}` has {MAX_KEYS_PER_USER} access keys, the maximum: `{}`; a rotation needs a free slot",
                     keys.join("`, `")
                 ))),
                 Some(_) => {}
@@ -202,18 +207,18 @@ impl Provider for Users {
     }
 
     async fn probe(&self, login: &Login) -> Probe {
-        if console_users::is_lent(login) {
-            return self.has_password(login).await;
+        if console_users::is_temporary_user(login) {
+            return self.probe_login_profile(login).await;
         }
-        let key = Access::new(&login.principal, login.material.get(SECRET_ACCESS_KEY));
-        let result = self.identity(Some(key)).await;
+        let key = AwsCredentials::new(&login.principal, login.material.get(SECRET_ACCESS_KEY));
+        let result = self.get_caller_identity(Some(key)).await;
         let Err(error) = result else { return Probe::Live };
-        let fault = client::fault(&error);
+        let fault = client::classify_error(&error);
         let message = error.as_service_error().and_then(|error| error.meta().message()).unwrap_or_default();
-        if WRONG_TIME.iter().any(|prefix| message.starts_with(prefix)) {
-            return Probe::Unknown(fault.retried().advised("check the clock of this node"));
+        if CLOCK_SKEW_PREFIXES.iter().any(|prefix| message.starts_with(prefix)) {
+            return Probe::Unknown(fault.into_retryable().with_advice("check the clock of this node"));
         }
-        if DEAD.iter().any(|code| client::is(&error, code)) {
+        if INVALID_KEY_CODES.iter().any(|code| client::has_error_code(&error, code)) {
             return Probe::Refused(fault.message);
         }
         Probe::Unknown(fault)
@@ -226,10 +231,10 @@ impl Provider for Users {
     }
 
     async fn verify(&self, login: &Login) -> Result<Verification, Fault> {
-        if !console_users::is_lent(login) {
+        if !console_users::is_temporary_user(login) {
             return provider::verify(self, login).await.map(Verification::from);
         }
-        match self.has_password(login).await {
+        match self.probe_login_profile(login).await {
             Probe::Refused(reason) => Err(Fault::retryable(reason)),
             Probe::Unknown(fault) => Err(fault),
             Probe::Unasked(reason) => Err(Fault::permanent(reason)),
@@ -242,18 +247,18 @@ impl Provider for Users {
     }
 
     async fn retire(&self, request: &RetireRequest<'_>) -> Result<String, Fault> {
-        if console_users::is_lent(request.login) {
-            return self.close(&request.login.principal).await;
+        if console_users::is_temporary_user(request.login) {
+            return self.disable_console_user(&request.login.principal).await;
         }
         let id = &request.login.principal;
         let gone = || format!("the access key `{id}` was gone already");
-        let Some(owner) = self.owner(request.login).await? else { return Ok(gone()) };
+        let Some(owner) = self.key_owner(request.login).await? else { return Ok(gone()) };
         let deleted =
             self.client().await.delete_access_key().user_name(&owner).access_key_id(id).send().await;
         match deleted {
             Ok(_) => Ok(format!("the access key `{id}` of `{owner}` is deleted")),
-            Err(error) if client::is(&error, MISSING) => Ok(gone()),
-            Err(error) => Err(client::fault(&error)),
+            Err(error) if client::has_error_code(&error, NO_SUCH_ENTITY) => Ok(gone()),
+            Err(error) => Err(client::classify_error(&error)),
         }
     }
 
@@ -276,17 +281,18 @@ impl Provider for Users {
 }
 
 #[async_trait]
-impl KeyIssuer for Users {
+impl KeyIssuer for IamProvider {
     async fn issue_key(&self, account: &str, _: &str) -> Result<Login, Fault> {
         let created = self.client().await.create_access_key().user_name(account).send().await;
-        let key = created.map_err(|error| client::fault(&error))?.access_key;
-        let key = key.ok_or_else(|| Fault::lost("the response from AWS does not contain the new key"))?;
+        let key = created.map_err(|error| client::classify_error(&error))?.access_key;
+        let key =
+            key.ok_or_else(|| Fault::response_lost("the response from AWS does not contain the new key"))?;
         let secret = (SECRET_ACCESS_KEY.to_owned(), key.secret_access_key.into());
         Ok(Login::new(key.access_key_id, Material::new([secret])))
     }
 
     async fn list_keys(&self, account: &str) -> Result<Vec<String>, Fault> {
-        let keys = self.keys(account).await?;
+        let keys = self.list_key_ids(account).await?;
         keys.ok_or_else(|| Fault::rejected(format!("there is no IAM user `{account}`")))
     }
 
@@ -296,37 +302,37 @@ impl KeyIssuer for Users {
 }
 
 #[async_trait]
-impl TemporaryUsers for Users {
+impl TemporaryUsers for IamProvider {
     async fn install_user(&self, temporary: &TemporaryUser) -> Result<String, Fault> {
-        self.lend(temporary).await
+        self.install_console_user(temporary).await
     }
 
     async fn remove_user(&self, principal: &str, _: &str) -> Result<String, Fault> {
-        self.remove_lent(principal).await
+        self.remove_console_user(principal).await
     }
 }
 
 #[async_trait]
-impl Inspector for Users {
-    async fn granted_rights(&self, principal: &str) -> Result<BTreeSet<Right>, Fault> {
+impl Inspector for IamProvider {
+    async fn granted_rights(&self, principal: &str) -> Result<BTreeSet<AccessRight>, Fault> {
         self.allowed_services(principal).await
     }
 
-    async fn access_stats(&self, principal: &str) -> Result<Usage, Fault> {
+    async fn access_stats(&self, principal: &str) -> Result<ObservedUsage, Fault> {
         self.called_services(principal).await
     }
 
     /// Relies on what AWS reports.
     async fn logins_since(&self, login: &Login, since: Time) -> Result<LoginActivity, Fault> {
-        if console_users::is_lent(login) {
+        if console_users::is_temporary_user(login) {
             return Ok(LoginActivity::Unsupported);
         }
         let result =
             self.client().await.get_access_key_last_used().access_key_id(&login.principal).send().await;
         let used = match result {
             Ok(found) => found.access_key_last_used,
-            Err(error) if client::is(&error, MISSING) => None,
-            Err(error) => return Err(client::fault(&error)),
+            Err(error) if client::has_error_code(&error, NO_SUCH_ENTITY) => None,
+            Err(error) => return Err(client::classify_error(&error)),
         };
         let Some((used, at)) = used.and_then(|used| Some((used.clone(), used.last_used_date?))) else {
             return Ok(LoginActivity::Idle);
@@ -334,7 +340,7 @@ impl Inspector for Users {
         let at = Time(at.to_millis().ok().and_then(|at| u64::try_from(at).ok()).unwrap_or_default());
         Ok(if at > since {
             LoginActivity::Active(format!("{} in {}, last at {at}", used.service_name, used.region))
-        } else if at.plus(UNTOLD_FOR) > since {
+        } else if at.plus(LAST_USED_GRANULARITY) > since {
             LoginActivity::Unsupported
         } else {
             LoginActivity::Idle
@@ -378,7 +384,7 @@ mod tests {
         assert!(AwsIam.check(&target(&good, &["dba; reboot"])).is_err());
         assert!(AwsIam.check(&target(&[("region", "Ireland")], &[])).is_err());
         let target = target(&good, &[]);
-        let supports = |strategy: Strategy| AwsIam.supports(&target, &strategy);
+        let supports = |strategy: Strategy| AwsIam.check_strategy(&target, &strategy);
         assert_eq!(supports(Strategy::Overlapping { username: "ci+deploy@example.com".into() }), Ok(()));
         assert!(supports(Strategy::Overlapping { username: "ci; reboot".into() }).is_err());
         assert!(supports(Strategy::SingleUser { username: "ci".into() }).is_err());
@@ -386,7 +392,7 @@ mod tests {
 
     #[test]
     fn another_endpoint_is_another_server() {
-        let server = |params| AwsIam.server(&target(params, &[])).unwrap();
+        let server = |params| AwsIam.server_address(&target(params, &[])).unwrap();
         assert_eq!(server(&[("region", "eu-west-1")]), server(&[("region", "us-east-1")]));
         let moved = [("region", "eu-west-1"), ("endpoint_url", "https://iam.example.com")];
         assert_ne!(server(&[("region", "eu-west-1")]), server(&moved));

@@ -75,7 +75,7 @@ async fn a_failure_has_its_class_and_shows_no_secret() {
     let folder = programs(&[("install", failed), ("retire", "cat >&2; exit 3"), ("sever", "echo nonsense")]);
     let (provider, login) = (connect(folder.path(), &[]), login());
     let request = RetireRequest { login: &login, survivor: None };
-    let fault = provider.install(&InstallRequest::first(&login)).await.unwrap_err();
+    let fault = provider.install(&InstallRequest::initial(&login)).await.unwrap_err();
     assert_eq!(fault, Fault::rejected("no such user, not even with …"));
     let fault = provider.retire(&request).await.unwrap_err();
     assert!(
@@ -120,7 +120,7 @@ async fn a_program_that_hangs_or_prints_forever_is_killed_with_its_children() {
     }
     assert!(!is_there(), "its child was killed too");
     let talking =
-        tokio::time::timeout(Duration::from_secs(2), provider.install(&InstallRequest::first(&login())))
+        tokio::time::timeout(Duration::from_secs(2), provider.install(&InstallRequest::initial(&login())))
             .await;
     assert!(talking.is_err() || talking.unwrap().is_err());
 }
@@ -133,7 +133,7 @@ async fn a_program_that_others_could_change_is_not_run() {
         panic!("it was run")
     };
     assert!(fault.message.contains("could be changed by others"), "{fault}");
-    let missing = connect(folder.path(), &[]).install(&InstallRequest::first(&login())).await.unwrap_err();
+    let missing = connect(folder.path(), &[]).install(&InstallRequest::initial(&login())).await.unwrap_err();
     assert!(missing.message.contains("there is no program `install`"), "{missing}");
 }
 

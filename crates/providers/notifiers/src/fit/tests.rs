@@ -2,8 +2,8 @@
 
 use model::time::Time;
 use provider_sdk::notify::{
-    Note, NotifierKind as _,
-    text::{cut, cut_escaped},
+    FindingNote, NotifierKind as _,
+    text::{truncate_escaped, truncate_line},
 };
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 use serde_json::Value;
@@ -18,14 +18,20 @@ const LETTERS: [char; 12] = ['a', ' ', '&', '<', '>', '"', '\\', '\u{1}', '\n', 
 #[test]
 fn a_text_is_cut_between_characters_and_escapes() {
     let escape = |c| (c == '&').then_some("&amp;");
-    assert_eq!([cut("abcdef", 6), cut("abcdefg", 6), cut("äääää", 8)], ["abcdef", "abc…", "ää…"]);
-    assert_eq!([cut_escaped("a&&", 11, escape), cut_escaped("a&&", 8, escape)], ["a&amp;&amp;", "a…"]);
+    assert_eq!(
+        [truncate_line("abcdef", 6), truncate_line("abcdefg", 6), truncate_line("äääää", 8)],
+        ["abcdef", "abc…", "ää…"]
+    );
+    assert_eq!(
+        [truncate_escaped("a&&", 11, escape), truncate_escaped("a&&", 8, escape)],
+        ["a&amp;&amp;", "a…"]
+    );
 }
 
 #[test]
 fn every_message_is_within_the_limits_of_slack() {
     for (seed, message) in messages() {
-        let body = slack::body(&message);
+        let body = slack::render_body(&message);
         let blocks = body["blocks"].as_array().unwrap();
         assert!(blocks.len() <= 50 && body.to_string().len() <= 12_000, "seed {seed}");
         let contexts: Vec<&Vec<Value>> = blocks.iter().filter_map(|it| it["elements"].as_array()).collect();
@@ -44,7 +50,7 @@ fn every_message_is_within_the_limits_of_slack() {
 #[test]
 fn every_message_is_within_the_limits_of_teams() {
     for (seed, message) in messages() {
-        let body = teams::body(&message);
+        let body = teams::render_body(&message);
         assert!(body.to_string().encode_utf16().count() * 2 <= 28_000, "seed {seed}");
         let card = &body["attachments"][0]["content"];
         assert_complete(&message, &format!("{}{}", card["body"], card["actions"]), seed);
@@ -54,7 +60,7 @@ fn every_message_is_within_the_limits_of_teams() {
 #[test]
 fn every_event_is_within_the_limits_of_pagerduty() {
     for (seed, message) in messages() {
-        let events = pagerduty::events(&message, "error");
+        let events = pagerduty::build_events(&message, "error");
         let keys: std::collections::BTreeSet<_> = events.iter().map(|it| it["dedup_key"].as_str()).collect();
         assert_eq!(keys.len(), message.notes.len(), "seed {seed}: shortened keys stay distinct");
         for event in &events {
@@ -69,24 +75,24 @@ fn every_event_is_within_the_limits_of_pagerduty() {
 fn a_mail_is_short_and_has_no_long_line() {
     for (seed, message) in messages() {
         let ada = || "ada@example.com".parse().unwrap();
-        let mail = smtp::mail(ada(), [ada()], &message).unwrap().formatted();
+        let mail = smtp::build_mail(ada(), [ada()], &message).unwrap().formatted();
         assert!(mail.len() <= 102_000 && mail.is_ascii(), "seed {seed}");
         assert!(mail.split(|byte| *byte == b'\n').all(|line| line.len() < 1_000), "seed {seed}");
-        assert_complete(&message, &smtp::text(&message), seed);
+        assert_complete(&message, &smtp::render_text(&message), seed);
     }
 }
 
 #[test]
 fn a_webhook_body_stays_within_100_kib() {
     for (seed, mut message) in messages() {
-        let taken = webhook::Webhook.takes(&message);
+        let taken = webhook::WebhookNotifier.notes_per_message(&message);
         message.notes.truncate(taken);
-        assert!(taken > 0 && webhook::body(&message).to_string().len() <= 102_400, "seed {seed}");
+        assert!(taken > 0 && webhook::render_body(&message).to_string().len() <= 102_400, "seed {seed}");
     }
 }
 
 /// The first notes are written out, and the others are counted and linked.
-fn assert_complete(message: &Message, body: &str, seed: u64) {
+fn assert_complete(message: &NotificationMessage, body: &str, seed: u64) {
     let is_shown = |number: &usize| body.contains(&format!("#{number}#"));
     let shown = (0..message.notes.len()).take_while(is_shown).count();
     assert!(shown > 0 && !(shown..message.notes.len()).any(|it| is_shown(&it)), "seed {seed}");
@@ -95,24 +101,24 @@ fn assert_complete(message: &Message, body: &str, seed: u64) {
     assert!(rest == 0 || body.contains(&format!("and {rest} other")), "seed {seed}");
 }
 
-fn messages() -> impl Iterator<Item = (u64, Message)> {
+fn messages() -> impl Iterator<Item = (u64, NotificationMessage)> {
     (0..u64::from(fuzzing::cases(12))).map(|seed| {
         let random = &mut StdRng::seed_from_u64(seed);
-        let mut message = Message::test(&"ops".parse().unwrap(), "c".into(), Time(0));
+        let mut message = NotificationMessage::test(&"ops".parse().unwrap(), "c".into(), Time(0));
         let (plain, long_key) = (message.notes.remove(0), text(random));
         for number in 0..[1, 2, 21, 40][random.random_range(0..4)] {
             let owners = vec![text(random); [0, 1, 4, 300][random.random_range(0..4)]];
-            message.notes.push(Note {
+            message.notes.push(FindingNote {
                 key: format!("{long_key} {number}"),
                 text: format!("#{number}#{}", text(random)),
                 object: text(random),
                 cause: text(random),
-                next: text(random),
+                next_command: text(random),
                 owners,
                 ..plain.clone()
             });
         }
-        (seed, Message { over: Vec::new(), link: Some(LINK.to_owned()), ..message })
+        (seed, NotificationMessage { resolved: Vec::new(), link: Some(LINK.to_owned()), ..message })
     })
 }
 

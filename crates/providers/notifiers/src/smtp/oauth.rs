@@ -4,33 +4,33 @@ use std::time::Duration;
 
 use provider_sdk::{
     Fault, Material,
-    http::{Http, check_url},
+    http::{OutboundHttpClient, check_url},
     params::{ParamError, Params},
-    secret::hide,
+    secret::redact_secrets,
 };
 use reqwest::Method;
 use secrecy::SecretString;
 use serde::Deserialize;
 
-pub(super) struct Client {
+pub(super) struct OAuthClient {
     token_url: String,
     id: String,
     scope: String,
 }
 
 #[derive(Deserialize)]
-struct Granted {
+struct OAuthTokenResponse {
     access_token: SecretString,
 }
 
 #[derive(Deserialize)]
-struct Refused {
+struct OAuthErrorResponse {
     error: String,
     #[serde(default)]
     error_description: String,
 }
 
-impl Client {
+impl OAuthClient {
     /// Returns `None` if the login uses a password.
     pub(super) fn read(params: Params<'_>) -> Result<Option<Self>, ParamError> {
         let (token_url, id) = match (params.text("token_url")?, params.text("client_id")?) {
@@ -44,7 +44,11 @@ impl Client {
         Ok(Some(Self { token_url, id, scope: params.required("scope")?.to_owned() }))
     }
 
-    pub(super) async fn token(&self, access: &Material, time_limit: Duration) -> Result<SecretString, Fault> {
+    pub(super) async fn fetch_token(
+        &self,
+        access: &Material,
+        time_limit: Duration,
+    ) -> Result<SecretString, Fault> {
         let secret = access.get("client_secret").trim();
         if secret.is_empty() {
             return Err(Fault::permanent("give `client_secret` under `access`"));
@@ -56,22 +60,22 @@ impl Client {
             ("scope", &self.scope),
         ];
         let form = serde_urlencoded::to_string(form).expect("string pairs can be form-encoded");
-        let http = Http::new(None, time_limit)?;
+        let http = OutboundHttpClient::new(None, time_limit)?;
         let request = http.request(Method::POST, &self.token_url);
         let request = request.header("content-type", "application/x-www-form-urlencoded").body(form);
         let reply = http.send(request).await?;
         if reply.status.is_success() {
-            return Ok(reply.json::<Granted>()?.access_token);
+            return Ok(reply.json::<OAuthTokenResponse>()?.access_token);
         }
         let detail = match reply.json() {
-            Ok(Refused { error, error_description }) => format!("{error} {error_description}"),
+            Ok(OAuthErrorResponse { error, error_description }) => format!("{error} {error_description}"),
             Err(_) => "the response is not an OAuth error".to_owned(),
         };
-        let fault = reply.fault(&hide(&detail, [access]));
+        let fault = reply.to_fault(&redact_secrets(&detail, [access]));
         Err(match reply.status.as_u16() {
             429 | 500..=599 => fault,
             _ => Fault::wrong_credential(fault.message)
-                .advised("check `client_id`, `client_secret` and `scope`"),
+                .with_advice("check `client_id`, `client_secret` and `scope`"),
         })
     }
 }

@@ -24,8 +24,8 @@ use lettre::{
 };
 use provider_sdk::{
     Fault,
-    outbound::Outbound,
-    tls::{client_config, trusted},
+    outbound::OutboundSettings,
+    tls::{client_config, load_trusted_cas},
 };
 use rustls::{RootCertStore, pki_types::ServerName};
 use tokio::{
@@ -36,44 +36,44 @@ use tokio::{
 use tokio_rustls::{TlsConnector, client::TlsStream};
 use zeroize::Zeroizing;
 
-use super::{Protection, Settings};
+use super::{SmtpSettings, SmtpTlsMode};
 
 /// The reply code with which the server requests the next line of an AUTH exchange.
-const GO_ON: u16 = 334;
+const AUTH_CONTINUE: u16 = 334;
 
-pub(super) struct Session {
+pub(super) struct SmtpSession {
     connection: AsyncSmtpConnection,
-    within: Duration,
+    timeout: Duration,
 }
 
 /// An implicit-TLS stream, over a connection that may be a proxy tunnel.
 #[derive(Debug)]
-struct Encrypted(TlsStream<TcpStream>);
+struct ImplicitTlsStream(TlsStream<TcpStream>);
 
-impl Session {
-    pub(super) async fn open(settings: &Settings) -> Result<Self, Fault> {
+impl SmtpSession {
+    pub(super) async fn open(settings: &SmtpSettings) -> Result<Self, Fault> {
         let (hello, time_limit) = (ClientId::default(), settings.timeout);
         let stream = connect(settings).await?;
         let stream: Box<dyn AsyncTokioStream> = match settings.tls {
-            Protection::Implicit => Box::new(encrypt(settings, stream).await?),
-            Protection::Disable | Protection::Starttls => Box::new(stream),
+            SmtpTlsMode::Implicit => Box::new(tls_handshake(settings, stream).await?),
+            SmtpTlsMode::Disable | SmtpTlsMode::Starttls => Box::new(stream),
         };
         let mut connection =
-            timed(time_limit, AsyncSmtpConnection::connect_with_transport(stream, &hello)).await?;
-        if settings.tls == Protection::Starttls {
-            let parameters = parameters(settings)?;
-            timed(time_limit, connection.starttls(parameters, &hello)).await?;
+            with_timeout(time_limit, AsyncSmtpConnection::connect_with_transport(stream, &hello)).await?;
+        if settings.tls == SmtpTlsMode::Starttls {
+            let parameters = starttls_parameters(settings)?;
+            with_timeout(time_limit, connection.starttls(parameters, &hello)).await?;
         }
-        Ok(Self { connection, within: time_limit })
+        Ok(Self { connection, timeout: time_limit })
     }
 
     pub(super) async fn log_in(&mut self, user: &str, password: &str) -> Result<(), Fault> {
         let credentials = Credentials::new(user.to_owned(), password.to_owned());
-        timed(self.within, self.connection.auth(DEFAULT_MECHANISMS, &credentials)).await.map(drop)
+        with_timeout(self.timeout, self.connection.auth(DEFAULT_MECHANISMS, &credentials)).await.map(drop)
     }
 
     /// Sends the token on a separate line, because it is longer than a command may be (RFC 4954 section 4).
-    pub(super) async fn log_in_by_token(&mut self, user: &str, token: &str) -> Result<(), Fault> {
+    pub(super) async fn log_in_with_token(&mut self, user: &str, token: &str) -> Result<(), Fault> {
         if !self.connection.server_info().supports_auth_mechanism(Mechanism::Xoauth2) {
             return Err(Fault::permanent("the mail server does not offer XOAUTH2: log in with `password`"));
         }
@@ -82,13 +82,13 @@ impl Session {
         let mut line = Zeroizing::new(BASE64_STANDARD.encode(proof.as_bytes()));
         line.push_str("\r\n");
         let mut response = self.command(line.as_str()).await;
-        if response.as_ref().is_ok_and(|it| it.has_code(GO_ON)) {
+        if response.as_ref().is_ok_and(|it| it.has_code(AUTH_CONTINUE)) {
             // Some servers explain a refusal first, and give its code after an empty line.
             response = self.command("\r\n").await;
         }
         response.map(drop).map_err(|fault| {
             let message = fault.message.replace(line.trim_end(), "…").replace(token, "…");
-            Fault { message, ..fault }.advised("check that the client may send as `user`")
+            Fault { message, ..fault }.with_advice("check that the client may send as `user`")
         })
     }
 
@@ -106,21 +106,22 @@ impl Session {
         let mut refused = Vec::new();
         for to in envelope.to() {
             let rcpt = self.connection.command(commands::Rcpt::new(to.clone(), Vec::new()));
-            match timeout(self.within, rcpt).await.map_err(|_| late(self.within))? {
+            match timeout(self.timeout, rcpt).await.map_err(|_| timeout_fault(self.timeout))? {
                 Ok(_) => {}
                 Err(error) if error.is_permanent() => refused.push(format!("`{to}` is refused: {error}")),
-                Err(error) => return Err(fault(&error)),
+                Err(error) => return Err(classify_error(&error)),
             }
         }
         if refused.len() == envelope.to().len() {
             return Err(Fault::permanent(refused.join("; ")));
         }
         self.command(commands::Data).await?;
-        let sent = timeout(self.within, self.connection.message(&content)).await;
-        let response = sent.map_err(|_| late(self.within))?.map_err(|error| match error.is_permanent() {
-            true => Fault::rejected(error.to_string()),
-            false => fault(&error),
-        })?;
+        let sent = timeout(self.timeout, self.connection.message(&content)).await;
+        let response =
+            sent.map_err(|_| timeout_fault(self.timeout))?.map_err(|error| match error.is_permanent() {
+                true => Fault::rejected(error.to_string()),
+                false => classify_error(&error),
+            })?;
         // The mail is already accepted, so the result of QUIT does not matter.
         drop(timeout(Duration::from_secs(1), self.connection.quit()).await);
         if !refused.is_empty() {
@@ -131,52 +132,61 @@ impl Session {
     }
 
     async fn command(&mut self, command: impl Display) -> Result<Response, Fault> {
-        timed(self.within, self.connection.command(command)).await
+        with_timeout(self.timeout, self.connection.command(command)).await
     }
 }
 
-async fn connect(settings: &Settings) -> Result<TcpStream, Fault> {
+async fn connect(settings: &SmtpSettings) -> Result<TcpStream, Fault> {
     let (host, port, time_limit) = (settings.host.as_str(), settings.port, settings.timeout);
-    let proxy = Outbound::installed().proxy.clone();
-    if let Some(proxy) = proxy.filter(|proxy| settings.tls != Protection::Disable && proxy.carries(host)) {
-        return proxy.tunnel(host, port, None, time_limit).await;
+    let proxy = OutboundSettings::installed().proxy.clone();
+    if let Some(proxy) = proxy.filter(|proxy| settings.tls != SmtpTlsMode::Disable && proxy.handles(host)) {
+        return proxy.open_tunnel(host, port, None, time_limit).await;
     }
     let connected =
-        timeout(time_limit, TcpStream::connect((host, port))).await.map_err(|_| late(time_limit))?;
+        timeout(time_limit, TcpStream::connect((host, port))).await.map_err(|_| timeout_fault(time_limit))?;
     connected.map_err(|error| Fault::unreachable(format!("failed to connect: {error}")))
 }
 
-async fn encrypt(settings: &Settings, stream: TcpStream) -> Result<Encrypted, Fault> {
+async fn tls_handshake(settings: &SmtpSettings, stream: TcpStream) -> Result<ImplicitTlsStream, Fault> {
     let connector = TlsConnector::from(Arc::new(client_config(settings.ca_file.as_deref())?));
     let name = ServerName::try_from(settings.host.clone());
     let name = name.map_err(|_| Fault::permanent("`host` is not a host name or address"))?;
     let handshake = timeout(settings.timeout, connector.connect(name, stream)).await;
-    let handshake = handshake.map_err(|_| late(settings.timeout))?;
-    handshake.map(Encrypted).map_err(|error| Fault::unreachable(format!("the TLS handshake failed: {error}")))
+    let handshake = handshake.map_err(|_| timeout_fault(settings.timeout))?;
+    handshake
+        .map(ImplicitTlsStream)
+        .map_err(|error| Fault::unreachable(format!("the TLS handshake failed: {error}")))
 }
 
-fn parameters(settings: &Settings) -> Result<TlsParameters, Fault> {
+fn starttls_parameters(settings: &SmtpSettings) -> Result<TlsParameters, Fault> {
     let mut parameters =
         TlsParameters::builder(settings.host.clone()).certificate_store(CertificateStore::None);
-    for authority in trusted(settings.ca_file.as_deref())? {
+    for authority in load_trusted_cas(settings.ca_file.as_deref())? {
         // One unreadable certificate would fail the whole set.
         if RootCertStore::empty().add(authority.clone()).is_ok() {
-            let authority = Certificate::from_der(authority.to_vec()).map_err(|error| fault(&error))?;
+            let authority =
+                Certificate::from_der(authority.to_vec()).map_err(|error| classify_error(&error))?;
             parameters = parameters.add_root_certificate(authority);
         }
     }
-    parameters.build_rustls().map_err(|error| fault(&error))
+    parameters.build_rustls().map_err(|error| classify_error(&error))
 }
 
-async fn timed<T>(time_limit: Duration, step: impl Future<Output = Result<T, Error>>) -> Result<T, Fault> {
-    timeout(time_limit, step).await.map_err(|_| late(time_limit))?.map_err(|error| fault(&error))
+async fn with_timeout<T>(
+    time_limit: Duration,
+    step: impl Future<Output = Result<T, Error>>,
+) -> Result<T, Fault> {
+    timeout(time_limit, step)
+        .await
+        .map_err(|_| timeout_fault(time_limit))?
+        .map_err(|error| classify_error(&error))
 }
 
-fn late(time_limit: Duration) -> Fault {
-    Fault::lost(format!("no response from the mail server within {time_limit:?}"))
+fn timeout_fault(time_limit: Duration) -> Fault {
+    Fault::response_lost(format!("no response from the mail server within {time_limit:?}"))
 }
 
-fn fault(error: &Error) -> Fault {
+fn classify_error(error: &Error) -> Fault {
     let message = error.to_string();
     match error.status().map(|code| code.to_string()) {
         Some(code) if code == "535" || code == "530" => Fault::wrong_credential(message),
@@ -186,13 +196,13 @@ fn fault(error: &Error) -> Fault {
     }
 }
 
-impl AsyncTokioStream for Encrypted {
+impl AsyncTokioStream for ImplicitTlsStream {
     fn peer_addr(&self) -> io::Result<SocketAddr> {
         self.0.get_ref().0.peer_addr()
     }
 }
 
-impl AsyncRead for Encrypted {
+impl AsyncRead for ImplicitTlsStream {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -202,7 +212,7 @@ impl AsyncRead for Encrypted {
     }
 }
 
-impl AsyncWrite for Encrypted {
+impl AsyncWrite for ImplicitTlsStream {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         Pin::new(&mut self.0).poll_write(cx, bytes)
     }

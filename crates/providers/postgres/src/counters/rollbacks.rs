@@ -6,7 +6,9 @@
 use provider_sdk::Fault;
 use serde::{Deserialize, Serialize};
 
-use crate::{admin_session::AdminSession, answer, label::Label};
+use crate::admin_session::AdminSession;
+use crate::errors;
+use crate::label::RoleLabel;
 
 /// How many transactions one server has rolled back in the target's database.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
@@ -16,13 +18,13 @@ pub struct RollbackCount {
     count: i64,
 }
 
-pub struct RollbackCounts {
+pub struct RollbackStats {
     /// `None` with `track_counts = off`, and before PostgreSQL 15, whose collector may delay or drop counts.
-    pub counted: Option<RollbackCount>,
+    pub current: Option<RollbackCount>,
     reset_ms: Option<i64>,
 }
 
-impl RollbackCounts {
+impl RollbackStats {
     pub async fn read(client: &AdminSession) -> Result<Self, Fault> {
         const QUERY: &str = "SELECT (extract(epoch FROM pg_postmaster_start_time()) * 1000)::bigint, \
                 CASE WHEN is_counted THEN pg_stat_get_db_xact_rollback(oid) END, \
@@ -30,15 +32,15 @@ impl RollbackCounts {
             FROM pg_database, (SELECT current_setting('server_version_num')::int >= 150000 \
                 AND current_setting('track_counts')::bool) AS server(is_counted) \
             WHERE datname = current_database()";
-        let row = client.query_one(QUERY, &[]).await.map_err(|error| answer::unsent(&error))?;
+        let row = client.query_one(QUERY, &[]).await.map_err(|error| errors::classify_read_error(&error))?;
         let counted =
             row.get::<_, Option<i64>>(1).map(|count| RollbackCount { server_started_ms: row.get(0), count });
-        Ok(Self { counted, reset_ms: row.get(2) })
+        Ok(Self { current: counted, reset_ms: row.get(2) })
     }
 
     /// Why a statement may have been lost since `label` was written, or at any time if there is none.
-    fn reason_for_doubt(&self, label: Option<Label>) -> Option<&'static str> {
-        let Some(now) = self.counted else {
+    fn loss_reason(&self, label: Option<RoleLabel>) -> Option<&'static str> {
+        let Some(now) = self.current else {
             return Some("only PostgreSQL 15 and later, with `track_counts`, show that there were none");
         };
         let before =
@@ -57,18 +59,19 @@ impl RollbackCounts {
 pub async fn possible_loss(
     client: &AdminSession,
     login: &str,
-    label: Option<Label>,
+    label: Option<RoleLabel>,
 ) -> Result<Option<&'static str>, Fault> {
     const BUSY: &str = "SELECT EXISTS (SELECT FROM pg_stat_activity WHERE usename = $1 AND state <> 'idle')";
     // A session reports its rollbacks before it leaves `pg_stat_activity`, so that view is read first. A permanent
     // login is measured again later, and transactions that are open now are covered then.
     if label.is_some() {
-        let row = client.query_one(BUSY, &[&login]).await.map_err(|error| answer::unsent(&error))?;
+        let row =
+            client.query_one(BUSY, &[&login]).await.map_err(|error| errors::classify_read_error(&error))?;
         if row.get(0) {
             return Ok(Some("a transaction of the login is still open"));
         }
     }
-    Ok(RollbackCounts::read(client).await?.reason_for_doubt(label))
+    Ok(RollbackStats::read(client).await?.loss_reason(label))
 }
 
 #[cfg(test)]
@@ -78,7 +81,7 @@ mod tests {
     #[test]
     fn a_count_is_compared_only_with_an_earlier_one_of_the_same_server() {
         let count = |server_started_ms, count| Some(RollbackCount { server_started_ms, count });
-        let label = Some(Label { created_ms: 100, rollbacks: count(1, 7), ..Label::default() });
+        let label = Some(RoleLabel { created_ms: 100, rollbacks: count(1, 7), ..RoleLabel::default() });
         let of_the_last_release = serde_json::from_str(r#"{"has_may":true,"created_ms":100}"#).ok();
         for (counted, reset_ms, label, is_trusted) in [
             (count(1, 7), None, label, true),
@@ -92,7 +95,7 @@ mod tests {
             (count(1, 0), None, None, true),
             (count(1, 0), Some(1), None, false),
         ] {
-            let doubt = RollbackCounts { counted, reset_ms }.reason_for_doubt(label);
+            let doubt = RollbackStats { current: counted, reset_ms }.loss_reason(label);
             assert_eq!(doubt.is_none(), is_trusted, "{counted:?}, {reset_ms:?}, {label:?}: {doubt:?}");
         }
     }

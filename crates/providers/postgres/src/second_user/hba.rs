@@ -5,13 +5,13 @@ use std::net::IpAddr;
 use model::process::attempt::FailureClass;
 use provider_sdk::{Fault, PreflightIssue, Probe};
 
-use super::{Switch, UserPair};
-use crate::{admin_session::AdminSession, anyone, catalog::query};
+use super::{UserPair, UserSwitch};
+use crate::{admin_session::AdminSession, catalog::query, random_login};
 
 const RELOAD: &str = "SELECT pg_reload_conf()";
 
 /// A line of `pg_hba.conf` for TCP connections.
-struct Rule {
+struct HbaRule {
     kind: String,
     databases: Vec<String>,
     /// An IP address, a host name or a keyword.
@@ -23,7 +23,7 @@ struct Rule {
 }
 
 /// The properties of a connection that `pg_hba.conf` rules match on.
-struct Client {
+struct HbaClient {
     database: String,
     address: IpAddr,
     uses_tls: bool,
@@ -31,10 +31,10 @@ struct Client {
 
 pub async fn check(
     pair: &UserPair<'_>,
-    switch: Switch<'_>,
+    switch: UserSwitch<'_>,
     databases: &[String],
 ) -> Result<Vec<PreflightIssue>, Fault> {
-    let Switch { from, to } = switch;
+    let UserSwitch { from, to } = switch;
     let problem = |database: &str, source: &str| {
         format!(
             "`pg_hba.conf` admits `{}` to the database `{database}` from {source}, and not `{}`: name both users in that line",
@@ -50,21 +50,22 @@ pub async fn check(
         }
     }
     // Applications connect from other addresses than Revolve, so their access can only be derived from the rules.
-    let rules = rules(pair.session(), switch).await?;
+    let rules = read_rules(pair.session(), switch).await?;
     if rules.is_empty() {
         return Ok(issues);
     }
     let is_lost =
-        |client: &Client| !reported.contains(&client.database.as_str()) && is_shut_out(&rules, client);
+        |client: &HbaClient| !reported.contains(&client.database.as_str()) && is_locked_out(&rules, client);
     let blocked = issues.len();
-    for client in clients(pair.session(), &from.name).await?.iter().filter(|client| is_lost(client)) {
+    for client in list_clients(pair.session(), &from.name).await?.iter().filter(|client| is_lost(client)) {
         issues.push(PreflightIssue::missing(problem(&client.database, &client.address.to_string()), RELOAD));
     }
     if issues.len() == blocked {
         for rule in rules.iter().filter(|rule| rule.matches_from && !rule.matches_to) {
             let Ok(address) = rule.address.parse() else { continue };
             let uses_tls = rule.kind != "hostnossl";
-            let mut possible = databases.iter().map(|it| Client { database: it.clone(), address, uses_tls });
+            let mut possible =
+                databases.iter().map(|it| HbaClient { database: it.clone(), address, uses_tls });
             if let Some(client) = possible.find(|client| is_lost(client)) {
                 issues
                     .push(PreflightIssue::notice(problem(&client.database, &rule.address)).with_fix(RELOAD));
@@ -76,15 +77,15 @@ pub async fn check(
 
 /// The server consults `pg_hba.conf` before it checks the password, so any password works for this test.
 async fn is_rejected(pair: &UserPair<'_>, user: &str, database: &str) -> Result<bool, Fault> {
-    match pair.primary.connector.probe_in(&anyone(user), database).await {
-        Probe::Unknown(fault) if fault.class.may_pass() => Err(fault),
+    match pair.primary.connector.probe_in_database(&random_login(user), database).await {
+        Probe::Unknown(fault) if fault.class.is_transient() => Err(fault),
         Probe::Unknown(fault) => Ok(fault.class == FailureClass::RejectedByTarget),
         Probe::Live | Probe::Admitted(_) | Probe::Refused(_) | Probe::Unasked(_) => Ok(false),
     }
 }
 
 /// Returns no rules if the admin user may not read them, which is the default.
-async fn rules(session: &AdminSession, switch: Switch<'_>) -> Result<Vec<Rule>, Fault> {
+async fn read_rules(session: &AdminSession, switch: UserSwitch<'_>) -> Result<Vec<HbaRule>, Fault> {
     const IS_READABLE: &str = "SELECT WHERE has_table_privilege('pg_hba_file_rules', 'SELECT') \
         AND has_function_privilege('pg_hba_file_rules()', 'EXECUTE')";
     const RULES: &str = "SELECT type, database, address, netmask, auth_method = 'reject', \
@@ -100,7 +101,7 @@ async fn rules(session: &AdminSession, switch: Switch<'_>) -> Result<Vec<Rule>, 
     let mut rules = Vec::new();
     for row in query(session, RULES, &[&users]).await? {
         let matched: Vec<String> = row.get(5);
-        rules.push(Rule {
+        rules.push(HbaRule {
             kind: row.get(0),
             databases: row.get(1),
             address: row.get::<_, Option<String>>(2).unwrap_or_default(),
@@ -113,31 +114,31 @@ async fn rules(session: &AdminSession, switch: Switch<'_>) -> Result<Vec<Rule>, 
     Ok(rules)
 }
 
-async fn clients(session: &AdminSession, user: &str) -> Result<Vec<Client>, Fault> {
+async fn list_clients(session: &AdminSession, user: &str) -> Result<Vec<HbaClient>, Fault> {
     const QUERY: &str = "SELECT DISTINCT datname::text, client_addr, coalesce(ssl, false) \
         FROM pg_stat_activity LEFT JOIN pg_stat_ssl USING (pid) \
         WHERE usename = $1 AND datname IS NOT NULL AND client_addr IS NOT NULL ORDER BY 1, 2";
     let rows = query(session, QUERY, &[&user]).await?;
     Ok(rows
         .iter()
-        .map(|row| Client { database: row.get(0), address: row.get(1), uses_tls: row.get(2) })
+        .map(|row| HbaClient { database: row.get(0), address: row.get(1), uses_tls: row.get(2) })
         .collect())
 }
 
 /// Whether the rules certainly reject the next user, and may admit the current one. The first rule that matches
 /// decides.
-fn is_shut_out(rules: &[Rule], client: &Client) -> bool {
-    let may_admit = |matches_user: fn(&Rule) -> bool| {
-        let decisive = |rule: &&Rule| matches_user(rule) && rule.covers(client).unwrap_or(!rule.rejects);
+fn is_locked_out(rules: &[HbaRule], client: &HbaClient) -> bool {
+    let may_admit = |matches_user: fn(&HbaRule) -> bool| {
+        let decisive = |rule: &&HbaRule| matches_user(rule) && rule.covers(client).unwrap_or(!rule.rejects);
         rules.iter().find(decisive).is_some_and(|rule| !rule.rejects)
     };
     may_admit(|rule| rule.matches_from) && !may_admit(|rule| rule.matches_to)
 }
 
-impl Rule {
+impl HbaRule {
     /// Whether the rule matches `client`. `None` if only the server can decide: for host names, patterns and keywords
     /// such as `samenet`.
-    fn covers(&self, client: &Client) -> Option<bool> {
+    fn covers(&self, client: &HbaClient) -> Option<bool> {
         let other_kind = if client.uses_tls { "hostnossl" } else { "hostssl" };
         let is_named = self.databases.iter().any(|it| it == "all" || *it == client.database);
         let is_pattern = self.databases.iter().any(|it| it.starts_with("same") || it.starts_with('/'));

@@ -4,7 +4,7 @@ use postgres_protocol::escape::escape_identifier;
 use provider_sdk::{Fault, PreflightIssue};
 
 use super::{
-    Switch, UserPair,
+    UserPair, UserSwitch,
     profile::{RoleProfile, RoleSetting},
 };
 use crate::{admin_session::AdminSession, catalog::query};
@@ -18,7 +18,7 @@ const MAX_STATEMENTS: usize = 100;
 ///
 /// Of an owner's privileges, only those that a running application needs are compared. An owner is also exempt from row
 /// security, and `$user` in `search_path` resolves to the schema with the role's name.
-const LOST: &str = "WITH pair AS (SELECT has.oid AS has, lacks.oid AS lacks FROM pg_roles AS has, pg_roles AS lacks \
+const LOST_OBJECTS_QUERY: &str = "WITH pair AS (SELECT has.oid AS has, lacks.oid AS lacks FROM pg_roles AS has, pg_roles AS lacks \
         WHERE has.rolname = $1 AND lacks.rolname = $2), \
     object(kind, oid, name, col, owner, acl, needed) AS ( \
         SELECT 'TABLE', oid, oid::regclass::text, NULL::text, relowner, coalesce(relacl, acldefault('r', relowner)), \
@@ -64,7 +64,7 @@ const LOST: &str = "WITH pair AS (SELECT has.oid AS has, lacks.oid AS lacks FROM
     ORDER BY 1, 2";
 
 /// Whether `$1` owns or can create objects that `$2` cannot alter, and the default privileges that only `$1` receives.
-const FUTURE: &str = "SELECT NOT pg_has_role(lacks.oid, has.oid, 'USAGE') AND ( \
+const FUTURE_OBJECTS_QUERY: &str = "SELECT NOT pg_has_role(lacks.oid, has.oid, 'USAGE') AND ( \
             has_database_privilege(has.oid, current_database(), 'CREATE') \
             OR EXISTS (SELECT FROM pg_class WHERE relowner = has.oid AND relpersistence <> 't') \
             OR EXISTS (SELECT FROM pg_namespace WHERE nspname !~ '^pg_' AND has_schema_privilege(has.oid, oid, 'CREATE'))), \
@@ -80,7 +80,7 @@ const FUTURE: &str = "SELECT NOT pg_has_role(lacks.oid, has.oid, 'USAGE') AND ( 
 
 /// Counts the tables in the database `$3` that `$1` owns or has grants on, and on which `$2` has none. The shared
 /// catalogue shows this even for a database that the admin user cannot connect to.
-const UNSHARED: &str = "SELECT count(DISTINCT objid) FROM pg_roles AS has, pg_roles AS lacks, pg_shdepend AS own \
+const UNSHARED_TABLES_QUERY: &str = "SELECT count(DISTINCT objid) FROM pg_roles AS has, pg_roles AS lacks, pg_shdepend AS own \
     WHERE has.rolname = $1 AND lacks.rolname = $2 AND NOT pg_has_role(lacks.oid, has.oid, 'USAGE') \
         AND dbid = (SELECT oid FROM pg_database WHERE datname = $3) AND classid = 'pg_class'::regclass \
         AND refclassid = 'pg_authid'::regclass AND refobjid = has.oid \
@@ -117,7 +117,7 @@ pub async fn shared_role(
 
 pub async fn check(
     pair: &UserPair<'_>,
-    switch: Switch<'_>,
+    switch: UserSwitch<'_>,
     databases: &[String],
     shared: &str,
 ) -> Result<Vec<PreflightIssue>, Fault> {
@@ -127,13 +127,13 @@ pub async fn check(
         if switch.from.acts_as(database) == switch.to.acts_as(database) {
             continue;
         }
-        let comparison = Comparison { switch, database, shared };
+        let comparison = ObjectComparison { switch, database, shared_role: shared };
         issues.extend(if *database == connector.settings().database {
             comparison.inspect(pair.session()).await?
         } else {
-            match connector.administer(&pair.server.admin, Some(database)).await {
+            match connector.open_admin_session(&pair.server.admin, Some(database)).await {
                 Ok(session) => comparison.inspect(&session).await?,
-                Err(fault) if fault.class.may_pass() => return Err(fault),
+                Err(fault) if fault.class.is_transient() => return Err(fault),
                 Err(fault) => comparison.estimate(pair, &fault).await?,
             }
         });
@@ -142,7 +142,7 @@ pub async fn check(
 }
 
 /// Reports objects that a user created before it was set to act as another role.
-pub fn left_behind(user: &RoleProfile) -> Vec<PreflightIssue> {
+pub fn check_directly_owned_objects(user: &RoleProfile) -> Vec<PreflightIssue> {
     let mut issues = Vec::new();
     for (database, access) in &user.databases {
         if access.owns_objects && access.acts_as != user.name {
@@ -150,28 +150,28 @@ pub fn left_behind(user: &RoleProfile) -> Vec<PreflightIssue> {
                 "`{}` acts as `{}`, but itself owns objects in the database `{database}`",
                 user.name, access.acts_as
             );
-            issues.push(PreflightIssue::notice(message).with_fix(reassign(user, &access.acts_as)));
+            issues.push(PreflightIssue::notice(message).with_fix(reassign_statement(user, &access.acts_as)));
         }
     }
     issues
 }
 
 /// Two users that act as different roles in one database.
-struct Comparison<'a> {
-    switch: Switch<'a>,
+struct ObjectComparison<'a> {
+    switch: UserSwitch<'a>,
     database: &'a str,
-    shared: &'a str,
+    shared_role: &'a str,
 }
 
-impl Comparison<'_> {
+impl ObjectComparison<'_> {
     async fn inspect(&self, session: &AdminSession) -> Result<Vec<PreflightIssue>, Fault> {
-        let (Switch { from, to }, database) = (self.switch, self.database);
+        let (UserSwitch { from, to }, database) = (self.switch, self.database);
         let (has, lacks) = (from.acts_as(database), to.acts_as(database));
         let search_path = [Some(database.to_owned()), None].into_iter().find_map(|database| {
             from.settings.get(&RoleSetting { database, name: "search_path".to_owned() })
         });
         let (mut owned, mut granted, mut grants) = (Vec::new(), Vec::new(), Vec::new());
-        for row in query(session, LOST, &[&has, &lacks, &search_path]).await? {
+        for row in query(session, LOST_OBJECTS_QUERY, &[&has, &lacks, &search_path]).await? {
             match row.get::<_, Option<String>>(1) {
                 None => owned.push(row.get(0)),
                 Some(grant) => {
@@ -183,22 +183,22 @@ impl Comparison<'_> {
         let mut issues = Vec::new();
         let cannot_use = format!("in the database `{database}`, `{}` cannot use", to.name);
         if !owned.is_empty() {
-            let message = format!("{cannot_use} what `{has}` owns: {}", named(owned.clone()));
-            issues.push(PreflightIssue::missing(message, self.sharing()));
+            let message = format!("{cannot_use} what `{has}` owns: {}", summarize_objects(owned.clone()));
+            issues.push(PreflightIssue::missing(message, self.shared_role_statements()));
         }
         if !granted.is_empty() {
             grants.truncate(MAX_STATEMENTS);
-            let message = format!("{cannot_use} what is granted to `{has}`: {}", named(granted));
+            let message = format!("{cannot_use} what is granted to `{has}`: {}", summarize_objects(granted));
             issues.push(PreflightIssue::missing(message, grants.join("; ")));
         }
-        for row in query(session, FUTURE, &[&has, &lacks]).await? {
+        for row in query(session, FUTURE_OBJECTS_QUERY, &[&has, &lacks]).await? {
             if row.get::<_, bool>(0) && owned.is_empty() {
                 let message = format!(
                     "in the database `{database}`, objects that a migration creates as `{}` belong to `{has}`, and `{}` cannot alter \
                      them and may not be able to read them",
                     from.name, to.name
                 );
-                issues.push(PreflightIssue::notice(message).with_fix(self.sharing()));
+                issues.push(PreflightIssue::notice(message).with_fix(self.shared_role_statements()));
             }
             let defaults: Vec<String> = row.get(1);
             if !defaults.is_empty() {
@@ -213,9 +213,9 @@ impl Comparison<'_> {
 
     /// Estimates the result of [`Self::inspect`] for a database that the admin user cannot connect to.
     async fn estimate(&self, pair: &UserPair<'_>, refusal: &Fault) -> Result<Vec<PreflightIssue>, Fault> {
-        let (Switch { from, to }, database) = (self.switch, self.database);
+        let (UserSwitch { from, to }, database) = (self.switch, self.database);
         let (has, lacks) = (from.acts_as(database), to.acts_as(database));
-        let rows = query(pair.session(), UNSHARED, &[&has, &lacks, &database]).await?;
+        let rows = query(pair.session(), UNSHARED_TABLES_QUERY, &[&has, &lacks, &database]).await?;
         let tables: i64 = rows.first().map_or(0, |row| row.get(0));
         let admin = escape_identifier(&pair.server.admin.principal);
         let grant_connect = format!("GRANT CONNECT ON DATABASE {} TO {admin}", escape_identifier(database));
@@ -226,39 +226,43 @@ impl Comparison<'_> {
                 format!("in the database `{database}`, `{}` cannot use {tables} tables of `{has}`", to.name);
             issues.push(PreflightIssue::missing(
                 message,
-                if from.owns_objects(database) { self.sharing() } else { grant_connect },
+                if from.owns_objects(database) { self.shared_role_statements() } else { grant_connect },
             ));
         }
         Ok(issues)
     }
 
     /// The statements that make both users act as the shared role, and give it their objects.
-    fn sharing(&self) -> String {
+    fn shared_role_statements(&self) -> String {
         let mut users = [self.switch.from, self.switch.to];
         users.sort_by_key(|user| &user.name);
         let (mut grants, mut moves, mut settings) = (Vec::new(), Vec::new(), Vec::new());
         for user in users {
-            if user.name != self.shared && !user.is_member_of(self.shared) {
-                grants.push(format!("GRANT {} TO {}", escape_identifier(self.shared), user.quoted()));
+            if user.name != self.shared_role && !user.is_member_of(self.shared_role) {
+                grants.push(format!(
+                    "GRANT {} TO {}",
+                    escape_identifier(self.shared_role),
+                    user.quoted_name()
+                ));
             }
-            if user.name != self.shared && user.owns_objects(self.database) {
-                moves.push(reassign(user, self.shared));
+            if user.name != self.shared_role && user.owns_objects(self.database) {
+                moves.push(reassign_statement(user, self.shared_role));
             }
-            if user.acts_as(self.database) != self.shared {
+            if user.acts_as(self.database) != self.shared_role {
                 let here = RoleSetting::role(Some(self.database));
                 let setting = if user.settings.contains_key(&here) { here } else { RoleSetting::role(None) };
-                settings.push(user.alter(&setting, Some(self.shared)));
+                settings.push(user.alter_setting_statement(&setting, Some(self.shared_role)));
             }
         }
         [grants, moves, settings].concat().join("; ")
     }
 }
 
-fn reassign(user: &RoleProfile, new_owner: &str) -> String {
-    format!("REASSIGN OWNED BY {} TO {}", user.quoted(), escape_identifier(new_owner))
+fn reassign_statement(user: &RoleProfile, new_owner: &str) -> String {
+    format!("REASSIGN OWNED BY {} TO {}", user.quoted_name(), escape_identifier(new_owner))
 }
 
-fn named(mut objects: Vec<String>) -> String {
+fn summarize_objects(mut objects: Vec<String>) -> String {
     objects.dedup();
     let more = objects.len().saturating_sub(MAX_NAMED);
     objects.truncate(MAX_NAMED);

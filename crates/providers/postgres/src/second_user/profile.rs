@@ -108,7 +108,7 @@ impl RoleProfile {
         }
     }
 
-    pub fn quoted(&self) -> String {
+    pub fn quoted_name(&self) -> String {
         escape_identifier(&self.name)
     }
 
@@ -129,7 +129,7 @@ impl RoleProfile {
     }
 
     /// The statement that gives this user a setting, or resets it.
-    pub fn alter(&self, setting: &RoleSetting, value: Option<&str>) -> String {
+    pub fn alter_setting_statement(&self, setting: &RoleSetting, value: Option<&str>) -> String {
         let RoleSetting { database, name } = setting;
         let scope = database.as_ref().map(|it| format!(" IN DATABASE {}", escape_identifier(it)));
         let is_plain = name.chars().all(|it| it.is_ascii_alphabetic() || it == '_');
@@ -137,11 +137,11 @@ impl RoleProfile {
         let change = match value {
             None => format!("RESET {quoted}"),
             Some(list) if LIST_SETTINGS.contains(&name.as_str()) => {
-                format!("SET {quoted} = {}", list_value(list))
+                format!("SET {quoted} = {}", quote_list(list))
             }
             Some(value) => format!("SET {quoted} = {}", escape_literal(value)),
         };
-        format!("ALTER ROLE {}{} {change}", self.quoted(), scope.unwrap_or_default())
+        format!("ALTER ROLE {}{} {change}", self.quoted_name(), scope.unwrap_or_default())
     }
 }
 
@@ -153,7 +153,7 @@ impl RoleSetting {
 
 /// Quotes each element of a list. A user can store any text in its own settings with `SET … FROM CURRENT`, so the
 /// catalogue's quoting is not trusted.
-fn list_value(list: &str) -> String {
+fn quote_list(list: &str) -> String {
     let mut is_quoted = false;
     let elements = list.split(|character| {
         is_quoted ^= character == '"';
@@ -174,7 +174,7 @@ mod tests {
     fn setting_names_and_values_are_quoted() {
         let alter = |database: Option<&str>, name: &str, value| {
             let setting = RoleSetting { database: database.map(str::to_owned), name: name.to_owned() };
-            RoleProfile::empty("a").alter(&setting, value)
+            RoleProfile::empty("a").alter_setting_statement(&setting, value)
         };
         assert_eq!(
             alter(None, "search_path", Some(r#""$user", "A,""b", x;'y"#)),

@@ -9,15 +9,15 @@ use super::{
     RepairMode, UserPair,
     profile::{ROLE_SETTING, RoleProfile, RoleSetting},
 };
-use crate::answer;
+use crate::errors;
 
 /// Returns the statements that repair the second user, if any. `second` is `None` if that role does not exist.
-pub fn statements(first: &RoleProfile, name: &str, second: Option<&RoleProfile>) -> Vec<String> {
+pub fn repair_statements(first: &RoleProfile, name: &str, second: Option<&RoleProfile>) -> Vec<String> {
     let absent = RoleProfile::empty(name);
     let mut statements = Vec::new();
     let is_new = second.is_none();
     let second = second.unwrap_or(&absent);
-    let quoted = second.quoted();
+    let quoted = second.quoted_name();
     let lacks_rights = first.member_of.iter().any(|role| !second.is_member_of(role))
         || first.databases.keys().any(|database| {
             first.acts_as(database) != second.acts_as(database)
@@ -26,9 +26,9 @@ pub fn statements(first: &RoleProfile, name: &str, second: Option<&RoleProfile>)
     // Memberships cannot form a cycle, and a first user that is a member of the second depends on it.
     let follows_first = is_new || (lacks_rights && !first.is_member_of(name));
     if is_new {
-        statements.push(format!("CREATE ROLE {quoted} NOLOGIN IN ROLE {}", first.quoted()));
+        statements.push(format!("CREATE ROLE {quoted} NOLOGIN IN ROLE {}", first.quoted_name()));
     } else if follows_first && !second.is_member_of(&first.name) {
-        statements.push(format!("GRANT {} TO {quoted}", first.quoted()));
+        statements.push(format!("GRANT {} TO {quoted}", first.quoted_name()));
     }
     let mut desired = first.settings.clone();
     desired.retain(|setting, _| setting.name != ROLE_SETTING);
@@ -37,12 +37,12 @@ pub fn statements(first: &RoleProfile, name: &str, second: Option<&RoleProfile>)
     }
     for (setting, value) in &desired {
         if second.settings.get(setting) != Some(value) {
-            statements.push(second.alter(setting, Some(value)));
+            statements.push(second.alter_setting_statement(setting, Some(value)));
         }
     }
     for setting in second.settings.keys() {
         if !desired.contains_key(setting) && (follows_first || setting.name != ROLE_SETTING) {
-            statements.push(second.alter(setting, None));
+            statements.push(second.alter_setting_statement(setting, None));
         }
     }
     if first.connection_limit != second.connection_limit {
@@ -61,24 +61,27 @@ pub async fn run(
     mode: RepairMode,
 ) -> Result<Vec<PreflightIssue>, Fault> {
     // A step that is cancelled must not leave an open transaction in the shared session.
-    let session = pair.primary.connector.administer(&pair.server.admin, None).await?;
+    let session = pair.primary.connector.open_admin_session(&pair.server.admin, None).await?;
     let second = &pair.usernames[1];
     let mut failures = Vec::new();
-    session.batch_execute("BEGIN").await.map_err(|error| answer::unsent(&error))?;
+    session.batch_execute("BEGIN").await.map_err(|error| errors::classify_read_error(&error))?;
     for statement in statements {
         let Err(error) = session.batch_execute(&format!("SAVEPOINT repair; {statement}")).await else {
             continue;
         };
-        let fault = answer::unsent(&error);
-        if fault.class.may_pass() {
+        let fault = errors::classify_read_error(&error);
+        if fault.class.is_transient() {
             return Err(fault);
         }
-        session.batch_execute("ROLLBACK TO repair").await.map_err(|error| answer::unsent(&error))?;
+        session
+            .batch_execute("ROLLBACK TO repair")
+            .await
+            .map_err(|error| errors::classify_read_error(&error))?;
         failures
             .push(PreflightIssue::missing(format!("Revolve cannot prepare `{second}`: {fault}"), statement));
     }
     let end = if mode == RepairMode::Commit { "COMMIT" } else { "ROLLBACK" };
-    session.batch_execute(end).await.map_err(|error| answer::unsent(&error))?;
+    session.batch_execute(end).await.map_err(|error| errors::classify_read_error(&error))?;
     if mode == RepairMode::Commit {
         tracing::info!(role = %second, changes = statements.len() - failures.len(), "prepared the second user");
     }

@@ -5,39 +5,39 @@ use std::collections::BTreeSet;
 use postgres_protocol::escape::escape_identifier;
 use provider_sdk::{Fault, PreflightIssue};
 
-use super::{Switch, profile::ROLE_SETTING};
+use super::{UserSwitch, profile::ROLE_SETTING};
 use crate::{admin_session::AdminSession, catalog::query};
 
 /// Compares the attributes and memberships of the roles that sessions act as, which need not be the users themselves.
 pub async fn check(
     session: &AdminSession,
-    switch: Switch<'_>,
+    switch: UserSwitch<'_>,
     databases: &[String],
 ) -> Result<Vec<PreflightIssue>, Fault> {
-    let Switch { from, to } = switch;
-    let mut issues = memberships(session, &from.name, &to.name, "MEMBER").await?;
+    let UserSwitch { from, to } = switch;
+    let mut issues = compare_memberships(session, &from.name, &to.name, "MEMBER").await?;
     let acting: BTreeSet<(&str, &str)> =
         databases.iter().map(|it| (from.acts_as(it), to.acts_as(it))).collect();
     for (has, lacks) in acting {
         if has != lacks {
-            issues.extend(attributes(session, has, lacks).await?);
-            issues.extend(memberships(session, has, lacks, "USAGE").await?);
+            issues.extend(compare_attributes(session, has, lacks).await?);
+            issues.extend(compare_memberships(session, has, lacks, "USAGE").await?);
         }
     }
     if from.can_replicate && !to.can_replicate {
-        issues.push(lacks_attribute(&from.name, &to.name, "REPLICATION"));
+        issues.push(missing_attribute_issue(&from.name, &to.name, "REPLICATION"));
     }
     if to.connection_limit >= 0 && (from.connection_limit < 0 || to.connection_limit < from.connection_limit)
     {
         let message = format!("`{}` has a lower connection limit than `{}`", to.name, from.name);
-        let fix = format!("ALTER ROLE {} CONNECTION LIMIT {}", to.quoted(), from.connection_limit);
+        let fix = format!("ALTER ROLE {} CONNECTION LIMIT {}", to.quoted_name(), from.connection_limit);
         issues.push(PreflightIssue::refused(message).with_fix(fix));
     }
     Ok(issues)
 }
 
 /// A setting that only the next user has changes the application's behaviour as much as one that it lacks.
-pub fn check_settings(Switch { from, to }: Switch<'_>) -> Vec<PreflightIssue> {
+pub fn check_settings(UserSwitch { from, to }: UserSwitch<'_>) -> Vec<PreflightIssue> {
     let settings: BTreeSet<_> = from.settings.keys().chain(to.settings.keys()).collect();
     let mut issues = Vec::new();
     for setting in settings {
@@ -46,14 +46,15 @@ pub fn check_settings(Switch { from, to }: Switch<'_>) -> Vec<PreflightIssue> {
             let message =
                 format!("`{}` and `{}` differ in the setting `{}`", from.name, to.name, setting.name);
             issues.push(
-                PreflightIssue::refused(message).with_fix(to.alter(setting, expected.map(String::as_str))),
+                PreflightIssue::refused(message)
+                    .with_fix(to.alter_setting_statement(setting, expected.map(String::as_str))),
             );
         }
     }
     issues
 }
 
-pub fn check_connect(Switch { from, to }: Switch<'_>) -> Vec<PreflightIssue> {
+pub fn check_connect(UserSwitch { from, to }: UserSwitch<'_>) -> Vec<PreflightIssue> {
     let closed = from.databases.keys().filter(|it| from.can_connect(it) && !to.can_connect(it));
     closed
         .map(|database| {
@@ -62,29 +63,33 @@ pub fn check_connect(Switch { from, to }: Switch<'_>) -> Vec<PreflightIssue> {
                     "`{}` may connect to the database `{database}`, and `{}` may not",
                     from.name, to.name
                 ),
-                format!("GRANT CONNECT ON DATABASE {} TO {}", escape_identifier(database), to.quoted()),
+                format!("GRANT CONNECT ON DATABASE {} TO {}", escape_identifier(database), to.quoted_name()),
             )
         })
         .collect()
 }
 
-async fn attributes(session: &AdminSession, has: &str, lacks: &str) -> Result<Vec<PreflightIssue>, Fault> {
+async fn compare_attributes(
+    session: &AdminSession,
+    has: &str,
+    lacks: &str,
+) -> Result<Vec<PreflightIssue>, Fault> {
     const QUERY: &str = "SELECT attribute FROM pg_roles AS has, pg_roles AS lacks, LATERAL (VALUES \
             ('SUPERUSER', has.rolsuper), ('CREATEROLE', has.rolcreaterole AND NOT lacks.rolcreaterole), \
             ('CREATEDB', has.rolcreatedb AND NOT lacks.rolcreatedb), \
             ('BYPASSRLS', has.rolbypassrls AND NOT lacks.rolbypassrls)) AS it(attribute, is_lost) \
         WHERE has.rolname = $1 AND lacks.rolname = $2 AND is_lost AND NOT lacks.rolsuper";
     let rows = query(session, QUERY, &[&has, &lacks]).await?;
-    Ok(rows.iter().map(|row| lacks_attribute(has, lacks, row.get(0))).collect())
+    Ok(rows.iter().map(|row| missing_attribute_issue(has, lacks, row.get(0))).collect())
 }
 
-fn lacks_attribute(has: &str, lacks: &str, attribute: &str) -> PreflightIssue {
+fn missing_attribute_issue(has: &str, lacks: &str, attribute: &str) -> PreflightIssue {
     PreflightIssue::refused(format!("`{has}` has {attribute}, and `{lacks}` does not"))
         .with_fix(format!("ALTER ROLE {} {attribute}", escape_identifier(lacks)))
 }
 
 /// `kind` is `MEMBER` for the right to `SET ROLE`, or `USAGE` for inherited privileges.
-async fn memberships(
+async fn compare_memberships(
     session: &AdminSession,
     has: &str,
     lacks: &str,

@@ -32,7 +32,7 @@ fn workers() -> Vec<Command> {
 
 fn envelopes() -> Vec<Command> {
     use crate::{
-        command::{DrillEnvelope, PrintEnvelope, RecordExpiringKey, RecordOpening},
+        command::{DrillEnvelope, PrintEnvelope, RecordEnvelopeOpening, RecordExpiringKey},
         process::envelope::ExpiringKey,
     };
     let id = GrantId(1);
@@ -40,15 +40,15 @@ fn envelopes() -> Vec<Command> {
         crate::apply::tests::envelope::seal().into(),
         PrintEnvelope { id }.into(),
         DrillEnvelope { id, has_passed: true }.into(),
-        RecordOpening { id, tried: Time(2), evidence: "e".into() }.into(),
+        RecordEnvelopeOpening { id, tried: Time(2), evidence: "e".into() }.into(),
         RecordExpiringKey { id, key: ExpiringKey { holder: "dan".into(), expires: Time(3) } }.into(),
     ]
 }
 
 fn declarations() -> Vec<Command> {
     let reason = || "why".to_owned();
-    let place = Placement { store: name("files"), path: "p/q".into(), keys: Default::default() };
-    let shared = Exception { owner: "ann".into(), reason: reason(), ends: Time(9) };
+    let place = SecretPlacement { store: name("files"), path: "p/q".into(), keys: Default::default() };
+    let shared = RuleException { owner: "ann".into(), reason: reason(), ends: Time(9) };
     let put = PutCredential {
         stores: vec![place],
         workloads: vec!["w".into()],
@@ -90,19 +90,20 @@ fn edge_refusal() -> EdgeRefusal {
 fn deeds() -> Vec<Command> {
     let reason = || "why".to_owned();
     let (id, grant) = (RotationId(7), GrantId(3));
-    let answer = Answer { consumer: name("edge"), receipt: Receipt::Enforced, ranges: vec![(1, 3), (5, 5)] };
+    let answer =
+        ConsumerAck { consumer: name("edge"), receipt: Receipt::Enforced, ranges: vec![(1, 3), (5, 5)] };
     vec![
         begin(Job::Rotation(id), Step::Install).into(),
-        Finish { job: Job::Grant(grant), fence: 300, outcome: prepared_for("u") }.into(),
+        FinishAttempt { job: Job::Grant(grant), fence: 300, outcome: prepared_for("u") }.into(),
         AbortRotation { id, reason: reason() }.into(),
         RetryRotation { id }.into(),
         ConfirmStep { id, evidence: reason(), principal: "key-7".into(), sealed: Some(sealed(7)) }.into(),
-        revoke(Subject::Version(name("orders-db"), 2), ReasonCode::KeyCompromise).into(),
+        revoke(RevocationSubject::Version(name("orders-db"), 2), ReasonCode::KeyCompromise).into(),
         LiftRevocation { id: RevocationId(5), reason: reason() }.into(),
         consumer("edge", true).into(),
         RemoveConsumer { name: name("edge") }.into(),
-        Deliver { upto: [(name("edge"), 6)].into() }.into(),
-        Acknowledge { answers: vec![answer], instances: Vec::new() }.into(),
+        RecordDelivery { upto: [(name("edge"), 6)].into() }.into(),
+        AcknowledgeEvents { answers: vec![answer], instances: Vec::new() }.into(),
         WaiveReceipt { consumer: name("edge"), revision: 6, reason: reason(), lasts: Span(0) }.into(),
         ReplayConsumer { name: name("edge"), after: 4 }.into(),
         stream(stream_changes().swap_remove(0)).into(),
@@ -129,7 +130,8 @@ fn deeds() -> Vec<Command> {
         AnnounceNode { id: NodeId(2), client_address: "h:1".into(), version: "0.1.0".into() }.into(),
         ReportReachable { nodes: [NodeId(1), NodeId(2)].into() }.into(),
         RecordRefusals { refusals: vec![edge_refusal()] }.into(),
-        RecordRead { credential: name("orders-db"), version: 2, reader: None, address: String::new() }.into(),
+        RecordSecretRead { credential: name("orders-db"), version: 2, reader: None, address: String::new() }
+            .into(),
         ChangeCluster { node: NodeId(2), change: ClusterChange::Rejoin, reason: reason() }.into(),
         RecordRestore {
             backup_at: Time(2),
@@ -139,7 +141,7 @@ fn deeds() -> Vec<Command> {
         }
         .into(),
         ConfirmRestore { reason: reason() }.into(),
-        RecordBackup { reason: reason() }.into(),
+        RecordBackupStarted { reason: reason() }.into(),
         taken(7).into(),
         RecordLoginChecks { login_checks: vec![looked(Liveness::Unknown)], stores: vec![] }.into(),
         admission().into(),
@@ -147,8 +149,8 @@ fn deeds() -> Vec<Command> {
         join_token().into(),
         RevokeJoinToken { name: name("invited"), reason: reason() }.into(),
         certificate().into(),
-        without(Party::Node(NodeId(2))).into(),
-        RecordCollection { node: NodeId(2), reason: reason() }.into(),
+        without(CertificateSubject::Node(NodeId(2))).into(),
+        RecordDebugCollection { node: NodeId(2), reason: reason() }.into(),
         RaiseLevel { to: Level(2) }.into(),
         SetZones { release: "2026f".into(), rules: [("Europe/Prague".to_owned(), vec![1, 2])].into() }.into(),
     ]
@@ -177,7 +179,7 @@ fn notifications() -> Vec<Command> {
     vec![
         notification().into(),
         RemoveNotification { name: name("ops") }.into(),
-        RecordNews {
+        RecordNotificationDelivery {
             name: name("ops"),
             since: START,
             told,
@@ -207,7 +209,7 @@ fn leases() -> Vec<Command> {
         }
         .into(),
         RenewLease { id, ttl, from: "10.0.0.7".into() }.into(),
-        ShowLease { id }.into(),
+        RevealLease { id }.into(),
         super::super::gate_caller::admit("nightly").into(),
         super::super::gate_password::report(1, true).into(),
         super::super::gate_password::limit_use(7, 90).into(),
@@ -249,7 +251,7 @@ pub(super) fn sign_in() -> PutSignIn {
 
 fn identities() -> Vec<Command> {
     let (identity, reason) = (|| name("orders"), || "why".to_owned());
-    let answers = Answers {
+    let answers = ReviewAnswers {
         may: "read".into(),
         when: "at night".into(),
         ends: "1h".into(),
@@ -267,7 +269,7 @@ fn identities() -> Vec<Command> {
         LockIdentity { name: identity(), reason: reason() }.into(),
         UnlockIdentity { name: identity(), reason: reason() }.into(),
         ReviewIdentity { name: identity(), answers, next: Time(START.0 + 9) }.into(),
-        SetRisk { name: identity(), risk: Risk::High, reason: reason() }.into(),
+        SetRisk { name: identity(), risk: RiskLevel::High, reason: reason() }.into(),
         RecordDeparture { owner: "ann".into(), has_left: true, reason: reason() }.into(),
         super::super::directory::rename("1", "ann", "anne").into(),
         CloseFinding { id: FindingId(3), reason: reason() }.into(),
@@ -277,7 +279,7 @@ fn identities() -> Vec<Command> {
             target: name("db"),
             reports: vec![watch::AccountReport {
                 name: "app".into(),
-                now: Some(watch::Account {
+                now: Some(watch::WatchedAccount {
                     rights: Some((1, [7].into())),
                     clients: ["h".into()].into(),
                     most_clients: 2,
@@ -313,7 +315,7 @@ pub(super) fn template() -> PutLeaseTemplate {
 }
 
 pub(super) fn notification() -> PutNotification {
-    let selector = Selector {
+    let selector = ResourceSelector {
         environments: vec!["production".into()],
         owners: vec!["payments".into()],
         targets: [name("db")].into(),
@@ -333,12 +335,15 @@ pub(super) fn notification() -> PutNotification {
 }
 
 fn key_commands() -> Vec<Command> {
-    let value =
-        ResealedValue { place: Place::Version(name("orders-db"), 2), was: [9; 32], sealed: under(2, 5) };
+    let value = ResealedValue {
+        place: SecretLocation::Version(name("orders-db"), 2),
+        was: [9; 32],
+        sealed: under(2, 5),
+    };
     let (nodes, reason) = ([NodeId(1), NodeId(2)].into(), "why".to_owned());
     vec![
         added(1).into(),
-        Reseal { from: 1, values: vec![value] }.into(),
+        ResealValues { from: 1, values: vec![value] }.into(),
         DestroyDataKey { id: 1 }.into(),
         RewrapDataKeys { from: OLD, to: NEW, keys: vec![(2, vec![1, 2])], nodes, reason }.into(),
         announced(2, &[OLD, NEW]).into(),
@@ -356,7 +361,8 @@ fn key_commands() -> Vec<Command> {
 }
 
 pub(super) fn stream_changes() -> Vec<StreamChange> {
-    let delivery = Delivery::Push { url: "https://partner.example/".into(), authorization: Some(sealed(3)) };
+    let delivery =
+        StreamDelivery::Push { url: "https://partner.example/".into(), authorization: Some(sealed(3)) };
     let settings = StreamSettings {
         issuer: "https://revolve.example".into(),
         events: vec!["https://e.example/a".into()],
@@ -376,12 +382,12 @@ pub(super) fn stream(change: StreamChange) -> ChangeStream {
     ChangeStream { consumer: name("edge"), stream: "f6".into(), change }
 }
 
-pub(super) fn taken(applied: u64) -> BackupTaken {
-    BackupTaken { at: Time(START.0 + 5), applied, revision: 3, ledger: 2, reason: "nightly".into() }
+pub(super) fn taken(applied: u64) -> RecordBackupCompleted {
+    RecordBackupCompleted { at: Time(START.0 + 5), applied, revision: 3, ledger: 2, reason: "nightly".into() }
 }
 
-fn looked(found: Liveness) -> CheckedLogin {
-    CheckedLogin { credential: name("orders-db"), version: 1, found, note: "connection refused".into() }
+fn looked(found: Liveness) -> LoginCheckResult {
+    LoginCheckResult { credential: name("orders-db"), version: 1, found, note: "connection refused".into() }
 }
 
 pub(super) fn join_token() -> CreateJoinToken {
@@ -402,7 +408,7 @@ pub(super) fn certificate() -> RecordCertificate {
     RecordCertificate { serial: "4f0c6a".parse().unwrap(), name: name("ci"), expires: Time(START.0 + 9) }
 }
 
-pub(super) fn without(party: Party) -> RevokeCertificate {
+pub(super) fn without(party: CertificateSubject) -> RevokeCertificate {
     RevokeCertificate { party, code: ReasonCode::KeyCompromise, reason: "why".into() }
 }
 

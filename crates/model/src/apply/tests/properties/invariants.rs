@@ -7,18 +7,18 @@ use crate::{
         membership::Membership,
     },
     command::{Command, StampedCommand},
-    outcome::Outcome,
+    outcome::CommandOutcome,
     process::{
-        Process,
+        JobProcess,
         attempt::Job,
         grant::{Grant, GrantStage},
-        rotation::{Order, Rotation, Stage},
+        rotation::{Rotation, RotationOrder, RotationStage},
     },
     resource::credential::{Credential, Version, VersionState},
 };
 
 /// Holds the state before and after one command against all promises.
-pub(super) fn check(before: &State, after: &State, stamped: &StampedCommand, outcome: &Outcome) {
+pub(super) fn check(before: &State, after: &State, stamped: &StampedCommand, outcome: &CommandOutcome) {
     check_refusal(before, after, stamped, outcome);
     check_feed(before, after, &stamped.command);
     check_versions(before, after, &stamped.command);
@@ -46,7 +46,7 @@ pub(super) fn check_index(state: &State) {
     state.assert_derived();
 }
 
-fn check_refusal(before: &State, after: &State, stamped: &StampedCommand, outcome: &Outcome) {
+fn check_refusal(before: &State, after: &State, stamped: &StampedCommand, outcome: &CommandOutcome) {
     let Err(refusal) = outcome else { return };
     assert_eq!(before.content_digest(), after.content_digest(), "{refusal:?} changed something");
     let mut counters = after.counters.clone();
@@ -63,12 +63,12 @@ fn check_refusal(before: &State, after: &State, stamped: &StampedCommand, outcom
 fn check_keys(before: &State, after: &State, command: &Command) {
     let keys: Vec<&DataKey> = after.data_keys().values().collect();
     let living: Vec<u32> = keys.iter().filter(|key| !key.wrapped.is_empty()).map(|key| key.id).collect();
-    for (place, sealed) in after.sealed_after(None) {
-        let key = sealed.key().expect("the moves seal under numbered keys");
+    for (place, sealed) in after.sealed_values_after(None) {
+        let key = sealed.data_key_id().expect("the moves seal under numbered keys");
         assert!(living.contains(&key), "{place} is sealed under {key}, and there are {keys:?}");
     }
-    let counted: u64 = living.iter().map(|key| after.sealed_under(*key)).sum();
-    assert_eq!(counted, after.sealed_after(None).count() as u64, "every value is counted once");
+    let counted: u64 = living.iter().map(|key| after.count_sealed_under(*key)).sum();
+    assert_eq!(counted, after.sealed_values_after(None).count() as u64, "every value is counted once");
     let in_state = |state| keys.iter().filter(|key| key.state == state).count();
     assert_eq!(in_state(DataKeyState::Active), 1, "{keys:?}");
     assert!(in_state(DataKeyState::Retiring) <= 1, "{keys:?}");
@@ -80,9 +80,12 @@ fn check_keys(before: &State, after: &State, command: &Command) {
         let new = after.root_keys().get(id).map_or(RootKeyState::Held, |row| row.state);
         assert!(old.state <= new, "root key {id} went from {:?} to {new:?}", old.state);
     }
-    if let Command::Reseal(_) = command {
+    if let Command::ResealValues(_) = command {
         let contents = |state: &State| -> Vec<_> {
-            state.sealed_after(None).map(|(place, sealed)| (place, sealed.as_bytes()[5..].to_vec())).collect()
+            state
+                .sealed_values_after(None)
+                .map(|(place, sealed)| (place, sealed.as_bytes()[5..].to_vec()))
+                .collect()
         };
         assert_eq!(contents(before), contents(after), "sealing anew changed what is sealed");
     }
@@ -151,13 +154,13 @@ fn check_versions(before: &State, after: &State, command: &Command) {
 
 /// Without an explicit revocation a version dies only when its successor was verified, or as a candidate taken back.
 fn check_death(before: &State, version: &Version, command: &Command) {
-    let Command::Finish(finish) = command else {
-        assert!(matches!(command, Command::Revoke(_)), "{command:?} killed {version:?}");
+    let Command::FinishAttempt(finish) = command else {
+        assert!(matches!(command, Command::CreateRevocation(_)), "{command:?} killed {version:?}");
         return;
     };
     let Job::Rotation(id) = finish.job else { panic!("a grant killed {version:?}") };
     let rotation = before.rotations().get(&id).unwrap();
-    if rotation.stage == Stage::Rollback {
+    if rotation.stage == RotationStage::Rollback {
         assert_eq!(rotation.to, Some(version.number), "only the candidate dies on the way back");
         return;
     }
@@ -179,18 +182,21 @@ fn check_rotations(before: &State, after: &State) {
     }
     for (id, new) in after.rotations().iter() {
         let old = before.rotations().get(id);
-        if new.stage == Stage::Retire && old.is_some_and(|old| old.stage == Stage::Drain) {
-            let mut jobs = after.jobs_of(&new.credential).filter(|job| after.has_login(job));
+        if new.stage == RotationStage::Retire && old.is_some_and(|old| old.stage == RotationStage::Drain) {
+            let mut jobs = after.jobs_of(&new.credential).filter(|job| after.is_job_version_live(job));
             assert!(jobs.all(|job| !new.retiring.contains(&job.version)), "{id} takes the login of a job");
         }
-        assert!(new.job_wait_until.is_none() || matches!(new.stage, Stage::Prepare | Stage::Drain));
+        assert!(
+            new.job_wait_until.is_none()
+                || matches!(new.stage, RotationStage::Prepare | RotationStage::Drain)
+        );
         check_attempt(
             before,
             old.and_then(|row| row.progress.attempt.as_ref()),
             new.progress.attempt.as_ref(),
         );
         if let Some(attempt) = &new.progress.attempt {
-            assert_eq!(Some(attempt.step), Process::step(new));
+            assert_eq!(Some(attempt.step), JobProcess::step(new));
         }
         // One candidate for one run: another one only after the first was revoked.
         if let Some(was) = old.and_then(|row| row.to)
@@ -264,7 +270,11 @@ fn check_credential(state: &State, credential: &Credential) {
     let open = state.rotations().values().filter(|row| row.credential == *name && !row.stage.is_terminal());
     let (owed, open): (Vec<&Rotation>, Vec<&Rotation>) =
         open.partition(|row| credential.owed == Some(row.id));
-    assert_eq!(credential.owed.is_some(), owed.iter().any(|row| row.order == Order::RevokeOnly), "{owed:?}");
+    assert_eq!(
+        credential.owed.is_some(),
+        owed.iter().any(|row| row.order == RotationOrder::RevokeOnly),
+        "{owed:?}"
+    );
     assert!(open.len() <= 1, "two rotations of `{name}` at once");
     assert_eq!(credential.rotation, open.first().map(|row| row.id));
 
@@ -282,7 +292,7 @@ fn check_credential(state: &State, credential: &Credential) {
         !known.contains(&Some(number)) && !rotation.retiring.contains(&number)
     });
     assert!(forlorn.is_none(), "nobody looks after {forlorn:?}: {rotation:?}");
-    if rotation.order == Order::OverlapFirst
+    if rotation.order == RotationOrder::OverlapFirst
         && let Some(from) = rotation.from
     {
         check_something_logs_in(state, rotation, from);

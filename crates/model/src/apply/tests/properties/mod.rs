@@ -26,7 +26,7 @@ use crate::{
         AnnounceNode, CreateJoinToken, IssueToken, PutCredential, PutStore, ReportReachable, StampedCommand,
     },
     name::NodeId,
-    table::{LoadError, Record},
+    table::{LoadError, RowRecord},
     time::{Span, Time},
 };
 use moves::{Move, keyed};
@@ -99,7 +99,7 @@ proptest! {
             before = state.clone();
         }
         invariants::check_index(&state);
-        prop_assert!(audit::verify(state.audit().values(), state.audit_head()).is_ok());
+        prop_assert!(audit::verify_audit_chain(state.audit().values(), state.audit_head()).is_ok());
     }
 
     #[test]
@@ -108,7 +108,7 @@ proptest! {
     ) {
         let (mut leader, mut now) = BEGINNING.clone();
         let mut follower = leader.clone();
-        let mut disk: Vec<Record> = leader.records().collect();
+        let mut disk: Vec<RowRecord> = leader.records().collect();
         for (step, made) in moves.iter().enumerate() {
             let stamped = made.command(&leader, &mut now);
             let outcome = leader.apply(&stamped);
@@ -128,7 +128,7 @@ proptest! {
         prop_assert_eq!(restarted.digest(), leader.digest());
         restarted.assert_derived();
         prop_assert!(restarted.records().eq(leader.records()));
-        prop_assert_eq!(restarted.work(NodeId(1), now), leader.work(NodeId(1), now));
+        prop_assert_eq!(restarted.collect_ready_work(NodeId(1), now), leader.collect_ready_work(NodeId(1), now));
     }
 }
 
@@ -139,7 +139,7 @@ fn sequences() -> impl Strategy<Value = Vec<Move>> {
     ]
 }
 
-fn load(records: impl Iterator<Item = Record>) -> State {
+fn load(records: impl Iterator<Item = RowRecord>) -> State {
     State::load(records.map(Ok::<_, LoadError>)).unwrap()
 }
 

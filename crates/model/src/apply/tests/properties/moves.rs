@@ -16,24 +16,25 @@ use super::super::{
 };
 use crate::{
     State,
-    access::{certificate::Party, token::Role},
+    access::{certificate::CertificateSubject, token::Role},
     cluster::key::RootKeyId,
     command::*,
-    feed::event::{ReasonCode, Subject},
+    feed::event::{ReasonCode, RevocationSubject},
     finding,
     level::Level,
     name::{GrantId, NodeId, RevocationId, RotationId, TokenName},
     process::attempt::{
-        AtPlace, FailureClass, Job, Liveness, PlaceStatus, Progress, Sight, Step, StepOutcome,
+        FailureClass, Job, Liveness, PlaceObservation, PlaceStatus, Step, StepOutcome, StepProgress,
+        VersionObservation,
     },
     resource::consumer::ConsumerSettings,
     resource::credential::CredentialSettings,
     resource::notification::NotificationSettings,
     resource::{
         consumer::{Channel, Subscription, Webhook},
-        credential::{Controls, Exception, Placement},
-        schedule::{Misfire, OverlapEnd, Stagger},
-        signals::{Delivery, StreamChange, StreamSettings, StreamStatus},
+        credential::{CompensatingControls, RuleException, SecretPlacement},
+        schedule::{MisfirePolicy, OverlapEndAction, Stagger},
+        signals::{StreamChange, StreamDelivery, StreamSettings, StreamStatus},
     },
     sealed::Ciphertext,
     time::{Span, Time},
@@ -126,20 +127,20 @@ impl Move {
         let key = if self.b.is_multiple_of(8) {
             pick(&keys, self.c)
         } else {
-            state.data_key().map_or(0, |key| key.id)
+            state.active_data_key().map_or(0, |key| key.id)
         };
-        let command = if matches!(command, Command::Reseal(_)) { command } else { keyed(command, key) };
+        let command = if matches!(command, Command::ResealValues(_)) { command } else { keyed(command, key) };
         StampedCommand { at: *now, actor, command }
     }
 
     /// Drives what is owed: begins it, waits for it, or reports an outcome, now and then a wrong one.
     fn work(&self, state: &State, now: &mut Time) -> Command {
-        let open: Vec<Job> = state.open_jobs().filter(|job| state.owed_step(*job).is_some()).collect();
+        let open: Vec<Job> = state.open_jobs().filter(|job| state.pending_step(*job).is_some()).collect();
         if open.is_empty() {
             return TriggerSchedule { name: chosen(&SCHEDULES, self.a) }.into();
         }
         let job = pick(&open, self.a);
-        let (step, Progress { attempt, retry }) = state.owed_step(job).unwrap();
+        let (step, StepProgress { attempt, retry }) = state.pending_step(job).unwrap();
         let Some(attempt) = attempt else {
             if retry.not_before > *now && !self.b.is_multiple_of(8) {
                 *now = retry.not_before;
@@ -147,14 +148,14 @@ impl Move {
             let step = if self.b % 16 == 1 { Step::Verify } else { step };
             let measured = crate::apply::tests::usage::arbitrary(self.b, self.c);
             let measured = state.lease_to_measure(job).map(|_| Box::new(measured));
-            return crate::command::Begin { measured, ..begin(job, step) }.into();
+            return crate::command::BeginAttempt { measured, ..begin(job, step) }.into();
         };
         let fence = if self.b % 16 == 2 { attempt.fence - 1 } else { attempt.fence };
         if self.b % 16 == 3 {
             *now = attempt.deadline;
             return Tick {}.into();
         }
-        Finish { job, fence, outcome: self.outcome(state, job, attempt.step) }.into()
+        FinishAttempt { job, fence, outcome: self.outcome(state, job, attempt.step) }.into()
     }
 
     fn outcome(&self, state: &State, job: Job, step: Step) -> StepOutcome {
@@ -190,9 +191,9 @@ impl Move {
     fn seen(&self, state: &State, job: Job) -> StepOutcome {
         let Job::Rotation(id) = job else { return StepOutcome::Done { note: String::new() } };
         let rotation = state.rotations().get(&id).unwrap();
-        let at = |version: &u32, place: &str, found| Sight {
+        let at = |version: &u32, place: &str, found| VersionObservation {
             version: *version,
-            at: AtPlace { place: place.into(), found, note: String::new() },
+            at: PlaceObservation { place: place.into(), found, note: String::new() },
         };
         let places = rotation.retiring.iter().chain(&rotation.to).flat_map(|version| {
             [at(version, "a", PlaceStatus::Refused), at(version, "b", pick(&STANDINGS, self.a))]
@@ -258,7 +259,8 @@ impl Move {
             1 => {
                 let told = vec!["a b".into()];
                 let counted = if self.b.is_multiple_of(2) { vec!["node-away b".into()] } else { Vec::new() };
-                RecordNews { told, counted, ..RecordNews::empty(name, since) }.into()
+                RecordNotificationDelivery { told, counted, ..RecordNotificationDelivery::empty(name, since) }
+                    .into()
             }
             _ => PutNotification {
                 name,
@@ -288,7 +290,7 @@ impl Move {
             self.b,
         );
         let stores = if self.c.is_multiple_of(2) {
-            vec![Placement {
+            vec![SecretPlacement {
                 store: "files".parse().unwrap(),
                 path: pick(&["x", "y"], self.b).into(),
                 keys: Default::default(),
@@ -304,16 +306,18 @@ impl Move {
             return put;
         }
         let ends = super::super::machine::START.plus(Span::days(300));
-        let unrotated = Some(Exception { owner: "ann".into(), reason: "compiled in".into(), ends });
-        let controls = Some(Box::new(Controls { report_use: true, ..Controls::default() }));
+        let unrotated = Some(RuleException { owner: "ann".into(), reason: "compiled in".into(), ends });
+        let controls =
+            Some(Box::new(CompensatingControls { report_use: true, ..CompensatingControls::default() }));
         PutCredential { unrotated, settings: CredentialSettings { controls, ..put.settings }, ..put }
     }
 
     fn put_schedule(&self) -> PutSchedule {
         let mut put = schedule(pick(&SCHEDULES, self.b), pick(&CREDENTIALS, self.b / 4));
-        put.misfire = pick(&[Misfire::RunOnce, Misfire::Skip], self.c);
+        put.misfire = pick(&[MisfirePolicy::RunOnce, MisfirePolicy::Skip], self.c);
         put.jitter = Span::minutes(u64::from(self.c));
-        put.policy.on_overlap_end = pick(&[OverlapEnd::Retire, OverlapEnd::Hold, OverlapEnd::Abort], self.c);
+        put.policy.on_overlap_end =
+            pick(&[OverlapEndAction::Retire, OverlapEndAction::Hold, OverlapEndAction::Abort], self.c);
         put.policy.max_attempts = u32::from(self.c % 4);
         put.settings.window =
             (self.a / 16).is_multiple_of(3).then(|| super::super::windows::window("* 2-4 * * *"));
@@ -339,13 +343,13 @@ impl Move {
     fn revoke(&self, state: &State) -> Command {
         let credential = || chosen(&CREDENTIALS, self.b);
         let subject = match self.a % 8 {
-            0 | 1 => Subject::Credential(credential()),
+            0 | 1 => RevocationSubject::Credential(credential()),
             2..=4 => {
                 let newest = state.versions_of(&credential()).next_back().map_or(1, |row| row.number);
-                Subject::Version(credential(), newest.saturating_sub(u32::from(self.c % 3)))
+                RevocationSubject::Version(credential(), newest.saturating_sub(u32::from(self.c % 3)))
             }
-            5 => Subject::Identity(chosen(&["orders", "billing", "nobody"], self.b)),
-            6 => Subject::Grant(grant(state, self.b)),
+            5 => RevocationSubject::Identity(chosen(&["orders", "billing", "nobody"], self.b)),
+            6 => RevocationSubject::Grant(grant(state, self.b)),
             _ => {
                 let last = state.revocations().iter().next_back().map_or(1, |(id, _)| id.0);
                 let id = RevocationId(last.saturating_sub(u64::from(self.b % 3)));
@@ -390,7 +394,7 @@ impl Move {
                 .into()
             }
             2 => RemoveConsumer { name: who() }.into(),
-            3..=5 => Deliver { upto: [(who(), last + u64::from(self.c == 0))].into() }.into(),
+            3..=5 => RecordDelivery { upto: [(who(), last + u64::from(self.c == 0))].into() }.into(),
             6 if self.c.is_multiple_of(4) => ReplayConsumer { name: who(), after: first }.into(),
             6..=8 => {
                 let receipt = match self.c % 4 {
@@ -401,8 +405,8 @@ impl Move {
                     _ => Receipt::Failed { detail: "no".into() },
                 };
                 let ranges = vec![(first, if self.a.is_multiple_of(2) { first } else { last })];
-                Acknowledge {
-                    answers: vec![Answer { consumer: who(), receipt, ranges }],
+                AcknowledgeEvents {
+                    answers: vec![ConsumerAck { consumer: who(), receipt, ranges }],
                     instances: if self.b < 128 { Vec::new() } else { vec![pick(&PODS, self.a).into()] },
                 }
                 .into()
@@ -455,7 +459,7 @@ impl Move {
                     issuer: "https://r".into(),
                     events: Vec::new(),
                     description: String::new(),
-                    delivery: Delivery::Push { url: "https://edge".into(), authorization },
+                    delivery: StreamDelivery::Push { url: "https://edge".into(), authorization },
                 })
             }
         }
@@ -486,7 +490,7 @@ pub(super) fn keyed(command: Command, key: u32) -> Command {
         put.access = put.access.as_ref().map(anew);
     }
     if let Command::ChangeStream(ChangeStream { change: StreamChange::Put(settings), .. }) = &mut command
-        && let Delivery::Push { authorization, .. } = &mut settings.delivery
+        && let StreamDelivery::Push { authorization, .. } = &mut settings.delivery
     {
         *authorization = authorization.as_ref().map(anew);
     }
@@ -499,7 +503,9 @@ pub(super) fn keyed(command: Command, key: u32) -> Command {
     if let Command::ConfirmStep(ConfirmStep { sealed: Some(sealed), .. }) = &mut command {
         *sealed = anew(sealed);
     }
-    if let Command::Finish(Finish { outcome: StepOutcome::Prepared { sealed, .. }, .. }) = &mut command {
+    if let Command::FinishAttempt(FinishAttempt { outcome: StepOutcome::Prepared { sealed, .. }, .. }) =
+        &mut command
+    {
         *sealed = anew(sealed);
     }
     command
@@ -511,5 +517,5 @@ fn user(state: &State, job: Job) -> String {
     let rotation = state.rotations().get(&id).unwrap();
     let row = state.credentials().get(&rotation.credential).unwrap();
     let before = rotation.from.and_then(|from| state.versions().get(&(row.name.clone(), from)));
-    row.strategy.successor_of(before.map(|version| version.principal.as_str())).to_owned()
+    row.strategy.next_username(before.map(|version| version.principal.as_str())).to_owned()
 }

@@ -5,9 +5,9 @@ use proptest::prelude::*;
 
 use super::{BEGINNING, invariants, load, moves::Move, sequences};
 use crate::{
-    Part, Restore, State, StateLoader, audit,
+    RestoreParams, State, StateLoader, StatePart, audit,
     command::{Command, ConfirmRestore, StampedCommand, Tick},
-    ledger::{BrokenLedger, FeedRecord, LedgerEntry},
+    ledger::{FeedRecord, LedgerChainError, LedgerEntry},
     name::NodeId,
     process::grant::GrantStage,
     resource::credential::VersionState,
@@ -15,9 +15,16 @@ use crate::{
     time::{Span, Time},
 };
 
-pub(super) fn how(at: Time) -> Restore {
+pub(super) fn how(at: Time) -> RestoreParams {
     let seen = FeedRecord::default();
-    Restore { at, by: "operator".into(), backup_at: at, accepted_loss: None, gap: 0, seen }
+    RestoreParams {
+        at,
+        by: "operator".into(),
+        backup_at: at,
+        accepted_loss: None,
+        skipped_revisions: 0,
+        consumer_records: seen,
+    }
 }
 
 /// Runs the moves, and gives the state at the end, what the backup at `cut` would hold, and the entries behind it.
@@ -38,7 +45,7 @@ pub(super) fn history(moves: &[Move], cut: usize) -> (State, State, Vec<LedgerEn
 }
 
 fn restored(mut backup: State, entries: &[LedgerEntry], now: Time) -> State {
-    let entries = entries.iter().cloned().map(Ok::<_, BrokenLedger>);
+    let entries = entries.iter().cloned().map(Ok::<_, LedgerChainError>);
     backup.restore(entries, &how(now)).unwrap();
     backup
 }
@@ -47,9 +54,9 @@ fn load_in_parts(state: &State, size: usize) -> State {
     let records: Vec<_> = state.records().collect();
     let mut loading = StateLoader::default();
     for some in records.chunks(size) {
-        let mut part = Part::default();
-        some.iter().try_for_each(|record| part.add(record.into())).unwrap();
-        loading.take(part);
+        let mut part = StatePart::default();
+        some.iter().try_for_each(|record| part.add_record(record.into())).unwrap();
+        loading.merge_part(part);
     }
     loading.finish()
 }
@@ -68,16 +75,16 @@ proptest! {
         state.assert_derived();
         // A node that starts while nothing may fire, and reads its state piece by piece.
         load_in_parts(&state, 5).assert_derived();
-        prop_assert!(audit::verify(state.audit().values(), state.audit_head()).is_ok());
+        prop_assert!(audit::verify_audit_chain(state.audit().values(), state.audit_head()).is_ok());
 
         let last = entries.last().map_or(backup.ledger_head(), LedgerEntry::head);
         let follow = state.drain_ledger();
-        follow.iter().try_fold(last, |head, entry| entry.check_behind(head).map(|()| entry.head())).unwrap();
+        follow.iter().try_fold(last, |head, entry| entry.verify_after(head).map(|()| entry.head())).unwrap();
         prop_assert_eq!(state.ledger_head(), follow.last().unwrap().head(), "the mark is the last entry");
 
         // Nothing fires, and once it may, the promises of the model hold as ever.
         let far = now.plus(Span::days(400));
-        prop_assert!(state.work(NodeId(1), far).iter().all(|work| work.step.only_looks()));
+        prop_assert!(state.collect_ready_work(NodeId(1), far).iter().all(|work| work.step.is_check_only()));
         for command in [Tick {}.into(), ConfirmRestore { reason: "looked at".into() }.into(), Command::from(Tick {})] {
             let before = state.clone();
             let stamped = StampedCommand { at: now.plus(Span::minutes(1)), actor: "bob".into(), command };
@@ -105,7 +112,7 @@ proptest! {
             } else {
                 entries.remove(which);
             }
-            let refused = backup.restore(entries.into_iter().map(Ok::<_, BrokenLedger>), &how(now));
+            let refused = backup.restore(entries.into_iter().map(Ok::<_, LedgerChainError>), &how(now));
             prop_assert!(refused.is_err());
         }
     }

@@ -12,10 +12,10 @@ use super::{
     sequences,
 };
 use crate::{
-    Restore, State, audit,
+    RestoreParams, State, audit,
     command::{ConfirmRestore, StampedCommand},
     feed::event::{Event, EventKind, EventSubject, ReasonCode},
-    ledger::{BrokenLedger, FeedRecord, LedgerEntry, LedgerFact, RecordedState},
+    ledger::{FeedRecord, LedgerChainError, LedgerEntry, LedgerFact, RecordedState},
     name::CredentialName,
     time::Span,
 };
@@ -26,7 +26,7 @@ struct Scene {
     backup: State,
     entries: Vec<LedgerEntry>,
     known: u64,
-    how: Restore,
+    how: RestoreParams,
 }
 
 fn scene(moves: &[Move], cut: usize, end: prop::sample::Index) -> Scene {
@@ -43,8 +43,9 @@ fn scene(moves: &[Move], cut: usize, end: prop::sample::Index) -> Scene {
 impl Scene {
     fn restore(&self, seen: FeedRecord) -> (State, u64) {
         let mut state = self.backup.clone();
-        let entries = self.entries.iter().cloned().map(Ok::<_, BrokenLedger>);
-        let summary = state.restore(entries, &Restore { seen, ..self.how.clone() }).unwrap();
+        let entries = self.entries.iter().cloned().map(Ok::<_, LedgerChainError>);
+        let summary =
+            state.restore(entries, &RestoreParams { consumer_records: seen, ..self.how.clone() }).unwrap();
         (state, summary.from_consumers)
     }
 }
@@ -84,13 +85,13 @@ proptest! {
         prop_assert_eq!(state.revision(), scene.truth.revision());
         check_deaths(&scene.truth, &state);
         state.assert_derived();
-        prop_assert!(audit::verify(state.audit().values(), state.audit_head()).is_ok());
+        prop_assert!(audit::verify_audit_chain(state.audit().values(), state.audit_head()).is_ok());
 
         // What only the consumer knew stands in the ledger from now on, and the next restore carries it out.
         let last = scene.entries.last().map_or(scene.backup.ledger_head(), LedgerEntry::head);
         let stated = state.drain_ledger();
-        stated.iter().try_fold(last, |head, entry| entry.check_behind(head).map(|()| entry.head())).unwrap();
-        let longer = scene.entries.iter().chain(&stated).cloned().map(Ok::<_, BrokenLedger>);
+        stated.iter().try_fold(last, |head, entry| entry.verify_after(head).map(|()| entry.head())).unwrap();
+        let longer = scene.entries.iter().chain(&stated).cloned().map(Ok::<_, LedgerChainError>);
         let mut again = scene.backup.clone();
         again.restore(longer, &scene.how).unwrap();
         check_deaths(&scene.truth, &again);

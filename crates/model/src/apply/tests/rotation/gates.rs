@@ -5,7 +5,7 @@ use crate::{
     command::{PutConsumer, RaiseLevel, Receipt, RetryRotation},
     level::Level,
     name::RotationId,
-    process::{attempt::Step, rotation::Stage},
+    process::{attempt::Step, rotation::RotationStage},
     resource::consumer::ConsumerSettings,
     time::Span,
 };
@@ -42,10 +42,13 @@ fn a_gate_closes_its_connections_at_overlap_max_and_the_rotation_goes_on() {
     let (mut machine, id) = draining(Level::FOURTH, &[]);
     assert_eq!((overdue(&machine), replaced(&machine)), (vec![], Some(1)));
     machine.wait(OVERLAP_MAX);
-    assert_eq!((machine.stage(id), overdue(&machine)), (Stage::Drain, vec![1]));
+    assert_eq!((machine.stage(id), overdue(&machine)), (RotationStage::Drain, vec![1]));
     machine.enforce("edge", 1);
     assert_eq!(machine.run(id)[0], Step::Watch, "the target is still asked who uses the old login");
-    assert_eq!((machine.stage(id), overdue(&machine), replaced(&machine)), (Stage::Settled, vec![], None));
+    assert_eq!(
+        (machine.stage(id), overdue(&machine), replaced(&machine)),
+        (RotationStage::Settled, vec![], None)
+    );
 }
 
 #[test]
@@ -53,11 +56,11 @@ fn a_silent_gate_extends_each_overlap_once() {
     let (mut machine, id) = draining(Level::FOURTH, &[]);
     for _ in 0..2 {
         machine.wait(OVERLAP_MAX);
-        assert_eq!(machine.stage(id), Stage::Drain);
+        assert_eq!(machine.stage(id), RotationStage::Drain);
         machine.wait(Span::seconds(30));
         assert_eq!(
             (machine.stage(id), overdue(&machine), replaced(&machine)),
-            (Stage::Quarantined, vec![1], Some(1))
+            (RotationStage::Quarantined, vec![1], Some(1))
         );
         machine.ok(RetryRotation { id });
         assert!(overdue(&machine).is_empty());
@@ -70,6 +73,6 @@ fn the_overlap_is_not_extended_where_closing_connections_cannot_end_it() {
     failed.0.answer("edge", Receipt::Failed { detail: "no pg_hba.conf entry".into() }, &[(1, 1)]);
     for (mut machine, id) in [failed, draining(Level::FOURTH, &["core"]), draining(Level::THIRD, &[])] {
         machine.wait(OVERLAP_MAX);
-        assert_eq!(machine.stage(id), Stage::Quarantined);
+        assert_eq!(machine.stage(id), RotationStage::Quarantined);
     }
 }

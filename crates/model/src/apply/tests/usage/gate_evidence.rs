@@ -9,7 +9,7 @@ use crate::apply::tests::{
 use crate::{
     calls::{CallGroup, CallOutcome, CallSummary, CallTotals},
     caps,
-    command::{IssueLease, ShowLease},
+    command::{IssueLease, RevealLease},
     name::GrantId,
     process::attempt::{Job, Step},
     time::Span,
@@ -67,7 +67,7 @@ fn only_what_certainly_ran_with_this_login_counts_as_run() {
 fn refused_lease(machine: &mut Machine, task: &str) -> GrantId {
     let id = ask(machine, IssueLease { gate: Some(name("gate")), ..issue(task) });
     make(machine, id);
-    machine.ok(ShowLease { id });
+    machine.ok(RevealLease { id });
     machine.ok(by_task(task));
     for step in [Step::Retire, Step::Sever, Step::ProveRefused] {
         machine.attempt(Job::Grant(id), step, done());

@@ -10,7 +10,7 @@ use model::{
 };
 
 use super::*;
-use crate::service::records::Service;
+use crate::service::records::RecordHandler;
 
 #[tokio::test]
 async fn only_gates_can_commit_segments_and_only_with_a_valid_signature() {
@@ -54,7 +54,7 @@ async fn a_receipt_waits_for_the_end_of_a_session_and_reports_a_missing_end() {
     assert_eq!(receipt(&node, "reported").await.result, ReceiptResult::Open);
     commit(&node, 2, vec![v1::CallSummary { ended: true, open: false, ..summary(&node, "reported") }]).await;
     let ended = SignedTaskReceipt::from_node(jws(&node, "reported", unreported.started.0).await.unwrap())
-        .read()
+        .parse_content()
         .unwrap();
     let calls = ended.calls.unwrap();
     assert_eq!((ended.result, calls.totals.done, calls.unlisted), (ReceiptResult::Ended, 4, 4));
@@ -69,7 +69,7 @@ async fn a_receipt_waits_for_the_end_of_a_session_and_reports_a_missing_end() {
 #[tokio::test]
 async fn a_daily_run_is_complete_once_its_gate_seals_a_later_segment() {
     let node = with_gate();
-    crate::testing::adopt(&node.cluster, &node.context.keys, "app", &"adopted".into());
+    crate::testing::adopt_credential(&node.cluster, &node.context.keys, "app", &"adopted".into());
     commit(&node, 1, vec![v1::CallSummary { daily: true, ..summary(&node, "listener") }]).await;
     assert_eq!(receipt(&node, "listener").await.result, ReceiptResult::Open);
     node.cluster.advance(Span::hours(25));
@@ -90,7 +90,7 @@ async fn a_receipt_without_calls_omits_the_calls_field() {
 async fn the_error_for_an_unknown_task_lists_the_tasks_that_have_calls() {
     let node = with_gate();
     use_once(&node, "without-calls", &REFUSED);
-    crate::testing::adopt(&node.cluster, &node.context.keys, "app", &"adopted".into());
+    crate::testing::adopt_credential(&node.cluster, &node.context.keys, "app", &"adopted".into());
     commit(&node, 1, vec![v1::CallSummary { daily: true, ..summary(&node, "listener") }]).await;
     for (identity, end) in [("orders", "with calls at gates are `listener`"), ("", "is on record")] {
         let request =
@@ -100,7 +100,7 @@ async fn the_error_for_an_unknown_task_lists_the_tasks_that_have_calls() {
     }
 }
 
-fn with_gate() -> Node {
+fn with_gate() -> TestNode {
     let node = node();
     for name in ["gate", "plain"] {
         let consumer = PutConsumer {
@@ -115,22 +115,22 @@ fn with_gate() -> Node {
             settings: ConsumerSettings { gate: name == "gate", ..Default::default() },
         };
         apply(&node, consumer);
-        node.issue(name, Role::Consumer, Some(name), None);
+        node.issue_token(name, Role::Consumer, Some(name), None);
     }
     node
 }
 
-fn service(node: &Node) -> Service {
-    Service { context: node.context.clone() }
+fn service(node: &TestNode) -> RecordHandler {
+    RecordHandler { context: node.context.clone() }
 }
 
 /// Returns the identities that are foreign to the gate.
-async fn commit(node: &Node, number: u8, summaries: Vec<v1::CallSummary>) -> Vec<String> {
+async fn commit(node: &TestNode, number: u8, summaries: Vec<v1::CallSummary>) -> Vec<String> {
     let request = node.request("gate", segment(node, number, summaries));
     service(node).commit_segment(request).await.unwrap().into_inner().foreign
 }
 
-fn segment(node: &Node, number: u8, summaries: Vec<v1::CallSummary>) -> v1::CommitSegmentRequest {
+fn segment(node: &TestNode, number: u8, summaries: Vec<v1::CallSummary>) -> v1::CommitSegmentRequest {
     let key = Ed25519KeyPair::from_seed_unchecked(&[7; 32]).unwrap();
     let (chain, now) = (hex::encode(key.public_key()), node.cluster.now().0);
     let [previous, hash] = [number - 1, number].map(|byte| hex::encode([byte; 32]));
@@ -148,7 +148,7 @@ fn segment(node: &Node, number: u8, summaries: Vec<v1::CallSummary>) -> v1::Comm
     }
 }
 
-fn summary(node: &Node, task: &str) -> v1::CallSummary {
+fn summary(node: &TestNode, task: &str) -> v1::CallSummary {
     let now = node.cluster.now().0;
     v1::CallSummary {
         identity: "orders".into(),

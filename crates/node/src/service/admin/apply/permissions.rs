@@ -9,37 +9,40 @@ use model::{
     refusal::Code,
 };
 
-use super::{DryRun, PlannedChange};
-use crate::{auth::permission::Action, error::CallError, service::call::Call};
+use super::{ApplySimulation, PlannedChange};
+use crate::{auth::permission::Action, error::CallError, service::call::ApiCall};
 
 pub fn check(
-    call: &Call,
+    call: &ApiCall,
     before: &State,
     planned: &[(PlannedChange, Command)],
-    simulation: &DryRun,
+    simulation: &ApplySimulation,
 ) -> Result<(), CallError> {
     let may_read = Action::ReadSecret.roles().contains(&call.caller.role);
-    let changed =
-        planned.iter().zip(simulation.wholes()).filter(|(_, outcome)| *outcome != CommandEffect::Unchanged);
+    let changed = planned
+        .iter()
+        .zip(simulation.effects_with_labels())
+        .filter(|(_, outcome)| *outcome != CommandEffect::Unchanged);
     for ((change, command), _) in changed {
-        let note_object = || call.note_object(change.kind.as_str(), &change.name);
+        let note_object = || call.record_object(change.kind.as_str(), &change.name);
         // A resource may belong to another resource that the same request declares.
         for state in [before, &*simulation.after] {
             call.check_token_scope(state, command).inspect_err(|_| note_object())?;
         }
         if let Command::PutCredential(put) = command
-            && let Some(reason) = takes_login(call, before, change.logged_in.as_deref(), put)
+            && let Some(reason) =
+                login_takeover_reason(call, before, change.verified_username.as_deref(), put)
         {
             note_object();
             return Err(CallError::refused(Code::PermissionDenied, reason));
         }
-        if !may_read && let Some(reason) = why_it_shares_secrets(before, command) {
+        if !may_read && let Some(reason) = secret_exposure_reason(before, command) {
             note_object();
             let message = format!("{reason}: an admin has to declare it");
             return Err(CallError::refused(Code::PermissionDenied, message));
         }
     }
-    if !may_read && let Some(reason) = selects_more(before, &simulation.after) {
+    if !may_read && let Some(reason) = label_exposure_reason(before, &simulation.after) {
         let message = format!("{reason}: an admin has to declare it");
         return Err(CallError::refused(Code::PermissionDenied, message));
     }
@@ -47,14 +50,19 @@ pub fn check(
 }
 
 /// Refuses to let a limited token take over a login that no credential owns yet, because it may belong to another team.
-fn takes_login(call: &Call, before: &State, logged_in: Option<&str>, put: &PutCredential) -> Option<String> {
+fn login_takeover_reason(
+    call: &ApiCall,
+    before: &State,
+    logged_in: Option<&str>,
+    put: &PutCredential,
+) -> Option<String> {
     let token = before.tokens().get(&call.caller.token)?;
     let old = before.credentials().get(&put.name).filter(|old| old.target == put.target);
     let is_owned = |user: &str| {
         logged_in == Some(user) || old.is_some_and(|old| old.strategy.usernames().contains(&user))
     };
     let user = put.strategy.usernames().into_iter().find(|user| !is_owned(user))?;
-    (!before.reaches_target(token, &put.target)).then(|| {
+    (!before.is_target_in_scope(token, &put.target)).then(|| {
         format!(
             "token `{}` is limited, and `{user}` at target `{}` may belong to someone else: provide its password as `adoptPassword`, \
              or let an unlimited operator declare it",
@@ -64,9 +72,9 @@ fn takes_login(call: &Call, before: &State, logged_in: Option<&str>, put: &PutCr
 }
 
 /// Detects a consumer whose label selector would give it access to an additional credential.
-fn selects_more(before: &State, after: &State) -> Option<String> {
+fn label_exposure_reason(before: &State, after: &State) -> Option<String> {
     let by_label = after.consumers().values().filter(|row| !row.by_label.labels.is_empty());
-    by_label.filter(|row| is_in_use(before, &row.name)).find_map(|row| {
+    by_label.filter(|row| has_live_token(before, &row.name)).find_map(|row| {
         let old = &before.consumers().get(&row.name)?.subscription;
         let is_new = |name: &&CredentialName| {
             let existing = before.credentials().get(*name);
@@ -78,7 +86,7 @@ fn selects_more(before: &State, after: &State) -> Option<String> {
 }
 
 /// Returns the reason if the command would expose existing secrets or logins to more readers.
-fn why_it_shares_secrets(before: &State, command: &Command) -> Option<String> {
+fn secret_exposure_reason(before: &State, command: &Command) -> Option<String> {
     if let Command::PutLeaseTemplate(put) = command {
         return Some(format!("template `{}` issues logins at target `{}`", put.name, put.target));
     }
@@ -102,16 +110,16 @@ fn why_it_shares_secrets(before: &State, command: &Command) -> Option<String> {
         if put.settings.gate && !before.consumers().get(&put.name).is_some_and(|old| old.settings.gate) {
             return Some(format!("as a gate, consumer `{}` would act on behalf of workloads", put.name));
         }
-        return widens_consumer(before, put);
+        return consumer_exposure_reason(before, put);
     }
     if let Command::PutCredential(put) = command {
-        return moves_credential(before, put);
+        return credential_exposure_reason(before, put);
     }
     None
 }
 
 /// Detects a consumer that has a valid token and would be able to read more secrets.
-fn widens_consumer(before: &State, put: &PutConsumer) -> Option<String> {
+fn consumer_exposure_reason(before: &State, put: &PutConsumer) -> Option<String> {
     let row = before.consumers().get(&put.name)?;
     let (old, new) = (&row.subscription, &put.subscription);
     let loses_restriction = (row.settings.listen_only && !put.settings.listen_only)
@@ -122,12 +130,12 @@ fn widens_consumer(before: &State, put: &PutConsumer) -> Option<String> {
         && (new.all
             || new.credentials.iter().any(is_new)
             || new.targets.iter().any(|target| !old.targets.contains(target)));
-    ((covers_more || loses_restriction) && is_in_use(before, &put.name))
+    ((covers_more || loses_restriction) && has_live_token(before, &put.name))
         .then(|| format!("consumer `{}` would read more secrets", put.name))
 }
 
 /// Detects a credential that would reach additional consumers or stores.
-fn moves_credential(before: &State, put: &PutCredential) -> Option<String> {
+fn credential_exposure_reason(before: &State, put: &PutCredential) -> Option<String> {
     let old = before.credentials().get(&put.name);
     if put.settings.access_for.as_ref() != old.and_then(|old| old.settings.access_for.as_ref()) {
         return Some(format!("`accessFor` of credential `{}` decides how Revolve logs in", put.name));
@@ -138,12 +146,12 @@ fn moves_credential(before: &State, put: &PutCredential) -> Option<String> {
     }
     let reader = before.consumers().values().find(|consumer| {
         let covers = |target| consumer.subscription.covers_credential(&put.name, target);
-        covers(&put.target) && !covers(&old.target) && is_in_use(before, &consumer.name)
+        covers(&put.target) && !covers(&old.target) && has_live_token(before, &consumer.name)
     })?;
     Some(format!("consumer `{}` would read credential `{}`", reader.name, put.name))
 }
 
-fn is_in_use(state: &State, consumer: &model::name::ConsumerName) -> bool {
+fn has_live_token(state: &State, consumer: &model::name::ConsumerName) -> bool {
     let is_for_consumer = |token: &model::access::token::Token| token.consumer.as_ref() == Some(consumer);
     state.tokens().values().any(|token| is_for_consumer(token) && token.is_live(state.now()))
 }

@@ -6,31 +6,33 @@ use api::{FieldError, resource::Kind, v1};
 use model::{
     State, caps,
     command::{
-        Adopt, Command, PutConsumer, PutCredential, PutFreeze, PutIdentity, PutLeaseTemplate,
+        AdoptedSecret, Command, PutConsumer, PutCredential, PutFreeze, PutIdentity, PutLeaseTemplate,
         PutNotification, PutPolicy, PutSignIn, PutStore, PutTarget, SetLabels,
     },
     name::{CredentialName, StoreName, TargetName},
-    resource::{credential::System, target::Target},
-    sealed::{Ciphertext, Place, associated},
+    resource::{credential::ManagedSystem, target::Target},
+    sealed::{Ciphertext, SecretLocation, associated},
     time::Span,
     timing::{Timing, jitter},
 };
-use policy::Policies;
-use provider_sdk::{Material, Origin, notify, store, target};
+use policy::PolicyEngine;
+use provider_sdk::{Material, ValueOrigin, notify, store, target};
 use secrecy::{ExposeSecret as _, SecretString};
 use workers::channel::webhook::SigningKey;
 
-use crate::{
-    auth::declaration, error::CallError, pace::Pace, reconcile::consumer_address, service::call::Call,
-};
+use crate::auth::declaration;
+use crate::cooperative::YieldTimer;
+use crate::error::CallError;
+use crate::reconcile::consumer_address;
+use crate::service::call::ApiCall;
 
 /// The store that holds every credential.
-const BUILTIN: &str = "builtin";
+const BUILTIN_STORE: &str = "builtin";
 
 /// A planned command's metadata, from which the response is built.
 pub struct PlannedChange {
     /// The resource's position in the request, for refusals.
-    pub place: String,
+    pub position: String,
     pub kind: Kind,
     pub name: String,
     pub labels: Option<SetLabels>,
@@ -38,10 +40,10 @@ pub struct PlannedChange {
     pub(super) expected_generation: Option<u64>,
     pub timing: Option<Timing>,
     /// The jitter of a schedule.
-    pub(super) delay: Span,
+    pub(super) jitter: Span,
     pub secret: SuppliedSecret,
     /// The user that logged in successfully with the adopted password.
-    pub(super) logged_in: Option<String>,
+    pub(super) verified_username: Option<String>,
 }
 
 impl PlannedChange {
@@ -54,14 +56,14 @@ impl PlannedChange {
 /// The secret that came with a declaration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SuppliedSecret {
-    Nothing,
+    Absent,
     /// Matches the stored secret, so the caller may change where it is sent.
-    Known,
-    Another,
+    Unchanged,
+    Changed,
 }
 
-struct Parser<'a> {
-    call: &'a Call,
+struct ResourceParser<'a> {
+    call: &'a ApiCall,
     state: &'a State,
     /// The targets in the request, which credentials in the same request may refer to.
     targets: BTreeMap<TargetName, Target>,
@@ -71,14 +73,14 @@ struct Parser<'a> {
 }
 
 /// Returns the commands in the order in which they must be proposed.
-pub(super) async fn plan(
-    call: &Call,
+pub(super) async fn plan_changes(
+    call: &ApiCall,
     state: &State,
     resources: Vec<v1::Resource>,
 ) -> Result<Vec<(PlannedChange, Command)>, CallError> {
-    if resources.len() > caps::RESOURCES {
+    if resources.len() > caps::MAX_RESOURCES {
         let problem =
-            format!("has {} entries; the maximum is {} per request", resources.len(), caps::RESOURCES);
+            format!("has {} entries; the maximum is {} per request", resources.len(), caps::MAX_RESOURCES);
         return Err(FieldError::new("resources", problem).into());
     }
     let mut ordered = BTreeMap::new();
@@ -94,7 +96,7 @@ pub(super) async fn plan(
             );
         }
     }
-    let mut parser = Parser {
+    let mut parser = ResourceParser {
         call,
         state,
         targets: BTreeMap::new(),
@@ -102,16 +104,16 @@ pub(super) async fn plan(
         credentials: BTreeMap::new(),
     };
     let mut planned = Vec::with_capacity(ordered.len());
-    let mut pace = Pace::new();
+    let mut pace = YieldTimer::new();
     for ((kind, name), (place, resource)) in ordered {
-        call.note_object(kind.as_str(), &name);
+        call.record_object(kind.as_str(), &name);
         let place = format!("{place} ({kind} `{name}`)");
-        let labels = labels(state, kind, &name, &resource);
+        let labels = set_labels_command(state, kind, &name, &resource);
         let expected_generation = resource.expected_generation;
         if expected_generation.is_some() {
             crate::service::admin::resource::require_generations(state)?;
         }
-        let parsed = parser.read(resource).map_err(|error| at_place(error, &place));
+        let parsed = parser.parse_resource(resource).map_err(|error| with_position(error, &place));
         let (command, timing, secret) = parsed?;
         let delay = if let Command::PutSchedule(put) = &command {
             jitter(put.name.as_str(), put.jitter)
@@ -120,32 +122,32 @@ pub(super) async fn plan(
         };
         let is_new = !kind.contains(state, &name)?;
         let change = PlannedChange {
-            place,
+            position: place,
             kind,
             name,
             labels,
             is_new,
             expected_generation,
             timing,
-            delay,
+            jitter: delay,
             secret,
-            logged_in: None,
+            verified_username: None,
         };
         planned.push((change, command));
-        pace.part_done().await;
+        pace.yield_if_due().await;
     }
     Ok(planned)
 }
 
 /// Returns the command that sets a resource's labels, or `None` if it has none before and after.
-fn labels(state: &State, kind: Kind, name: &str, declared: &v1::Resource) -> Option<SetLabels> {
+fn set_labels_command(state: &State, kind: Kind, name: &str, declared: &v1::Resource) -> Option<SetLabels> {
     let resource = format!("{kind}/{name}");
     let has_any = !declared.labels.is_empty() || !state.labels_of(&resource).is_empty();
     has_any.then(|| SetLabels { resource, labels: declared.labels.clone() })
 }
 
 /// Adds the position in the request to a refusal.
-pub(super) fn at_place(error: CallError, position: &str) -> CallError {
+pub(super) fn with_position(error: CallError, position: &str) -> CallError {
     if let CallError::Refused(refusal) = error {
         CallError::refused(refusal.code, format!("{position}: {}", refusal.message))
     } else {
@@ -155,72 +157,73 @@ pub(super) fn at_place(error: CallError, position: &str) -> CallError {
 
 type ParsedResource = (Command, Option<Timing>, SuppliedSecret);
 
-impl Parser<'_> {
-    fn read(&mut self, resource: v1::Resource) -> Result<ParsedResource, CallError> {
+impl ResourceParser<'_> {
+    fn parse_resource(&mut self, resource: v1::Resource) -> Result<ParsedResource, CallError> {
         use v1::resource::Kind as Wire;
         match resource.kind.ok_or_else(|| FieldError::missing("kind"))? {
-            Wire::Identity(wire) => self.identity(wire),
-            Wire::Target(wire) => self.target(wire),
-            Wire::Store(wire) => self.store(wire),
-            Wire::Credential(wire) => self.credential(wire),
-            Wire::Consumer(wire) => self.consumer(wire),
-            Wire::Notification(wire) => self.notification(wire),
-            Wire::LeaseTemplate(wire) => self.template(wire),
-            Wire::Policy(wire) => self.policy(wire),
-            Wire::SignIn(wire) => self.sign_in(wire),
-            Wire::Freeze(wire) => Ok((PutFreeze::try_from(wire)?.into(), None, SuppliedSecret::Nothing)),
+            Wire::Identity(wire) => self.parse_identity(wire),
+            Wire::Target(wire) => self.parse_target(wire),
+            Wire::Store(wire) => self.parse_store(wire),
+            Wire::Credential(wire) => self.parse_credential(wire),
+            Wire::Consumer(wire) => self.parse_consumer(wire),
+            Wire::Notification(wire) => self.parse_notification(wire),
+            Wire::LeaseTemplate(wire) => self.parse_template(wire),
+            Wire::Policy(wire) => self.parse_policy(wire),
+            Wire::SignIn(wire) => self.parse_sign_in(wire),
+            Wire::Freeze(wire) => Ok((PutFreeze::try_from(wire)?.into(), None, SuppliedSecret::Absent)),
             Wire::Schedule(wire) => {
                 let floor = self.call.context.limits.period_floor;
                 let old = wire.name.parse().ok().and_then(|name| self.state.schedules().get(&name));
                 let put = api::document::schedule::declared(&wire, old, floor, self.call.now())?;
                 let timing = put.timing.clone();
-                Ok((put.into(), Some(timing), SuppliedSecret::Nothing))
+                Ok((put.into(), Some(timing), SuppliedSecret::Absent))
             }
         }
     }
 
     /// Refuses an issuer that could never be queried, and keys that could never be read.
-    fn identity(&self, wire: v1::Identity) -> Result<ParsedResource, CallError> {
+    fn parse_identity(&self, wire: v1::Identity) -> Result<ParsedResource, CallError> {
         let put = PutIdentity::try_from(wire)?;
-        declaration::check(&put, &self.call.context.limits.reach)
+        declaration::check_authentication(&put, &self.call.context.limits.allowed_addresses)
             .map_err(|error| error.within("authentication"))?;
-        Ok((put.into(), None, SuppliedSecret::Nothing))
+        Ok((put.into(), None, SuppliedSecret::Absent))
     }
 
     fn check_issuer(&self, issuer: &str, keys: &str) -> Result<(), FieldError> {
-        declaration::check_issuer(issuer, keys, &self.call.context.limits.reach)
+        declaration::check_issuer(issuer, keys, &self.call.context.limits.allowed_addresses)
     }
 
-    fn sign_in(&self, mut wire: v1::SignIn) -> Result<ParsedResource, CallError> {
+    fn parse_sign_in(&self, mut wire: v1::SignIn) -> Result<ParsedResource, CallError> {
         let secret = SecretString::from(mem::take(&mut wire.client_secret));
         let mut put = PutSignIn::try_from(wire)?;
         self.check_issuer(&put.issuer, &put.keys)?;
-        let associated_data = Place::SignIn(put.name.clone()).associated();
+        let associated_data = SecretLocation::SignIn(put.name.clone()).associated_data();
         let (sealed, supplied) =
-            self.seal_if_changed(&secret, put.kept_secret(self.state), &associated_data)?;
+            self.seal_if_changed(&secret, put.stored_secret(self.state), &associated_data)?;
         put.client_secret = sealed;
         Ok((put.into(), None, supplied))
     }
 
     /// An unparsable policy would forbid everything.
-    fn policy(&self, wire: v1::Policy) -> Result<ParsedResource, CallError> {
+    fn parse_policy(&self, wire: v1::Policy) -> Result<ParsedResource, CallError> {
         let put = PutPolicy::try_from(wire)?;
         if !put.text.trim().is_empty() && put.text.len() <= caps::POLICY_BYTES {
-            let policies = Policies::read_declared([(put.name.as_str(), put.text.as_str())])
+            let policies = PolicyEngine::parse_strict([(put.name.as_str(), put.text.as_str())])
                 .map_err(|error| FieldError::new("policy", error))?;
-            if policies.level() > self.state.level().max(Command::from(put.clone()).level()) {
+            if policies.required_level() > self.state.level().max(Command::from(put.clone()).level()) {
                 let problem =
                     "groups, addresses and gates are not supported until all nodes run the new version";
                 return Err(FieldError::new("policy", problem).into());
             }
         }
-        Ok((put.into(), None, SuppliedSecret::Nothing))
+        Ok((put.into(), None, SuppliedSecret::Absent))
     }
 
-    fn target(&mut self, mut wire: v1::Target) -> Result<ParsedResource, CallError> {
-        let access = opening(&mut wire)?;
+    fn parse_target(&mut self, mut wire: v1::Target) -> Result<ParsedResource, CallError> {
+        let access = take_target_access(&mut wire)?;
         let mut put = PutTarget::try_from(wire)?;
-        let kind = target::kind(&put.provider).map_err(|error| FieldError::new("provider", error))?;
+        let kind =
+            target::find_target_kind(&put.provider).map_err(|error| FieldError::new("provider", error))?;
         kind.check(&put).map_err(|error| FieldError::new("params", error))?;
         put.set_profile(kind.profile());
         let names = access.iter().map(|(name, _)| name);
@@ -233,11 +236,11 @@ impl Parser<'_> {
         Ok((put.into(), None, supplied))
     }
 
-    fn store(&mut self, mut wire: v1::Store) -> Result<ParsedResource, CallError> {
-        let access = as_json(&mem::take(&mut wire.access));
+    fn parse_store(&mut self, mut wire: v1::Store) -> Result<ParsedResource, CallError> {
+        let access = access_to_json(&mem::take(&mut wire.access));
         let mut put = PutStore::try_from(wire)?;
         self.store_kinds.insert(put.name.clone(), put.kind.clone());
-        let kind = store::kind(&put.kind).map_err(|error| FieldError::new("kind", error))?;
+        let kind = store::find_store_kind(&put.kind).map_err(|error| FieldError::new("kind", error))?;
         kind.check(&put).map_err(|error| FieldError::new("params", error))?;
         if !access.expose_secret().is_empty() {
             kind.check_access(&access).map_err(|error| FieldError::new("access", error))?;
@@ -248,11 +251,11 @@ impl Parser<'_> {
         Ok((put.into(), None, supplied))
     }
 
-    fn notification(&self, mut wire: v1::Notification) -> Result<ParsedResource, CallError> {
+    fn parse_notification(&self, mut wire: v1::Notification) -> Result<ParsedResource, CallError> {
         let access = mem::take(&mut wire.access).into_iter().map(|(name, secret)| (name, secret.into()));
         let access = Material::new(access);
         let mut put = PutNotification::try_from(wire)?;
-        let kind = notify::kind(&put.kind).map_err(|error| FieldError::new("kind", error))?;
+        let kind = notify::find_notifier_kind(&put.kind).map_err(|error| FieldError::new("kind", error))?;
         kind.check(&put.params).map_err(|error| FieldError::new("params", error))?;
         let old = self.state.notifications().get(&put.name);
         let stored = old.and_then(|row| row.access.as_ref());
@@ -266,37 +269,39 @@ impl Parser<'_> {
     }
 
     /// A template's role must pass the same checks as a break-glass role.
-    fn template(&self, wire: v1::LeaseTemplate) -> Result<ParsedResource, CallError> {
+    fn parse_template(&self, wire: v1::LeaseTemplate) -> Result<ParsedResource, CallError> {
         let put = PutLeaseTemplate::try_from(wire)?;
-        if let Some(target) = self.target_named(&put.target)
-            && let Ok(kind) = target::kind(&target.provider)
+        if let Some(target) = self.find_target(&put.target)
+            && let Ok(kind) = target::find_target_kind(&target.provider)
         {
             let with_role = Target { break_glass_roles: vec![put.role.clone()], ..target.clone() };
             kind.check(&with_role).map_err(|error| FieldError::new("role", error))?;
         }
-        Ok((put.into(), None, SuppliedSecret::Nothing))
+        Ok((put.into(), None, SuppliedSecret::Absent))
     }
 
-    fn credential(&mut self, mut wire: v1::Credential) -> Result<ParsedResource, CallError> {
+    fn parse_credential(&mut self, mut wire: v1::Credential) -> Result<ParsedResource, CallError> {
         let password = SecretString::from(mem::take(&mut wire.adopt_password));
         // Every credential is in this store, so naming it adds nothing.
         wire.stores.retain(|placement| {
-            placement.store != BUILTIN
+            placement.store != BUILTIN_STORE
                 || !placement.path.is_empty()
                 || !placement.keys.is_empty()
-                || self.has_store(BUILTIN)
+                || self.has_store(BUILTIN_STORE)
         });
         let mut put = PutCredential::try_from(wire)?;
-        if let Some(target) = self.target_named(&put.target)
-            && let Ok(kind) = target::kind(&target.provider)
+        if let Some(target) = self.find_target(&put.target)
+            && let Ok(kind) = target::find_target_kind(&target.provider)
         {
-            kind.supports(target, &put.strategy).map_err(|error| FieldError::new("strategy", error))?;
+            kind.check_strategy(target, &put.strategy).map_err(|error| FieldError::new("strategy", error))?;
             if let Some(address) = &put.settings.address {
-                let consumer_target = consumer_address::apply(target, Some(address))?;
+                let consumer_target = consumer_address::apply_consumer_address(target, Some(address))?;
                 let field = if address.host.is_empty() { "database" } else { "consumerHost" };
                 kind.check(&consumer_target).map_err(|error| FieldError::new(field, error))?;
             }
-            if put.settings.controls.as_ref().is_some_and(|it| it.is_watched()) && !kind.shows_sessions() {
+            if put.settings.controls.as_ref().is_some_and(|it| it.has_verifiable_controls())
+                && !kind.can_list_sessions()
+            {
                 let problem = format!(
                     "a `{}` target reports no sessions or rights: describe the control in `unverified`",
                     target.provider
@@ -306,28 +311,28 @@ impl Parser<'_> {
         }
         for placement in &put.stores {
             let row = self.state.stores().get(&placement.store);
-            if let Some(kind) = row.and_then(|row| store::kind(&row.kind).ok()) {
+            if let Some(kind) = row.and_then(|row| store::find_store_kind(&row.kind).ok()) {
                 kind.check_path(&placement.path).map_err(|error| FieldError::new("stores", error))?;
             }
         }
-        put.adopt = self.adopt(&put, &password)?;
-        self.check_own_login(&put)?;
+        put.adopt = self.seal_adopted_password(&put, &password)?;
+        self.check_access_for(&put)?;
         let is_new = put.adopt.is_some();
         let value = if is_new { password } else { SecretString::default() };
         self.credentials.insert(put.name.clone(), (put.target.clone(), value));
-        Ok((put.into(), None, if is_new { SuppliedSecret::Another } else { SuppliedSecret::Nothing }))
+        Ok((put.into(), None, if is_new { SuppliedSecret::Changed } else { SuppliedSecret::Absent }))
     }
 
     /// Refuses an `accessFor` that would lock Revolve out.
-    fn check_own_login(&self, put: &PutCredential) -> Result<(), FieldError> {
+    fn check_access_for(&self, put: &PutCredential) -> Result<(), FieldError> {
         let Some(access) = &put.settings.access_for else { return Ok(()) };
         let description = match &access.system {
-            System::Target(name) => {
-                self.target_named(name).and_then(|it| Some(target::kind(&it.provider).ok()?.description()))
-            }
-            System::Store(name) => {
+            ManagedSystem::Target(name) => self
+                .find_target(name)
+                .and_then(|it| Some(target::find_target_kind(&it.provider).ok()?.description())),
+            ManagedSystem::Store(name) => {
                 let kind = self.store_kinds.get(name).or_else(|| Some(&self.state.stores().get(name)?.kind));
-                kind.and_then(|kind| Some(store::kind(kind).ok()?.description()))
+                kind.and_then(|kind| Some(store::find_store_kind(kind).ok()?.description()))
             }
         };
         let Some(description) = description else { return Ok(()) };
@@ -336,7 +341,7 @@ impl Parser<'_> {
             let problem = format!("name an access field after `#`, one of: {}", fields.join(", "));
             return Err(FieldError::new("accessFor", problem));
         }
-        let Some(target) = self.target_named(&put.target).filter(|it| access.is_target(&it.name)) else {
+        let Some(target) = self.find_target(&put.target).filter(|it| access.is_target(&it.name)) else {
             return Ok(());
         };
         let has_value = put.adopt.is_some()
@@ -345,20 +350,20 @@ impl Parser<'_> {
             .map_err(|error| FieldError::new("accessFor", error))
     }
 
-    fn consumer(&self, wire: v1::Consumer) -> Result<ParsedResource, CallError> {
+    fn parse_consumer(&self, wire: v1::Consumer) -> Result<ParsedResource, CallError> {
         let put = PutConsumer::try_from(wire)?;
         if let Some(webhook) = put.channel.webhook() {
-            let reach = &self.call.context.limits.reach;
+            let reach = &self.call.context.limits.allowed_addresses;
             reach.check_url(&webhook.url).map_err(|error| FieldError::new("webhook.url", error))?;
         }
         if let Some(name) = put.channel.signing_credential() {
-            self.check_signing(name)?;
+            self.check_can_sign_webhooks(name)?;
         }
-        Ok((put.into(), None, SuppliedSecret::Nothing))
+        Ok((put.into(), None, SuppliedSecret::Absent))
     }
 
     /// Refuses a credential whose current or next value cannot sign webhooks.
-    fn check_signing(&self, name: &CredentialName) -> Result<(), FieldError> {
+    fn check_can_sign_webhooks(&self, name: &CredentialName) -> Result<(), FieldError> {
         const FIELD: &str = "webhook.signWith";
         let in_request = self.credentials.get(name);
         let declared = self.state.credentials().get(name);
@@ -377,13 +382,13 @@ impl Parser<'_> {
             let associated_data = associated::version(name, number);
             // If this node cannot unseal the value, another node may be able to.
             if let Ok(opened) = self.call.context.keys.open(self.state, sealed, &associated_data) {
-                SigningKey::of(&Material::from_text(opened)).map_err(cannot_sign)?;
+                SigningKey::from_material(&Material::from_text(opened)).map_err(cannot_sign)?;
             }
         }
-        let Some(target) = self.target_named(target) else { return Ok(()) };
-        let generates = target::kind(&target.provider)
-            .is_ok_and(|it| it.capabilities(target).origin == Origin::Generated);
-        if generates && !SigningKey::fits(&target.secrets) {
+        let Some(target) = self.find_target(target) else { return Ok(()) };
+        let generates = target::find_target_kind(&target.provider)
+            .is_ok_and(|it| it.capabilities(target).origin == ValueOrigin::Generated);
+        if generates && !SigningKey::accepts_policy(&target.secrets) {
             let problem = format!(
                 "target `{}` generates values that cannot sign: use 32 to 84 alphanumeric characters, in multiples of four \
                  (`secrets.length`)",
@@ -396,21 +401,25 @@ impl Parser<'_> {
 
     /// Seals the password in use for a new credential. For an existing credential the password may have been rotated
     /// since, so it is ignored and the same file can be applied again.
-    fn adopt(&self, put: &PutCredential, password: &SecretString) -> Result<Option<Adopt>, CallError> {
+    fn seal_adopted_password(
+        &self,
+        put: &PutCredential,
+        password: &SecretString,
+    ) -> Result<Option<AdoptedSecret>, CallError> {
         if password.expose_secret().is_empty() || self.state.credentials().contains(&put.name) {
             return Ok(None);
         }
         let version = self.state.next_version(&put.name);
         let associated_data = associated::version(&put.name, version);
         let sealed = self.call.context.keys.seal(self.state, password, &associated_data)?;
-        Ok(Some(Adopt { username: put.strategy.successor_of(None).to_owned(), version, sealed }))
+        Ok(Some(AdoptedSecret { username: put.strategy.next_username(None).to_owned(), version, sealed }))
     }
 
     fn has_store(&self, name: &str) -> bool {
         name.parse().is_ok_and(|name| self.state.stores().contains(&name))
     }
 
-    fn target_named(&self, name: &TargetName) -> Option<&Target> {
+    fn find_target(&self, name: &TargetName) -> Option<&Target> {
         self.targets.get(name).or_else(|| self.state.targets().get(name))
     }
 
@@ -423,7 +432,7 @@ impl Parser<'_> {
         associated_data: &[u8],
     ) -> Result<(Option<Ciphertext>, SuppliedSecret), CallError> {
         if supplied.expose_secret().is_empty() {
-            return Ok((None, SuppliedSecret::Nothing));
+            return Ok((None, SuppliedSecret::Absent));
         }
         let keys = &self.call.context.keys;
         let same = |stored: &Ciphertext| {
@@ -434,14 +443,14 @@ impl Parser<'_> {
             })
         };
         if stored.is_some_and(same) {
-            return Ok((None, SuppliedSecret::Known));
+            return Ok((None, SuppliedSecret::Unchanged));
         }
-        Ok((Some(keys.seal(self.state, supplied, associated_data)?), SuppliedSecret::Another))
+        Ok((Some(keys.seal(self.state, supplied, associated_data)?), SuppliedSecret::Changed))
     }
 }
 
 /// Takes the target's admin secrets out of the request.
-fn opening(wire: &mut v1::Target) -> Result<Material, CallError> {
+fn take_target_access(wire: &mut v1::Target) -> Result<Material, CallError> {
     let password = SecretString::from(mem::take(&mut wire.admin_password));
     let access = mem::take(&mut wire.access).into_iter().map(|(name, secret)| (name, secret.into()));
     match (Material::new(access), password) {
@@ -456,7 +465,7 @@ fn opening(wire: &mut v1::Target) -> Result<Material, CallError> {
 }
 
 /// Returns an empty string if `access` is empty.
-fn as_json(access: &BTreeMap<String, String>) -> SecretString {
+fn access_to_json(access: &BTreeMap<String, String>) -> SecretString {
     if access.is_empty() {
         return SecretString::default();
     }

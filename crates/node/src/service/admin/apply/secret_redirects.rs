@@ -5,50 +5,50 @@ use api::FieldError;
 use model::{
     State,
     command::{Command, PutNotification, PutStore, PutTarget},
-    resource::credential::{ConsumerAddress, System},
+    resource::credential::{ConsumerAddress, ManagedSystem},
 };
 use provider_sdk::{notify, store, target};
 
 use super::{PlannedChange, SuppliedSecret};
-use crate::{auth::permission::Action, error::CallError, service::call::Call};
+use crate::{auth::permission::Action, error::CallError, service::call::ApiCall};
 
-struct Redirect {
+struct SecretRedirect {
     /// The field in which the caller can prove that it knows the secrets.
-    proof: &'static str,
+    proof_field: &'static str,
     /// The change that causes the redirect.
-    by: String,
+    cause: String,
 }
 
-pub fn check(call: &Call, before: &State, planned: &[(PlannedChange, Command)]) -> Result<(), CallError> {
+pub fn check(call: &ApiCall, before: &State, planned: &[(PlannedChange, Command)]) -> Result<(), CallError> {
     if Action::ReadSecret.roles().contains(&call.caller.role) {
         return Ok(());
     }
     for (change, command) in planned {
-        let knows_secret = change.secret == SuppliedSecret::Known;
-        if let Some(error) = needs_admin(before, command) {
-            call.note_object(change.kind.as_str(), &change.name);
-            return Err(error.within(&change.place).into());
+        let knows_secret = change.secret == SuppliedSecret::Unchanged;
+        if let Some(error) = admin_only_redirect(before, command) {
+            call.record_object(change.kind.as_str(), &change.name);
+            return Err(error.within(&change.position).into());
         }
         let redirect = if let Command::PutTarget(put) = command {
-            of_target(before, put, knows_secret)
+            target_redirect(before, put, knows_secret)
         } else if let Command::PutStore(put) = command {
-            of_store(before, put, knows_secret)
+            store_redirect(before, put, knows_secret)
         } else if let Command::PutNotification(put) = command {
-            of_notification(before, put, knows_secret)
+            notification_redirect(before, put, knows_secret)
         } else {
             None
         };
-        if let Some(Redirect { proof, by }) = redirect {
-            call.note_object(change.kind.as_str(), &change.name);
+        if let Some(SecretRedirect { proof_field: proof, cause: by }) = redirect {
+            call.record_object(change.kind.as_str(), &change.name);
             let problem = format!("{by}: provide the current secrets unchanged, or let an admin declare it");
-            return Err(FieldError::new(proof, problem).within(&change.place).into());
+            return Err(FieldError::new(proof, problem).within(&change.position).into());
         }
     }
     Ok(())
 }
 
 /// Detects a redirect of secrets that Revolve generated. The caller cannot prove access to them with a declared secret.
-fn needs_admin(before: &State, command: &Command) -> Option<FieldError> {
+fn admin_only_redirect(before: &State, command: &Command) -> Option<FieldError> {
     if let Command::PutCredential(put) = command {
         let server = |address: Option<&ConsumerAddress>| {
             address.map(|it| (it.host.clone(), it.port)).unwrap_or_default()
@@ -59,82 +59,98 @@ fn needs_admin(before: &State, command: &Command) -> Option<FieldError> {
             .then(|| FieldError::new("consumerHost", problem));
     }
     let Command::PutTarget(put) = command else { return None };
-    let has_own_login = |it: &&PutTarget| before.own_login(&System::Target(it.name.clone())).is_some();
+    let has_own_login =
+        |it: &&PutTarget| before.access_credential(&ManagedSystem::Target(it.name.clone())).is_some();
     let owner = before.targets_with_same_admin(put).find(has_own_login)?;
-    let kind = target::kind(&put.provider).ok()?.description();
+    let kind = target::find_target_kind(&put.provider).ok()?.description();
     let is_unchanged = before.targets().get(&put.name).is_some_and(|old| {
-        put.admin.is_none() && old.network == put.network && kind.steered(&old.params, &put.params).is_none()
+        put.admin.is_none()
+            && old.network == put.network
+            && kind.redirecting_change(&old.params, &put.params).is_none()
     });
     let problem =
         format!("is the login that Revolve rotates for target `{}`: let an admin declare it", owner.name);
     (!is_unchanged).then(|| FieldError::new("params.admin_user", problem))
 }
 
-fn of_target(before: &State, put: &PutTarget, knows_secret: bool) -> Option<Redirect> {
-    let kind = target::kind(&put.provider).ok()?.description();
+fn target_redirect(before: &State, put: &PutTarget, knows_secret: bool) -> Option<SecretRedirect> {
+    let kind = target::find_target_kind(&put.provider).ok()?.description();
     let proof = if kind.needs_access() { "adminPassword" } else { "access" };
     let old = before.targets().get(&put.name);
     let changed = old.map(|old| {
         let moved = (old.network != put.network).then_some("network");
-        changed(old.provider == put.provider, moved.or_else(|| kind.steered(&old.params, &put.params)))
+        describe_redirecting_change(
+            old.provider == put.provider,
+            moved.or_else(|| kind.redirecting_change(&old.params, &put.params)),
+        )
     });
     let has_access = put.admin.is_some() || old.is_some_and(|old| old.admin.is_some());
-    if kind.is_borrowed(has_access) && changed.as_ref().is_none_or(Option::is_some) {
-        return Some(borrowed(proof));
+    if kind.uses_ambient_credentials(has_access) && changed.as_ref().is_none_or(Option::is_some) {
+        return Some(ambient_credentials_redirect(proof));
     }
     let by = changed??;
     // Knowing the declared secret proves nothing once Revolve has replaced it.
-    if before.own_login(&System::Target(put.name.clone())).is_some() {
-        return Some(Redirect { proof, by });
+    if before.access_credential(&ManagedSystem::Target(put.name.clone())).is_some() {
+        return Some(SecretRedirect { proof_field: proof, cause: by });
     }
     // Applications receive this address, and their logins are tested there.
     let has_logins = before.credentials().values().any(|row| row.target == put.name);
     let reuses_access = old?.admin.is_some() && put.admin.is_none();
-    ((has_logins || reuses_access) && !knows_secret).then_some(Redirect { proof, by })
+    ((has_logins || reuses_access) && !knows_secret)
+        .then_some(SecretRedirect { proof_field: proof, cause: by })
 }
 
-fn of_store(before: &State, put: &PutStore, knows_secret: bool) -> Option<Redirect> {
-    let kind = store::kind(&put.kind).ok()?;
+fn store_redirect(before: &State, put: &PutStore, knows_secret: bool) -> Option<SecretRedirect> {
+    let kind = store::find_store_kind(&put.kind).ok()?;
     let old = before.stores().get(&put.name);
     let describe_change = |old: &model::resource::store::Store| {
-        changed(old.kind == put.kind, kind.description().steered(&old.params, &put.params))
+        describe_redirecting_change(
+            old.kind == put.kind,
+            kind.description().redirecting_change(&old.params, &put.params),
+        )
     };
     let changed = old.map(describe_change);
     let has_access = put.access.is_some() || old.is_some_and(|old| old.access.is_some());
-    if kind.is_borrowed(put, has_access) && changed.as_ref().is_none_or(Option::is_some) {
-        return Some(borrowed("access"));
+    if kind.uses_ambient_credentials(put, has_access) && changed.as_ref().is_none_or(Option::is_some) {
+        return Some(ambient_credentials_redirect("access"));
     }
     let is_used = before.credentials().values().any(|row| row.stores.iter().any(|at| at.store == put.name));
     // Different access secrets may log in to a different account at the same address.
     if is_used && put.access.is_some() {
-        return Some(Redirect {
-            proof: "access",
-            by: "it holds secrets, and its access would change".to_owned(),
+        return Some(SecretRedirect {
+            proof_field: "access",
+            cause: "it holds secrets, and its access would change".to_owned(),
         });
     }
     let by = changed??;
-    if before.own_login(&System::Store(put.name.clone())).is_some() {
-        return Some(Redirect { proof: "access", by });
+    if before.access_credential(&ManagedSystem::Store(put.name.clone())).is_some() {
+        return Some(SecretRedirect { proof_field: "access", cause: by });
     }
     let reuses_access = old?.access.is_some() && put.access.is_none();
-    ((is_used || reuses_access) && !knows_secret).then_some(Redirect { proof: "access", by })
+    ((is_used || reuses_access) && !knows_secret)
+        .then_some(SecretRedirect { proof_field: "access", cause: by })
 }
 
-fn of_notification(before: &State, put: &PutNotification, knows_secret: bool) -> Option<Redirect> {
-    let kind = notify::kind(&put.kind).ok()?.description();
+fn notification_redirect(
+    before: &State,
+    put: &PutNotification,
+    knows_secret: bool,
+) -> Option<SecretRedirect> {
+    let kind = notify::find_notifier_kind(&put.kind).ok()?.description();
     let old = before.notifications().get(&put.name)?;
-    let by = changed(old.kind == put.kind, kind.steered(&old.params, &put.params))?;
+    let by =
+        describe_redirecting_change(old.kind == put.kind, kind.redirecting_change(&old.params, &put.params))?;
     let reuses_access = old.access.is_some() && put.access.is_none();
-    (reuses_access && !knows_secret).then_some(Redirect { proof: "access", by })
+    (reuses_access && !knows_secret).then_some(SecretRedirect { proof_field: "access", cause: by })
 }
 
-fn changed(is_same_kind: bool, param: Option<&str>) -> Option<String> {
+fn describe_redirecting_change(is_same_kind: bool, param: Option<&str>) -> Option<String> {
     let subject = if is_same_kind { format!("`{}`", param?) } else { "its kind".to_owned() };
     Some(format!("{subject} has changed, which decides where secrets go"))
 }
 
-fn borrowed(proof: &'static str) -> Redirect {
-    Redirect { proof, by: "it would log in with the node's own credentials".to_owned() }
+fn ambient_credentials_redirect(proof: &'static str) -> SecretRedirect {
+    SecretRedirect { proof_field: proof, cause: "it would log in with the node's own credentials".to_owned() }
 }
 
 #[cfg(test)]
@@ -148,7 +164,7 @@ mod tests {
         sealed::Ciphertext,
         time::Time,
     };
-    use provider_sdk::params::{Description, Form};
+    use provider_sdk::params::{KindDescription, ParamType};
 
     use super::*;
 
@@ -158,7 +174,7 @@ mod tests {
 
     /// Changes each parameter of a declared resource without supplying its secret. Only harmless ones may pass.
     fn try_each(
-        kind: &Description,
+        kind: &KindDescription,
         declared: Command,
         is_refused: impl Fn(&State, BTreeMap<String, String>, bool) -> bool,
     ) {
@@ -168,7 +184,8 @@ mod tests {
         }
         let changed = |name: &str| BTreeMap::from([(name.to_owned(), "elsewhere".to_owned())]);
         for param in kind.params {
-            let may_pass = param.is_harmless || matches!(param.form, Form::Count(_) | Form::Duration);
+            let may_pass =
+                param.is_harmless || matches!(param.param_type, ParamType::Count(_) | ParamType::Duration);
             assert_eq!(
                 is_refused(&state, changed(param.name), false),
                 !may_pass,
@@ -183,7 +200,7 @@ mod tests {
 
     #[test]
     fn no_setting_of_any_kind_lets_an_operator_send_a_secret_elsewhere() {
-        for kind in target::kinds().into_iter().map(target::TargetKind::description) {
+        for kind in target::target_kinds().into_iter().map(target::TargetKind::description) {
             let put = |params, admin| PutTarget {
                 name: "it".parse().unwrap(),
                 provider: kind.name.into(),
@@ -195,10 +212,10 @@ mod tests {
                 profile: None,
             };
             try_each(kind, put([].into(), Some(sealed())).into(), |state, params, knows| {
-                of_target(state, &put(params, None), knows).is_some()
+                target_redirect(state, &put(params, None), knows).is_some()
             });
         }
-        for kind in store::kinds().into_iter().map(store::StoreKind::description) {
+        for kind in store::store_kinds().into_iter().map(store::StoreKind::description) {
             let put = |params, access| PutStore {
                 name: "it".parse().unwrap(),
                 kind: kind.name.into(),
@@ -206,10 +223,10 @@ mod tests {
                 access,
             };
             try_each(kind, put([].into(), Some(sealed())).into(), |state, params, knows| {
-                of_store(state, &put(params, None), knows).is_some()
+                store_redirect(state, &put(params, None), knows).is_some()
             });
         }
-        for kind in notify::kinds().into_iter().map(notify::NotifierKind::description) {
+        for kind in notify::notifier_kinds().into_iter().map(notify::NotifierKind::description) {
             let put = |params, access| PutNotification {
                 name: "it".parse().unwrap(),
                 owner: "ann".into(),
@@ -220,7 +237,7 @@ mod tests {
                 repeat_every: None,
             };
             try_each(kind, put([].into(), Some(sealed())).into(), |state, params, knows| {
-                of_notification(state, &put(params, None), knows).is_some()
+                notification_redirect(state, &put(params, None), knows).is_some()
             });
         }
     }

@@ -18,19 +18,19 @@ use model::{
 };
 use provider_sdk::{IssueSeverity, store};
 use tokio::time::{Instant, timeout_at};
-use workers::steps::{RepairMode, StoreLook};
+use workers::steps::{RepairMode, StoreCheckReport};
 
-use super::{DryRun, PlannedChange, target_checks::describe};
-use crate::{error::CallError, reconcile::task, service::call::Call};
+use super::{ApplySimulation, PlannedChange, target_checks::describe_issue};
+use crate::{error::CallError, reconcile::task, service::call::ApiCall};
 
 /// Time limit for all stores together, because the caller waits for it.
 const TIMEOUT: Duration = Duration::from_secs(3);
-const AT_ONCE: usize = 8;
+const MAX_CONCURRENT_CHECKS: usize = 8;
 
 /// Inspects the stores of new and changed credentials, and adds warnings to `notes`.
-pub(super) async fn ask_stores(
-    call: &Call,
-    simulation: &DryRun,
+pub(super) async fn check_stores(
+    call: &ApiCall,
+    simulation: &ApplySimulation,
     planned: &[(PlannedChange, Command)],
     notes: &mut [Vec<String>],
 ) -> Result<(), CallError> {
@@ -42,35 +42,41 @@ pub(super) async fn ask_stores(
         name.and_then(|name| after.credentials().get(&name)).filter(|row| !row.stores.is_empty())
     });
     let changed: Vec<Option<&Credential>> = changed.collect();
-    check_apart(call, after, planned, &simulation.outcomes, &changed)?;
+    check_no_shared_secrets(call, after, planned, &simulation.outcomes, &changed)?;
     let until = Instant::now() + TIMEOUT;
-    let inspections: Vec<_> = changed.into_iter().map(|row| look(call, after, row, until)).collect();
-    let inspections: Vec<_> = stream::iter(inspections).buffered(AT_ONCE).collect().await;
+    let inspections: Vec<_> =
+        changed.into_iter().map(|row| inspect_stores(call, after, row, until)).collect();
+    let inspections: Vec<_> = stream::iter(inspections).buffered(MAX_CONCURRENT_CHECKS).collect().await;
     for (((change, _), inspection), notes) in planned.iter().zip(inspections).zip(notes) {
-        if let Some(refused) = inspection.wrong.iter().find(|it| it.severity == IssueSeverity::Refused) {
-            call.note_object(change.kind.as_str(), &change.name);
+        if let Some(refused) = inspection.issues.iter().find(|it| it.severity == IssueSeverity::Refused) {
+            call.record_object(change.kind.as_str(), &change.name);
             let problem = format!("credential `{}`: {}", change.name, refused.message);
             return Err(CallError::refused(Code::TakenByAnother, problem));
         }
-        notes.extend(inspection.wrong.iter().map(describe));
+        notes.extend(inspection.issues.iter().map(describe_issue));
     }
     Ok(())
 }
 
-async fn look(call: &Call, after: &State, row: Option<&Credential>, until: Instant) -> StoreLook {
-    let Some(row) = row else { return StoreLook::default() };
+async fn inspect_stores(
+    call: &ApiCall,
+    after: &State,
+    row: Option<&Credential>,
+    until: Instant,
+) -> StoreCheckReport {
+    let Some(row) = row else { return StoreCheckReport::default() };
     // If this node cannot unseal the secrets, the node that rotates may be able to.
-    let Ok(published) = task::publication(after, &*call.context.keys, row) else {
-        return StoreLook::default();
+    let Ok(published) = task::build_publication(after, &*call.context.keys, row) else {
+        return StoreCheckReport::default();
     };
     let tools = Arc::clone(&call.context.tools);
-    let inspection = workers::look_at_stores(published, tools, TIMEOUT, RepairMode::Never);
+    let inspection = workers::check_stores(published, tools, TIMEOUT, RepairMode::Never);
     timeout_at(until, inspection).await.unwrap_or_default()
 }
 
 /// Refuses two credentials that would share one secret. Two stores with different access can point to the same backend.
-fn check_apart(
-    call: &Call,
+fn check_no_shared_secrets(
+    call: &ApiCall,
     after: &State,
     planned: &[(PlannedChange, Command)],
     outcomes: &[CommandEffect],
@@ -89,7 +95,9 @@ fn check_apart(
     for row in after.credentials().values() {
         for placement in &row.stores {
             let Some(store) = after.stores().get(&placement.store) else { continue };
-            let location = store::kind(&store.kind).ok().and_then(|kind| kind.place(store, &placement.path));
+            let location = store::find_store_kind(&store.kind)
+                .ok()
+                .and_then(|kind| kind.secret_location(store, &placement.path));
             let Some(location) = location else { continue };
             let is_new = changed.contains(&row.name) || moved.contains(&store.name);
             let location = format!("{} {location}", store.kind);
@@ -100,7 +108,7 @@ fn check_apart(
             };
             if is_new || was_new {
                 let (name, secret) = (&row.name, &placement.path);
-                call.note_object("credential", name.as_str());
+                call.record_object("credential", name.as_str());
                 let problem = format!(
                     "credential `{name}`: stores `{}` and `{other_store}` point to the same backend, where credential `{other}` already uses the secret `{secret}`",
                     store.name

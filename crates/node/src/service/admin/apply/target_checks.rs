@@ -17,38 +17,40 @@ use model::{
     process::{attempt::Liveness, grant::Grant},
     refusal::Code,
     resource::{
-        credential::{Credential, Strategy, System, Version},
+        credential::{Credential, ManagedSystem, Strategy, Version},
         target::Target,
     },
     sealed::{Ciphertext, associated},
     timing::Timing,
 };
-use provider_sdk::{Fault, IssueSeverity, Login, Material, Origin, PreflightIssue, store, target::kind};
+use provider_sdk::{
+    Fault, IssueSeverity, Login, Material, PreflightIssue, ValueOrigin, store, target::find_target_kind,
+};
 use tokio::time::{Instant, timeout_at};
-use workers::task::{Check, Trial};
+use workers::task::{LoginProbeRequest, TargetCheck};
 
-use super::{DryRun, PlannedChange};
+use super::{ApplySimulation, PlannedChange};
 use crate::{
     error::CallError,
     reconcile::{access, task},
-    service::{admin::status, call::Call},
+    service::{admin::status, call::ApiCall},
 };
 
 /// Time limit for all targets together, because the caller waits for it.
 const TIMEOUT: Duration = Duration::from_secs(3);
-const AT_ONCE: usize = 8;
+const MAX_CONCURRENT_CHECKS: usize = 8;
 
 /// The notes of each command, in command order.
-type Notes = Vec<Vec<String>>;
+type NotesByCommand = Vec<Vec<String>>;
 
 /// Tests the adopted passwords. If a credential has two users, corrects the username to the one that logs in.
 pub(super) async fn try_adopted_passwords(
-    call: &Call,
+    call: &ApiCall,
     state: &State,
     planned: &mut [(PlannedChange, Command)],
-) -> Result<Notes, CallError> {
+) -> Result<NotesByCommand, CallError> {
     let until = Instant::now() + TIMEOUT;
-    let (call, all_planned): (&Call, &[_]) = (call, planned);
+    let (call, all_planned): (&ApiCall, &[_]) = (call, planned);
     let attempts = all_planned.iter().map(|(_, command)| -> BoxFuture<'_, Option<LoginResult>> {
         if let Command::PutCredential(put) = command
             && put.adopt.is_some()
@@ -58,20 +60,20 @@ pub(super) async fn try_adopted_passwords(
         Box::pin(ready(None))
     });
     let attempts: Vec<_> = attempts.collect();
-    let tried: Vec<_> = stream::iter(attempts).buffered(AT_ONCE).collect().await;
-    let mut notes = Notes::with_capacity(planned.len());
+    let tried: Vec<_> = stream::iter(attempts).buffered(MAX_CONCURRENT_CHECKS).collect().await;
+    let mut notes = NotesByCommand::with_capacity(planned.len());
     for ((change, command), tried) in planned.iter_mut().zip(tried) {
         notes.push(match tried {
             None => Vec::new(),
-            Some(LoginResult::LogsIn(username)) => {
+            Some(LoginResult::Accepted(username)) => {
                 if let Command::PutCredential(PutCredential { adopt: Some(adopt), .. }) = command {
                     adopt.username.clone_from(&username);
                 }
-                change.logged_in = Some(username);
+                change.verified_username = Some(username);
                 Vec::new()
             }
             Some(LoginResult::Refused(reason)) => {
-                call.note_object(change.kind.as_str(), &change.name);
+                call.record_object(change.kind.as_str(), &change.name);
                 let problem = format!(
                     "credential `{}`: `adoptPassword` is not the password in use; the target reports: {reason}",
                     change.name
@@ -79,7 +81,7 @@ pub(super) async fn try_adopted_passwords(
                 return Err(CallError::refused(Code::InvalidRequest, problem));
             }
             Some(LoginResult::Unmatched(reason)) => {
-                call.note_object(change.kind.as_str(), &change.name);
+                call.record_object(change.kind.as_str(), &change.name);
                 let problem = format!(
                     "credential `{}`: `adoptPassword` cannot be matched to its id at the target, so it could never be \
                      revoked: {reason}",
@@ -96,7 +98,7 @@ pub(super) async fn try_adopted_passwords(
 }
 
 enum LoginResult {
-    LogsIn(String),
+    Accepted(String),
     /// The target refused the password for each of the credential's users.
     Refused(String),
     /// The target issues the values, and the id of this one was not found.
@@ -118,7 +120,7 @@ enum IssuedIdError {
 }
 
 async fn try_password(
-    call: &Call,
+    call: &ApiCall,
     state: &State,
     planned: &[(PlannedChange, Command)],
     put: &PutCredential,
@@ -126,20 +128,21 @@ async fn try_password(
 ) -> LoginResult {
     let open =
         |sealed: &Ciphertext, associated_data: &[u8]| call.context.keys.open(state, sealed, associated_data);
-    let (Some(target), Some(adopt)) = (target_of(state, planned, put), &put.adopt) else {
+    let (Some(target), Some(adopt)) = (planned_target(state, planned, put), &put.adopt) else {
         return LoginResult::Unknown("there is no such target".to_owned());
     };
     let password = match open(&adopt.sealed, &associated::version(&put.name, adopt.version)) {
         Ok(password) => Material::from(password),
         Err(error) => return LoginResult::Unknown(error.to_string()),
     };
-    let access = access::of_target(state, &*call.context.keys, &target).ok().flatten();
+    let access = access::target_access(state, &*call.context.keys, &target).ok().flatten();
     let is_issued = !target.is_manual()
-        && kind(&target.provider).is_ok_and(|kind| kind.capabilities(&target).origin == Origin::Issued);
+        && find_target_kind(&target.provider)
+            .is_ok_and(|kind| kind.capabilities(&target).origin == ValueOrigin::Issued);
     let mut principals: Vec<String> = put.strategy.usernames().into_iter().map(str::to_owned).collect();
     if is_issued {
         let login = Login::new(&adopt.username, password.clone());
-        let trial = Trial { target: target.clone(), access: access.clone(), login };
+        let trial = LoginProbeRequest { target: target.clone(), access: access.clone(), login };
         match only_issued_id(call, state, &trial, &principals).await {
             Ok(id) => principals = vec![id],
             Err(error) => return LoginResult::Unmatched(error.to_string()),
@@ -148,11 +151,11 @@ async fn try_password(
     let mut refusals = Vec::new();
     for username in &principals {
         let login = Login::new(username, password.clone());
-        let trial = Trial { target: target.clone(), access: access.clone(), login };
+        let trial = LoginProbeRequest { target: target.clone(), access: access.clone(), login };
         let tools = Arc::clone(&call.context.tools);
         let probe = timeout_at(until, workers::try_login(trial, tools, TIMEOUT)).await;
         match probe.unwrap_or_else(|_| (Liveness::Unknown, "the target did not respond in time".to_owned())) {
-            (Liveness::Live, _) => return LoginResult::LogsIn(username.clone()),
+            (Liveness::Live, _) => return LoginResult::Accepted(username.clone()),
             (Liveness::Refused | Liveness::Absent, reason) => refusals.push(reason),
             (Liveness::Unknown, reason) if is_issued => return LoginResult::Unmatched(reason),
             (Liveness::Unknown, reason) => return LoginResult::Unknown(reason),
@@ -164,9 +167,9 @@ async fn try_password(
 /// Returns the id of the only value that the accounts have at the target. With several values, the adopted one cannot
 /// be identified.
 async fn only_issued_id(
-    call: &Call,
+    call: &ApiCall,
     state: &State,
-    trial: &Trial,
+    trial: &LoginProbeRequest,
     accounts: &[String],
 ) -> Result<String, IssuedIdError> {
     let mut ids = Vec::new();
@@ -187,7 +190,11 @@ async fn only_issued_id(
 }
 
 /// The target as it will be after the request.
-fn target_of(state: &State, planned: &[(PlannedChange, Command)], put: &PutCredential) -> Option<Target> {
+fn planned_target(
+    state: &State,
+    planned: &[(PlannedChange, Command)],
+    put: &PutCredential,
+) -> Option<Target> {
     let declared = planned.iter().find_map(|(_, command)| {
         if let Command::PutTarget(target) = command { Some(target) } else { None }
             .filter(|target| target.name == put.target)
@@ -203,88 +210,99 @@ fn target_of(state: &State, planned: &[(PlannedChange, Command)], put: &PutCrede
 }
 
 /// Runs preflight checks for new and changed resources, and adds warnings about them to `notes`.
-pub(super) async fn ask_targets(
-    call: &Call,
+pub(super) async fn check_targets(
+    call: &ApiCall,
     before: &State,
-    simulation: &DryRun,
+    simulation: &ApplySimulation,
     planned: &[(PlannedChange, Command)],
-    mut notes: Notes,
-) -> Result<Notes, CallError> {
+    mut notes: NotesByCommand,
+) -> Result<NotesByCommand, CallError> {
     let until = Instant::now() + TIMEOUT;
     let after = &simulation.after;
     let checks = planned.iter().zip(&simulation.outcomes).map(|((_, command), outcome)| {
         let is_new = *outcome != CommandEffect::Unchanged;
-        is_new.then(|| check_for(call, before, after, command)).flatten()
+        is_new.then(|| preflight_check_for(call, before, after, command)).flatten()
     });
-    let checks: Vec<_> = checks.map(|check| ask(call, check, until)).collect();
-    let results: Vec<_> = stream::iter(checks).buffered(AT_ONCE).collect().await;
+    let checks: Vec<_> = checks.map(|check| run_check(call, check, until)).collect();
+    let results: Vec<_> = stream::iter(checks).buffered(MAX_CONCURRENT_CHECKS).collect().await;
     for (((change, command), result), notes) in planned.iter().zip(results).zip(&mut notes) {
         match result {
             // The CLI matches the start of this note.
             Err(fault) => notes.push(format!("the target was not asked what it lacks: {fault}")),
             Ok(issues) => {
                 if let Some(refused) = issues.iter().find(|it| it.severity == IssueSeverity::Refused) {
-                    call.note_object(change.kind.as_str(), &change.name);
-                    let problem = format!("{} `{}`: {}", change.kind, change.name, describe(refused));
+                    call.record_object(change.kind.as_str(), &change.name);
+                    let problem = format!("{} `{}`: {}", change.kind, change.name, describe_issue(refused));
                     return Err(CallError::refused(Code::InvalidRequest, problem));
                 }
-                notes.extend(issues.iter().map(describe));
+                notes.extend(issues.iter().map(describe_issue));
             }
         }
         if let Command::PutSchedule(put) = command
-            && !is_known(before, change)
+            && !is_existing_schedule(before, change)
         {
-            notes.extend(overlap_without_consumers(after, put));
-            notes.extend(too_often(after, put));
+            notes.extend(no_consumer_warning(after, put));
+            notes.extend(rotation_frequency_warning(after, put));
         }
         if let Command::PutCredential(put) = command {
             notes.extend(after.legacy_warnings(&put.name));
             let shared = after
                 .credentials()
                 .get(&put.name)
-                .map(|it| access::shared_admin_obstacles(after, &*call.context.keys, it));
-            notes.extend(shared.iter().flatten().map(describe));
+                .map(|it| access::shared_admin_issues(after, &*call.context.keys, it));
+            notes.extend(shared.iter().flatten().map(describe_issue));
         }
         if let Command::PutConsumer(put) = command {
             notes.extend(after.sharing_warning(put));
         }
         if let Command::PutLeaseTemplate(put) = command {
-            notes.extend(outlives_the_cluster(after, put));
+            notes.extend(no_expiry_warning(after, put));
         }
         if let Command::PutTarget(put) = command {
-            let own = before.own_login(&System::Target(put.name.clone())).filter(|_| put.admin.is_some());
+            let own = before
+                .access_credential(&ManagedSystem::Target(put.name.clone()))
+                .filter(|_| put.admin.is_some());
             notes.extend(own.map(|it| {
                 format!(
                     "Revolve logs in with credential `{}`: rotate that next; see `revolve help own-logins`",
                     it.name
                 )
             }));
-            notes.extend(closed(after, put));
-            notes.extend(logins_at_old_address(before, after, put));
+            notes.extend(missing_admin_secret_warning(after, put));
+            notes.extend(old_address_warning(before, after, put));
         }
     }
     Ok(notes)
 }
 
 /// Returns no issues if `check` is `None`.
-async fn ask(call: &Call, check: Option<Check>, until: Instant) -> Result<Vec<PreflightIssue>, Fault> {
+async fn run_check(
+    call: &ApiCall,
+    check: Option<TargetCheck>,
+    until: Instant,
+) -> Result<Vec<PreflightIssue>, Fault> {
     let Some(check) = check else { return Ok(Vec::new()) };
     let result = timeout_at(until, workers::check(check, Arc::clone(&call.context.tools), TIMEOUT)).await;
     result.unwrap_or_else(|_| Err(Fault::unreachable("the target did not respond in time")))
 }
 
-fn is_known(state: &State, change: &PlannedChange) -> bool {
+fn is_existing_schedule(state: &State, change: &PlannedChange) -> bool {
     change.kind == Kind::Schedule && change.name.parse().is_ok_and(|name| state.schedules().contains(&name))
 }
 
-pub(super) fn describe(issue: &PreflightIssue) -> String {
+pub(super) fn describe_issue(issue: &PreflightIssue) -> String {
     match &issue.fix {
         Some(statement) => format!("{}; run: {statement}", issue.message),
         None => issue.message.clone(),
     }
 }
 
-fn check_for(call: &Call, before: &State, after: &State, command: &Command) -> Option<Check> {
+fn preflight_check_for(
+    call: &ApiCall,
+    before: &State,
+    after: &State,
+    command: &Command,
+) -> Option<TargetCheck> {
     let (mut template, mut rotated) = (None, None);
     let (name, strategy) = if let Command::PutTarget(put) = command {
         (&put.name, None)
@@ -304,14 +322,14 @@ fn check_for(call: &Call, before: &State, after: &State, command: &Command) -> O
     };
     let credential = rotated.and_then(|name| after.credentials().get(name));
     let mut target = match credential {
-        Some(credential) => task::target_of(after, credential).ok()?,
+        Some(credential) => task::credential_target(after, credential).ok()?,
         None => after.targets().get(name)?.clone(),
     };
-    let access = access::of_target(after, &*call.context.keys, &target).ok()?;
-    if access.is_none() && is_closed(&target) {
+    let access = access::target_access(after, &*call.context.keys, &target).ok()?;
+    if access.is_none() && lacks_admin_secret(&target) {
         return None;
     }
-    let is_own_login = credential.is_some_and(Credential::rotates_itself);
+    let is_own_login = credential.is_some_and(Credential::is_admin_of_own_target);
     if strategy.is_some() {
         target.break_glass_roles.clear();
     }
@@ -319,27 +337,28 @@ fn check_for(call: &Call, before: &State, after: &State, command: &Command) -> O
     if let Some(template) = template.as_ref().filter(|it| it.may.is_none()) {
         target.break_glass_roles = vec![template.role.clone()];
     }
-    let lifetime = rotated.and_then(|credential| task::lifetime(after, credential));
-    let recorded = credential.and_then(|credential| task::recorded_for_check(after, credential));
-    Some(Check { target, access, strategy, login: None, lifetime, is_own_login, recorded, template })
+    let lifetime = rotated.and_then(|credential| task::required_lifetime(after, credential));
+    let recorded = credential.and_then(|credential| task::stored_principals_for_check(after, credential));
+    Some(TargetCheck { target, access, strategy, login: None, lifetime, is_own_login, recorded, template })
 }
 
-fn is_closed(target: &Target) -> bool {
-    target.admin.is_none() && kind(&target.provider).is_ok_and(|kind| kind.description().needs_access())
+fn lacks_admin_secret(target: &Target) -> bool {
+    target.admin.is_none()
+        && find_target_kind(&target.provider).is_ok_and(|kind| kind.description().needs_access())
 }
 
 /// Warns if the target has no admin secret, without which Revolve cannot act on it.
-fn closed(after: &State, put: &PutTarget) -> Option<String> {
-    let is_closed = after.targets().get(&put.name).is_some_and(is_closed);
+fn missing_admin_secret_warning(after: &State, put: &PutTarget) -> Option<String> {
+    let is_closed = after.targets().get(&put.name).is_some_and(lacks_admin_secret);
     is_closed.then(|| format!("nothing can be rotated at `{}` before it has its `adminPassword`", put.name))
 }
 
 /// Warns about logins that were created at the target's previous address.
-fn logins_at_old_address(state: &State, after: &State, put: &PutTarget) -> Option<String> {
+fn old_address_warning(state: &State, after: &State, put: &PutTarget) -> Option<String> {
     let old = state.targets().get(&put.name)?;
     let moved = Target { params: put.params.clone(), ..old.clone() };
-    let kind = kind(&old.provider).ok()?;
-    if kind.server(old) == kind.server(&moved) {
+    let kind = find_target_kind(&old.provider).ok()?;
+    if kind.server_address(old) == kind.server_address(&moved) {
         return None;
     }
     let at_target = |version: &&Version| {
@@ -364,9 +383,9 @@ fn logins_at_old_address(state: &State, after: &State, put: &PutTarget) -> Optio
 }
 
 /// Warns if the target cannot expire logins itself, so that only Revolve ends a lease.
-fn outlives_the_cluster(state: &State, put: &PutLeaseTemplate) -> Option<String> {
+fn no_expiry_warning(state: &State, put: &PutLeaseTemplate) -> Option<String> {
     let target = state.targets().get(&put.target)?;
-    let ends_by_itself = kind(&target.provider).ok()?.capabilities(target).ends_by_itself;
+    let ends_by_itself = find_target_kind(&target.provider).ok()?.capabilities(target).expires_users;
     (!ends_by_itself).then(|| {
         format!(
             "`{}` cannot expire logins: a lease works until Revolve ends it, even past its expiry while no node is running",
@@ -375,15 +394,15 @@ fn outlives_the_cluster(state: &State, put: &PutLeaseTemplate) -> Option<String>
     })
 }
 
-fn too_often(state: &State, put: &PutSchedule) -> Option<String> {
+fn rotation_frequency_warning(state: &State, put: &PutSchedule) -> Option<String> {
     let Timing::Every { period, .. } = put.timing else { return None };
     let credential = state.credentials().get(&put.credential)?;
     let mut stores = credential.stores.iter().filter_map(|placement| state.stores().get(&placement.store));
-    stores.find_map(|row| store::kind(&row.kind).ok()?.too_often(period))
+    stores.find_map(|row| store::find_store_kind(&row.kind).ok()?.frequency_warning(period))
 }
 
 /// Warns how long the old login keeps working after a rotation if no required consumer acknowledges the switch.
-fn overlap_without_consumers(state: &State, put: &PutSchedule) -> Option<String> {
+fn no_consumer_warning(state: &State, put: &PutSchedule) -> Option<String> {
     let credential = state.credentials().get(&put.credential)?;
     let has_required_consumer = |credential: &Credential| {
         let mut consumers = state.consumers().values().filter(|consumer| consumer.required);

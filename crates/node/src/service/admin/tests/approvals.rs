@@ -3,8 +3,8 @@ use v1::{ApprovalAnswer, approval_service_server::ApprovalService as _};
 use super::*;
 
 /// With the gates `one` and `two`, and the plain consumer `gate`.
-async fn with_gates() -> Node {
-    let node = Node::start_upgraded();
+async fn with_gates() -> TestNode {
+    let node = TestNode::start_upgraded();
     apply(&node, everything(), false).await.unwrap();
     let gate = |name: &str| v1::Consumer {
         name: name.into(),
@@ -17,12 +17,12 @@ async fn with_gates() -> Node {
         v1::ApplyRequest { resources: vec![gate("one").into(), gate("two").into()], ..Default::default() };
     node.admin().apply(node.request("admin", gates)).await.unwrap();
     for consumer in ["one", "two", "gate"] {
-        node.issue(consumer, Role::Consumer, Some(consumer), None);
+        node.issue_token(consumer, Role::Consumer, Some(consumer), None);
     }
     node
 }
 
-async fn ask(node: &Node, token: &str, call: &str) -> Result<v1::AskApprovalResponse, String> {
+async fn ask(node: &TestNode, token: &str, call: &str) -> Result<v1::AskApprovalResponse, String> {
     let request = v1::AskApprovalRequest {
         identity: "orders".into(),
         task: "nightly".into(),
@@ -31,16 +31,16 @@ async fn ask(node: &Node, token: &str, call: &str) -> Result<v1::AskApprovalResp
         what: "tools/call refund".into(),
         call: call.into(),
     };
-    let service = crate::service::approval::Service::new(Arc::clone(&node.context));
+    let service = crate::service::approval::ApprovalHandler::new(Arc::clone(&node.context));
     service.ask(node.request(token, request)).await.map(Response::into_inner).map_err(|it| reason(&it))
 }
 
-async fn approve(node: &Node, token: &str, id: &str) -> Result<(), String> {
+async fn approve(node: &TestNode, token: &str, id: &str) -> Result<(), String> {
     let request = node.request(token, v1::ApproveCallRequest { id: id.into() });
     node.admin().approve_call(request).await.map(drop).map_err(|status| reason(&status))
 }
 
-async fn list(node: &Node, token: &str) -> Result<Vec<v1::Approval>, String> {
+async fn list(node: &TestNode, token: &str) -> Result<Vec<v1::Approval>, String> {
     let listed = node.admin().list_approvals(node.request(token, v1::ListApprovalsRequest::default())).await;
     listed.map(|it| it.into_inner().approvals).map_err(|status| reason(&status))
 }
@@ -76,7 +76,7 @@ async fn only_gates_ask_and_only_admins_and_approvers_in_scope_see_and_decide() 
         assert_eq!(list(&node, token).await.unwrap_err(), denied);
         assert_eq!(approve(&node, token, &id).await.unwrap_err(), denied);
     }
-    node.issue_within("staging", Role::Approver, None, None, &["staging"]);
+    node.issue_token_for_environments("staging", Role::Approver, None, None, &["staging"]);
     assert_eq!(approve(&node, "staging", &id).await.unwrap_err(), denied);
     assert_eq!(approve(&node, "admin", "call-1").await.unwrap_err(), "unknown_approval");
     assert_eq!(list(&node, "admin").await.unwrap()[0].call, "{}");
@@ -90,12 +90,12 @@ async fn only_gates_ask_and_only_admins_and_approvers_in_scope_see_and_decide() 
 #[tokio::test]
 async fn a_caller_that_keeps_asking_proposes_nothing() {
     let node = with_gates().await;
-    for number in 0..model::caps::APPROVALS_OF_IDENTITY {
+    for number in 0..model::caps::MAX_APPROVALS_PER_IDENTITY {
         ask(&node, "one", &number.to_string()).await.unwrap();
     }
     assert_eq!(ask(&node, "one", "0").await.unwrap().answer(), ApprovalAnswer::Waiting);
     assert_eq!(ask(&node, "one", "more").await.unwrap_err(), "too_many_approvals");
-    let proposed = node.cluster.proposed();
+    let proposed = node.cluster.proposed_commands();
     let requests = proposed.iter().filter(|(_, command)| matches!(command, Command::RequestApproval(_)));
-    assert_eq!(requests.count(), model::caps::APPROVALS_OF_IDENTITY);
+    assert_eq!(requests.count(), model::caps::MAX_APPROVALS_PER_IDENTITY);
 }

@@ -13,7 +13,7 @@ fn owned_by(owner: &str, expected_generation: Option<u64>) -> v1::Resource {
 }
 
 /// Returns the generation after the change.
-async fn put(node: &Node, resource: v1::Resource) -> Result<u64, tonic::Status> {
+async fn put(node: &TestNode, resource: v1::Resource) -> Result<u64, tonic::Status> {
     let request = v1::ApplyRequest { resources: vec![resource], ..Default::default() };
     let mut response = node.admin().apply(node.request("operator", request)).await?.into_inner();
     Ok(response.changes.remove(0).after.unwrap().generation)
@@ -25,26 +25,26 @@ fn reason(status: &tonic::Status) -> String {
 
 #[tokio::test]
 async fn an_update_from_a_stale_generation_is_refused_and_changes_nothing() {
-    let node = Node::start_upgraded();
+    let node = TestNode::start_upgraded();
     assert_eq!(put(&node, owned_by("a", Some(0))).await.unwrap(), 1);
     assert_eq!(put(&node, owned_by("b", Some(1))).await.unwrap(), 2);
     for (owner, stale) in [("c", 0), ("c", 1), ("b", 1)] {
         assert_eq!(reason(&put(&node, owned_by(owner, Some(stale))).await.unwrap_err()), "conflict");
     }
     assert_eq!(put(&node, owned_by("b", None)).await.unwrap(), 2, "it is unchanged");
-    let proposed = node.cluster.proposed();
+    let proposed = node.cluster.proposed_commands();
     assert_eq!(proposed.iter().filter(|(_, command)| matches!(command, Command::IfGeneration(_))).count(), 2);
 }
 
 #[tokio::test]
 async fn a_precondition_is_refused_until_all_nodes_are_upgraded() {
-    let node = Node::start();
+    let node = TestNode::start();
     assert_eq!(reason(&put(&node, owned_by("a", Some(0))).await.unwrap_err()), "unsupported");
 }
 
 #[tokio::test]
 async fn a_watch_sends_what_exists_and_then_each_change_of_its_kind() {
-    let node = Node::start_upgraded();
+    let node = TestNode::start_upgraded();
     put(&node, owned_by("a", None)).await.unwrap();
     let kind = v1::ResourceKind::Identity.into();
     let request = node.request("auditor", v1::WatchResourcesRequest { kind });

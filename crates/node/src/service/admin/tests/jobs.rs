@@ -1,8 +1,8 @@
 use super::*;
 
 /// With the jobs `a` and `b` of consumer `gate`, and `c` of `batch`.
-async fn with_jobs() -> Node {
-    let node = Node::start_upgraded();
+async fn with_jobs() -> TestNode {
+    let node = TestNode::start_upgraded();
     let batch = v1::Consumer {
         name: "batch".into(),
         owner: "team-batch".into(),
@@ -11,7 +11,7 @@ async fn with_jobs() -> Node {
     };
     apply(&node, [everything(), vec![batch.into()]].concat(), false).await.unwrap();
     for consumer in ["gate", "batch"] {
-        node.issue(consumer, Role::Consumer, Some(consumer), None);
+        node.issue_token(consumer, Role::Consumer, Some(consumer), None);
     }
     for (token, name) in [("gate", "a"), ("gate", "b"), ("batch", "c")] {
         let started = node.admin().start_job(node.request(token, start(name))).await.unwrap();
@@ -26,7 +26,7 @@ fn start(name: &str) -> v1::StartJobRequest {
 }
 
 /// Reads pages of one job.
-async fn names(node: &Node, token: &str) -> Vec<String> {
+async fn names(node: &TestNode, token: &str) -> Vec<String> {
     let (mut names, mut page_token) = (Vec::new(), String::new());
     loop {
         let request = v1::ListJobsRequest { limit: 1, page_token, ..Default::default() };
@@ -57,7 +57,7 @@ async fn a_job_is_ended_by_its_consumer_or_by_an_operator_with_a_reason() {
     assert_eq!(end("batch", "a", "").await.unwrap_err(), "unknown_job");
     assert_eq!(end("auditor", "a", "it hangs").await.unwrap_err(), "permission_denied");
     assert_eq!(end("operator", "a", "").await.unwrap_err(), "text_required");
-    node.issue_within("staging", Role::Operator, None, None, &["staging"]);
+    node.issue_token_for_environments("staging", Role::Operator, None, None, &["staging"]);
     assert_eq!(end("staging", "a", "it hangs").await.unwrap_err(), "permission_denied");
     assert_eq!(end("operator", "a", "it hangs").await, Ok(()));
     assert_eq!(end("gate", "b", "").await, Ok(()));

@@ -13,7 +13,7 @@ fn reason(status: &tonic::Status) -> String {
 
 #[tokio::test]
 async fn a_data_key_is_replaced_by_an_admin_and_shows_in_the_status() {
-    let node = Node::start();
+    let node = TestNode::start();
     let request = || v1::RotateDataKeyRequest { reason: "yearly".into() };
     let error = node.admin().rotate_data_key(node.request("operator", request())).await.unwrap_err();
     assert_eq!(reason(&error), "permission_denied");
@@ -29,7 +29,7 @@ async fn a_data_key_is_replaced_by_an_admin_and_shows_in_the_status() {
 
 #[tokio::test]
 async fn a_root_key_is_replaced_only_when_the_nodes_hold_another() {
-    let node = Node::start();
+    let node = TestNode::start();
     let keys = &node.context.keys;
     let rotate = async || {
         let request = v1::RotateRootKeyRequest { reason: "yearly".into() };
@@ -46,7 +46,7 @@ async fn a_root_key_is_replaced_only_when_the_nodes_hold_another() {
     let announce = |held| {
         node.cluster.apply("node-1", AnnounceKeys { node: NodeId(1), held }.into()).unwrap();
     };
-    let refused = keys.replace(new().into(), &node.cluster.local()).unwrap_err();
+    let refused = keys.replace_root_keys(new().into(), &node.cluster.local()).unwrap_err();
     assert!(refused.to_string().contains("data key 1"), "{refused}");
     // As if another node held it, and this one did not.
     let [other_key, _] = new();
@@ -62,7 +62,7 @@ async fn a_root_key_is_replaced_only_when_the_nodes_hold_another() {
 
 #[tokio::test]
 async fn a_secret_is_read_while_its_key_is_replaced() {
-    let node = Node::start();
+    let node = TestNode::start();
     let resources = vec![identity(), target().into(), credential().into()];
     let request = v1::ApplyRequest { resources, ..Default::default() };
     node.admin().apply(node.request("admin", request)).await.unwrap();
@@ -73,6 +73,6 @@ async fn a_secret_is_read_while_its_key_is_replaced() {
     assert_eq!(secret.password, CANARY);
     let state = node.cluster.local();
     let sealed = node.context.keys.seal(&state, &"x".into(), b"place").unwrap();
-    assert_eq!(sealed.key(), Some(2), "new secrets are sealed under the new key");
+    assert_eq!(sealed.data_key_id(), Some(2), "new secrets are sealed under the new key");
     assert_eq!(node.context.keys.open(&state, &sealed, b"place").unwrap().expose_secret(), "x");
 }

@@ -1,6 +1,6 @@
 use super::*;
 
-async fn with_template(node: &Node) {
+async fn with_template(node: &TestNode) {
     apply(node, everything(), false).await.unwrap();
     let template = v1::LeaseTemplate {
         name: "read".into(),
@@ -16,7 +16,7 @@ async fn with_template(node: &Node) {
 
 #[tokio::test]
 async fn on_behalf_of_is_verified_only_if_that_person_starts_the_task() {
-    let node = Node::start_upgraded();
+    let node = TestNode::start_upgraded();
     with_template(&node).await;
     let start = async |name: &str, on_behalf_of: &str, parent: &str| {
         let logins = vec![v1::TaskLogin { target: "db".into(), role: "readers".into() }];
@@ -39,7 +39,7 @@ async fn on_behalf_of_is_verified_only_if_that_person_starts_the_task() {
 
 #[tokio::test]
 async fn only_an_admin_lets_more_authors_write_the_tasks_of_an_identity() {
-    let node = Node::start_upgraded();
+    let node = TestNode::start_upgraded();
     let declare = async |by: &str, tasks: &str, from: &[&str]| {
         let Some(v1::resource::Kind::Identity(plain)) = identity().kind else { panic!("it is an identity") };
         let tasks_from = from.iter().map(ToString::to_string).collect();
@@ -60,7 +60,7 @@ async fn only_an_admin_lets_more_authors_write_the_tasks_of_an_identity() {
 
 #[tokio::test]
 async fn ending_an_unknown_lease_is_refused() {
-    let node = Node::start();
+    let node = TestNode::start();
     with_template(&node).await;
     for (id, identity) in [("lease-7", ""), ("lease-7", "orders")] {
         let request = v1::EndLeasesRequest {

@@ -1,7 +1,7 @@
 //! Lists are complete, with or without pagination.
 
 use model::{
-    access::certificate::Party,
+    access::certificate::CertificateSubject,
     command::{AnnounceNode, RecordCertificate, RevokeCertificate},
     feed::event::ReasonCode,
     name::NodeId,
@@ -15,9 +15,9 @@ const TOKENS: usize = 1_100;
 
 #[tokio::test]
 async fn paginated_and_unpaginated_lists_return_the_same_tokens() {
-    let node = Node::start();
+    let node = TestNode::start();
     let known = node.context.consensus.local().tokens().len();
-    (known..TOKENS).for_each(|number| node.issue(&format!("t-{number}"), Role::Auditor, None, None));
+    (known..TOKENS).for_each(|number| node.issue_token(&format!("t-{number}"), Role::Auditor, None, None));
     let listed = async |page_size, page_token| {
         let request = node.request("auditor", v1::ListTokensRequest { page_size, page_token });
         node.admin().list_tokens(request).await.unwrap().into_inner()
@@ -35,14 +35,14 @@ async fn paginated_and_unpaginated_lists_return_the_same_tokens() {
 
 #[tokio::test]
 async fn revoked_nodes_are_listed_after_certificates() {
-    let node = Node::start();
+    let node = TestNode::start();
     let put = |command: Command| drop(node.cluster.apply("test", command).unwrap());
     for number in 1..=3_u8 {
         let (serial, name) = (format!("0{number}").parse().unwrap(), "ci".parse().unwrap());
         put(RecordCertificate { serial, name, expires: Time(REVIEW) }.into());
         let id = NodeId(number.into());
         put(AnnounceNode { id, client_address: "n:1".into(), version: "0".into() }.into());
-        let (party, code) = (Party::Node(id), ReasonCode::KeyCompromise);
+        let (party, code) = (CertificateSubject::Node(id), ReasonCode::KeyCompromise);
         put(RevokeCertificate { party, code, reason: "stolen".into() }.into());
     }
     for page_size in 0..=7 {
@@ -65,13 +65,13 @@ async fn revoked_nodes_are_listed_after_certificates() {
 
 #[tokio::test]
 async fn a_newest_first_list_returns_a_token_for_older_rows() {
-    let node = Node::start();
+    let node = TestNode::start();
     let state = node.context.consensus.local();
     let newest = |limit, token: &str| {
         let is_wanted = |row: &model::access::token::Token| row.role != Role::Operator;
         let show = |row: &model::access::token::Token| v1::Token::from(row);
-        let page = page::newest(state.tokens(), limit, token, is_wanted, show).unwrap();
-        (page.rows.into_iter().map(|row| row.name).collect::<Vec<_>>(), page.next)
+        let page = page::paginate_newest_first(state.tokens(), limit, token, is_wanted, show).unwrap();
+        (page.rows.into_iter().map(|row| row.name).collect::<Vec<_>>(), page.next_token)
     };
     assert_eq!(newest(2, ""), (vec!["auditor".into(), "approver".into()], "approver".into()));
     assert_eq!(newest(2, "approver"), (vec!["admin".into()], String::new()));

@@ -18,7 +18,7 @@ fn mail(pairs: &[(&str, &str)], password: &str) -> v1::Resource {
 
 #[tokio::test]
 async fn the_password_of_a_mail_server_is_kept_and_never_shown_to_another_server() {
-    let node = Node::start();
+    let node = TestNode::start();
     let here = [("host", "127.0.0.1"), ("port", "1")];
     let first = apply(&node, vec![mail(&here, CANARY)], false).await.unwrap();
     assert!(first.changes[0].secret_changed && !format!("{first:?}").contains(CANARY));
@@ -35,7 +35,7 @@ async fn the_password_of_a_mail_server_is_kept_and_never_shown_to_another_server
 
 #[tokio::test]
 async fn a_test_notification_reports_why_delivery_failed() {
-    let node = Node::start();
+    let node = TestNode::start();
     let closed = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
     let params = [("host", "127.0.0.1"), ("port", &closed.port().to_string())];
     apply(&node, vec![mail(&params, CANARY)], false).await.unwrap();

@@ -2,7 +2,7 @@ use model::{caps, time::Span};
 
 use super::*;
 
-async fn issue(node: &Node, name: &str, ttl: Span, reason: &str) -> v1::IssueTokenResponse {
+async fn issue(node: &TestNode, name: &str, ttl: Span, reason: &str) -> v1::IssueTokenResponse {
     let (name, reason) = (name.into(), reason.into());
     let request =
         v1::IssueTokenRequest { name, role: "auditor".into(), ttl_ms: ttl.0, reason, ..Default::default() };
@@ -11,12 +11,12 @@ async fn issue(node: &Node, name: &str, ttl: Span, reason: &str) -> v1::IssueTok
 
 #[tokio::test]
 async fn every_issued_token_expires() {
-    let node = Node::start_upgraded();
+    let node = TestNode::start_upgraded();
     let century = Span::days(36_500);
     for (name, ttl, reason, expected_ttl) in [
-        ("plain", Span(0), "", caps::TOKEN_IDLE),
+        ("plain", Span(0), "", caps::TOKEN_IDLE_TIMEOUT),
         ("long", century, "", caps::TOKEN_MAX),
-        ("excepted", century, "kept in the safe", caps::TOKEN_EXCEPTED_MAX),
+        ("excepted", century, "kept in the safe", caps::TOKEN_MAX_WITH_REASON),
     ] {
         let end = node.context.consensus.now().plus(expected_ttl);
         assert_eq!(issue(&node, name, ttl, reason).await.expires_ms, end.0);
@@ -25,7 +25,7 @@ async fn every_issued_token_expires() {
 
 #[tokio::test]
 async fn a_token_for_a_principal_who_has_left_comes_with_a_warning() {
-    let node = Node::start_upgraded();
+    let node = TestNode::start_upgraded();
     let leave =
         model::command::RecordDeparture { owner: "Ada".into(), has_left: true, reason: "left".into() };
     node.cluster.apply("test", leave.into()).unwrap();
@@ -35,7 +35,7 @@ async fn a_token_for_a_principal_who_has_left_comes_with_a_warning() {
 
 #[tokio::test]
 async fn any_call_renews_a_token_that_has_no_lifetime_of_its_own() {
-    let node = Node::start_upgraded();
+    let node = TestNode::start_upgraded();
     let issued = issue(&node, "old-script", Span(0), "").await;
     node.cluster.advance(Span::days(80));
     let mut changes = node.context.consensus.watch();

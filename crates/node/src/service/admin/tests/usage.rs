@@ -1,22 +1,26 @@
 use model::{
     command::RecordUsage,
-    usage::{self, Coverage, Measurement, Right, Usage},
+    usage::{self, AccessRight, ObservedUsage, UsageCoverage, UsageMeasurement},
 };
 
 use super::*;
 
 #[tokio::test]
 async fn reach_reports_usage_within_the_window_and_measurement_gaps() {
-    let node = Node::start_upgraded();
+    let node = TestNode::start_upgraded();
     apply(&node, everything(), false).await.unwrap();
     let reach = async |name: &str, window: Span| {
         let request = v1::GetReachRequest { name: name.into(), window_ms: window.0 };
         node.admin().get_reach(node.request("auditor", request)).await.map(|it| it.into_inner().accesses)
     };
     assert!(reach("orders", Span(0)).await.unwrap()[0].gap.contains("has not responded yet"));
-    let read = |object| Right::new(usage::Action::Read, object);
-    let usage = Usage { coverage: Coverage::Whole, used: vec![(read("s.a"), 4)], ..Usage::default() };
-    let measured = Measurement { granted: [read("s.a"), read("s.b")].into(), unlisted: 0, usage };
+    let read = |object| AccessRight::new(usage::AccessAction::Read, object);
+    let usage = ObservedUsage {
+        coverage: UsageCoverage::Whole,
+        used: vec![(read("s.a"), 4)],
+        ..ObservedUsage::default()
+    };
+    let measured = UsageMeasurement { granted: [read("s.a"), read("s.b")].into(), unlisted: 0, usage };
     node.cluster
         .apply("system", RecordUsage { credential: "orders-db".parse().unwrap(), measured }.into())
         .unwrap();

@@ -3,14 +3,15 @@
 use model::{State, access::person::ProviderAccount, caps, refusal::Code, resource::sign_in::SignIn};
 use serde_json::Value;
 
-use crate::{auth::principal::check_principal, error::CallError, service::exchange::issuer::refused};
+use crate::{auth::principal::check_principal, error::CallError, service::exchange::issuer::invalid_proof};
 
 /// Returns the person's name at the provider, from the claim that `nameClaim` selects.
-pub(super) fn address<'a>(row: &SignIn, claims: &'a Value) -> Result<&'a str, CallError> {
-    let address = claims.pointer(&pointer(&row.name_claim)).and_then(Value::as_str).unwrap_or_default();
+pub(super) fn read_address<'a>(row: &SignIn, claims: &'a Value) -> Result<&'a str, CallError> {
+    let address =
+        claims.pointer(&to_json_pointer(&row.name_claim)).and_then(Value::as_str).unwrap_or_default();
     if address.is_empty() {
         let (claim, name) = (&row.name_claim, &row.name);
-        return Err(refused(&format!(
+        return Err(invalid_proof(&format!(
             "it has no claim `{claim}`, which names the person: check `scope` and `nameClaim` of sign-in `{name}`"
         )));
     }
@@ -20,15 +21,15 @@ pub(super) fn address<'a>(row: &SignIn, claims: &'a Value) -> Result<&'a str, Ca
         Value::String(text) => text.eq_ignore_ascii_case("true"),
         Value::Bool(false) | Value::Number(_) | Value::Array(_) | Value::Object(_) => false,
     };
-    if !is_verified && [&row.name_claim, &row.groups_claim].iter().any(|it| pointer(it) == "/email") {
-        return Err(refused("its provider has not verified the address"));
+    if !is_verified && [&row.name_claim, &row.groups_claim].iter().any(|it| to_json_pointer(it) == "/email") {
+        return Err(invalid_proof("its provider has not verified the address"));
     }
     check_principal(address)?;
     Ok(address)
 }
 
 /// `None` if the token has no subject.
-pub(super) fn account(row: &SignIn, claims: &Value, address: &str) -> Option<ProviderAccount> {
+pub(super) fn read_account(row: &SignIn, claims: &Value, address: &str) -> Option<ProviderAccount> {
     let text = |name: &str| claims[name].as_str().filter(|text| !text.is_empty());
     // At Entra `sub` differs between applications, and `oid` does not. Its issuer contains the tenant.
     let is_entra =
@@ -41,14 +42,14 @@ pub(super) fn account(row: &SignIn, claims: &Value, address: &str) -> Option<Pro
     })
 }
 
-pub(super) fn groups<'a>(
+pub(super) fn read_groups<'a>(
     row: &SignIn,
     claims: &'a Value,
     principal: &'a str,
 ) -> Result<Vec<&'a str>, CallError> {
-    let path = pointer(&row.groups_claim);
+    let path = to_json_pointer(&row.groups_claim);
     // Use the principal, so that a role assigned by name does not pass to the next holder of the same address.
-    if path == pointer(&row.name_claim) {
+    if path == to_json_pointer(&row.name_claim) {
         return Ok(vec![principal]);
     }
     let reason = match claims.pointer(&path) {
@@ -70,7 +71,7 @@ pub(super) fn groups<'a>(
 
 /// Returns the groups that a token stores for policies. If they exceed the size limit, groups named by a role or policy
 /// take priority.
-pub(super) fn kept_groups(state: &State, row: &SignIn, mut groups: Vec<&str>) -> Vec<String> {
+pub(super) fn groups_to_store(state: &State, row: &SignIn, mut groups: Vec<&str>) -> Vec<String> {
     let bytes = |group: &&str| group.len() + 1;
     if groups.iter().map(bytes).sum::<usize>() > caps::GROUP_BYTES {
         groups.sort_by_cached_key(|group| {
@@ -87,7 +88,7 @@ pub(super) fn kept_groups(state: &State, row: &SignIn, mut groups: Vec<&str>) ->
 }
 
 /// Converts a claim name to a JSON pointer, unless it is one already.
-fn pointer(claim: &str) -> String {
+fn to_json_pointer(claim: &str) -> String {
     if claim.starts_with('/') {
         claim.to_owned()
     } else {

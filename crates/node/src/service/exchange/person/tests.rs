@@ -11,7 +11,7 @@ use serde_json::json;
 use super::*;
 use crate::{
     auth::authenticator::ClientAddress,
-    testing::{Node, declare},
+    testing::{TestNode, declare_credentials},
 };
 
 const MAIL: &str = "ann@corp.example";
@@ -38,25 +38,30 @@ fn with_groups_in(claim: &str) -> SignIn {
     SignIn { groups_claim: claim.into(), ..corp() }
 }
 
-fn wanted(node: &Node, row: &SignIn, claims: &Value) -> Result<TokenSpec, String> {
-    token_for(&node.context.consensus.local(), row, claims, String::new()).map_err(|error| error.to_string())
+fn token_spec(node: &TestNode, row: &SignIn, claims: &Value) -> Result<TokenSpec, String> {
+    person_token_spec(&node.context.consensus.local(), row, claims, String::new())
+        .map_err(|error| error.to_string())
 }
 
 /// Signs in as if the claims had been verified, and returns the principal and the token.
-async fn enter(node: &Node, row: &SignIn, claims: Value) -> Result<(String, ExchangedToken), String> {
-    let spec = wanted(node, row, &claims)?;
+async fn sign_in_with_claims(
+    node: &TestNode,
+    row: &SignIn,
+    claims: Value,
+) -> Result<(String, ExchangedToken), String> {
+    let spec = token_spec(node, row, &claims)?;
     let principal = spec.principal.clone();
-    Ok((principal, issue(&node.context, "sign-in/corp".to_owned(), spec).await.unwrap()))
+    Ok((principal, issue_token(&node.context, "sign-in/corp".to_owned(), spec).await.unwrap()))
 }
 
-fn declare_policy(node: &Node, text: &str) {
+fn declare_policy(node: &TestNode, text: &str) {
     let policy = PutPolicy { name: "guard".parse().unwrap(), text: text.to_owned() };
     node.cluster.apply("test", policy.into()).unwrap();
 }
 
 #[tokio::test]
 async fn groups_map_to_roles_and_the_first_role_wins() {
-    let node = Node::start_upgraded();
+    let node = TestNode::start_upgraded();
     for (claim, mut claims) in [
         ("groups", json!({ "groups": ["staff", "platform"] })),
         ("groups", json!({ "groups": "platform" })),
@@ -65,14 +70,14 @@ async fn groups_map_to_roles_and_the_first_role_wins() {
         ("roles", json!({ "roles": ["platform"], "_claim_names": { "groups": "src1" } })),
     ] {
         claims["email"] = MAIL.into();
-        let token = wanted(&node, &with_groups_in(claim), &claims).unwrap();
+        let token = token_spec(&node, &with_groups_in(claim), &claims).unwrap();
         assert_eq!((token.principal.as_str(), token.role), (MAIL, Role::Operator), "{claims}");
     }
 }
 
 #[tokio::test]
 async fn a_refusal_names_its_cause() {
-    let node = Node::start_upgraded();
+    let node = TestNode::start_upgraded();
     for (claims, expected) in [
         (json!({ "email": MAIL, "_claim_names": { "groups": "src1" } }), "they have too many"),
         (json!({ "email": MAIL, "hasgroups": true }), "they have too many"),
@@ -85,41 +90,41 @@ async fn a_refusal_names_its_cause() {
     ] {
         let as_paths = SignIn { name_claim: "/email".into(), ..with_groups_in("/groups") };
         for row in [corp(), as_paths] {
-            let refusal = wanted(&node, &row, &claims).err().unwrap();
+            let refusal = token_spec(&node, &row, &claims).err().unwrap();
             assert!(refusal.replace("`/", "`").contains(expected), "{refusal}");
         }
     }
     let by_address = SignIn { name_claim: "sub".into(), ..with_groups_in("email") };
     let unverified = json!({ "sub": "1", "email": MAIL, "email_verified": false });
-    assert!(wanted(&node, &by_address, &unverified).err().unwrap().contains("not verified"));
+    assert!(token_spec(&node, &by_address, &unverified).err().unwrap().contains("not verified"));
 }
 
 #[tokio::test]
 async fn a_role_that_is_given_by_address_stays_with_its_first_holder() {
-    let (node, row) = (Node::start_upgraded(), with_groups_in("email"));
-    assert_eq!(enter(&node, &row, json!({ "sub": "1", "email": MAIL })).await.unwrap().0, MAIL);
-    let refusal = enter(&node, &row, json!({ "sub": "2", "email": MAIL })).await.err().unwrap();
+    let (node, row) = (TestNode::start_upgraded(), with_groups_in("email"));
+    assert_eq!(sign_in_with_claims(&node, &row, json!({ "sub": "1", "email": MAIL })).await.unwrap().0, MAIL);
+    let refusal = sign_in_with_claims(&node, &row, json!({ "sub": "2", "email": MAIL })).await.err().unwrap();
     assert!(refusal.contains("none of the groups of `ann@corp.example#2`"), "{refusal}");
 }
 
 #[tokio::test]
 async fn people_are_identified_by_oid_at_entra_and_by_sub_elsewhere() {
     for (tenant, second) in [("tenant", MAIL), ("forged", "ann@corp.example#2")] {
-        let node = Node::start_upgraded();
+        let node = TestNode::start_upgraded();
         let claims = |sub| json!({ "sub": sub, "oid": "o", "tid": tenant, "email": MAIL, "groups": "staff" });
-        enter(&node, &corp(), claims("of-one-application")).await.unwrap();
-        assert_eq!(enter(&node, &corp(), claims("of-another")).await.unwrap().0, second);
+        sign_in_with_claims(&node, &corp(), claims("of-one-application")).await.unwrap();
+        assert_eq!(sign_in_with_claims(&node, &corp(), claims("of-another")).await.unwrap().0, second);
     }
 }
 
 #[tokio::test]
 async fn a_departed_person_cannot_sign_in_with_a_new_address() {
-    let node = Node::start_upgraded();
+    let node = TestNode::start_upgraded();
     let claims = |address| json!({ "sub": "1", "email": address, "groups": "staff" });
-    enter(&node, &corp(), claims(MAIL)).await.unwrap();
+    sign_in_with_claims(&node, &corp(), claims(MAIL)).await.unwrap();
     let leave = RecordDeparture { owner: MAIL.into(), has_left: true, reason: "left".into() };
     node.cluster.apply("test", leave.into()).unwrap();
-    let refusal = enter(&node, &corp(), claims("new@corp.example")).await.err().unwrap();
+    let refusal = sign_in_with_claims(&node, &corp(), claims("new@corp.example")).await.err().unwrap();
     assert!(refusal.contains("`ann@corp.example` has left"), "{refusal}");
 }
 
@@ -129,8 +134,10 @@ async fn a_client_cannot_present_an_id_token_that_only_the_nodes_receive() {
     let key = jsonwebtoken::EncodingKey::from_secret(&[7; 32]).unwrap();
     let proof = jsonwebtoken::encode(&jsonwebtoken::Header::default(), &claims, &key).unwrap();
     let secret = Some(vec![7; 8].try_into().unwrap());
-    for row in [SignIn { flow: Some(Flow::Browser), ..corp() }, SignIn { client_secret: secret, ..corp() }] {
-        let node = Node::start_upgraded();
+    for row in
+        [SignIn { flow: Some(SignInFlow::Browser), ..corp() }, SignIn { client_secret: secret, ..corp() }]
+    {
+        let node = TestNode::start_upgraded();
         node.cluster.apply("test", row.into()).unwrap();
         let refusal = sign_in(&node.context, &proof).await.unwrap().err().unwrap();
         assert!(refusal.to_string().contains("goes through the nodes"), "{refusal}");
@@ -140,13 +147,13 @@ async fn a_client_cannot_present_an_id_token_that_only_the_nodes_receive() {
 #[tokio::test]
 async fn a_cluster_with_older_nodes_stores_no_sign_in_terms() {
     let claims = json!({ "sub": "1", "email": MAIL, "groups": "staff" });
-    assert_eq!(wanted(&Node::start(), &corp(), &claims).unwrap().terms, Terms::Fixed);
+    assert_eq!(token_spec(&TestNode::start(), &corp(), &claims).unwrap().terms, TokenTerms::Fixed);
 }
 
 #[tokio::test]
 async fn policies_see_the_groups_and_the_network_of_the_caller() {
-    let node = Node::start_upgraded();
-    declare(&node.cluster, &node.context.keys, ["orders-db".to_owned()]);
+    let node = TestNode::start_upgraded();
+    declare_credentials(&node.cluster, &node.context.keys, ["orders-db".to_owned()]);
     declare_policy(
         &node,
         r#"forbid (principal is Person, action == Action::"read", resource)
@@ -162,7 +169,9 @@ async fn policies_see_the_groups_and_the_network_of_the_caller() {
     ] {
         let groups = [many.clone(), vec!["sre".to_owned(), group.to_owned()]].concat();
         let (_, issued) =
-            enter(&node, &row, json!({ "sub": "1", "email": MAIL, "groups": groups })).await.unwrap();
+            sign_in_with_claims(&node, &row, json!({ "sub": "1", "email": MAIL, "groups": groups }))
+                .await
+                .unwrap();
         let mut request = tonic::Request::new(v1::GetSecretRequest { credential: "orders-db".into() });
         let bearer = format!("Bearer {}", issued.token.expose_secret());
         request.metadata_mut().insert("authorization", bearer.parse().unwrap());
@@ -175,7 +184,7 @@ async fn policies_see_the_groups_and_the_network_of_the_caller() {
 
 #[tokio::test]
 async fn network_policies_are_refused_until_all_nodes_are_upgraded() {
-    let node = Node::start();
+    let node = TestNode::start();
     node.cluster.apply("system", model::command::RaiseLevel { to: Level::SECOND }.into()).unwrap();
     let policy = "forbid (principal, action, resource) when { context.address.isLoopback() };".to_owned();
     let resources = vec![v1::Policy { name: "guard".into(), policy }.into()];
@@ -186,8 +195,8 @@ async fn network_policies_are_refused_until_all_nodes_are_upgraded() {
 
 #[test]
 fn the_audience_must_include_the_client_id() {
-    assert!(is_for(&json!({ "aud": "revolve" }), "revolve"));
-    assert!(is_for(&json!({ "aud": ["a", "revolve"] }), "revolve"));
-    assert!(!is_for(&json!({ "aud": "another" }), "revolve"));
-    assert!(!is_for(&json!({}), "revolve"));
+    assert!(has_audience(&json!({ "aud": "revolve" }), "revolve"));
+    assert!(has_audience(&json!({ "aud": ["a", "revolve"] }), "revolve"));
+    assert!(!has_audience(&json!({ "aud": "another" }), "revolve"));
+    assert!(!has_audience(&json!({}), "revolve"));
 }

@@ -5,13 +5,13 @@ use model::feed::event::ReasonCode;
 
 /// The event types that a receiver can request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum EventType {
+pub enum SignalEventType {
     CredentialChange,
     SessionRevoked,
     CredentialCompromise,
 }
 
-impl EventType {
+impl SignalEventType {
     pub const ALL: [Self; 3] = [Self::CredentialChange, Self::SessionRevoked, Self::CredentialCompromise];
 
     pub const fn uri(self) -> &'static str {
@@ -25,9 +25,9 @@ impl EventType {
     }
 
     /// Returns the preferred type among `enabled` that can represent an event.
-    pub fn of(event: &v1::Event, enabled: &[Self]) -> Option<Self> {
+    pub fn for_event(event: &v1::Event, enabled: &[Self]) -> Option<Self> {
         let candidates: &[Self] = match event.kind() {
-            _ if is_leak(event) => {
+            _ if is_key_compromise(event) => {
                 &[Self::CredentialChange, Self::SessionRevoked, Self::CredentialCompromise]
             }
             EventKind::CredentialRevoked => &[Self::CredentialChange, Self::SessionRevoked],
@@ -41,19 +41,19 @@ impl EventType {
     }
 
     /// Whether the event is sent as both a RISC and a CAEP token, because the receiver may support only one of them.
-    pub(super) fn is_told_twice(event: &v1::Event, enabled: &[Self]) -> bool {
-        is_leak(event) && enabled.contains(&Self::CredentialCompromise) && enabled.len() > 1
+    pub(super) fn needs_companion(event: &v1::Event, enabled: &[Self]) -> bool {
+        is_key_compromise(event) && enabled.contains(&Self::CredentialCompromise) && enabled.len() > 1
     }
 }
 
 /// Returns the event types that a stream delivers: the supported ones among `requested`, or all if that is empty.
-pub fn delivered(requested: &[String]) -> Vec<EventType> {
+pub fn delivered_event_types(requested: &[String]) -> Vec<SignalEventType> {
     let is_requested =
-        |kind: &EventType| requested.is_empty() || requested.iter().any(|uri| uri == kind.uri());
-    EventType::ALL.into_iter().filter(is_requested).collect()
+        |kind: &SignalEventType| requested.is_empty() || requested.iter().any(|uri| uri == kind.uri());
+    SignalEventType::ALL.into_iter().filter(is_requested).collect()
 }
 
-fn is_leak(event: &v1::Event) -> bool {
+fn is_key_compromise(event: &v1::Event) -> bool {
     event.kind() == EventKind::CredentialRevoked && event.reason_code == ReasonCode::KeyCompromise.as_str()
 }
 
@@ -63,14 +63,14 @@ mod tests {
 
     #[test]
     fn a_revocation_is_sent_as_a_type_that_the_receiver_requested() {
-        let chosen = |requested: &[EventType], kind: EventKind, reason: ReasonCode| {
+        let chosen = |requested: &[SignalEventType], kind: EventKind, reason: ReasonCode| {
             let requested: Vec<String> = requested.iter().map(|kind| kind.uri().to_owned()).collect();
             let event =
                 v1::Event { kind: kind.into(), reason_code: reason.as_str().into(), ..Default::default() };
-            let enabled = delivered(&requested);
-            (EventType::of(&event, &enabled), EventType::is_told_twice(&event, &enabled))
+            let enabled = delivered_event_types(&requested);
+            (SignalEventType::for_event(&event, &enabled), SignalEventType::needs_companion(&event, &enabled))
         };
-        use EventType::{CredentialChange, CredentialCompromise, SessionRevoked};
+        use SignalEventType::{CredentialChange, CredentialCompromise, SessionRevoked};
         let (revoked, leak, old) =
             (EventKind::CredentialRevoked, ReasonCode::KeyCompromise, ReasonCode::Superseded);
         assert_eq!(chosen(&[], revoked, leak), (Some(CredentialChange), true));

@@ -2,8 +2,8 @@
 
 mod event_type;
 mod push;
-pub mod set;
+pub mod security_event_token;
 
-pub use event_type::{EventType, delivered};
-pub(super) use push::push;
-pub use set::{Recipient, SignalContent};
+pub use event_type::{SignalEventType, delivered_event_types};
+pub(super) use push::push_tokens;
+pub use security_event_token::{SignalContent, SignalRecipient};

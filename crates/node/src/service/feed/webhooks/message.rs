@@ -11,7 +11,7 @@ use model::{
     sealed::{Ciphertext, associated},
 };
 use provider_sdk::Material;
-use workers::channel::webhook::{Message, SigningKey, SigningKeyError, message_id};
+use workers::channel::webhook::{SigningKey, SigningKeyError, WebhookMessage, message_id};
 
 use super::super::signals::SignalContent;
 use crate::keys::{KeyError, Keyring};
@@ -33,18 +33,18 @@ pub(super) enum WebhookKeyError {
 
 /// Returns an id seed that differs for each cluster, restore and consumer, because a receiver may get messages from
 /// several and drops ids that it has already seen.
-pub(super) fn origin(state: &State, consumer: &ConsumerName) -> Vec<u8> {
+pub(super) fn message_id_seed(state: &State, consumer: &ConsumerName) -> Vec<u8> {
     let cluster = state.audit().get(1).map(|record| record.hash).unwrap_or_default();
     let restored = state.restoration().get(&0).map_or(0, |row| row.at.0);
     [&cluster[..], &restored.to_be_bytes(), consumer.as_str().as_bytes()].concat()
 }
 
 /// An event has the same id on every node. Each snapshot gets its own id, because one revision can have several.
-pub(super) fn message(
+pub(super) fn build_message(
     signal: &SignalContent<'_>,
     origin: &[u8],
     checkpoint: String,
-) -> serde_json::Result<Message> {
+) -> serde_json::Result<WebhookMessage> {
     let (document, at_ms) = match signal {
         SignalContent::Event(event) => (WebhookBody::event(event), event.at_ms),
         SignalContent::Snapshot(snapshot, at) => (WebhookBody::snapshot(snapshot, at.0), at.0),
@@ -56,7 +56,7 @@ pub(super) fn message(
     // An event's deadline depends on the consumer's declaration, so its body may change and must not affect the id.
     let content = if matches!(signal, SignalContent::Event(_)) { "" } else { body.as_str() };
     let id = message_id(&document.id(), &[origin, &at_ms.to_be_bytes(), content.as_bytes()]);
-    Ok(Message { id, body, checkpoint: Some(checkpoint) })
+    Ok(WebhookMessage { id, body, checkpoint: Some(checkpoint) })
 }
 
 pub(super) fn can_sign(state: &State, channel: &Channel) -> bool {
@@ -68,14 +68,14 @@ pub(super) fn can_sign(state: &State, channel: &Channel) -> bool {
 
 /// Caches one consumer's unsealed signing keys for a series of messages.
 #[derive(Default)]
-pub(super) struct OpenedKeys {
+pub(super) struct SigningKeyCache {
     sealed: Vec<Ciphertext>,
     keys: Vec<SigningKey>,
 }
 
-impl OpenedKeys {
+impl SigningKeyCache {
     /// Returns the signing keys in `state`. Unseals them again if they have changed, or if one failed to unseal before.
-    pub(super) fn current(
+    pub(super) fn current_keys(
         &mut self,
         state: &State,
         keyring: &Keyring,
@@ -101,7 +101,7 @@ fn sealed_keys<'a>(state: &'a State, channel: &'a Channel) -> Vec<&'a Ciphertext
 
 fn signing_keys(state: &State, keys: &Keyring, row: &Consumer) -> Result<Vec<SigningKey>, WebhookKeyError> {
     if let Some(credential) = row.channel.signing_credential() {
-        return secrets(state, keys, credential);
+        return credential_signing_keys(state, keys, credential);
     }
     let cluster_keys = keys.webhook_keys(state, &row.name)?;
     if cluster_keys.is_empty() {
@@ -123,7 +123,7 @@ fn signing_versions<'a>(
 }
 
 /// Unseals the signing versions of a credential. Fails only if none is usable.
-fn secrets(
+fn credential_signing_keys(
     state: &State,
     keys: &Keyring,
     credential: &CredentialName,
@@ -144,7 +144,7 @@ fn open_version(state: &State, keys: &Keyring, row: &Version) -> Result<SigningK
     let Some(sealed) = &row.sealed else { return Err(WebhookKeyError::Erased { credential, version }) };
     let associated_data = associated::version(&credential, version);
     match keys.open(state, sealed, &associated_data) {
-        Ok(opened) => SigningKey::of(&Material::from_text(opened))
+        Ok(opened) => SigningKey::from_material(&Material::from_text(opened))
             .map_err(|source| WebhookKeyError::InvalidKey { credential, version, source }),
         Err(source) => Err(WebhookKeyError::Unseal { credential, version, source }),
     }

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, sync::atomic::Ordering, time::Duration};
 
 use model::{
     State,
-    command::{Answer, ChangeStream},
+    command::{ChangeStream, ConsumerAck},
     feed::{
         event::{Event, EventKind},
         receipt::Receipt,
@@ -18,47 +18,48 @@ use model::{
 };
 use tokio::time::{sleep, timeout};
 use workers::channel::{
-    plain, set,
+    sanitize_text, set,
     webhook::{self, DeliveryError},
 };
 
 use super::{
     super::{
-        checkpoint::checkpoint,
+        checkpoint::cached_checkpoint,
         signals::{self, SignalContent},
     },
-    message::{self, OpenedKeys},
-    sender::Sender,
+    message::{self, SigningKeyCache},
+    sender::PushSender,
 };
 use crate::error::CallError;
 
 /// Consecutive failures before the reason is recorded.
-pub(super) const REPORT_AFTER: usize = 3;
+pub(super) const REPORT_AFTER_FAILURES: usize = 3;
 /// A receiver that has been failing for this long is considered gone.
 const GIVE_UP_AFTER: Span = Span::days(7);
 /// The minimum wait between two attempts, however many revocations arrive.
-const URGENT_PAUSE: Duration = Duration::from_secs(1);
-const GONE: &str = "the receiver has answered that it is gone (HTTP 410)";
+const MIN_RETRY_DELAY: Duration = Duration::from_secs(1);
+const GONE_DETAIL: &str = "the receiver has answered that it is gone (HTTP 410)";
 
-impl Sender {
+impl PushSender {
     /// Retries until the receiver accepts or rejects the message.
-    pub(super) async fn post(
+    pub(super) async fn post_with_retries(
         &self,
         content: SignalContent<'_>,
         revision: u64,
-        keys: &mut OpenedKeys,
+        keys: &mut SigningKeyCache,
     ) -> Result<Receipt, CallError> {
         let (consensus, mut failures) = (&self.context.consensus, 0);
         let (began, mut responses) = (consensus.now(), BTreeMap::new());
         loop {
             let (state, now) = (consensus.local(), consensus.now());
-            let (checkpoint, seen_revision) = (checkpoint(&self.context, revision, now)?, state.revision());
+            let (checkpoint, seen_revision) =
+                (cached_checkpoint(&self.context, revision, now)?, state.revision());
             let error = match self
                 .try_post(&state, &content, checkpoint, failures, keys, &mut responses)
                 .await
             {
                 Ok(receipt) => {
-                    if failures >= REPORT_AFTER {
+                    if failures >= REPORT_AFTER_FAILURES {
                         tracing::info!(consumer = %self.consumer, message = content.id(), "webhook delivery has recovered");
                     }
                     return Ok(receipt);
@@ -67,18 +68,18 @@ impl Sender {
             };
             drop(state);
             // The keys may be revoked or replaced during the wait.
-            *keys = OpenedKeys::default();
+            *keys = SigningKeyCache::default();
             let jitter = rand::random();
             let wait = webhook::delay(failures, error.retry_after, jitter);
-            let min_wait = if error.retry_after.is_some() { wait } else { wait.min(URGENT_PAUSE) };
+            let min_wait = if error.retry_after.is_some() { wait } else { wait.min(MIN_RETRY_DELAY) };
             failures += 1;
-            if let Err(error) = self.report(&content.id(), error, failures).await {
+            if let Err(error) = self.report_failure(&content.id(), error, failures).await {
                 tracing::debug!(consumer = %self.consumer, %error, "failed to record the delivery failure");
             }
-            let wait = wait.max(webhook::delay_in_outage(self.outage(began), jitter));
+            let wait = wait.max(webhook::delay_in_outage(self.outage_duration(began), jitter));
             sleep(min_wait).await;
             if let Ok(woken) =
-                timeout(wait.saturating_sub(min_wait), self.revocation_after(seen_revision)).await
+                timeout(wait.saturating_sub(min_wait), self.wait_for_revocation(seen_revision)).await
             {
                 woken?;
             }
@@ -91,25 +92,25 @@ impl Sender {
         content: &SignalContent<'_>,
         checkpoint: String,
         failures: usize,
-        keys: &mut OpenedKeys,
-        responses: &mut BTreeMap<String, set::Answer>,
+        keys: &mut SigningKeyCache,
+        responses: &mut BTreeMap<String, set::PushResponse>,
     ) -> Result<Receipt, DeliveryError> {
         let http = self.client.http.as_ref().map_err(|fault| DeliveryError::new(fault.message.clone()))?;
-        let slots = if failures == 0 { &self.client.sent } else { &self.client.repeated };
+        let slots = if failures == 0 { &self.client.first_attempt_slots } else { &self.client.retry_slots };
         match state.consumers().get(&self.consumer).map(|row| (row, &row.channel)) {
             Some((row, Channel::Webhook(webhook))) => {
                 let keys = keys
-                    .current(state, &self.context.keys, row)
+                    .current_keys(state, &self.context.keys, row)
                     .map_err(|error| DeliveryError::new(error.to_string()))?;
-                let message = message::message(content, &self.origin, checkpoint);
+                let message = message::build_message(content, &self.id_seed, checkpoint);
                 let message = message.map_err(|error| DeliveryError::new(error.to_string()))?;
                 let _slot = slots.acquire().await;
                 webhook::post(http, &webhook.url, &message, keys, self.context.consensus.now()).await
             }
             Some((row, Channel::Signals(stream))) => {
                 let _slot = slots.acquire().await;
-                let to = signals::Recipient { state, row, stream };
-                signals::push(&self.context.keys, http, to, content, checkpoint, responses).await
+                let to = signals::SignalRecipient { state, row, stream };
+                signals::push_tokens(&self.context.keys, http, to, content, checkpoint, responses).await
             }
             Some((_, Channel::Feed)) | None => {
                 Err(DeliveryError::new("it has no webhook any more".to_owned()))
@@ -118,7 +119,12 @@ impl Sender {
     }
 
     /// Records and logs why delivery fails, or that the receiver is gone.
-    async fn report(&self, message: &str, error: DeliveryError, failures: usize) -> Result<(), CallError> {
+    async fn report_failure(
+        &self,
+        message: &str,
+        error: DeliveryError,
+        failures: usize,
+    ) -> Result<(), CallError> {
         let (state, consumer) = (self.context.consensus.local(), &self.consumer);
         let Some(row) = state.consumers().get(consumer) else { return Ok(()) };
         let tracks_outages = state.level() >= Level::THIRD;
@@ -127,37 +133,38 @@ impl Sender {
                 .undelivered_since
                 .is_some_and(|since| since.plus(GIVE_UP_AFTER) <= self.context.consensus.now());
         if tracks_outages && (error.is_gone || is_dead) {
-            let outage_detail = || plain(&format!("it has failed for {GIVE_UP_AFTER}: {}", error.why));
-            let detail = if error.is_gone { GONE.to_owned() } else { outage_detail() };
+            let outage_detail =
+                || sanitize_text(&format!("it has failed for {GIVE_UP_AFTER}: {}", error.reason));
+            let detail = if error.is_gone { GONE_DETAIL.to_owned() } else { outage_detail() };
             tracing::warn!(%consumer, message, why = detail, "stopped delivery to a receiver");
-            self.record(Receipt::Gone { detail, said_so: error.is_gone }).await?;
+            self.record_receipt(Receipt::Gone { detail, said_so: error.is_gone }).await?;
             self.stuck_at.store(row.received.cursor() + 1, Ordering::SeqCst);
             // The delivery loop now aborts this sender, or replaces it if a user has resumed delivery meanwhile.
             return std::future::pending().await;
         }
         if let Some(stream) = row.channel.stream().filter(|_| error.is_gone) {
-            tracing::warn!(%consumer, "{GONE}; its stream is disabled until the receiver enables it");
-            return self.disable(stream.id.clone()).await;
+            tracing::warn!(%consumer, "{GONE_DETAIL}; its stream is disabled until the receiver enables it");
+            return self.disable_stream(stream.id.clone()).await;
         }
-        if failures < REPORT_AFTER && row.undelivered.is_empty() {
+        if failures < REPORT_AFTER_FAILURES && row.undelivered.is_empty() {
             return Ok(());
         }
-        if row.undelivered != error.why || tracks_outages && row.undelivered_since.is_none() {
-            tracing::warn!(%consumer, message, why = error.why, "webhook delivery fails; retrying");
-            self.record(Receipt::Undelivered { detail: error.why }).await?;
+        if row.undelivered != error.reason || tracks_outages && row.undelivered_since.is_none() {
+            tracing::warn!(%consumer, message, why = error.reason, "webhook delivery fails; retrying");
+            self.record_receipt(Receipt::Undelivered { detail: error.reason }).await?;
         }
         self.stuck_at.store(row.received.cursor() + 1, Ordering::SeqCst);
         Ok(())
     }
 
-    async fn record(&self, receipt: Receipt) -> Result<(), CallError> {
-        let answer = Answer { consumer: self.consumer.clone(), receipt, ranges: Vec::new() };
-        self.context.batches.answer(answer, String::new()).await.map(drop)
+    async fn record_receipt(&self, receipt: Receipt) -> Result<(), CallError> {
+        let answer = ConsumerAck { consumer: self.consumer.clone(), receipt, ranges: Vec::new() };
+        self.context.feed_batches.acknowledge(answer, String::new()).await.map(drop)
     }
 
     /// The fallback below feature level 3, which cannot record a receiver as gone.
-    async fn disable(&self, stream: String) -> Result<(), CallError> {
-        let change = StreamChange::Status { status: StreamStatus::Disabled, reason: GONE.to_owned() };
+    async fn disable_stream(&self, stream: String) -> Result<(), CallError> {
+        let change = StreamChange::Status { status: StreamStatus::Disabled, reason: GONE_DETAIL.to_owned() };
         let command = ChangeStream { consumer: self.consumer.clone(), stream, change };
         let consensus = &self.context.consensus;
         let outcome = consensus.propose(consensus.view().node.to_string(), command.into()).await?;
@@ -166,7 +173,7 @@ impl Sender {
 
     /// Returns how long delivery has been failing. A new revocation resets this time, so that it starts with short
     /// retry delays.
-    fn outage(&self, began: Time) -> Duration {
+    fn outage_duration(&self, began: Time) -> Duration {
         let state = self.context.consensus.local();
         let Some(row) = state.consumers().get(&self.consumer) else { return Duration::ZERO };
         let revoked = newest_revocation(&state, row, row.received.cursor()).map(|event| event.at);
@@ -174,8 +181,8 @@ impl Sender {
         Duration::from_millis(self.context.consensus.now().since(since).0)
     }
 
-    async fn revocation_after(&self, mut revision: u64) -> Result<(), CallError> {
-        let mut revisions = self.context.batches.revisions();
+    async fn wait_for_revocation(&self, mut revision: u64) -> Result<(), CallError> {
+        let mut revisions = self.context.feed_batches.watch_revisions();
         loop {
             let state = self.context.consensus.local();
             let row = state.consumers().get(&self.consumer);
@@ -194,5 +201,5 @@ fn newest_revocation<'a>(state: &'a State, row: &Consumer, revision: u64) -> Opt
     let is_revocation =
         |event: &Event| matches!(event.kind, EventKind::CredentialRevoked | EventKind::GrantEnded);
     let mut events = state.events().range(revision + 1..).rev().map(|(_, event)| event);
-    events.find(|event| is_revocation(event) && row.is_owed(event))
+    events.find(|event| is_revocation(event) && row.is_recipient_of(event))
 }

@@ -12,37 +12,37 @@ use std::{
 
 use api::v1;
 use model::{
-    command::{Answer, ChangeStream},
+    command::{ChangeStream, ConsumerAck},
     feed::receipt::Receipt,
     name::ConsumerName,
-    resource::signals::{Stream, StreamChange},
+    resource::signals::{SignalsStream, StreamChange},
 };
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::{
     super::{
-        cursor::{Cursor, Next},
+        cursor::{FeedBatch, FeedCursor},
         signals::SignalContent,
-        view::View,
+        view::FeedView,
     },
-    Client,
-    message::OpenedKeys,
+    PushClient,
+    message::SigningKeyCache,
 };
 use crate::{error::CallError, service::context::ServiceContext};
 
 /// The pause before restarting after a receipt failed to commit.
-const RETRY_PAUSE: Duration = Duration::from_millis(200);
+const RESTART_DELAY: Duration = Duration::from_millis(200);
 /// How long receipts are batched, because each commit costs work on every node.
-const GATHERED_FOR: Duration = Duration::from_millis(100);
+const RECEIPT_BATCH_WINDOW: Duration = Duration::from_millis(100);
 
-pub(super) struct Sender {
+pub(super) struct PushSender {
     pub(super) context: Arc<ServiceContext>,
-    pub(super) client: Arc<Client>,
+    pub(super) client: Arc<PushClient>,
     pub(super) consumer: ConsumerName,
     /// The seed of this consumer's webhook message ids.
-    pub(super) origin: Vec<u8>,
+    pub(super) id_seed: Vec<u8>,
     /// The last revision whose receipt is committed.
-    pub(super) passed: Arc<AtomicU64>,
+    pub(super) committed_revision: Arc<AtomicU64>,
     /// The received revision plus one when the failure was recorded; 0 until then.
     pub(super) stuck_at: AtomicU64,
 }
@@ -61,34 +61,34 @@ impl PendingReceipts {
     }
 }
 
-impl Sender {
+impl PushSender {
     pub(super) async fn run(self: Arc<Self>) {
         loop {
-            let Err(error) = self.follow().await;
+            let Err(error) = self.deliver_events().await;
             tracing::debug!(consumer = %self.consumer, %error, "restarting webhook delivery from the committed position");
-            sleep(RETRY_PAUSE).await;
+            sleep(RESTART_DELAY).await;
         }
     }
 
-    pub(super) async fn verify(self: Arc<Self>) {
+    pub(super) async fn send_verifications(self: Arc<Self>) {
         let state = self.context.consensus.local();
         let row = state.consumers().get(&self.consumer);
         let Some(stream) = row.and_then(|row| row.channel.stream()) else { return };
         if let Err(error) = self.post_verifications(stream).await {
             tracing::debug!(consumer = %self.consumer, %error, "failed to complete a verification; retrying");
-            sleep(RETRY_PAUSE).await;
+            sleep(RESTART_DELAY).await;
         }
     }
 
-    async fn post_verifications(&self, stream: &Stream) -> Result<(), CallError> {
+    async fn post_verifications(&self, stream: &SignalsStream) -> Result<(), CallError> {
         for (number, verification) in &stream.verifications {
             let consensus = &self.context.consensus;
             let received =
                 consensus.local().consumers().get(&self.consumer).map_or(0, |row| row.received.cursor());
-            self.post(
+            self.post_with_retries(
                 SignalContent::Verification(*number, verification),
                 received,
-                &mut OpenedKeys::default(),
+                &mut SigningKeyCache::default(),
             )
             .await?;
             let change = StreamChange::Verified { numbers: vec![*number] };
@@ -99,59 +99,61 @@ impl Sender {
         Ok(())
     }
 
-    async fn follow(&self) -> Result<Infallible, CallError> {
-        let (consensus, batches) = (&self.context.consensus, &self.context.batches);
-        let mut revisions = batches.revisions();
+    async fn deliver_events(&self) -> Result<Infallible, CallError> {
+        let (consensus, batches) = (&self.context.consensus, &self.context.feed_batches);
+        let mut revisions = batches.watch_revisions();
         let received =
             consensus.local().consumers().get(&self.consumer).map_or(0, |row| row.received.cursor());
-        let mut cursor = Cursor::new(View::Kept(self.consumer.clone()), received);
+        let mut cursor = FeedCursor::new(FeedView::Pushed(self.consumer.clone()), received);
         let mut pending = None;
         loop {
             revisions.borrow_and_update();
-            match cursor.next(&consensus.local())? {
-                Next::Events(events) => {
+            match cursor.next_batch(&consensus.local())? {
+                FeedBatch::Events(events) => {
                     let last = events.last().map_or(0, |event| event.revision);
-                    cursor.deliver(batches, last).await?;
-                    let mut keys = OpenedKeys::default();
+                    cursor.record_delivery(batches, last).await?;
+                    let mut keys = SigningKeyCache::default();
                     for event in &events {
-                        let receipt = self.post_and_save(event, &mut keys, &mut pending).await?;
-                        self.gather(&mut pending, receipt, event.revision).await?;
+                        let receipt = self.post_and_commit_pending(event, &mut keys, &mut pending).await?;
+                        self.add_receipt(&mut pending, receipt, event.revision).await?;
                     }
-                    cursor.pass(last);
+                    cursor.advance_to(last);
                 }
-                Next::Snapshot(snapshot) => {
-                    self.save(pending.take()).await?;
-                    cursor.deliver(batches, snapshot.revision).await?;
+                FeedBatch::Snapshot(snapshot) => {
+                    self.commit_receipts(pending.take()).await?;
+                    cursor.record_delivery(batches, snapshot.revision).await?;
                     let content = SignalContent::Snapshot(&snapshot, consensus.now());
-                    let receipt = self.post(content, snapshot.revision, &mut OpenedKeys::default()).await?;
-                    self.save(Some(PendingReceipts::new(receipt, 0, snapshot.revision))).await?;
-                    cursor.pass_snapshot(snapshot.revision);
+                    let receipt = self
+                        .post_with_retries(content, snapshot.revision, &mut SigningKeyCache::default())
+                        .await?;
+                    self.commit_receipts(Some(PendingReceipts::new(receipt, 0, snapshot.revision))).await?;
+                    cursor.advance_past_snapshot(snapshot.revision);
                 }
-                Next::Nothing if pending.is_some() => self.save(pending.take()).await?,
-                Next::Nothing => revisions.changed().await.map_err(|_| CallError::ShuttingDown)?,
+                FeedBatch::Empty if pending.is_some() => self.commit_receipts(pending.take()).await?,
+                FeedBatch::Empty => revisions.changed().await.map_err(|_| CallError::ShuttingDown)?,
             }
         }
     }
 
     /// Posts an event. If that takes long, commits the pending receipts meanwhile.
-    async fn post_and_save(
+    async fn post_and_commit_pending(
         &self,
         event: &v1::Event,
-        keys: &mut OpenedKeys,
+        keys: &mut SigningKeyCache,
         pending: &mut Option<PendingReceipts>,
     ) -> Result<Receipt, CallError> {
-        let mut posting = pin!(self.post(SignalContent::Event(event), event.revision, keys));
+        let mut posting = pin!(self.post_with_retries(SignalContent::Event(event), event.revision, keys));
         if let Some(batch) = pending {
             tokio::select! {
                 receipt = &mut posting => return receipt,
-                () = sleep_until(batch.since + GATHERED_FOR) => {}
+                () = sleep_until(batch.since + RECEIPT_BATCH_WINDOW) => {}
             }
         }
-        Ok(tokio::try_join!(posting, self.save(pending.take()))?.0)
+        Ok(tokio::try_join!(posting, self.commit_receipts(pending.take()))?.0)
     }
 
     /// Adds a receipt to the pending range. If the receipts differ, commits that range and starts a new one.
-    async fn gather(
+    async fn add_receipt(
         &self,
         pending: &mut Option<PendingReceipts>,
         receipt: Receipt,
@@ -161,14 +163,14 @@ impl Sender {
             batch.last = revision;
             return Ok(());
         }
-        self.save(pending.replace(PendingReceipts::new(receipt, revision, revision))).await
+        self.commit_receipts(pending.replace(PendingReceipts::new(receipt, revision, revision))).await
     }
 
-    async fn save(&self, pending: Option<PendingReceipts>) -> Result<(), CallError> {
+    async fn commit_receipts(&self, pending: Option<PendingReceipts>) -> Result<(), CallError> {
         let Some(PendingReceipts { receipt, first, last, .. }) = pending else { return Ok(()) };
-        let answer = Answer { consumer: self.consumer.clone(), receipt, ranges: vec![(first, last)] };
-        self.context.batches.answer(answer, String::new()).await?;
-        self.passed.store(last, Ordering::SeqCst);
+        let answer = ConsumerAck { consumer: self.consumer.clone(), receipt, ranges: vec![(first, last)] };
+        self.context.feed_batches.acknowledge(answer, String::new()).await?;
+        self.committed_revision.store(last, Ordering::SeqCst);
         Ok(())
     }
 }

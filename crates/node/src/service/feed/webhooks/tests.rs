@@ -7,10 +7,11 @@ use base64::{Engine as _, prelude::BASE64_STANDARD};
 use model::{
     caps,
     command::{
-        Acknowledge, Answer, Command, ConfirmRestore, LiftRevocation, PutConsumer, RaiseLevel, Receipt,
-        RecordRestore, RemoveConsumer, ReplayConsumer, Revoke, RotateSigningKey, Tick,
+        AcknowledgeEvents, Command, ConfirmRestore, ConsumerAck, CreateRevocation, LiftRevocation,
+        PutConsumer, RaiseLevel, Receipt, RecordRestore, RemoveConsumer, ReplayConsumer, RotateSigningKey,
+        Tick,
     },
-    feed::event::{ReasonCode, Subject},
+    feed::event::{ReasonCode, RevocationSubject},
     level::Level,
     outcome::CommandEffect,
     resource::consumer::Webhook,
@@ -20,23 +21,23 @@ use serde_json::Value;
 use tokio::time::Instant;
 
 use super::{
-    super::test_receiver::{Posted, Receiver, posting_node, row, state},
-    retry::REPORT_AFTER,
+    super::test_receiver::{ReceivedRequest, TestReceiver, posting_node, wait_for_consumer, wait_for_state},
+    retry::REPORT_AFTER_FAILURES,
     *,
 };
-use crate::testing::{Node, declare};
+use crate::testing::{TestNode, declare_credentials};
 
 #[tokio::test]
 async fn events_arrive_in_order_and_their_receipts_are_committed() {
-    let (node, receiver) = (node(), Receiver::start(200, r#"{"stage": "enforced"}"#).await);
+    let (node, receiver) = (node(), TestReceiver::start(200, r#"{"stage": "enforced"}"#).await);
     hold_and_lift(&node);
     put(&node, &receiver, everything());
     hold_and_lift(&node);
     hold_and_lift(&node);
     assert_eq!(names(&receiver, 4).await, ["event-3", "event-4", "event-5", "event-6"]);
-    let enforced = row(&node, |row| row.enforced.cursor() == 6).await;
+    let enforced = wait_for_consumer(&node, |row| row.enforced.cursor() == 6).await;
     assert_eq!((enforced.delivered, enforced.received.cursor()), (6, 6));
-    let first = body(&receiver.posted(1).await[0]);
+    let first = body(&receiver.wait_for_requests(1).await[0]);
     assert_eq!((&first["type"], &first["data"]["revision"]), (&"credential-revoked".into(), &3.into()));
 
     replay(&node, 4);
@@ -46,18 +47,18 @@ async fn events_arrive_in_order_and_their_receipts_are_committed() {
 
 #[tokio::test]
 async fn a_changed_subscription_gets_a_snapshot_with_a_unique_id_first() {
-    let (node, receiver) = (node(), Receiver::start(204, "").await);
+    let (node, receiver) = (node(), TestReceiver::start(204, "").await);
     put(&node, &receiver, everything());
     hold_and_lift(&node);
-    row(&node, |row| row.received.cursor() == 2).await;
+    wait_for_consumer(&node, |row| row.received.cursor() == 2).await;
     let narrow = Subscription { credentials: ["other".parse().unwrap()].into(), ..Subscription::default() };
     for subscription in [narrow.clone(), everything(), narrow] {
         put(&node, &receiver, subscription);
-        row(&node, |row| !row.needs_snapshot).await;
+        wait_for_consumer(&node, |row| !row.needs_snapshot).await;
     }
     hold_and_lift(&node);
-    row(&node, |row| row.received.cursor() == 4).await;
-    let (posted, mut names) = (receiver.posted(7).await, names(&receiver, 7).await);
+    wait_for_consumer(&node, |row| row.received.cursor() == 4).await;
+    let (posted, mut names) = (receiver.wait_for_requests(7).await, names(&receiver, 7).await);
     assert_eq!(body(&posted[2])["data"]["versions"][0]["credential"], "other");
     let ids: BTreeSet<&String> = posted.iter().map(|it| &it.headers["webhook-id"]).collect();
     assert_eq!(ids.len(), posted.len());
@@ -67,56 +68,59 @@ async fn a_changed_subscription_gets_a_snapshot_with_a_unique_id_first() {
 
 #[tokio::test]
 async fn message_ids_are_unique_across_clusters_declarations_and_restores() {
-    let (one, other, receiver) = (node(), node(), Receiver::start(204, "").await);
+    let (one, other, receiver) = (node(), node(), TestReceiver::start(204, "").await);
     for node in [&one, &other] {
         put(node, &receiver, everything());
         hold_and_lift(node);
-        row(node, |row| row.received.cursor() == 2).await;
+        wait_for_consumer(node, |row| row.received.cursor() == 2).await;
     }
     restore(&one);
     replay(&one, 0);
-    row(&one, |row| row.received.cursor() == 2).await;
+    wait_for_consumer(&one, |row| row.received.cursor() == 2).await;
     apply(&other, RemoveConsumer { name: partner() });
     put(&other, &receiver, everything());
     hold_and_lift(&other);
     assert_eq!(BTreeSet::from_iter(ids(&receiver, 8).await).len(), 8);
     let state = one.context.consensus.local();
-    assert_ne!(message::origin(&state, &partner()), message::origin(&state, &"other".parse().unwrap()));
+    assert_ne!(
+        message::message_id_seed(&state, &partner()),
+        message::message_id_seed(&state, &"other".parse().unwrap())
+    );
 }
 
 #[tokio::test]
 async fn a_delivery_failure_is_recorded_and_the_same_message_is_retried() {
-    let (node, receiver) = (node(), Receiver::start(500, "").await);
+    let (node, receiver) = (node(), TestReceiver::start(500, "").await);
     put(&node, &receiver, everything());
     hold_and_lift(&node);
-    let failing = row(&node, |row| !row.undelivered.is_empty()).await;
+    let failing = wait_for_consumer(&node, |row| !row.undelivered.is_empty()).await;
     assert_eq!((failing.undelivered.as_str(), failing.received.cursor()), ("HTTP 500", 0));
-    assert_eq!(BTreeSet::from_iter(ids(&receiver, REPORT_AFTER).await).len(), 1);
+    assert_eq!(BTreeSet::from_iter(ids(&receiver, REPORT_AFTER_FAILURES).await).len(), 1);
 
     // A replay skips the backoff.
     let replayed_at = Instant::now();
     replay(&node, 0);
-    receiver.posted(2 * REPORT_AFTER).await;
+    receiver.wait_for_requests(2 * REPORT_AFTER_FAILURES).await;
     assert!(replayed_at.elapsed() < Duration::from_secs(4), "{:?}", replayed_at.elapsed());
 
     // Fixing the webhook skips the backoff.
-    let fixed = Receiver::start(200, "").await;
+    let fixed = TestReceiver::start(200, "").await;
     put(&node, &fixed, everything());
     assert_eq!(names(&fixed, 2).await, ["event-1", "event-2"]);
-    assert_eq!(row(&node, |row| row.received.cursor() == 2).await.undelivered, "");
+    assert_eq!(wait_for_consumer(&node, |row| row.received.cursor() == 2).await.undelivered, "");
 }
 
 #[tokio::test]
 async fn a_revocation_or_a_replay_skips_a_long_backoff() {
-    let wakers: [fn(&Node); 2] = [hold_and_lift, |node| replay(node, 0)];
+    let wakers: [fn(&TestNode); 2] = [hold_and_lift, |node| replay(node, 0)];
     for wake in wakers {
         let (node, receiver) = failing_for(Span::days(6), 503).await;
-        row(&node, |row| row.undelivered == "HTTP 503").await;
-        assert_eq!(receiver.posted(1).await.len(), 1);
+        wait_for_consumer(&node, |row| row.undelivered == "HTTP 503").await;
+        assert_eq!(receiver.wait_for_requests(1).await.len(), 1);
         // Waking the sender resets the backoff.
-        receiver.answer_with(&[(503, ""), (204, "")]);
+        receiver.respond_with(&[(503, ""), (204, "")]);
         wake(&node);
-        let recovered = row(&node, |row| row.received.cursor() >= 2).await;
+        let recovered = wait_for_consumer(&node, |row| row.received.cursor() >= 2).await;
         assert_eq!((recovered.undelivered_since, recovered.is_gone), (None, false));
     }
 }
@@ -125,10 +129,10 @@ async fn a_revocation_or_a_replay_skips_a_long_backoff() {
 async fn a_receiver_that_is_gone_is_left_alone_until_a_replay_and_misses_nothing() {
     for (days, status, why) in [(0, 410, "it is gone (HTTP 410)"), (7, 503, "failed for 7d: HTTP 503")] {
         let (node, receiver) = failing_for(Span::days(days), status).await;
-        let gone = row(&node, |row| row.is_gone).await;
-        assert!(gone.why_untold().ends_with(why) && !is_posted(&gone), "{gone:?}");
+        let gone = wait_for_consumer(&node, |row| row.is_gone).await;
+        assert!(gone.delivery_problem().ends_with(why) && !needs_push_delivery(&gone), "{gone:?}");
         hold_and_lift(&node);
-        receiver.answer_with(&[(204, "")]);
+        receiver.respond_with(&[(204, "")]);
         replay(&node, 0);
         assert_eq!(names(&receiver, 5).await, ["event-1", "event-1", "event-2", "event-3", "event-4"]);
     }
@@ -136,31 +140,32 @@ async fn a_receiver_that_is_gone_is_left_alone_until_a_replay_and_misses_nothing
 
 #[tokio::test]
 async fn nothing_is_sent_without_a_signature() {
-    let (node, receiver) = (node(), Receiver::start(200, "").await);
+    let (node, receiver) = (node(), TestReceiver::start(200, "").await);
     put(&node, &receiver, everything());
-    let subject = Subject::Credential("secret".parse().unwrap());
+    let subject = RevocationSubject::Credential("secret".parse().unwrap());
     let (code, reason) = (ReasonCode::Hold, "drill".to_owned());
-    let hold = Revoke { subject, code, reason, ack_within: Span::minutes(1) };
+    let hold = CreateRevocation { subject, code, reason, ack_within: Span::minutes(1) };
     let CommandEffect::Revoked { id, .. } = apply(&node, hold) else { panic!() };
-    let waiting = row(&node, |row| !row.undelivered.is_empty()).await;
+    let waiting = wait_for_consumer(&node, |row| !row.undelivered.is_empty()).await;
     assert!(waiting.undelivered.contains("`secret`"), "{}", waiting.undelivered);
-    assert_eq!(receiver.posted(0).await.len(), 0);
+    assert_eq!(receiver.wait_for_requests(0).await.len(), 0);
     apply(&node, LiftRevocation { id, reason: "over".into() });
     assert_eq!(names(&receiver, 2).await, ["event-1", "event-2"]);
 }
 
 #[tokio::test]
 async fn each_published_ed25519_key_signs_while_keys_are_replaced_on_schedule_on_demand_and_by_a_restore() {
-    let (node, receiver) = (node(), Receiver::start(204, "").await);
+    let (node, receiver) = (node(), TestReceiver::start(204, "").await);
     let webhook = Webhook { url: receiver.url.clone(), sign_with: None };
     apply(&node, PutConsumer { channel: Channel::Webhook(webhook), ..consumer(&receiver, everything()) });
     // Waits for key `newest`, checks that every published key signs the next message, and returns the keys.
     let signers = async |newest: u32| {
-        state(&node, |state| state.next_signing_key() > newest).await;
+        wait_for_state(&node, |state| state.next_signing_key() > newest).await;
         hold_and_lift(&node);
         let revision = node.context.consensus.local().revision();
-        row(&node, |row| row.received.cursor() == revision).await;
-        let (keys, posted) = (public_keys(&node, "partner"), receiver.posted(1).await.pop().unwrap());
+        wait_for_consumer(&node, |row| row.received.cursor() == revision).await;
+        let (keys, posted) =
+            (public_keys(&node, "partner"), receiver.wait_for_requests(1).await.pop().unwrap());
         assert_eq!(posted.headers["webhook-signature"].split(' ').count(), keys.len());
         assert!(keys.iter().all(|key| is_signed(&posted, key)), "{posted:?}");
         assert!(!public_keys(&node, "another").iter().any(|key| is_signed(&posted, key)));
@@ -184,8 +189,8 @@ async fn each_published_ed25519_key_signs_while_keys_are_replaced_on_schedule_on
 
 #[tokio::test]
 async fn opened_keys_are_kept_only_while_they_sign() {
-    let (node, receiver) = (node(), Receiver::start(204, "").await);
-    let mut opened = message::OpenedKeys::default();
+    let (node, receiver) = (node(), TestReceiver::start(204, "").await);
+    let mut opened = message::SigningKeyCache::default();
     let mut current = || {
         let state = node.context.consensus.local();
         let row = state.consumers().get(&partner()).unwrap();
@@ -193,19 +198,19 @@ async fn opened_keys_are_kept_only_while_they_sign() {
             webhook::SigningKey::Hmac(_) => Vec::new(),
             webhook::SigningKey::Ed25519(key) => key.public_key().as_ref().to_vec(),
         };
-        let keys = opened.current(&state, &node.context.keys, row)?;
+        let keys = opened.current_keys(&state, &node.context.keys, row)?;
         Ok::<_, message::WebhookKeyError>(keys.iter().map(public).collect::<Vec<_>>())
     };
     put(&node, &receiver, everything());
     assert_eq!(current().unwrap().len(), 1);
-    let subject = Subject::Credential("secret".parse().unwrap());
+    let subject = RevocationSubject::Credential("secret".parse().unwrap());
     let (code, reason) = (ReasonCode::Hold, "drill".to_owned());
-    apply(&node, Revoke { subject, code, reason, ack_within: Span::minutes(1) });
+    apply(&node, CreateRevocation { subject, code, reason, ack_within: Span::minutes(1) });
     assert!(current().unwrap_err().to_string().contains("has no value now"));
 
     let webhook = Webhook { url: receiver.url.clone(), sign_with: None };
     apply(&node, PutConsumer { channel: Channel::Webhook(webhook), ..consumer(&receiver, everything()) });
-    state(&node, |state| state.next_signing_key() > 1).await;
+    wait_for_state(&node, |state| state.next_signing_key() > 1).await;
     let first = current().unwrap();
     assert_eq!(first, public_keys(&node, "partner"));
     let (id, sealed) = node.context.keys.new_signing_key(&node.context.consensus.local()).await.unwrap();
@@ -215,27 +220,27 @@ async fn opened_keys_are_kept_only_while_they_sign() {
 }
 
 /// A node with the credentials `secret`, which signs, and `other`.
-fn node() -> Node {
+fn node() -> TestNode {
     let node = posting_node();
     apply(&node, RaiseLevel { to: Level::NEWEST });
-    declare(&node.cluster, &node.context.keys, ["other".to_owned()]);
-    crate::testing::adopt(&node.cluster, &node.context.keys, "secret", &"a1B2".repeat(10).into());
+    declare_credentials(&node.cluster, &node.context.keys, ["other".to_owned()]);
+    crate::testing::adopt_credential(&node.cluster, &node.context.keys, "secret", &"a1B2".repeat(10).into());
     node
 }
 
 /// A node as a new leader finds it, with two events that the previous leader failed to deliver for `span`.
-async fn failing_for(span: Span, status: u16) -> (Node, Receiver) {
-    let (receiver, node) = (Receiver::start(status, "").await, node());
+async fn failing_for(span: Span, status: u16) -> (TestNode, TestReceiver) {
+    let (receiver, node) = (TestReceiver::start(status, "").await, node());
     put(&node, &receiver, everything());
     hold_and_lift(&node);
     let receipt = Receipt::Undelivered { detail: "no answer".into() };
-    let answers = vec![Answer { consumer: partner(), receipt, ranges: Vec::new() }];
-    apply(&node, Acknowledge { answers, instances: Vec::new() });
+    let answers = vec![ConsumerAck { consumer: partner(), receipt, ranges: Vec::new() }];
+    apply(&node, AcknowledgeEvents { answers, instances: Vec::new() });
     node.cluster.advance(span);
     (node, receiver)
 }
 
-fn apply(node: &Node, command: impl Into<Command>) -> CommandEffect {
+fn apply(node: &TestNode, command: impl Into<Command>) -> CommandEffect {
     node.cluster.apply("test", command.into()).unwrap()
 }
 
@@ -243,7 +248,7 @@ fn partner() -> ConsumerName {
     "partner".parse().unwrap()
 }
 
-fn consumer(receiver: &Receiver, subscription: Subscription) -> PutConsumer {
+fn consumer(receiver: &TestReceiver, subscription: Subscription) -> PutConsumer {
     let webhook = Webhook { url: receiver.url.clone(), sign_with: Some("secret".parse().unwrap()) };
     PutConsumer {
         name: partner(),
@@ -258,7 +263,7 @@ fn consumer(receiver: &Receiver, subscription: Subscription) -> PutConsumer {
     }
 }
 
-fn put(node: &Node, receiver: &Receiver, subscription: Subscription) {
+fn put(node: &TestNode, receiver: &TestReceiver, subscription: Subscription) {
     apply(node, consumer(receiver, subscription));
 }
 
@@ -267,45 +272,45 @@ fn everything() -> Subscription {
 }
 
 /// Emits two events.
-fn hold_and_lift(node: &Node) {
-    let subject = Subject::Version("other".parse().unwrap(), 1);
+fn hold_and_lift(node: &TestNode) {
+    let subject = RevocationSubject::Version("other".parse().unwrap(), 1);
     let (code, reason) = (ReasonCode::Hold, "drill".to_owned());
-    let held = apply(node, Revoke { subject, code, reason, ack_within: Span::minutes(1) });
+    let held = apply(node, CreateRevocation { subject, code, reason, ack_within: Span::minutes(1) });
     let CommandEffect::Revoked { id, .. } = held else { panic!("{held:?}") };
     apply(node, LiftRevocation { id, reason: "over".into() });
 }
 
-fn replay(node: &Node, after: u64) {
+fn replay(node: &TestNode, after: u64) {
     apply(node, ReplayConsumer { name: partner(), after });
 }
 
-fn restore(node: &Node) {
+fn restore(node: &TestNode) {
     let (backup, ledger) = Default::default();
     apply(node, RecordRestore { backup_at: Time(1), backup, ledger, accepted_loss: None });
     apply(node, ConfirmRestore { reason: "checked".into() });
 }
 
-async fn ids(receiver: &Receiver, count: usize) -> Vec<String> {
-    receiver.posted(count).await.iter().map(|it| it.headers["webhook-id"].clone()).collect()
+async fn ids(receiver: &TestReceiver, count: usize) -> Vec<String> {
+    receiver.wait_for_requests(count).await.iter().map(|it| it.headers["webhook-id"].clone()).collect()
 }
 
 /// The prefixes of the message ids.
-async fn names(receiver: &Receiver, count: usize) -> Vec<String> {
+async fn names(receiver: &TestReceiver, count: usize) -> Vec<String> {
     ids(receiver, count).await.iter().map(|id| id.split_once('_').unwrap().0.to_owned()).collect()
 }
 
-fn body(posted: &Posted) -> Value {
+fn body(posted: &ReceivedRequest) -> Value {
     serde_json::from_str(&posted.body).unwrap()
 }
 
-fn public_keys(node: &Node, consumer: &str) -> Vec<Vec<u8>> {
+fn public_keys(node: &TestNode, consumer: &str) -> Vec<Vec<u8>> {
     let (state, consumer) = (node.context.consensus.local(), consumer.parse().unwrap());
     let set = node.context.keys.webhook_verification_keys(&state, &consumer).unwrap();
     let bytes = |key: &Value| BASE64_STANDARD.decode(key["whpk"].as_str()?.strip_prefix("whpk_")?).ok();
     set["keys"].as_array().unwrap().iter().map(|key| bytes(key).unwrap()).collect()
 }
 
-fn is_signed(Posted { headers, body }: &Posted, key: &[u8]) -> bool {
+fn is_signed(ReceivedRequest { headers, body }: &ReceivedRequest, key: &[u8]) -> bool {
     let signed = format!("{}.{}.{body}", headers["webhook-id"], headers["webhook-timestamp"]);
     headers["webhook-signature"].split(' ').any(|signature| {
         let signature = BASE64_STANDARD.decode(signature.strip_prefix("v1a,").unwrap()).unwrap();

@@ -9,7 +9,7 @@ use tokio_util::task::AbortOnDropHandle;
 const MAX_THREADS: usize = 8;
 
 /// One thread per core, started with the first sender.
-static THREADS: LazyLock<io::Result<Runtime>> = LazyLock::new(|| {
+static WEBHOOK_RUNTIME: LazyLock<io::Result<Runtime>> = LazyLock::new(|| {
     let count = available_parallelism().map_or(1, NonZero::get).min(MAX_THREADS);
     let threads =
         Builder::new_multi_thread().worker_threads(count).thread_name("webhooks").enable_all().build();
@@ -19,10 +19,12 @@ static THREADS: LazyLock<io::Result<Runtime>> = LazyLock::new(|| {
 });
 
 /// On a single-threaded runtime the task stays on that runtime, so that it shares its clock and task order.
-pub(super) fn spawn(work: impl Future<Output = ()> + Send + 'static) -> AbortOnDropHandle<()> {
+pub(super) fn spawn_on_webhook_runtime(
+    work: impl Future<Output = ()> + Send + 'static,
+) -> AbortOnDropHandle<()> {
     let current = Handle::current();
     let is_multi_thread = current.runtime_flavor() == RuntimeFlavor::MultiThread;
-    let dedicated = if is_multi_thread { THREADS.as_ref().ok() } else { None };
+    let dedicated = if is_multi_thread { WEBHOOK_RUNTIME.as_ref().ok() } else { None };
     AbortOnDropHandle::new(dedicated.map_or(&current, Runtime::handle).spawn(work))
 }
 
@@ -36,7 +38,7 @@ mod tests {
     async fn a_task_runs_on_the_webhook_runtime_until_its_handle_is_dropped() {
         let (name_sender, name_receiver) = oneshot::channel();
         let (held, dropped) = oneshot::channel::<()>();
-        let task = spawn(async move {
+        let task = spawn_on_webhook_runtime(async move {
             let _held = held;
             name_sender.send(std::thread::current().name().map(str::to_owned)).unwrap();
             std::future::pending::<()>().await;

@@ -1,6 +1,6 @@
 use model::{
     command::{DeclareTask, LockIdentity, PutTarget, RevokeToken},
-    feed::silence::Silence,
+    feed::silence::SilencePolicy,
     finding::Kind,
     process::task::{TaskLogin, TaskStep},
     time::Span,
@@ -10,7 +10,7 @@ use super::*;
 
 #[tokio::test]
 async fn each_kind_of_proof_gets_a_lease_whose_origin_names_the_gate() {
-    let scene = Scene::start();
+    let scene = GateFixture::start();
     let certificate = v1::AdmitRequest { certificates: vec![scene.certificate()], ..with_lease("") };
     for (request, identity, proof, origin) in [
         (
@@ -40,7 +40,7 @@ async fn each_kind_of_proof_gets_a_lease_whose_origin_names_the_gate() {
 
 #[tokio::test]
 async fn a_caller_without_a_lease_is_audited_and_gets_no_login() {
-    let scene = Scene::start();
+    let scene = GateFixture::start();
     let admitted = scene.admit(without_lease(&scene.jwt("7"))).await.unwrap();
     assert!(admitted.password.is_empty() && scene.state().grants().is_empty());
     let record = scene.state().audit().values().next_back().unwrap();
@@ -54,14 +54,14 @@ async fn a_caller_without_a_lease_is_audited_and_gets_no_login() {
 
 #[tokio::test]
 async fn admission_requires_a_valid_proof_of_an_identity_that_the_listener_accepts() {
-    let scene = Scene::start();
+    let scene = GateFixture::start();
     let chain = |certificates| v1::AdmitRequest { certificates, ..with_lease("") };
     let only_job = |request| v1::AdmitRequest { identities: vec!["job".into()], ..request };
     let revoked = scene.issue("robot", Role::Workload);
     scene.apply(RevokeToken { name: "robot".parse().unwrap(), reason: "lost".into() });
     let unknown = BearerToken::generate("job".parse().unwrap()).to_text();
     for (request, fragment) in [
-        (with_lease(&Scene::start().jwt("7")), "signature"),
+        (with_lease(&GateFixture::start().jwt("7")), "signature"),
         (with_lease("hunter2"), "neither a JWT nor a token of this cluster"),
         (with_lease(unknown.expose_secret()), "not valid"),
         (with_lease(&revoked), "was revoked"),
@@ -93,7 +93,7 @@ async fn admission_requires_a_valid_proof_of_an_identity_that_the_listener_accep
 
 #[tokio::test]
 async fn a_certificate_only_obtains_logins_that_templates_issue_through_the_gate() {
-    let scene = Scene::start();
+    let scene = GateFixture::start();
     scene.apply(template(&["agent", "job"]));
     let tokens = scene.state().tokens().len();
     let request = v1::AdmitRequest { certificates: vec![scene.certificate()], ..with_lease("") };
@@ -116,7 +116,7 @@ async fn a_certificate_only_obtains_logins_that_templates_issue_through_the_gate
 
 #[tokio::test]
 async fn policies_see_the_gate_and_the_caller_at_issue_and_renewal() {
-    let scene = Scene::start();
+    let scene = GateFixture::start();
     scene.policy(
         r#"forbid (principal, action, resource) unless {
             context.gate == "gate-1" && context.address.isInRange(ip("10.0.0.0/8"))
@@ -129,37 +129,39 @@ async fn policies_see_the_gate_and_the_caller_at_issue_and_renewal() {
     let admitted = scene.admit(with_lease(&scene.jwt("2"))).await.unwrap();
     let lease = admitted.session.unwrap().lease;
     let extend = async |gate| {
-        answer(scene.service().extend(scene.request(gate, v1::ExtendRequest { lease: lease.clone() })).await)
+        into_result(
+            scene.service().extend(scene.request(gate, v1::ExtendRequest { lease: lease.clone() })).await,
+        )
     };
     scene.node.cluster.advance(Span::minutes(5));
     assert_refused(extend("gate-2").await, "unknown_lease", "gate-2");
     assert!(extend("gate-1").await.unwrap().expires_ms >= admitted.expires_ms + 300_000);
     let state = scene.state();
     let row = state.grants().get(&lease.parse().unwrap()).unwrap();
-    scene.node.context.judge.allows(&state, row, state.now()).unwrap();
+    scene.node.context.policy_evaluator.check_active_lease(&state, row, state.now()).unwrap();
     scene.policy("forbid (principal, action, resource);");
     assert_refused(extend("gate-1").await, "denied_by_policy", "guard");
 }
 
 #[tokio::test]
 async fn a_gate_can_only_end_its_own_leases() {
-    let scene = Scene::start();
+    let scene = GateFixture::start();
     let session = scene.session(with_lease(&scene.token)).await;
     let leave = async |gate, reason: &str| {
         let request = v1::LeaveRequest { lease: session.lease.clone(), reason: reason.into() };
-        answer(scene.service().leave(scene.request(gate, request)).await)
+        into_result(scene.service().leave(scene.request(gate, request)).await)
     };
     assert_refused(leave("gate-2", "mine").await, "unknown_lease", "gate-2");
-    assert_eq!(scene.end_of(&session).await, None);
+    assert_eq!(scene.close_reason(&session).await, None);
     for reason in ["\0é".repeat(1_000), String::new()] {
         leave("gate-1", &reason).await.unwrap();
     }
-    assert!(scene.end_of(&session).await.unwrap().contains("ended by gate-1"));
+    assert!(scene.close_reason(&session).await.unwrap().contains("ended by gate-1"));
 }
 
 #[tokio::test]
 async fn a_declared_step_with_a_gated_login_works_and_shows_no_password() {
-    let scene = Scene::start();
+    let scene = GateFixture::start();
     scene.apply(PutIdentity { declared_tasks: Some(Box::default()), ..scene.identity("agent") });
     assert_refused(scene.admit(with_lease(&scene.jwt("7"))).await, "outside_task", "nobody has declared");
     let login = TaskLogin { target: "db".parse().unwrap(), role: "readers".into() };
@@ -191,18 +193,19 @@ async fn a_declared_step_with_a_gated_login_works_and_shows_no_password() {
         step: "second".into(),
         ..Default::default()
     };
-    let refused = answer(scene.node.admin().issue_lease(scene.node.request("admin", direct)).await);
+    let refused = into_result(scene.node.admin().issue_lease(scene.node.request("admin", direct)).await);
     assert_refused(refused, "not_leased", "only through gate `gate-1`");
-    assert_eq!(scene.end_of(&first).await, None, "the refused request has entered no step");
+    assert_eq!(scene.close_reason(&first).await, None, "the refused request has entered no step");
     let enter = v1::EnterStepRequest { task: "nightly".into(), step: "second".into() };
-    let entered = answer(scene.node.admin().enter_step(scene.node.request("admin", enter)).await).unwrap();
-    assert!(entered.logins.is_empty() && scene.end_of(&first).await.is_some());
+    let entered =
+        into_result(scene.node.admin().enter_step(scene.node.request("admin", enter)).await).unwrap();
+    assert!(entered.logins.is_empty() && scene.close_reason(&first).await.is_some());
     assert_eq!(scene.admit(with_lease(&scene.jwt("7"))).await.unwrap().step, "second");
 }
 
 #[tokio::test]
 async fn misuse_detection_applies_at_a_gate() {
-    let scene = Scene::start();
+    let scene = GateFixture::start();
     let from = |address: &str| v1::AdmitRequest { address: address.into(), ..without_lease(&scene.jwt("7")) };
     let is_reused = || scene.state().findings().values().any(|row| row.kind == Kind::CredentialReused);
     for same_host in ["127.0.0.1", "::ffff:127.0.0.1", "192.0.2.1"] {
@@ -215,19 +218,19 @@ async fn misuse_detection_applies_at_a_gate() {
     scene.apply(PutLeaseTemplate { per_minute: 1, ..template(&["job"]) });
     let session = scene.session(with_lease(&scene.token)).await;
     assert_refused(scene.admit(with_lease(&scene.token)).await, "lease_burst", "in a minute");
-    assert!(scene.end_of(&session).await.unwrap().contains("is locked"));
+    assert!(scene.close_reason(&session).await.unwrap().contains("is locked"));
 }
 
 #[tokio::test]
 async fn a_suspended_gate_gets_no_lease() {
-    let scene = Scene::start();
+    let scene = GateFixture::start();
     let row = api::document::consumer::to_wire(
         &scene.state(),
         scene.state().consumers().get(&"gate-1".parse().unwrap()).unwrap(),
         scene.state().now(),
     );
     let minute = Span::minutes(1);
-    let silence = Silence { revoked_within: minute, suspend_after: minute, ..Silence::default() };
+    let silence = SilencePolicy { revoked_within: minute, suspend_after: minute, ..SilencePolicy::default() };
     scene.apply(PutConsumer { silence, required: true, ..PutConsumer::try_from(row).unwrap() });
     scene.apply(LockIdentity { name: "orders".parse().unwrap(), reason: "odd".into() });
     scene.node.cluster.advance(Span::hours(1));
@@ -237,7 +240,7 @@ async fn a_suspended_gate_gets_no_lease() {
 
 #[tokio::test]
 async fn only_an_admin_declares_a_gate_and_templates_only_name_gates() {
-    let scene = Scene::start();
+    let scene = GateFixture::start();
     // Without an admin password, `apply` does not contact the target.
     scene.apply(PutTarget {
         name: "db".parse().unwrap(),
@@ -251,7 +254,7 @@ async fn only_an_admin_declares_a_gate_and_templates_only_name_gates() {
     });
     let apply = async |by, resources| {
         let request = scene.node.request(by, v1::ApplyRequest { resources, ..Default::default() });
-        answer(scene.node.admin().apply(request).await).map(drop)
+        into_result(scene.node.admin().apply(request).await).map(drop)
     };
     let gate = |name: &str, owner: &str| {
         v1::Resource::from(v1::Consumer {

@@ -1,5 +1,5 @@
 use model::{
-    access::certificate::Party,
+    access::certificate::CertificateSubject,
     caps,
     command::{LockIdentity, RevokeCertificate, RevokeToken},
     feed::event::ReasonCode,
@@ -10,7 +10,7 @@ use super::*;
 
 #[tokio::test]
 async fn a_lock_ends_every_kind_of_session_of_its_identity_and_no_other() {
-    let scene = Scene::start();
+    let scene = GateFixture::start();
     let sessions = [
         scene.session(with_lease(&scene.jwt("7"))).await,
         scene.session(without_lease(&scene.token)).await,
@@ -18,52 +18,55 @@ async fn a_lock_ends_every_kind_of_session_of_its_identity_and_no_other() {
     ];
     for (at, session) in sessions.iter().enumerate() {
         for later in &sessions[at..] {
-            assert_eq!(scene.end_of(later).await, None);
+            assert_eq!(scene.close_reason(later).await, None);
         }
         scene.apply(LockIdentity { name: session.identity.parse().unwrap(), reason: "odd".into() });
-        assert_eq!(scene.end_of(session).await, Some(format!("identity `{}` is locked", session.identity)));
+        assert_eq!(
+            scene.close_reason(session).await,
+            Some(format!("identity `{}` is locked", session.identity))
+        );
     }
 }
 
 #[tokio::test]
 async fn a_session_ends_with_its_token_or_its_certificate() {
-    let scene = Scene::start();
+    let scene = GateFixture::start();
     let certificates = vec![scene.certificate()];
     let certified = v1::AdmitRequest { certificates, ..without_lease("") };
     let by_certificate = scene.session(certified.clone()).await;
     let by_token = scene.session(with_lease(&scene.token)).await;
     scene.apply(RevokeToken { name: "job".parse().unwrap(), reason: "lost".into() });
-    assert!(scene.end_of(&by_token).await.unwrap().contains("token"));
-    assert_eq!(scene.end_of(&by_certificate).await, None);
-    let party = Party::Certificate(by_certificate.certificate.parse().unwrap());
+    assert!(scene.close_reason(&by_token).await.unwrap().contains("token"));
+    assert_eq!(scene.close_reason(&by_certificate).await, None);
+    let party = CertificateSubject::Certificate(by_certificate.certificate.parse().unwrap());
     scene.apply(RevokeCertificate { party, code: ReasonCode::KeyCompromise, reason: "lost".into() });
-    assert!(scene.end_of(&by_certificate).await.unwrap().contains("was revoked"));
+    assert!(scene.close_reason(&by_certificate).await.unwrap().contains("was revoked"));
     assert_refused(scene.admit(certified).await, "invalid_proof", "was revoked");
 }
 
 #[tokio::test]
 async fn a_lease_that_expires_ends_its_session_and_the_exchanged_token_does_not() {
-    let scene = Scene::start();
+    let scene = GateFixture::start();
     let leased = scene.session(with_lease(&scene.jwt("7"))).await;
     let unleased = scene.session(without_lease(&scene.jwt("7"))).await;
     scene.node.cluster.advance(Span::hours(1));
-    assert!(scene.end_of(&leased).await.unwrap().contains("expired"));
-    assert_eq!(scene.end_of(&unleased).await, None);
+    assert!(scene.close_reason(&leased).await.unwrap().contains("expired"));
+    assert_eq!(scene.close_reason(&unleased).await, None);
 }
 
 #[tokio::test]
 async fn the_end_of_a_task_ends_its_sessions_without_a_lease() {
-    let scene = Scene::start();
+    let scene = GateFixture::start();
     let session = scene.session(without_lease(&scene.token)).await;
     assert_refused(scene.end_task("mistyped").await, "unknown_lease", "mistyped");
-    assert_eq!(scene.end_of(&session).await, None);
+    assert_eq!(scene.close_reason(&session).await, None);
     scene.end_task("nightly").await.unwrap();
-    assert_eq!(scene.end_of(&session).await.unwrap(), "task `nightly` was ended by operator");
+    assert_eq!(scene.close_reason(&session).await.unwrap(), "task `nightly` was ended by operator");
 }
 
 #[tokio::test]
 async fn a_gate_learns_only_of_its_own_callers_and_credentials() {
-    let scene = Scene::start();
+    let scene = GateFixture::start();
     let leased = scene.session(with_lease(&scene.jwt("7"))).await;
     let unleased = scene.session(without_lease(&scene.token)).await;
     let claimed = |session: &v1::GateSession| v1::GateSession { identity: "robot".into(), ..session.clone() };
@@ -104,7 +107,7 @@ async fn a_gate_learns_only_of_its_own_callers_and_credentials() {
 
 #[tokio::test]
 async fn policies_are_sent_whenever_their_texts_differ() {
-    let [one, other] = [Scene::start(), Scene::start()];
+    let [one, other] = [GateFixture::start(), GateFixture::start()];
     let since = |version: &str| v1::ReviewRequest { policy_version: version.into(), ..Default::default() };
     let none = one.review_at("gate-1", since("")).await.unwrap();
     assert!(!none.policy_version.is_empty() && none.gate == "gate-1");
@@ -120,28 +123,32 @@ async fn policies_are_sent_whenever_their_texts_differ() {
 
 #[tokio::test]
 async fn a_review_is_bounded_writes_nothing_and_needs_a_leader() {
-    let scene = Scene::start();
+    let scene = GateFixture::start();
     let session = scene.session(without_lease(&scene.token)).await;
     let of = |count| v1::ReviewRequest { sessions: vec![session.clone(); count], ..Default::default() };
-    let proposed = scene.node.cluster.proposed().len();
-    assert!(scene.review_at("gate-1", of(caps::GATE_SESSIONS)).await.unwrap().ended.is_empty());
-    assert_eq!(scene.node.cluster.proposed().len(), proposed);
+    let proposed = scene.node.cluster.proposed_commands().len();
+    assert!(scene.review_at("gate-1", of(caps::MAX_GATE_SESSIONS)).await.unwrap().ended.is_empty());
+    assert_eq!(scene.node.cluster.proposed_commands().len(), proposed);
     assert_refused(
-        scene.review_at("gate-1", of(caps::GATE_SESSIONS + 1)).await,
+        scene.review_at("gate-1", of(caps::MAX_GATE_SESSIONS + 1)).await,
         "invalid_request",
         "sessions",
     );
-    scene.node.cluster.lose_leader(true);
+    scene.node.cluster.set_leaderless(true);
     assert_refused(scene.review_at("gate-1", of(1)).await, "no_leader", "");
 }
 
 #[tokio::test]
 async fn a_review_does_not_wait_for_calls_that_write() {
-    let scene = Scene::start_with(Limits { calls: 1, waiting: 0, ..Limits::default() });
+    let scene = GateFixture::start_with(ServiceLimits {
+        max_concurrent_calls: 1,
+        max_waiting_calls: 0,
+        ..ServiceLimits::default()
+    });
     let _under_way =
         scene.node.context.authorize(&scene.request("gate-1", ()), Action::RunGate).await.unwrap();
     assert_refused(scene.admit(without_lease(&scene.token)).await, "overloaded", "calls");
-    assert_eq!(scene.end_of(&fixed_password("orders")).await, None);
+    assert_eq!(scene.close_reason(&fixed_password("orders")).await, None);
 }
 
 fn fixed_password(identity: &str) -> v1::GateSession {

@@ -22,7 +22,7 @@ async fn policies_see_the_declared_task_and_its_step_whatever_a_subtask_is_calle
     let session = scene.session(for_task("deeper", with_lease(&scene.token))).await;
     let extend = async || {
         let request = v1::ExtendRequest { lease: session.lease.clone() };
-        answer(scene.service().extend(scene.request("gate-1", request)).await)
+        into_result(scene.service().extend(scene.request("gate-1", request)).await)
     };
     let only = |condition: &str| {
         scene.policy(&format!("forbid (principal, action, resource) unless {{ {condition} }};"))
@@ -57,9 +57,9 @@ async fn gates_share_what_a_declared_task_and_its_subtasks_have_used() {
     assert_eq!(report("gate-1", &root, 1, 90).await, Some((0, 0)));
     assert_eq!(report("gate-2", &root, 3, 500).await, None, "another gate has admitted that session");
     assert_eq!(report("gate-2", &delegated, 2, 5).await, Some((90, 1)));
-    let proposed = scene.node.cluster.proposed().len();
+    let proposed = scene.node.cluster.proposed_commands().len();
     assert_eq!(report("gate-1", &root, 1, 90).await, Some((5, 1)));
-    assert_eq!(scene.node.cluster.proposed().len(), proposed);
+    assert_eq!(scene.node.cluster.proposed_commands().len(), proposed);
 
     scene.node.cluster.advance(Span::minutes(2));
     scene.end_task("part").await.unwrap();
@@ -76,26 +76,26 @@ async fn gates_share_what_a_declared_task_and_its_subtasks_have_used() {
 
 #[tokio::test]
 async fn a_delegated_subtask_stops_when_the_author_of_the_declared_task_is_locked() {
-    let scene = Scene::start();
+    let scene = GateFixture::start();
     let from = ["robot".parse().unwrap()].into();
     scene.apply(PutIdentity {
         declared_tasks: Some(Box::new(DeclaredTasks { from })),
         ..scene.identity("job")
     });
     scene.issue("robot", Role::Workload);
-    let author = model::command::acting("robot", &"robot".parse().unwrap());
+    let author = model::command::actor_with_token("robot", &"robot".parse().unwrap());
     scene.node.cluster.apply(&author, declaration().into()).unwrap();
     enter(&scene, "nightly", "extract");
     start_subtask(&scene, "part", "nightly", "agent");
     let session = scene.session(for_task("part", without_lease(&scene.jwt("7")))).await;
     scene.apply(LockIdentity { name: "robot".parse().unwrap(), reason: "odd".into() });
-    assert!(scene.end_of(&session).await.unwrap().contains("on hold"));
+    assert!(scene.close_reason(&session).await.unwrap().contains("on hold"));
 }
 
 #[tokio::test]
 async fn a_token_as_a_name_is_refused_before_anything_is_proposed() {
-    let scene = Scene::start();
-    let (admin, proposed) = (scene.node.admin(), scene.node.cluster.proposed().len());
+    let scene = GateFixture::start();
+    let (admin, proposed) = (scene.node.admin(), scene.node.cluster.proposed_commands().len());
     for token in [scene.token.clone(), scene.jwt("7")] {
         let lease = v1::IssueLeaseRequest {
             identity: "job".into(),
@@ -111,7 +111,9 @@ async fn a_token_as_a_name_is_refused_before_anything_is_proposed() {
             v1::IssueLeaseRequest { role: token.clone(), ..lease.clone() },
             v1::IssueLeaseRequest { identity: token.clone(), ..lease },
         ] {
-            refusals.push(answer(admin.issue_lease(scene.node.request("admin", request)).await).unwrap_err());
+            refusals.push(
+                into_result(admin.issue_lease(scene.node.request("admin", request)).await).unwrap_err(),
+            );
         }
         let task =
             v1::StartTaskRequest { name: "nightly".into(), identity: "job".into(), ..Default::default() };
@@ -121,18 +123,19 @@ async fn a_token_as_a_name_is_refused_before_anything_is_proposed() {
             v1::StartTaskRequest { on_behalf_of: token.clone(), ..task.clone() },
             v1::StartTaskRequest { steps, ..task },
         ] {
-            refusals.push(answer(admin.start_task(scene.node.request("admin", request)).await).unwrap_err());
+            refusals
+                .push(into_result(admin.start_task(scene.node.request("admin", request)).await).unwrap_err());
         }
         for (code, message) in refusals {
             assert!(code == "invalid_request" && !api::contains_token(&message), "{code}: {message}");
         }
     }
-    assert_eq!(scene.node.cluster.proposed().len(), proposed);
+    assert_eq!(scene.node.cluster.proposed_commands().len(), proposed);
 }
 
 /// `job` is in the step `extract` of `nightly`.
-fn with_declared_task() -> Scene {
-    let scene = Scene::start();
+fn with_declared_task() -> GateFixture {
+    let scene = GateFixture::start();
     scene.apply(declaration());
     enter(&scene, "nightly", "extract");
     scene
@@ -150,7 +153,7 @@ fn declaration() -> DeclareTask {
 }
 
 /// Starts a subtask, and enters its step `notify`.
-fn start_subtask(scene: &Scene, name: &str, parent: &str, identity: &str) {
+fn start_subtask(scene: &GateFixture, name: &str, parent: &str, identity: &str) {
     scene.apply(StartTask {
         name: name.parse().unwrap(),
         identity: identity.parse().unwrap(),
@@ -162,7 +165,7 @@ fn start_subtask(scene: &Scene, name: &str, parent: &str, identity: &str) {
     enter(scene, name, "notify");
 }
 
-fn enter(scene: &Scene, task: &str, step: &str) {
+fn enter(scene: &GateFixture, task: &str, step: &str) {
     scene.apply(EnterStep { task: task.parse().unwrap(), step: step.into() });
 }
 

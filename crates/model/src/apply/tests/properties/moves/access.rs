@@ -20,7 +20,7 @@ impl Move {
                 crate::command::RecordExpiringKey { id, key }.into()
             }
             4 | 8 if tried.is_ok() => {
-                crate::command::RecordOpening { id, tried: tried.unwrap(), evidence: reason }.into()
+                crate::command::RecordEnvelopeOpening { id, tried: tried.unwrap(), evidence: reason }.into()
             }
             0 => RequestGrant {
                 target: chosen(&["db", "cache"], self.b),
@@ -46,7 +46,7 @@ impl Move {
         match self.a % 8 {
             0 => AddDataKey { root, ..added(last + u32::from(!self.b.is_multiple_of(8))) }.into(),
             1..=3 => {
-                let to = state.data_key().map_or(last, |key| key.id);
+                let to = state.active_data_key().map_or(last, |key| key.id);
                 let mut reseal = resealed(state, retiring, to);
                 reseal.values.truncate(usize::from(self.b % 16));
                 if let Some(value) = reseal.values.first_mut().filter(|_| self.c.is_multiple_of(8)) {
@@ -98,9 +98,9 @@ impl Move {
             6 if self.c.is_multiple_of(2) => {
                 let at = Time(state.now().0.saturating_sub(u64::from(self.c)));
                 let reason = pick(&["nightly", ""], self.b).into();
-                BackupTaken { at, applied: 7, revision: state.revision(), ledger: 3, reason }.into()
+                RecordBackupCompleted { at, applied: 7, revision: state.revision(), ledger: 3, reason }.into()
             }
-            6 => RecordBackup { reason: pick(&["nightly", ""], self.b).into() }.into(),
+            6 => RecordBackupStarted { reason: pick(&["nightly", ""], self.b).into() }.into(),
             7 => ConfirmRestore { reason: "looked at".into() }.into(),
             8..=10 => self.come_and_go(),
             11 => RecordCertificate {
@@ -111,19 +111,19 @@ impl Move {
             .into(),
             12 => {
                 let party = match self.b % 4 {
-                    0 => Party::Node(NodeId(u64::from(self.c % 3))),
-                    _ => Party::Certificate(chosen(&SERIALS, self.b)),
+                    0 => CertificateSubject::Node(NodeId(u64::from(self.c % 3))),
+                    _ => CertificateSubject::Certificate(chosen(&SERIALS, self.b)),
                 };
                 RevokeCertificate { party, code: pick(&ReasonCode::ALL, self.c), reason: "lost".into() }
                     .into()
             }
             15 => RaiseLevel { to: Level::NEWEST }.into(),
-            13 => RecordCollection {
+            13 => RecordDebugCollection {
                 node: NodeId(u64::from(self.b % 4)),
                 reason: "r".repeat(usize::from(self.c % 2)),
             }
             .into(),
-            _ => RecordRead {
+            _ => RecordSecretRead {
                 credential: chosen(&CREDENTIALS, self.b),
                 version: u32::from(self.c % 3),
                 reader: (state.level() >= Level::THIRD).then(|| chosen(&CONSUMERS, self.c / 3)),
@@ -157,7 +157,7 @@ impl Move {
 
     fn remote_worker(&self, state: &State, name: TokenName) -> Command {
         use crate::{
-            access::token::Terms,
+            access::token::TokenTerms,
             command::{EnrollWorker, ReportWorkers},
         };
         let network = chosen(&["dmz", "office"], self.c / 4);
@@ -165,7 +165,7 @@ impl Move {
             0 => IssueToken {
                 role: Role::Worker,
                 expires: Some(state.now().plus(Span::hours(20))),
-                terms: Terms::Invitation { network },
+                terms: TokenTerms::Invitation { network },
                 ..IssueToken::admin(name, "one".into(), [3; 32])
             }
             .into(),

@@ -1,0 +1,126 @@
+//! `revolve target test`: runs the provider conformance suite against a target, locally and without a cluster.
+
+use std::{path::PathBuf, sync::Arc, time::Duration};
+
+use api::v1::resource::Kind as Wire;
+use clap::builder::NonEmptyStringValueParser;
+use model::{
+    command::PutTarget,
+    resource::{credential::Strategy, target::Target},
+};
+use provider_conformance::{CheckReport, CheckVerdict, ConformanceSuite};
+use provider_sdk::{Material, NodeSettings, secret::PASSWORD};
+use secrecy::SecretString;
+use workers::RealTools;
+
+use crate::app::App;
+use crate::confirm::confirm;
+use crate::exit::CommandError;
+use crate::exit::CommandResult;
+use crate::exit::ExitKind;
+use crate::resource::source;
+use crate::show::target_test::ConformanceRow;
+
+/// Timeout of one step, as in a schedule's policy.
+const STEP_TIMEOUT: Duration = Duration::from_secs(30);
+
+#[derive(Debug, clap::Args)]
+pub struct TargetTestArgs {
+    /// YAML file that declares only the target
+    #[arg(short = 'f', long, value_name = "FILE")]
+    file: PathBuf,
+    /// A test account, left without a working login; give two to test alternating users
+    #[arg(long = "account", value_name = "ACCOUNT", required = true, value_parser = NonEmptyStringValueParser::new())]
+    accounts: Vec<String>,
+    /// Directory with the executables for targets of kind `exec`
+    #[arg(long, value_name = "DIR")]
+    exec_folder: Option<PathBuf>,
+    /// Skip confirmation
+    #[arg(long)]
+    yes: bool,
+}
+
+pub async fn run(app: &App, args: TargetTestArgs) -> CommandResult {
+    let (target, access) = load_target(&args.file)?;
+    let kind = provider_sdk::target::find_target_kind(&target.provider);
+    let kind =
+        kind.map_err(|error| CommandError::refused(error.to_string(), "see `revolve target kinds`"))?;
+    let hint = format!("see `revolve target explain {}`", target.provider);
+    kind.check(&target).map_err(|error| CommandError::refused(error.to_string(), hint.clone()))?;
+    let strategy = choose_strategy(kind, &target, args.accounts)?;
+    let question = format!(
+        "rotating and then disabling the logins of `{}` at target `{}`",
+        strategy.usernames().join("` and `"),
+        target.name
+    );
+    confirm(&app.output, args.yes, &question, target.name.as_str())?;
+    let suite = ConformanceSuite {
+        target,
+        access,
+        strategy,
+        tools: Arc::new(RealTools {
+            node: NodeSettings { exec_folder: args.exec_folder, ..NodeSettings::default() },
+        }),
+        application: None,
+        outage: None,
+        step_timeout: STEP_TIMEOUT,
+    };
+    let mut written = Ok(());
+    let findings = suite
+        .run(&mut |finding| {
+            if written.is_ok() {
+                written = app.output.print_stream_item(&ConformanceRow(finding));
+            }
+        })
+        .await;
+    written?;
+    let failed = |finding: &CheckReport| matches!(finding.verdict, CheckVerdict::Failed(_));
+    Ok(if findings.iter().any(failed) { ExitKind::Attention } else { ExitKind::Done })
+}
+
+/// Loads the file's only target and the secrets that it refers to.
+fn load_target(file: &PathBuf) -> Result<(Target, Option<Material>), CommandError> {
+    let declared = source::read_all(std::slice::from_ref(file))?;
+    let one = <[_; 1]>::try_from(declared).ok().and_then(|[one]| one.resource.kind);
+    let Some(Wire::Target(mut wire)) = one else {
+        let message = format!("`{}` must declare exactly one target and nothing else", file.display());
+        return Err(CommandError::usage(
+            message,
+            "move the other resources, such as credentials, to another file",
+        ));
+    };
+    let mut secrets: Vec<(String, SecretString)> =
+        std::mem::take(&mut wire.access).into_iter().map(|(name, secret)| (name, secret.into())).collect();
+    let password = std::mem::take(&mut wire.admin_password);
+    if !password.is_empty() {
+        secrets.push((PASSWORD.to_owned(), password.into()));
+    }
+    let access = (!secrets.is_empty()).then(|| Material::new(secrets));
+    let put = PutTarget::try_from(wire).map_err(|error| CommandError::refused(error.to_string(), ""))?;
+    Ok((put, access))
+}
+
+/// Chooses alternating users for two accounts. For one account, prefers overlapping values if the target supports them.
+fn choose_strategy(
+    kind: &dyn provider_sdk::target::TargetKind,
+    target: &Target,
+    accounts: Vec<String>,
+) -> Result<Strategy, CommandError> {
+    let candidates = match <[String; 2]>::try_from(accounts) {
+        Ok(usernames) => vec![Strategy::AlternatingUsers { usernames }],
+        Err(accounts) => match <[String; 1]>::try_from(accounts) {
+            Ok([username]) => {
+                vec![Strategy::Overlapping { username: username.clone() }, Strategy::SingleUser { username }]
+            }
+            Err(_) => return Err(CommandError::usage("at most two accounts are allowed", "")),
+        },
+    };
+    let mut last_reason = String::new();
+    for strategy in candidates {
+        match kind.check_strategy(target, &strategy) {
+            Ok(()) => return Ok(strategy),
+            Err(reason) => last_reason = reason.to_string(),
+        }
+    }
+    Err(CommandError::refused(last_reason, ""))
+}

@@ -1,0 +1,489 @@
+//! The script of `revolve dev`. Each printed line is an observed event with its time.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use anyhow::{Context, anyhow, bail};
+use api::v1::{self, resource::Kind};
+use client::Client;
+use provider_sdk::http::OutboundHttpClient;
+use tokio::sync::mpsc;
+
+use super::consumer;
+use super::consumer::ConsumerAction;
+use super::gate;
+use super::gate::DemoGate;
+use super::lease;
+use super::nodes::DevCluster;
+use super::print_line;
+use super::target::ADMIN;
+use super::target::DemoSession;
+use super::target::DemoTarget;
+use crate::dev::pending_work;
+use crate::{app, dashboard};
+
+pub const CREDENTIAL: &str = "demo";
+const CONSUMER: &str = "demo-app";
+const USERNAME: &str = "app";
+/// Polling interval during a rotation.
+const ROTATION_POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// Polling interval between rotations.
+const IDLE_POLL_INTERVAL: Duration = Duration::from_millis(500);
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(60);
+const DAY_MS: u64 = 86_400_000;
+
+pub struct DemoScript {
+    nodes: Option<DevCluster>,
+    target: DemoTarget,
+    gate: Option<DemoGate>,
+    is_persistent: bool,
+    printed_rotations: BTreeSet<String>,
+    /// The consumer's actions, buffered so that they print in order.
+    received_actions: BTreeSet<ConsumerAction>,
+    leader: u64,
+}
+
+impl DemoScript {
+    /// `kept` is whether the nodes' state persists after the run.
+    pub const fn new(nodes: DevCluster, target: DemoTarget, kept: bool) -> Self {
+        Self {
+            nodes: Some(nodes),
+            target,
+            gate: None,
+            is_persistent: kept,
+            printed_rotations: BTreeSet::new(),
+            received_actions: BTreeSet::new(),
+            leader: 0,
+        }
+    }
+
+    /// Runs the demo forever.
+    pub async fn run(&mut self, with_gate: bool) -> anyhow::Result<()> {
+        let admin = self.nodes().admin_client()?;
+        self.print_title()?;
+        self.leader =
+            self.nodes.as_mut().context("the nodes run until the demo ends")?.wait_for_leader(&admin).await?;
+        self.print_event(&format!(
+            "cluster formed    {}, leader node-{}",
+            nodes_text(self.nodes().count()),
+            self.leader
+        ))?;
+        if self.is_persistent {
+            gate::remove_previous_gate(&admin).await?;
+        }
+        self.declare_resources(&admin).await?;
+
+        let (sender, mut actions) = mpsc::channel(64);
+        let token = issue_consumer_token(&admin, CONSUMER).await?;
+        let follower = tokio::spawn(consumer::run(self.nodes().client(token)?, self.target.port(), sender));
+        let first = self.ensure_first_version(&admin, &mut actions).await?;
+        self.show_rotation(&admin, &mut actions, first).await?;
+        let line = |text: &str| self.print_event(text);
+        lease::run_lease_demo(&admin, self.target.port(), CONSUMER, CREDENTIAL, line).await?;
+        pending_work::set_up(self.nodes(), &admin).await?;
+        self.print_event(
+            "waits for you     demo-reports sleeps while its login rotates, and sam asks for access",
+        )?;
+        if with_gate {
+            self.gate = Some(DemoGate::start(self.nodes(), &admin, self.target.port()).await?);
+            self.print_event("gate opened       takes a fixed password, and puts in the one that rotates")?;
+        }
+        self.print_next_commands(&self.sign_in_link().await?)?;
+        let result = self.watch_cluster(&admin, &mut actions).await;
+        follower.abort();
+        result
+    }
+
+    pub async fn stop(&mut self) {
+        if let Some(gate) = self.gate.take() {
+            gate.stop().await;
+        }
+        if let Some(nodes) = self.nodes.take() {
+            nodes.stop().await;
+        }
+    }
+
+    fn nodes(&self) -> &DevCluster {
+        self.nodes.as_ref().expect("the nodes run until the demo ends")
+    }
+
+    fn print_title(&self) -> anyhow::Result<()> {
+        let data = if self.is_persistent { "kept" } else { "temporary, use --data DIR to keep it" };
+        let version = env!("CARGO_PKG_VERSION");
+        print_line(&format!("revolve {version} dev    data: {data}    NOT for production"))
+    }
+
+    /// Declares the demo resources. The target's port and admin password are new in every run.
+    async fn declare_resources(&self, admin: &Client) -> anyhow::Result<()> {
+        let existing = admin.get_secret(v1::GetSecretRequest { credential: CREDENTIAL.into() }).await;
+        if let Ok(secret) = existing {
+            self.target.restore_login(&secret.username, &secret.password.into());
+        }
+        let resources = demo_resources(self.target.port(), self.target.admin_password());
+        let resources = resources
+            .into_iter()
+            .map(|kind| v1::Resource { kind: Some(kind), ..Default::default() })
+            .collect();
+        admin
+            .apply_resources(v1::ApplyRequest { resources, ..Default::default() })
+            .await
+            .context("cannot declare the demo")?;
+        let reason = "the demo target of the last run has ended".to_owned();
+        match admin.forget_old_servers(v1::ForgetOldServersRequest { name: "demo".into(), reason }).await {
+            Ok(_) => {}
+            // Below feature level 4 no old server is remembered.
+            Err(client::Error::Refused(refused)) if refused.code == "unsupported" => {}
+            Err(error) => return Err(error).context("failed to remove the previous run's demo target"),
+        }
+        self.print_event(
+            "declared          target demo, credential demo (rotates every minute), consumer demo-app",
+        )?;
+        Ok(())
+    }
+
+    /// Ensures that a version is active, as it would be in a real system, and returns it.
+    async fn ensure_first_version(
+        &mut self,
+        admin: &Client,
+        actions: &mut mpsc::Receiver<ConsumerAction>,
+    ) -> anyhow::Result<u32> {
+        if let Some(current) = current_version(admin).await? {
+            return Ok(current);
+        }
+        let rotation = self.trigger_rotation(admin).await?;
+        self.wait_until_settled(admin, &rotation, actions, false).await?;
+        let first = current_version(admin).await?.context("the first version was not published")?;
+        self.print_when_switched(actions, first).await?;
+        Ok(first)
+    }
+
+    /// Prints one rotation stage by stage, and checks that a session on the old version is cut.
+    async fn show_rotation(
+        &mut self,
+        admin: &Client,
+        actions: &mut mpsc::Receiver<ConsumerAction>,
+        from: u32,
+    ) -> anyhow::Result<()> {
+        let secret = admin.get_secret(v1::GetSecretRequest { credential: CREDENTIAL.into() }).await?;
+        let session =
+            DemoSession::open(self.target.port(), &secret.username, &secret.password.into()).await?;
+        self.print_event(&format!("session opened    with v{from} at the demo target; it must be cut"))?;
+        let cut = tokio::spawn(session.wait_until_closed());
+        let rotation = self.trigger_rotation(admin).await?;
+        self.wait_until_settled(admin, &rotation, actions, true).await?;
+        cut.await.context("failed to wait for the old version's session to close")?;
+        self.print_event(&format!(
+            "session ended     the one opened with v{from}: seen from the application's side"
+        ))?;
+        self.print_when_revocation_acknowledged(actions, from).await
+    }
+
+    async fn trigger_rotation(&self, admin: &Client) -> anyhow::Result<String> {
+        match admin.trigger_schedule(v1::TriggerScheduleRequest { name: CREDENTIAL.into() }).await {
+            Ok(started) => Ok(started.rotation),
+            // The schedule has just fired on its own, so use that rotation.
+            Err(client::Error::Refused(refused)) if refused.code == "rotation_in_flight" => {
+                let open = v1::ListRotationsRequest {
+                    credential: CREDENTIAL.into(),
+                    open_only: true,
+                    limit: 1,
+                    ..Default::default()
+                };
+                let open = admin.rotations(open).await?.rotations;
+                open.into_iter().next().map(|rotation| rotation.id).context("no rotation is in progress")
+            }
+            Err(error) => Err(error).context("cannot start a rotation"),
+        }
+    }
+
+    /// Waits for a rotation to settle. With `print_stages`, prints each stage.
+    async fn wait_until_settled(
+        &mut self,
+        admin: &Client,
+        id: &str,
+        actions: &mut mpsc::Receiver<ConsumerAction>,
+        print_stages: bool,
+    ) -> anyhow::Result<()> {
+        let deadline = tokio::time::Instant::now() + SETTLE_TIMEOUT;
+        let (mut seen_entries, mut has_moved) = (0, false);
+        loop {
+            let request = v1::GetRotationRequest { id: id.to_owned() };
+            if let Ok(response) = admin.get_rotation(request).await
+                && let Some(rotation) = response.rotation
+            {
+                for entry in rotation.history.iter().skip(seen_entries).filter(|_| print_stages) {
+                    if entry.stage == "drain" && !std::mem::replace(&mut has_moved, true) {
+                        self.print_when_switched(actions, rotation.to_version).await?;
+                    }
+                    if let Some(text) = stage_text(&rotation, entry) {
+                        self.print_event(&text)?;
+                    }
+                }
+                seen_entries = rotation.history.len();
+                match rotation.stage.as_str() {
+                    "settled" => {
+                        self.printed_rotations.insert(rotation.id);
+                        return Ok(());
+                    }
+                    "aborted" | "quarantined" => bail!("{id} is {}: {}", rotation.stage, rotation.failure),
+                    _ => {}
+                }
+            }
+            if tokio::time::Instant::now() > deadline {
+                bail!("{id} has not settled after {} s; run with --log to see why", SETTLE_TIMEOUT.as_secs());
+            }
+            tokio::time::sleep(ROTATION_POLL_INTERVAL).await;
+        }
+    }
+
+    async fn print_when_switched(
+        &mut self,
+        actions: &mut mpsc::Receiver<ConsumerAction>,
+        version: u32,
+    ) -> anyhow::Result<()> {
+        self.wait_for_action(actions, ConsumerAction::Moved { version }).await?;
+        self.print_event(&format!("{CONSUMER:<17} {}", ConsumerAction::Moved { version }))
+    }
+
+    async fn print_when_revocation_acknowledged(
+        &mut self,
+        actions: &mut mpsc::Receiver<ConsumerAction>,
+        version: u32,
+    ) -> anyhow::Result<()> {
+        self.wait_for_action(actions, ConsumerAction::Dropped { version }).await?;
+        self.print_event(&format!("{CONSUMER:<17} {}", ConsumerAction::Dropped { version }))
+    }
+
+    /// Waits until the consumer reports `expected`, unless it already has.
+    async fn wait_for_action(
+        &mut self,
+        actions: &mut mpsc::Receiver<ConsumerAction>,
+        expected: ConsumerAction,
+    ) -> anyhow::Result<()> {
+        let deadline = tokio::time::Instant::now() + SETTLE_TIMEOUT;
+        while !self.received_actions.contains(&expected) {
+            match tokio::time::timeout_at(deadline, actions.recv()).await {
+                Ok(Some(failed @ ConsumerAction::Failed(_))) => {
+                    self.print_event(&format!("{CONSUMER:<17} {failed}"))?
+                }
+                Ok(Some(action)) => drop(self.received_actions.insert(action)),
+                Ok(None) | Err(_) => bail!("{CONSUMER} did not report {expected:?}"),
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns a one-time sign-in link for the dashboard.
+    async fn sign_in_link(&self) -> anyhow::Result<String> {
+        let http = OutboundHttpClient::new(None, SETTLE_TIMEOUT).map_err(|fault| anyhow!("{fault}"))?;
+        let addresses = self.nodes().addresses();
+        let first = addresses.split(',').next().unwrap_or_default();
+        Ok(dashboard::request_sign_in_link(&http, first, &self.nodes().admin_token()?).await?)
+    }
+
+    fn print_next_commands(&self, link: &str) -> anyhow::Result<()> {
+        let (addresses, token) = (self.nodes().addresses(), self.nodes().token_file());
+        print_line("")?;
+        print_line("Open this in a browser. It works once; `revolve ui` gives another:")?;
+        print_line(&format!("  {link}"))?;
+        print_line("")?;
+        print_line(&format!("  address     {addresses}"))?;
+        print_line(&format!("  token file  {}", token.display()))?;
+        print_line("")?;
+        print_line("Try, in another terminal:")?;
+        print_line(&format!("  export REVOLVE_ADDR={addresses} REVOLVE_TOKEN_FILE={}", token.display()))?;
+        print_line("  revolve status")?;
+        print_line("  revolve schedule trigger demo --wait")?;
+        print_line(
+            "  revolve revocation create credential demo --reason-code key-compromise --reason test --yes --wait=acked",
+        )?;
+        match &self.gate {
+            Some(gate) => print_line(&gate.example_commands())?,
+            None => print_line(
+                "Start with --gate to try a gate, which lets a caller use the login without having it.",
+            )?,
+        }
+        // If one node is already dead, killing another could lose the majority.
+        let alive = (1..).take(self.nodes().count()).filter(|id| self.nodes().pid(*id).is_some()).count();
+        if alive > 1 && alive == self.nodes().count() {
+            self.print_kill_hint()?;
+        }
+        print_line("")
+    }
+
+    fn print_kill_hint(&self) -> anyhow::Result<()> {
+        if let Some(pid) = self.nodes().pid(self.leader) {
+            print_line(&format!(
+                "Kill the leader and see a rotation finish exactly once:\n  revolve schedule trigger demo && kill -9 {pid}",
+            ))?;
+        }
+        Ok(())
+    }
+
+    /// Prints a line for each finished rotation and each leader change.
+    async fn watch_cluster(
+        &mut self,
+        admin: &Client,
+        actions: &mut mpsc::Receiver<ConsumerAction>,
+    ) -> anyhow::Result<()> {
+        loop {
+            while let Ok(action) = actions.try_recv() {
+                self.print_event(&format!("{CONSUMER:<17} {action}"))?;
+            }
+            if let Some(gate) = &mut self.gate {
+                gate.check().await?;
+            }
+            let recent = v1::ListRotationsRequest {
+                credential: CREDENTIAL.into(),
+                open_only: false,
+                limit: 5,
+                ..Default::default()
+            };
+            if let Ok(response) = admin.rotations(recent).await {
+                for rotation in response.rotations.iter().rev() {
+                    let ended = rotation.ended_ms > 0 || rotation.stage == "quarantined";
+                    if ended && self.printed_rotations.insert(rotation.id.clone()) {
+                        self.print_event(&outcome_text(rotation))?;
+                    }
+                }
+            }
+            if let Ok(cluster) = admin.get_cluster(v1::GetClusterRequest {}).await
+                && cluster.leader != 0
+                && cluster.leader != self.leader
+            {
+                self.leader = cluster.leader;
+                self.print_event(&format!(
+                    "new leader        node-{} in term {}",
+                    cluster.leader, cluster.term
+                ))?;
+                self.print_kill_hint()?;
+            }
+            tokio::time::sleep(IDLE_POLL_INTERVAL).await;
+        }
+    }
+
+    fn print_event(&self, text: &str) -> anyhow::Result<()> {
+        print_line(&format!("{}  {text}", clock_time()))
+    }
+}
+
+pub async fn issue_consumer_token(admin: &Client, consumer: &str) -> anyhow::Result<secrecy::SecretString> {
+    let tokens = admin.tokens(v1::ListTokensRequest::default()).await?.tokens;
+    let name = format!("{consumer}-{}", tokens.len() + 1);
+    let request = v1::IssueTokenRequest {
+        name,
+        role: "consumer".into(),
+        consumer: consumer.into(),
+        ttl_ms: DAY_MS,
+        ..Default::default()
+    };
+    Ok(admin.create_token(request).await.context("cannot issue the consumer's token")?.token.into())
+}
+
+/// The time of day in UTC, to tenths of a second.
+fn clock_time() -> String {
+    let text = app::now().to_string();
+    text.get(11..21).unwrap_or(&text).to_owned()
+}
+
+fn nodes_text(count: usize) -> String {
+    if count == 1 { "1 node".into() } else { format!("{count} nodes") }
+}
+
+async fn current_version(admin: &Client) -> anyhow::Result<Option<u32>> {
+    let kind = v1::ResourceKind::Credential.into();
+    let response = admin.resource(v1::GetResourceRequest { kind, name: CREDENTIAL.into() }).await?;
+    match response.resource.and_then(|resource| resource.kind) {
+        Some(Kind::Credential(credential)) => {
+            Ok(Some(credential.current_version).filter(|version| *version > 0))
+        }
+        _ => bail!("credential {CREDENTIAL} is gone"),
+    }
+}
+
+/// Describes an entry of a rotation's history. Returns `None` for entries that are not worth printing.
+fn stage_text(rotation: &v1::Rotation, entry: &v1::Passage) -> Option<String> {
+    let (from, to) = (rotation.from_version, rotation.to_version);
+    let done = entry.note.strip_prefix("done: ");
+    match (entry.stage.as_str(), done) {
+        ("prepare", None) => Some(format!("candidate sealed  v{to}, committed before the target is touched")),
+        ("install", Some(_)) => Some(format!("installed         v{to} at the demo target")),
+        ("verify", Some(_)) => Some(format!("verified          v{to} logs in")),
+        ("publish", Some(_)) => {
+            Some(format!("rotated           v{from} → v{to}, credential-rotated sent to consumers"))
+        }
+        ("drain", None) => Some(format!("drained           {}", entry.note)),
+        ("retire", Some(_)) => Some(format!("retired           v{from} at the demo target")),
+        ("sever", Some(note)) => Some(format!("severed           {note}")),
+        ("prove-refused", Some(note)) if note.contains(": not reached") => {
+            Some(format!("not yet proven    {note}"))
+        }
+        ("prove-refused", Some(_)) => {
+            Some(format!("proven refused    a login with v{from} was refused (probe)"))
+        }
+        _ => None,
+    }
+}
+
+fn outcome_text(rotation: &v1::Rotation) -> String {
+    let took = rotation.ended_ms.saturating_sub(rotation.started_ms);
+    let versions = format!("v{} → v{}", rotation.from_version, rotation.to_version);
+    match rotation.stage.as_str() {
+        "settled" => format!("{:<17} {versions} settled in {took} ms ({})", rotation.id, rotation.cause),
+        stage => format!("{:<17} {versions} {stage}: {}", rotation.id, rotation.failure),
+    }
+}
+
+fn demo_resources(port: u16, admin_password: String) -> Vec<Kind> {
+    let review_by_ms = app::now().0 + 365 * DAY_MS;
+    let params =
+        [("host", "127.0.0.1".to_owned()), ("port", port.to_string()), ("admin_user", ADMIN.to_owned())];
+    vec![
+        Kind::Identity(v1::Identity {
+            name: "demo-app".into(),
+            owner: "you".into(),
+            purpose: "show a rotation".into(),
+            workload: "demo-app".into(),
+            environment: "dev".into(),
+            review_by_ms,
+            ..Default::default()
+        }),
+        Kind::Target(v1::Target {
+            name: "demo".into(),
+            provider: "demo".into(),
+            params: params.into_iter().map(|(key, value)| (key.to_owned(), value)).collect(),
+            admin_password,
+            break_glass_roles: vec!["readonly".into()],
+            ..Default::default()
+        }),
+        Kind::Credential(v1::Credential {
+            name: CREDENTIAL.into(),
+            identity: "demo-app".into(),
+            target: "demo".into(),
+            strategy: "overlapping".into(),
+            usernames: vec![USERNAME.into()],
+            ..Default::default()
+        }),
+        Kind::Consumer(v1::Consumer {
+            name: CONSUMER.into(),
+            owner: "you".into(),
+            subscription: Some(v1::Subscription {
+                credentials: vec![CREDENTIAL.into()],
+                ..Default::default()
+            }),
+            required: true,
+            ..Default::default()
+        }),
+        Kind::Schedule(v1::Schedule {
+            name: CREDENTIAL.into(),
+            credential: CREDENTIAL.into(),
+            timing: Some(v1::Timing { every_ms: 60_000, ..Default::default() }),
+            policy: Some(v1::RotationPolicy {
+                overlap_max_ms: 30_000,
+                on_overlap_end: "retire".into(),
+                step_timeout_ms: 5_000,
+                ..Default::default()
+            }),
+            ..Default::default()
+        }),
+    ]
+}

@@ -1,0 +1,91 @@
+//! Exchanges a workload's own token (its proof) for a cluster token (RFC 8693).
+
+use std::{
+    convert::Infallible,
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use client::{Client, Options, v1::RenewTokenRequest};
+use secrecy::{ExposeSecret as _, SecretString};
+use tokio::sync::Mutex;
+
+use crate::{app::App, exit::CommandError, oauth};
+
+/// The token is valid for ten minutes, and is renewed in the last third of that time.
+const RENEWAL_INTERVAL: Duration = Duration::from_secs(7 * 60);
+const TOKEN_EXCHANGE_GRANT: &str = "urn:ietf:params:oauth:grant-type:token-exchange";
+const CLIENT_CREDENTIALS_GRANT: &str = "client_credentials";
+const MANUAL_HINT: &str = "see `revolve help leases`";
+const EXPLAIN_HINT: &str = "an operator can diagnose the mismatch with `revolve identity explain FILE`; see `revolve help pipelines`";
+const JWT_TOKEN_TYPE: &str = "urn:ietf:params:oauth:token-type:jwt";
+
+/// Creates clients that use either the configured token or one obtained by exchange.
+pub struct ClientFactory<'a> {
+    pub app: &'a App,
+    proof: Option<PathBuf>,
+    /// Selects the identity when the proof or certificate matches several.
+    identity: Option<String>,
+    /// Uses the exchanged token, which can be renewed after the proof expires.
+    client: Mutex<Option<Client>>,
+}
+
+impl<'a> ClientFactory<'a> {
+    pub fn new(app: &'a App, proof: Option<PathBuf>, identity: Option<String>) -> Self {
+        Self { app, proof, identity, client: Mutex::default() }
+    }
+
+    /// Returns a client. If there is neither a token nor a proof, it authenticates with the client certificate.
+    pub async fn client(&self) -> Result<Client, CommandError> {
+        let settings = &self.app.settings;
+        if self.proof.is_none() && (settings.token()?.is_some() || settings.client_certificate()?.is_none()) {
+            return self.app.client();
+        }
+        let mut cached = self.client.lock().await;
+        if let Some(client) = &*cached {
+            return Ok(client.clone());
+        }
+        let client = match &self.proof {
+            Some(path) => self.client_from_proof(path).await?,
+            None => {
+                let mut form = vec![("grant_type", CLIENT_CREDENTIALS_GRANT)];
+                form.extend(self.identity.as_deref().map(|name| ("client_id", name)));
+                self.client_with_token(oauth::request_token(self.app, &form, MANUAL_HINT).await?)?
+            }
+        };
+        Ok(cached.insert(client).clone())
+    }
+
+    /// Renews the exchanged token forever, and rereads the proof if the token expires.
+    pub async fn renew_forever(&self) -> Infallible {
+        loop {
+            tokio::time::sleep(RENEWAL_INTERVAL).await;
+            let cached = self.client.lock().await.clone();
+            if let Some(client) = cached
+                && let Err(error) = client.renew_token(RenewTokenRequest {}).await
+            {
+                tracing::warn!(%error, "failed to renew the token; the proof will be exchanged again");
+                *self.client.lock().await = None;
+            }
+        }
+    }
+
+    async fn client_from_proof(&self, path: &Path) -> Result<Client, CommandError> {
+        // The file's mode is not checked, because Kubernetes makes it readable by everyone in the pod.
+        let proof: SecretString = std::fs::read_to_string(path)
+            .map_err(|error| CommandError::failed(format!("cannot read `{}`: {error}", path.display()), ""))?
+            .into();
+        let mut form = vec![
+            ("grant_type", TOKEN_EXCHANGE_GRANT),
+            ("subject_token_type", JWT_TOKEN_TYPE),
+            ("subject_token", proof.expose_secret().trim()),
+        ];
+        form.extend(self.identity.as_deref().map(|name| ("audience", name)));
+        self.client_with_token(oauth::request_token(self.app, &form, EXPLAIN_HINT).await?)
+    }
+
+    fn client_with_token(&self, token: SecretString) -> Result<Client, CommandError> {
+        let options = self.app.client_options(&self.app.settings.addresses)?;
+        Ok(Client::connect(Options { token: Some(token), ..options })?)
+    }
+}

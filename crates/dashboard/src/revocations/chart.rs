@@ -1,0 +1,182 @@
+//! Draws the timeline of a revocation as SVG. Shapes have inline light-theme colours, so the downloaded file needs no
+//! style sheet. On the page, CSS classes override them.
+
+use api::document::Tone;
+use maud::{Markup, html};
+use model::time::{Span, Time};
+
+use super::report::{BarEnd, ChartBar, RevocationReport, sanitize_line};
+
+const WIDTH: u64 = 1_140;
+const MARGIN: u64 = 20;
+/// The x coordinates of the time axis. Names are drawn to its left and statuses to its right.
+const AXIS_LEFT: u64 = 240;
+const AXIS_RIGHT: u64 = 760;
+const ROW_HEIGHT: u64 = 26;
+/// The heights of the axis labels and of the title in the downloaded file.
+const AXIS_HEIGHT: u64 = 44;
+const TITLE_HEIGHT: u64 = 96;
+/// Possible intervals between axis ticks, in seconds. Longer axes use whole days.
+const TICK_INTERVALS_SECS: [u64; 14] =
+    [1, 2, 5, 10, 30, 60, 120, 300, 600, 1_800, 3_600, 7_200, 21_600, 43_200];
+const MAX_TICKS: u64 = 6;
+
+const TEXT_COLOUR: &str = "#1b2430";
+const FAINT_COLOUR: &str = "#526072";
+const GRID_COLOUR: &str = "#d5dbe3";
+const FONT: &str = "system-ui, sans-serif";
+
+/// Renders the chart for embedding in the page.
+pub(super) fn render_inline(report: &RevocationReport<'_>) -> Markup {
+    let (chart, height) = render_shapes(report);
+    html! {
+        svg.picture role="img" aria-label={ (report.title()) ". The tables below have the same facts." }
+            viewBox={ "0 0 " (WIDTH) " " (height) } font-size="13" { (chart) }
+    }
+}
+
+/// Renders the chart as a standalone SVG file.
+pub(super) fn render_svg_file(report: &RevocationReport<'_>) -> String {
+    let (chart, height) = render_shapes(report);
+    let height = TITLE_HEIGHT + height + ROW_HEIGHT;
+    let (_, colour, symbol) = tone_style(report.proof.tone);
+    let file = html! {
+        svg xmlns="http://www.w3.org/2000/svg" role="img" width=(WIDTH) height=(height)
+            viewBox={ "0 0 " (WIDTH) " " (height) } font-family=(FONT) font-size="13" {
+            title { (sanitize_line(&report.title())) }
+            rect width=(WIDTH) height=(height) fill="#ffffff" {}
+            text x=(MARGIN) y="36" font-size="20" font-weight="700" fill=(colour) {
+                (symbol) " " (truncate_text(&report.title(), 92))
+            }
+            text x=(MARGIN) y="60" fill=(FAINT_COLOUR) { (truncate_text(&report.subtitle(), 150)) }
+            text x=(MARGIN) y="80" fill=(TEXT_COLOUR) { (truncate_text(&report.revocation.reason, 150)) }
+            g transform={ "translate(0 " (TITLE_HEIGHT) ")" } { (chart) }
+            text x=(MARGIN) y=(height - 12) fill=(FAINT_COLOUR) { (report.footer()) }
+        }
+    };
+    file.into_string()
+}
+
+struct TimeAxis {
+    start: Time,
+    step: Span,
+    ticks: u64,
+}
+
+impl TimeAxis {
+    fn spanning(start: Time, end: Time) -> Self {
+        let seconds = end.since(start).0.div_ceil(1_000).max(1);
+        let step = TICK_INTERVALS_SECS.into_iter().find(|step| step * MAX_TICKS >= seconds);
+        let step = step.unwrap_or_else(|| seconds.div_ceil(MAX_TICKS).next_multiple_of(86_400));
+        Self { start, step: Span::seconds(step), ticks: seconds.div_ceil(step) }
+    }
+
+    fn x_of(&self, at: Time) -> u64 {
+        let length = self.step.0 * self.ticks;
+        AXIS_LEFT + at.since(self.start).0.min(length) * (AXIS_RIGHT - AXIS_LEFT) / length
+    }
+
+    /// Rounds the position of "now" up to 10 pixels, so that most live refreshes find no change.
+    fn x_of_now(&self, now: Time) -> u64 {
+        self.x_of(now).next_multiple_of(10)
+    }
+}
+
+/// Returns the chart's shapes and their total height.
+fn render_shapes(report: &RevocationReport<'_>) -> (Markup, u64) {
+    let groups = report.bar_groups();
+    let ends = || groups.iter().flat_map(|(_, bars, _)| bars).map(|bar| bar.end);
+    let now = ends().any(|end| end == BarEnd::Ongoing).then_some(report.now);
+    let open = report.receipts.iter().filter(|it| it.progress.is_outstanding() && it.consumer.required);
+    let deadline = open.map(|it| it.deadline).min();
+    let last = ends().filter_map(end_time).chain(now).chain(deadline).max().unwrap_or(report.revocation.at);
+    let axis = TimeAxis::spanning(report.revocation.at, last);
+
+    let (mut rows, mut refusals, mut y) = (Vec::new(), Vec::new(), AXIS_HEIGHT);
+    for (number, (heading, bars, more)) in groups.iter().enumerate() {
+        if bars.is_empty() && more.is_none() {
+            continue;
+        }
+        rows.push(
+            html! { text.ink x=(MARGIN) y=(y + 17) font-weight="700" fill=(TEXT_COLOUR) { (heading) } },
+        );
+        y += ROW_HEIGHT;
+        for it in bars {
+            rows.push(render_bar(it, &axis, report.now, y));
+            refusals.extend(end_time(it.end).filter(|_| number == 0).map(|at| (axis.x_of(at), y)));
+            y += ROW_HEIGHT;
+        }
+        if let Some(more) = more {
+            rows.push(html! { text.faint x=(MARGIN) y=(y + 17) fill=(FAINT_COLOUR) { (more) } });
+            y += ROW_HEIGHT;
+        }
+    }
+    let shapes = html! {
+        @for mark in 0..=axis.ticks {
+            @let since = Span(axis.step.0 * mark);
+            @let x = axis.x_of(axis.start.plus(since));
+            line.grid x1=(x) x2=(x) y1=(AXIS_HEIGHT) y2=(y) stroke=(GRID_COLOUR) {}
+            text.faint x=(x) y=(AXIS_HEIGHT - 6) text-anchor="middle" fill=(FAINT_COLOUR) {
+                @if mark == 0 { "revoked" } @else { "+" (since) }
+            }
+        }
+        @for (x, top) in &refusals {
+            line.good x1=(x) x2=(x) y1=(top) y2=(y) stroke=(tone_style(Tone::Good).1) stroke-width="2" {}
+        }
+        @for row in &rows { (row) }
+        @if let Some(at) = deadline { (render_marker(axis.x_of(at), y, 16, "deadline", Tone::Bad)) }
+        @if let Some(at) = now { (render_marker(axis.x_of_now(at), y, y + 16, "now", Tone::Plain)) }
+    };
+    (shapes, y + ROW_HEIGHT)
+}
+
+const fn end_time(end: BarEnd) -> Option<Time> {
+    match end {
+        BarEnd::At(at) => Some(at),
+        BarEnd::Ongoing | BarEnd::Unknown => None,
+    }
+}
+
+/// Draws one bar. A bar that has not ended yet is translucent.
+fn render_bar(data: &ChartBar, axis: &TimeAxis, now: Time, top: u64) -> Markup {
+    let (class, colour, symbol) = tone_style(data.tone);
+    let width = (end_time(data.end).map_or(axis.x_of_now(now), |at| axis.x_of(at)) - AXIS_LEFT).max(3);
+    html! {
+        g {
+            title { (sanitize_line(&data.name)) ": " (sanitize_line(&data.text)) }
+            text.ink x=(MARGIN) y=(top + 17) fill=(TEXT_COLOUR) { (truncate_text(&data.name, 28)) }
+            @if data.end != BarEnd::Unknown {
+                rect class=(class) x=(AXIS_LEFT) y=(top + 5) width=(width) height="16" rx="3" fill=(colour) stroke=(colour)
+                    fill-opacity=[(data.end == BarEnd::Ongoing).then_some("0.25")] {}
+            }
+            text class=(class) x=(AXIS_RIGHT + 16) y=(top + 17) fill=(colour) { (symbol) " " (truncate_text(&data.text, 50)) }
+        }
+    }
+}
+
+fn render_marker(x: u64, bottom: u64, label_y: u64, label: &str, tone: Tone) -> Markup {
+    let (class, colour, _) = tone_style(tone);
+    html! {
+        line class=(class) x1=(x) x2=(x) y1=(AXIS_HEIGHT) y2=(bottom) stroke=(colour) stroke-width="2" stroke-dasharray="4 3" {}
+        text class=(class) x=(x) y=(label_y) text-anchor="middle" fill=(colour) { (label) }
+    }
+}
+
+/// Returns the CSS class, colour and symbol for a tone.
+pub(super) const fn tone_style(tone: Tone) -> (&'static str, &'static str, &'static str) {
+    match tone {
+        Tone::Plain => ("faint", FAINT_COLOUR, "·"),
+        Tone::Good => ("good", "#17663a", "✓"),
+        Tone::Warn => ("warn", "#7d4e00", "!"),
+        Tone::Bad => ("bad", "#a81c1c", "✕"),
+    }
+}
+
+fn truncate_text(text: &str, max_chars: usize) -> String {
+    let text = sanitize_line(text);
+    if text.chars().count() <= max_chars {
+        text
+    } else {
+        text.chars().take(max_chars - 1).chain(['…']).collect()
+    }
+}

@@ -1,0 +1,133 @@
+//! Commits the acknowledgements and errors that a polling receiver sends for its tokens.
+
+use std::collections::BTreeMap;
+
+use model::{
+    caps,
+    command::{ChangeStream, ConsumerAck},
+    feed::receipt::Receipt,
+    name::ConsumerName,
+    resource::signals::{SignalsStream, StreamChange},
+};
+use node::error::CallError;
+use node::service::call::ApiCall;
+use node::service::feed::signals::SignalRecipient;
+use node::service::feed::signals::security_event_token::SecurityEventId;
+use workers::channel::set::SetError;
+
+use crate::signals::polled_tokens::PolledTokenStatus;
+use crate::signals::polled_tokens::PolledTokens;
+
+pub(crate) struct SignalsPollRequest {
+    pub(crate) max_events: Option<usize>,
+    pub(crate) return_immediately: bool,
+    /// The ids of acknowledged events.
+    pub(crate) acknowledged: Vec<String>,
+    /// The ids of rejected events, with reasons.
+    pub(crate) rejected: BTreeMap<String, SetError>,
+}
+
+/// A receiver's acknowledgements and errors, grouped by outcome.
+#[derive(Default)]
+struct PollOutcomes {
+    received: Vec<(u64, u64)>,
+    failed: Vec<((u64, u64), String)>,
+    verified: Vec<u64>,
+    /// The transient error for which a token must be sent again.
+    transient: Option<String>,
+}
+
+/// Ignores unknown and already acknowledged ids.
+pub(super) async fn commit_acknowledgements(
+    call: &ApiCall,
+    leases: &PolledTokens,
+    consumer: &ConsumerName,
+    stream: &SignalsStream,
+    request: &SignalsPollRequest,
+) -> Result<(), CallError> {
+    let state = call.local_state();
+    let Some(row) = state.consumers().get(consumer) else { return Ok(()) };
+    let to = SignalRecipient { state: &state, row, stream };
+    record_companion_results(leases, to, request);
+    let PollOutcomes { received, failed, verified, transient } = group_by_outcome(leases, to, request);
+    record_receipts(call, consumer, Receipt::Received, &received).await?;
+    for (range, detail) in failed {
+        tracing::warn!(%consumer, revision = range.1, why = detail, "a receiver rejected an event");
+        record_receipts(call, consumer, Receipt::Failed { detail }, &[range]).await?;
+    }
+    if !verified.is_empty() {
+        let change = StreamChange::Verified { numbers: verified };
+        call.propose(ChangeStream { consumer: consumer.clone(), stream: stream.id.clone(), change }).await?;
+    }
+    if let Some(detail) = transient.filter(|detail| *detail != row.undelivered) {
+        let receipt = Receipt::Undelivered { detail };
+        let answer = ConsumerAck { consumer: consumer.clone(), receipt, ranges: Vec::new() };
+        call.context.feed_batches.acknowledge(answer, String::new()).await?;
+    }
+    Ok(())
+}
+
+pub(super) async fn record_receipts(
+    call: &ApiCall,
+    consumer: &ConsumerName,
+    receipt: Receipt,
+    ranges: &[(u64, u64)],
+) -> Result<(), CallError> {
+    for ranges in ranges.chunks(caps::MAX_ACK_RANGES) {
+        let answer =
+            ConsumerAck { consumer: consumer.clone(), receipt: receipt.clone(), ranges: ranges.to_vec() };
+        call.context.feed_batches.acknowledge(answer, String::new()).await?;
+    }
+    Ok(())
+}
+
+/// Keeps the results for companion tokens in memory only, because the event's primary token is still unacknowledged.
+fn record_companion_results(leases: &PolledTokens, to: SignalRecipient<'_>, request: &SignalsPollRequest) {
+    let is_open = |jti: &&String| {
+        matches!(SecurityEventId::parse(jti, to), Some(SecurityEventId::Companion(revision))
+            if to.state.events().get(&revision).is_some() && !to.row.received.contains(revision))
+    };
+    let refused = request.rejected.iter().filter(|(_, error)| !error.is_transient()).map(|(jti, _)| jti);
+    leases.set(refused.filter(is_open).cloned().collect(), PolledTokenStatus::Rejected);
+    leases
+        .set(request.acknowledged.iter().filter(is_open).cloned().collect(), PolledTokenStatus::Acknowledged);
+}
+
+fn group_by_outcome(
+    leases: &PolledTokens,
+    to: SignalRecipient<'_>,
+    request: &SignalsPollRequest,
+) -> PollOutcomes {
+    let SignalRecipient { state, row, stream } = to;
+    let (mut sorted, pending_snapshot) =
+        (PollOutcomes::default(), row.needs_snapshot.then(|| to.subscription_digest()));
+    let acknowledged = request.acknowledged.iter().map(|jti| (jti, None));
+    for (jti, error) in acknowledged.chain(request.rejected.iter().map(|(jti, error)| (jti, Some(error)))) {
+        let (range, is_companion_acknowledged) = match SecurityEventId::parse(jti, to) {
+            Some(SecurityEventId::Verification(number)) if stream.verifications.contains_key(&number) => {
+                sorted.verified.push(number);
+                continue;
+            }
+            Some(SecurityEventId::Event(revision))
+                if revision <= row.delivered
+                    && !row.received.contains(revision)
+                    && state.events().get(&revision).is_none_or(|event| row.is_recipient_of(event)) =>
+            {
+                let companion = leases.get(&SecurityEventId::Companion(revision).jti(to));
+                ((revision, revision), companion == Some(PolledTokenStatus::Acknowledged))
+            }
+            Some(SecurityEventId::Snapshot { revision, coverage, .. })
+                if pending_snapshot == Some(coverage) && revision <= row.delivered =>
+            {
+                ((0, revision), false)
+            }
+            Some(_) | None => continue,
+        };
+        match error {
+            Some(error) if error.is_transient() => sorted.transient = Some(error.text()),
+            Some(error) if !is_companion_acknowledged => sorted.failed.push((range, error.text())),
+            Some(_) | None => sorted.received.push(range),
+        }
+    }
+    sorted
+}

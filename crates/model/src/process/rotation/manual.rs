@@ -1,0 +1,111 @@
+//! Manual rotation steps: a person changes the target and confirms it.
+
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    State,
+    access::scope::ChangeScope,
+    apply::{Apply, check, refuse},
+    level::Level,
+    name::RotationId,
+    outcome::{CommandEffect, CommandOutcome},
+    process::{
+        attempt::{Job, Step, StepOutcome},
+        rotation::Rotation,
+    },
+    refusal::Code,
+    sealed::Ciphertext,
+    time::{Span, Time},
+};
+
+/// Confirms that a person has performed the step that a rotation waits for.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ConfirmStep {
+    pub id: RotationId,
+    /// Evidence of the change, such as a ticket.
+    pub evidence: String,
+    /// The new value's identifier at the target, if a value was created.
+    pub principal: String,
+    /// The new value, if one was created.
+    pub sealed: Option<Ciphertext>,
+}
+
+impl Apply for ConfirmStep {
+    const SINCE: Level = Level(2);
+
+    fn object(&self) -> String {
+        format!("rotation/{}", self.id)
+    }
+
+    fn detail(&self) -> String {
+        self.evidence.clone()
+    }
+
+    fn scopes<'a>(&'a self, state: &'a State) -> Vec<ChangeScope<'a>> {
+        state.scopes_of_rotation(self.id)
+    }
+
+    /// One confirmation covers all steps up to the next manual change: installing includes verifying, and retiring
+    /// includes checking that the login is refused.
+    fn apply(&self, state: &mut State, actor: &str) -> CommandOutcome {
+        check::required_text("evidence", &self.evidence, Code::TextRequired)?;
+        let rotation = state.open_rotation(self.id)?;
+        let job = Job::Rotation(self.id);
+        let Some(step) = state.pending_manual_step(job) else {
+            let (id, stage) = (self.id, rotation.stage.as_str());
+            let message =
+                format!("{id} is in `{stage}` and waits for no person: see `revolve rotation get {id}`");
+            return refuse(Code::InvalidRequest, message);
+        };
+        if !step.is_check_only() {
+            state.check_restore_confirmed(step.as_str())?;
+        }
+        state.check_data_key_usable(self.sealed.as_ref())?;
+        let note = format!("{actor} says so: {}", self.evidence);
+        let mut outcome = match (step, &self.sealed) {
+            (Step::Install, Some(sealed)) => {
+                check::required_text("principal", &self.principal, Code::TextRequired)?;
+                StepOutcome::Issued { principal: self.principal.clone(), sealed: sealed.clone() }
+            }
+            (Step::Install, None) => {
+                return refuse(
+                    Code::InvalidRequest,
+                    format!("{} waits for the new value itself: hand it over with `--secret-file`", self.id),
+                );
+            }
+            (_, Some(_)) => {
+                return refuse(
+                    Code::InvalidRequest,
+                    format!("{} waits for the end of an old value, and takes no new one", self.id),
+                );
+            }
+            (_, None) => StepOutcome::Done { note: note.clone() },
+        };
+        loop {
+            state.finish_rotation_step(self.id, &outcome)?;
+            match state.pending_manual_step(job) {
+                Some(Step::Verify | Step::Sever | Step::ProveRefused) => {
+                    outcome = StepOutcome::Done { note: note.clone() };
+                }
+                Some(_) | None => return Ok(CommandEffect::Changed),
+            }
+        }
+    }
+}
+
+impl State {
+    /// The step that a person must perform before the job can continue.
+    #[must_use]
+    pub fn pending_manual_step(&self, job: Job) -> Option<Step> {
+        let step = self.job_process(job)?.step()?;
+        let is_manual = self.target_of_job(job).is_some_and(|target| target.is_manual());
+        (is_manual && !matches!(step, Step::Prepare | Step::Publish)).then_some(step)
+    }
+
+    /// The deadline of the manual step, if the target sets one.
+    #[must_use]
+    pub fn manual_step_deadline(&self, rotation: &Rotation) -> Option<Time> {
+        let days = self.target_of_job(Job::Rotation(rotation.id))?.params.get("days")?;
+        Some(rotation.stage_entered_at().plus(Span::days(days.parse().ok()?)))
+    }
+}

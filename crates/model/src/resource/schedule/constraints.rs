@@ -1,0 +1,148 @@
+//! Constraints that defer a due rotation: the schedule's window, freezes, and other rotations at the same target.
+
+use std::{collections::BTreeSet, fmt};
+
+use serde::{Deserialize, Serialize};
+
+use super::Schedule;
+use crate::{
+    State,
+    name::{CredentialName, FreezeName, TargetName},
+    resource::freeze::Freeze,
+    time::{Span, Time},
+    timing::{CachedTiming, TimingCache},
+};
+
+/// A rotation starts only while fewer than `at_once` at its target are running or started within the last `gap`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Stagger {
+    pub at_once: u32,
+    pub gap: Span,
+}
+
+/// Why a rotation starts later than it is due. If several reasons apply, the greatest by `Ord` is shown.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum DeferredBy {
+    Window,
+    Stagger,
+    Freeze(FreezeName),
+}
+
+impl fmt::Display for DeferredBy {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Window => f.write_str("its window"),
+            Self::Stagger => f.write_str("its stagger"),
+            Self::Freeze(name) => write!(f, "freeze `{name}`"),
+        }
+    }
+}
+
+/// The window and the freezes of one schedule.
+pub(super) struct StartConstraints<'a> {
+    window: Option<CachedTiming<'a>>,
+    freezes: Vec<&'a Freeze>,
+}
+
+impl<'a> StartConstraints<'a> {
+    /// The result is valid for times at or after `from`.
+    pub(super) fn new(state: &'a State, cache: &mut TimingCache<'a>, row: &'a Schedule, from: Time) -> Self {
+        let window = row.settings.window.as_ref().map(|window| cache.get(window));
+        Self { window, freezes: state.freezes_of(&row.credential, from) }
+    }
+
+    /// Returns the first time at or after `at` when a rotation may start, and the reason for any delay.
+    /// [`Time::MAX`] means never.
+    pub(super) fn earliest_start(&self, mut at: Time) -> (Time, Option<DeferredBy>) {
+        let mut by = None;
+        // Terminates because each iteration moves past the end of a freeze period.
+        loop {
+            let open = self.window.as_ref().map_or(at, |window| window.next_opening(at).unwrap_or(Time::MAX));
+            if open > at {
+                by = by.or(Some(DeferredBy::Window));
+            }
+            let frozen = self.freezes.iter().find_map(|freeze| {
+                let period = freeze.periods.iter().find(|it| it.start <= open && open < it.end)?;
+                Some((&freeze.name, period.end))
+            });
+            let Some((name, end)) = frozen else { return (open, by) };
+            (at, by) = (end, Some(DeferredBy::Freeze(name.clone())));
+        }
+    }
+}
+
+/// The start times of the recent rotations at one target, sorted.
+#[derive(Default)]
+pub(super) struct RecentStarts(Vec<Time>);
+
+impl RecentStarts {
+    /// Collects the start times that can still defer one of `schedules`. A rotation that has been running for longer
+    /// than the shortest gap counts as starting now.
+    pub(super) fn for_target(state: &State, target: &TargetName, schedules: &[&Schedule], now: Time) -> Self {
+        let gaps = || schedules.iter().filter_map(|row| Some(row.settings.stagger?.gap));
+        let (Some(shortest), Some(longest)) = (gaps().min(), gaps().max()) else { return Self::default() };
+        let mut starts = Vec::new();
+        for name in state.credentials_at(target) {
+            let open = state.credentials.get(name).and_then(|row| state.rotations.get(&row.rotation?));
+            starts.extend(open.map(|row| {
+                let is_running = row.stage.step().is_some() && row.deferred_until.is_none();
+                let is_slow = is_running && row.started.plus(shortest) <= now;
+                if is_slow { now } else { row.started }
+            }));
+            let ended =
+                state.index.ended_rotations_of(name).filter_map(|id| Some(state.rotations.get(&id)?.started));
+            starts.extend(ended.take_while(|started| started.plus(longest) > now));
+        }
+        starts.sort();
+        Self(starts)
+    }
+
+    pub(super) fn add(&mut self, at: Time) {
+        self.0.insert(self.0.partition_point(|other| *other <= at), at);
+    }
+
+    /// Returns the earliest time at which `stagger` allows another rotation.
+    pub(super) fn next_slot(&self, stagger: Stagger) -> Time {
+        let before = usize::try_from(stagger.at_once.saturating_sub(1)).unwrap_or(usize::MAX);
+        self.0.iter().nth_back(before).map_or(Time(0), |start| start.plus(stagger.gap))
+    }
+}
+
+impl State {
+    /// Whether a window, a stagger or a freeze may defer the schedule's rotations from `now` on.
+    #[must_use]
+    pub fn may_defer(&self, row: &Schedule, now: Time) -> bool {
+        row.settings.window.is_some()
+            || row.settings.stagger.is_some()
+            || !self.freezes_of(&row.credential, now).is_empty()
+    }
+
+    /// Returns the expected start of the schedule's next rotation, and the reason for any delay. A stagger counts only
+    /// once the rotation is due.
+    #[must_use]
+    pub fn next_start(&self, row: &Schedule, now: Time) -> Option<(Time, Option<DeferredBy>)> {
+        let fires_at = row.fires_at()?;
+        let gate = StartConstraints::new(self, &mut TimingCache::new(self.clock()), row, now);
+        match gate.earliest_start(fires_at.max(now)) {
+            (_, None) => Some((fires_at, row.active_deferral().map(|it| it.by.clone()))),
+            (Time::MAX, _) => None,
+            later => Some(later),
+        }
+    }
+
+    /// If the window or a freeze currently blocks a credential's rotation, returns until when and why.
+    pub(crate) fn rotation_blocked_until(&self, credential: &CredentialName) -> Option<(Time, DeferredBy)> {
+        let (schedule, now) = (self.schedule_of(credential)?, self.now());
+        let (opens, reason) = StartConstraints::new(self, &mut TimingCache::new(self.clock()), schedule, now)
+            .earliest_start(now);
+        Some((opens, reason?))
+    }
+
+    pub(super) fn schedules_at(&self, target: &TargetName) -> Vec<&Schedule> {
+        self.credentials_at(target).into_iter().filter_map(|name| self.schedule_of(name)).collect()
+    }
+
+    fn credentials_at(&self, target: &TargetName) -> BTreeSet<&CredentialName> {
+        self.index.credentials_at(target).collect()
+    }
+}

@@ -1,0 +1,61 @@
+//! Detects leases at unusual times or rates.
+
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    State, caps,
+    finding::Kind,
+    level::Level,
+    name::{IdentityName, TargetName},
+    table::Row,
+    time::{Span, Time},
+};
+
+/// The number of leases per minute of one identity.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LeaseRate {
+    /// The start of the current minute, and its number of leases so far.
+    present: (Time, u32),
+    /// The start of the busiest earlier minute, and its number of leases.
+    busiest: (Time, u32),
+}
+
+impl Row for LeaseRate {
+    type Key = IdentityName;
+    const TAG: u8 = 80;
+}
+
+impl State {
+    /// Counts a lease, and raises a finding if its time or the rate is unusual.
+    pub(crate) fn track_lease_rate(&mut self, identity: &IdentityName, target: &TargetName) {
+        if self.level() < Level::THIRD {
+            return;
+        }
+        let (now, object) = (self.now(), format!("identity/{identity}"));
+        let LeaseRate { mut present, mut busiest } = self.habits.get(identity).cloned().unwrap_or_default();
+        if now.since(present.0) >= Span::minutes(1) {
+            if present.1 >= busiest.1 || now.since(busiest.0) > caps::BASELINE_RETENTION {
+                busiest = present;
+            }
+            present = (now, 0);
+        }
+        present.1 = present.1.saturating_add(1);
+        self.habits.put(identity.clone(), LeaseRate { present, busiest });
+        let (count, usual) = (present.1, busiest.1);
+        if count == usual.saturating_mul(caps::UNUSUAL_FACTOR).max(caps::UNUSUAL_MIN_COUNT) {
+            let text = format!(
+                "identity `{identity}` had {count} leases within a minute; its busiest minute before had {usual}"
+            );
+            self.record_finding_at(target, Some(identity), Kind::UseUnusual, &object, text);
+        }
+        if self.is_off_hours(identity, now) {
+            let text = format!("identity `{identity}` had a lease at `{target}` outside its hours");
+            self.record_finding_at(target, Some(identity), Kind::UseOffHours, &object, text);
+        }
+    }
+
+    pub(crate) fn is_off_hours(&self, identity: &IdentityName, at: Time) -> bool {
+        let hours = self.identities.get(identity).and_then(|row| row.hours.as_ref());
+        hours.is_some_and(|hours| !hours.matches_minute(self.clock(), at))
+    }
+}

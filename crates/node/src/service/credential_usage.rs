@@ -1,0 +1,135 @@
+//! Once a day, the leader reads from each credential's target which rights its users have and which they used.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    convert::Infallible,
+    sync::Arc,
+    time::Duration,
+};
+
+use futures::{StreamExt as _, stream};
+use model::{
+    State,
+    command::RecordUsage,
+    level::Level,
+    name::{CredentialName, TargetName},
+    process::attempt::FailureClass,
+    resource::credential::{Credential, Strategy},
+    time::{Span, Time},
+    usage::{AccessSource, UsageCoverage, UsageMeasurement},
+};
+use provider_sdk::Fault;
+
+use super::context::ServiceContext;
+use crate::cooperative::run_blocking;
+use crate::reconcile::task;
+
+const MEASUREMENT_INTERVAL: Span = Span::days(1);
+const RETRY_INTERVAL: Span = Span::hours(1);
+const TIMEOUT: Duration = Duration::from_secs(20);
+/// The maximum number of credentials in one round. The rest follow in the next round.
+const MAX_CREDENTIALS_PER_ROUND: usize = 128;
+const MAX_CONCURRENT_TARGETS: usize = 4;
+
+pub async fn run(context: &ServiceContext) -> Infallible {
+    let mut not_before = BTreeMap::new();
+    loop {
+        tokio::time::sleep(context.limits.survey_interval).await;
+        if context.consensus.watch().borrow().is_leader {
+            measure_due_credentials(context, &mut not_before).await;
+        }
+    }
+}
+
+/// `not_before` holds the next attempt time of each credential, because some attempts leave no trace in the state.
+async fn measure_due_credentials(context: &ServiceContext, not_before: &mut BTreeMap<CredentialName, Time>) {
+    let (state, now) = (context.consensus.local(), context.consensus.now());
+    if state.level() < Level::THIRD || state.is_observing() {
+        return;
+    }
+    not_before.retain(|_, at| *at > now);
+    let is_due = |row: &&Credential| {
+        row.current.is_some()
+            && !not_before.contains_key(&row.name)
+            && last_measured_at(&state, row).is_none_or(|at| now.since(at) >= MEASUREMENT_INTERVAL)
+    };
+    let mut due: BTreeMap<TargetName, Vec<Credential>> = BTreeMap::new();
+    for row in run_blocking(|| {
+        state
+            .credentials()
+            .values()
+            .filter(is_due)
+            .take(MAX_CREDENTIALS_PER_ROUND)
+            .cloned()
+            .collect::<Vec<_>>()
+    }) {
+        due.entry(row.target.clone()).or_default().push(row);
+    }
+    let measurements: Vec<_> =
+        due.into_values().map(|rows| measure_at_target(context, &state, rows)).collect();
+    let waits = stream::iter(measurements).buffer_unordered(MAX_CONCURRENT_TARGETS).concat().await;
+    not_before.extend(waits.into_iter().map(|(name, wait)| (name, now.plus(wait))));
+}
+
+fn last_measured_at(state: &State, row: &Credential) -> Option<Time> {
+    state.usage_sum(&row.identity, &AccessSource::Credential(row.name.clone())).map(|sum| sum.at)
+}
+
+/// Returns how long to wait before measuring each credential again. A failed attempt loses no data, because the target
+/// keeps counting.
+async fn measure_at_target(
+    context: &ServiceContext,
+    state: &State,
+    rows: Vec<Credential>,
+) -> Vec<(CredentialName, Span)> {
+    let (mut waits, mut is_unreachable) = (Vec::new(), false);
+    for row in rows {
+        let mut wait = RETRY_INTERVAL;
+        if !is_unreachable {
+            match measure_credential(context, state, &row).await {
+                Ok(()) => wait = MEASUREMENT_INTERVAL,
+                Err(fault) => {
+                    tracing::info!(credential = %row.name, error = fault.message, "failed to measure the credential's usage");
+                    is_unreachable = fault.class == FailureClass::Unreachable;
+                }
+            }
+        }
+        waits.push((row.name, wait));
+    }
+    waits
+}
+
+async fn measure_credential(context: &ServiceContext, state: &State, row: &Credential) -> Result<(), Fault> {
+    let check = task::build_check(state, &*context.keys, &row.target, None);
+    let check = check.map_err(|error| Fault::permanent(error.to_string()))?;
+    let mut per_user = Vec::new();
+    for user in existing_usernames(state, row) {
+        per_user.push(
+            workers::steps::measure_usage(check.clone(), user, None, Arc::clone(&context.tools), TIMEOUT)
+                .await?,
+        );
+    }
+    // Skip empty measurements, so that targets that report no usage do not fill the log.
+    let is_worth_recording = |it: &UsageMeasurement| {
+        it.usage.coverage != UsageCoverage::Unmeasured
+            || !it.granted.is_empty()
+            || last_measured_at(state, row).is_some()
+    };
+    let Some(measured) = per_user.into_iter().reduce(UsageMeasurement::merge).filter(is_worth_recording)
+    else {
+        return Ok(());
+    };
+    let command = RecordUsage { credential: row.name.clone(), measured };
+    let outcome = context.consensus.propose("system".to_owned(), command.into()).await;
+    let outcome = outcome.map_err(|error| Fault::retryable(error.to_string()))?;
+    outcome.map(drop).map_err(|refusal| Fault::permanent(refusal.message))
+}
+
+/// With alternating users, skips a user that has no version yet, because it may not exist at the target.
+fn existing_usernames(state: &State, row: &Credential) -> BTreeSet<String> {
+    let exists = |user: &&str| {
+        !matches!(row.strategy, Strategy::AlternatingUsers { .. })
+            || state.versions_of(&row.name).any(|it| it.principal == **user)
+    };
+    row.strategy.usernames().into_iter().filter(exists).map(str::to_owned).collect()
+}

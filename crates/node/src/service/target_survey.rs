@@ -1,0 +1,118 @@
+//! The leader surveys each target's sessions, logins and rights, and commits the changes. The model interprets them.
+
+use std::{collections::BTreeMap, convert::Infallible, sync::Arc, time::Duration};
+
+use futures::{StreamExt as _, stream::FuturesUnordered};
+use model::{level::Level, name::TargetName, refusal::Refusal};
+use provider_sdk::Fault;
+use tokio::time::{Instant, MissedTickBehavior, interval};
+
+use super::context::ServiceContext;
+use crate::consensus::ConsensusError;
+use crate::cooperative::run_blocking;
+use crate::reconcile::task;
+use crate::reconcile::task::TaskError;
+
+/// How often sessions are checked while a break-glass login waits for its first use.
+const TICK: Duration = Duration::from_secs(1);
+const MAX_CONCURRENT_SURVEYS: usize = 8;
+const TIMEOUT: Duration = Duration::from_secs(20);
+/// A slow target is surveyed less often: the next survey waits this many times as long as the last one took.
+const BACKOFF_FACTOR: u32 = 20;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum SurveyDepth {
+    Sessions,
+    Everything,
+}
+
+#[derive(Debug, thiserror::Error)]
+pub(super) enum SurveyError {
+    #[error(transparent)]
+    Task(#[from] TaskError),
+    #[error(transparent)]
+    Target(#[from] Fault),
+    #[error(transparent)]
+    Consensus(#[from] ConsensusError),
+    #[error(transparent)]
+    Refused(#[from] Refusal),
+}
+
+struct SurveySchedule {
+    due: Instant,
+    is_running: bool,
+}
+
+pub async fn run(context: &ServiceContext) -> Infallible {
+    let every = context.limits.survey_interval;
+    let mut schedules: BTreeMap<TargetName, SurveySchedule> = BTreeMap::new();
+    let mut running = FuturesUnordered::new();
+    let mut ticks = interval(TICK);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    loop {
+        tokio::select! {
+            _ = ticks.tick() => {}
+            Some((name, due)) = running.next() => {
+                schedules.insert(name, SurveySchedule { due, is_running: false });
+                continue;
+            }
+        }
+        if !context.consensus.watch().borrow().is_leader {
+            continue;
+        }
+        let (state, now) = (context.consensus.local(), Instant::now());
+        schedules.retain(|name, _| state.targets().contains(name));
+        let mut candidates = Vec::new();
+        for (name, _) in state.targets().iter() {
+            let schedule = schedules
+                .entry(name.clone())
+                .or_insert(SurveySchedule { due: now + every, is_running: false });
+            let awaits_use = state.has_unused_break_glass_at(name);
+            if !schedule.is_running && (awaits_use || schedule.due <= now) {
+                candidates.push((!awaits_use, schedule.due, name.clone()));
+            }
+        }
+        candidates.sort();
+        for (_, due, name) in candidates.into_iter().take(MAX_CONCURRENT_SURVEYS - running.len()) {
+            schedules.insert(name.clone(), SurveySchedule { due, is_running: true });
+            running.push(run_scheduled_survey(context, name, due));
+        }
+    }
+}
+
+/// Surveys a target, and returns when it is next due.
+async fn run_scheduled_survey(
+    context: &ServiceContext,
+    name: TargetName,
+    due: Instant,
+) -> (TargetName, Instant) {
+    let started = Instant::now();
+    let depth = if due <= started { SurveyDepth::Everything } else { SurveyDepth::Sessions };
+    if let Err(error) = survey_target(context, &name, depth, TIMEOUT).await {
+        tracing::info!(target = %name, error = error.to_string(), "failed to survey sessions and rights");
+    }
+    let rest = context.limits.survey_interval.max(started.elapsed() * BACKOFF_FACTOR);
+    (name, if depth == SurveyDepth::Everything { Instant::now() + rest } else { due })
+}
+
+/// Surveys one target and commits the changes.
+pub(super) async fn survey_target(
+    context: &ServiceContext,
+    name: &TargetName,
+    depth: SurveyDepth,
+    timeout: Duration,
+) -> Result<(), SurveyError> {
+    let state = context.consensus.local();
+    if state.level() < Level::THIRD || state.is_observing() {
+        return Ok(());
+    }
+    let check = task::build_check(&state, &*context.keys, name, None)?;
+    let watched =
+        (depth == SurveyDepth::Everything).then(|| run_blocking(|| state.watched_principals_at(name)));
+    let survey = workers::survey_target(check, watched, Arc::clone(&context.tools), timeout).await;
+    let Some(survey) = survey? else { return Ok(()) };
+    for command in run_blocking(|| state.account_changes(name, &survey, context.consensus.now())) {
+        context.consensus.propose("system".to_owned(), command.into()).await??;
+    }
+    Ok(())
+}

@@ -1,0 +1,124 @@
+//! Lists MySQL sessions and the rights of users and roles.
+
+use std::collections::BTreeSet;
+
+use futures::future::join_all;
+use model::{time::Span, watch};
+use provider_sdk::{Fault, RightsByName, network::Endpoint, provider::merge_server_lists};
+
+use crate::MySqlProvider;
+use crate::accounts::quote_account;
+use crate::accounts::quote_identifier;
+use crate::activity::strip_port;
+use crate::errors;
+use crate::preflight::can_see_sessions;
+use crate::preflight::split_grant_line;
+use crate::session::MySqlSession;
+
+impl MySqlProvider {
+    pub(super) async fn list_all_sessions(&self) -> Result<Vec<watch::TargetSession>, Fault> {
+        let discovered = self.discover_members().await?.endpoints;
+        let all = self.connector.servers().iter().chain(&discovered);
+        merge_server_lists(join_all(all.map(|server| self.sessions_at(server))).await)
+    }
+
+    async fn sessions_at(&self, server: &Endpoint) -> Result<Vec<watch::TargetSession>, Fault> {
+        const OPEN: &str = "SELECT USER, HOST, CAST(IF(COMMAND = 'Sleep', GREATEST(TIME, 0), 0) AS UNSIGNED) \
+            FROM information_schema.PROCESSLIST WHERE HOST <> ''";
+        let mut session = self.connector.open_admin_session(server, &self.admin).await?;
+        if !can_see_sessions(&mut session).await? {
+            return Err(Fault::rejected("the administrative user lacks `PROCESS`"));
+        }
+        let rows: Vec<(String, String, u64)> =
+            session.query(OPEN).await.map_err(|error| errors::classify_read_error(&error))?;
+        let sessions = rows.into_iter().map(|(user, client, idle)| watch::TargetSession {
+            user,
+            client: strip_port(&client).to_owned(),
+            idle: Span::seconds(idle),
+        });
+        Ok(sessions.collect())
+    }
+}
+
+/// Lists the rights of every account with one of these names, whatever its host: each account is another way to log in.
+pub async fn list_rights(
+    session: &mut MySqlSession,
+    names: &BTreeSet<String>,
+) -> Result<RightsByName, Fault> {
+    let accounts: Vec<(String, String)> = session
+        .query("SELECT User, Host FROM mysql.user")
+        .await
+        .map_err(|error| errors::classify_read_error(&error))?;
+    let mut rights = RightsByName::new();
+    for (name, host) in accounts.into_iter().filter(|(name, _)| names.contains(name)) {
+        // MariaDB roles have no host.
+        let account = if host.is_empty() { quote_identifier(&name) } else { quote_account(&name, &host) };
+        let user_rights = rights.entry(name).or_default();
+        let (mut pending, mut seen) = (vec![account.clone()], BTreeSet::from([account]));
+        while let Some(account) = pending.pop() {
+            let lines: Vec<String> = session
+                .query(&format!("SHOW GRANTS FOR {account}"))
+                .await
+                .map_err(|error| errors::classify_read_error(&error))?;
+            for line in &lines {
+                user_rights.extend(parse_rights(line, &account));
+                pending
+                    .extend(parse_granted_roles(line).into_iter().filter(|role| seen.insert(role.clone())));
+            }
+        }
+    }
+    Ok(rights)
+}
+
+/// Returns the quoted roles that a line of `SHOW GRANTS` grants.
+fn parse_granted_roles(line: &str) -> Vec<String> {
+    let list = line.strip_prefix("GRANT ").filter(|rest| rest.starts_with('`')).unwrap_or_default();
+    let mut is_quoted = false;
+    let parts = list.split_inclusive(|c| {
+        is_quoted ^= c == '`';
+        !is_quoted && matches!(c, ',' | ' ')
+    });
+    parts
+        .take_while(|part| part.starts_with('`'))
+        .map(|part| part.trim_end_matches([',', ' ']).to_owned())
+        .collect()
+}
+
+/// Splits a line of `SHOW GRANTS` into single rights, so that revoking one does not make the others look new.
+fn parse_rights(line: &str, account: &str) -> Vec<String> {
+    let given = parse_granted_roles(line);
+    if !given.is_empty() {
+        return given.iter().map(|role| format!("role {role}")).collect();
+    }
+    let (before, after) = split_grant_line(line, &format!(" TO {account}"));
+    // Skips the lines of other accounts, which are read when those accounts are queried.
+    let own = before.strip_prefix("GRANT ").filter(|_| before != line);
+    let Some((privileges, object)) = own.and_then(|it| it.split_once(" ON ")) else { return Vec::new() };
+    let mut is_in_list = false;
+    let each = privileges.split(|c| {
+        is_in_list = c == '(' || is_in_list && c != ')';
+        c == ',' && !is_in_list
+    });
+    let each = each.map(str::trim).chain(after.contains("GRANT OPTION").then_some("GRANT OPTION"));
+    // `USAGE` stands for the account itself, and the server omits it if the account has other privileges.
+    let rights = each.filter(|it| *it != "USAGE").map(|it| format!("{it} on {object} for {account}"));
+    rights.chain([format!("account {account}")]).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn grants_are_read_right_by_right_and_without_the_password() {
+        let line = "GRANT SELECT (`a`, `b`), INSERT ON `s`.`t` TO `u`@`%` IDENTIFIED BY PASSWORD '*9F' WITH GRANT OPTION";
+        let rights =
+            ["SELECT (`a`, `b`)", "INSERT", "GRANT OPTION"].map(|it| format!("{it} on `s`.`t` for `u`@`%`"));
+        assert_eq!(parse_rights(line, "`u`@`%`")[..3], rights);
+        assert_eq!(parse_rights(line, "`other`@`%`"), [""; 0]);
+        assert_eq!(
+            parse_granted_roles("GRANT `a, b`@`%`,`c``d`@`%` TO `u`@`%`"),
+            ["`a, b`@`%`", "`c``d`@`%`"]
+        );
+    }
+}

@@ -1,0 +1,210 @@
+//! Classifies PostgreSQL errors by SQLSTATE (manual, appendix A) and server routine, never by message, which the server
+//! may translate.
+
+use std::error::Error as _;
+
+use model::process::attempt::FailureClass;
+use provider_sdk::{Fault, Probe, tls::with_certificate_advice};
+use tokio_postgres::{
+    Error,
+    error::{DbError, Severity, SqlState},
+};
+
+/// The routine that reports a role as missing, unable to log in or over its connection limit. It runs after the
+/// password check.
+const SESSION_USER_ROUTINE: &str = "InitializeSessionUserId";
+/// The routines that report a database as missing or inaccessible to the role. They run after authentication.
+const POST_AUTH_ROUTINES: [&str; 2] = ["InitPostgres", "CheckMyDatabase"];
+/// Prefix of the routines that report `tuple concurrently updated` when two sessions alter the same role.
+const CONCURRENT_UPDATE_PREFIX: &str = "simple_heap_";
+/// Prefix of a SCRAM verifier. Messages that contain one are redacted.
+const VERIFIER_PREFIX: &str = "SCRAM-SHA-256$";
+
+/// Classifies a failed login by what it proves about the password.
+pub fn classify_login_error(error: &Error) -> Probe {
+    let Some(db_error) = error.as_db_error() else { return Probe::Unknown(classify_connect_error(error)) };
+    let routine = db_error.routine().unwrap_or_default();
+    let reason = server_message(db_error);
+    match *db_error.code() {
+        SqlState::INVALID_PASSWORD => Probe::Refused(reason),
+        SqlState::INVALID_AUTHORIZATION_SPECIFICATION if routine == SESSION_USER_ROUTINE => {
+            Probe::Refused(reason)
+        }
+        // `pg_hba.conf` rejected this host, which proves nothing about the password or about other hosts.
+        SqlState::INVALID_AUTHORIZATION_SPECIFICATION => {
+            Probe::Unknown(Fault::rejected(format!("{reason} (the password was not checked)")))
+        }
+        _ if is_unknown_to_pooler(db_error) => Probe::Unknown(Fault::rejected(reason)),
+        SqlState::TOO_MANY_CONNECTIONS if routine == SESSION_USER_ROUTINE => Probe::Admitted(reason),
+        SqlState::INVALID_CATALOG_NAME | SqlState::INSUFFICIENT_PRIVILEGE => Probe::Admitted(reason),
+        _ if POST_AUTH_ROUTINES.contains(&routine) && db_error.code() != &SqlState::CANNOT_CONNECT_NOW => {
+            Probe::Admitted(reason)
+        }
+        _ => Probe::Unknown(Fault::unreachable(reason)),
+    }
+}
+
+/// Like [`classify_login_error`], but also for poolers. Before version 1.21, PgBouncer uses one code for all errors, so only
+/// the English message distinguishes them.
+pub fn classify_pooler_login_error(error: &Error) -> Probe {
+    const REFUSALS: [&str; 2] = ["authentication failed", "no such user"];
+    match error.as_db_error() {
+        Some(db_error)
+            if *db_error.code() == SqlState::PROTOCOL_VIOLATION
+                && REFUSALS.iter().any(|words| db_error.message().contains(words)) =>
+        {
+            Probe::Refused(server_message(db_error))
+        }
+        _ => classify_login_error(error),
+    }
+}
+
+/// Classifies a failed admin login.
+pub fn classify_admin_login_error(error: &Error, username: &str) -> Fault {
+    let Some(db_error) = error.as_db_error() else { return classify_connect_error(error) };
+    let reason = server_message(db_error);
+    match *db_error.code() {
+        SqlState::INVALID_PASSWORD | SqlState::INVALID_AUTHORIZATION_SPECIFICATION => {
+            Fault::wrong_credential(format!("the administrative user `{username}` is refused: {reason}"))
+        }
+        SqlState::INVALID_CATALOG_NAME | SqlState::INSUFFICIENT_PRIVILEGE => Fault::rejected(reason),
+        _ if is_unknown_to_pooler(db_error) => Fault::rejected(reason),
+        _ => Fault::unreachable(reason),
+    }
+}
+
+/// Classifies the failure of a read-only statement.
+pub fn classify_read_error(error: &Error) -> Fault {
+    Fault { effect: provider_sdk::Effect::None, ..classify_write_error(error) }
+}
+
+/// Classifies a failed write. It may have taken effect unless the server reported the failure.
+pub fn classify_write_error(error: &Error) -> Fault {
+    let Some(db_error) = error.as_db_error() else {
+        return Fault::response_lost(format!(
+            "the connection was lost before the reply: {}",
+            format_error_chain(error)
+        ));
+    };
+    let reason = server_message(db_error);
+    // The session was terminated, and the reply does not say whether that was before or after the commit.
+    if matches!(db_error.parsed_severity(), Some(Severity::Fatal | Severity::Panic)) {
+        return Fault::response_lost(format!("the session ended before the reply: {reason}"));
+    }
+    match *db_error.code() {
+        SqlState::INSUFFICIENT_PRIVILEGE => Fault::rejected(format!("{reason} (a grant is missing)")),
+        SqlState::T_R_SERIALIZATION_FAILURE
+        | SqlState::T_R_DEADLOCK_DETECTED
+        | SqlState::LOCK_NOT_AVAILABLE
+        | SqlState::QUERY_CANCELED
+        // The server is a standby. After a failover, the host name may resolve to the primary again.
+        | SqlState::READ_ONLY_SQL_TRANSACTION => Fault::retryable(reason),
+        _ if db_error.code().code().starts_with("53") => Fault::retryable(reason),
+        SqlState::INTERNAL_ERROR if db_error.routine().is_some_and(|it| it.starts_with(CONCURRENT_UPDATE_PREFIX)) => {
+            Fault::retryable(reason)
+        }
+        _ => Fault::rejected(reason),
+    }
+}
+
+/// Whether the server may have rejected a hashed password because its password check needs the plaintext.
+pub fn may_need_plaintext(error: &Error) -> bool {
+    let codes =
+        [SqlState::INTERNAL_ERROR, SqlState::INVALID_PARAMETER_VALUE, SqlState::FEATURE_NOT_SUPPORTED];
+    error.as_db_error().is_some_and(|db_error| {
+        codes.contains(db_error.code())
+            && !db_error.routine().is_some_and(|it| it.starts_with(CONCURRENT_UPDATE_PREFIX))
+    })
+}
+
+/// Whether the statement timed out waiting for a lock that another transaction holds.
+pub fn is_lock_timeout(error: &Error) -> bool {
+    error.code() == Some(&SqlState::LOCK_NOT_AVAILABLE)
+}
+
+/// Whether another transaction changed the same row of the catalogue at the same time.
+pub fn is_conflict(error: &Error) -> bool {
+    error.as_db_error().is_some_and(|db_error| {
+        *db_error.code() == SqlState::T_R_DEADLOCK_DETECTED
+            || db_error.routine().is_some_and(|it| it.starts_with(CONCURRENT_UPDATE_PREFIX))
+    })
+}
+
+/// Whether a value is invalid for a column's type, or the type has no `=` operator.
+pub fn is_invalid_value(error: &Error) -> bool {
+    error.code().is_some_and(|code| code.code().starts_with("22") || *code == SqlState::UNDEFINED_FUNCTION)
+}
+
+pub fn is_denied(error: &Error) -> bool {
+    error.code() == Some(&SqlState::INSUFFICIENT_PRIVILEGE)
+}
+
+pub fn has_dependents(error: &Error) -> bool {
+    error.code() == Some(&SqlState::DEPENDENT_OBJECTS_STILL_EXIST)
+}
+
+/// Whether a server responded, or at least presented a certificate. If so, the host's other addresses are not tried.
+pub fn is_from_server(error: &Error) -> bool {
+    error.as_db_error().is_some() || is_untrusted(error)
+}
+
+/// Whether PostgreSQL itself sent the error. Poolers name no routine.
+pub fn is_from_postgres(error: &Error) -> bool {
+    error.as_db_error().is_some_and(|db_error| db_error.routine().is_some())
+}
+
+/// Whether the failed login might have another outcome in another database.
+pub fn may_differ_by_database(error: &Error) -> bool {
+    error.code() == Some(&SqlState::INVALID_CATALOG_NAME)
+        || (error.as_db_error().is_some() && matches!(classify_login_error(error), Probe::Unknown(_)))
+}
+
+pub fn is_unknown_role(error: &Error) -> bool {
+    error.code() == Some(&SqlState::UNDEFINED_OBJECT)
+}
+
+/// PgBouncer serves only the databases that it is configured for.
+fn is_unknown_to_pooler(db_error: &DbError) -> bool {
+    *db_error.code() == SqlState::PROTOCOL_VIOLATION && db_error.message().starts_with("no such database")
+}
+
+/// Classifies a connection failure without a server error.
+fn classify_connect_error(error: &Error) -> Fault {
+    let class = if is_untrusted(error) { FailureClass::Permanent } else { FailureClass::Unreachable };
+    with_certificate_advice(Fault::new(class, format_error_chain(error)))
+}
+
+/// Whether the handshake failed in TLS rather than in the network, or the server did not use channel binding.
+fn is_untrusted(error: &Error) -> bool {
+    let mut source = error.source();
+    while let Some(cause) = source {
+        let inner = cause.downcast_ref::<std::io::Error>().and_then(std::io::Error::get_ref);
+        if cause.is::<rustls::Error>() || inner.is_some_and(|inner| inner.is::<rustls::Error>()) {
+            return true;
+        }
+        source = cause.source();
+    }
+    error.to_string().starts_with("authentication error")
+}
+
+/// The server's message, unless it quotes a verifier.
+fn server_message(db_error: &DbError) -> String {
+    let message = db_error.message();
+    let message =
+        if message.contains(VERIFIER_PREFIX) { "the statement was not understood" } else { message };
+    format!("{message} (SQLSTATE {})", db_error.code().code())
+}
+
+/// Formats the error with its causes. Connection errors contain no secrets.
+fn format_error_chain(error: &Error) -> String {
+    let mut text = error.to_string();
+    let mut source = error.source();
+    while let Some(cause) = source {
+        let cause_text = cause.to_string();
+        if !text.contains(&cause_text) {
+            text = format!("{text}: {cause_text}");
+        }
+        source = cause.source();
+    }
+    text
+}

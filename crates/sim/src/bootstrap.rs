@@ -1,0 +1,131 @@
+//! Forms the cluster of a run. These entries start the log, so they affect every node that replays it.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use cluster::{
+    LogRetention,
+    sim::{SimNode, time},
+};
+use model::{
+    command::{Command, PutTarget, RaiseLevel},
+    level::Level,
+    name::NodeId,
+};
+
+use crate::check::Invariant;
+use crate::client::SimClient;
+use crate::rng::SeededRng;
+use crate::setup;
+use crate::world::POLL_INTERVAL;
+use crate::world::START_TIMEOUT;
+use crate::world::World;
+
+/// Short, so that followers that were down need a snapshot.
+const SHORT_RETENTION: LogRetention =
+    LogRetention { snapshot_every: 80, kept_entries: 30, kept_bytes: u64::MAX };
+/// Keeps the whole log, so that a new node replays every past membership.
+const FULL_RETENTION: LogRetention =
+    LogRetention { snapshot_every: 10_000, kept_entries: 10_000, kept_bytes: u64::MAX };
+
+/// How the cluster is bootstrapped.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum StartState {
+    /// All founders form it at once.
+    Together,
+    /// The first founder forms it alone, and the others join later.
+    Grown,
+    /// All founders form it, and then all but the first are temporarily demoted to learners.
+    Shrunk,
+    /// The first founder starts from a restored state, and the others join later.
+    Restored,
+}
+
+impl StartState {
+    pub(crate) fn choose(mut chance: SeededRng) -> Self {
+        match chance.number(0..=9) {
+            0..=5 => Self::Together,
+            6..=7 => Self::Grown,
+            8 => Self::Shrunk,
+            _ => Self::Restored,
+        }
+    }
+
+    pub(crate) const fn retention(self) -> LogRetention {
+        match self {
+            Self::Together => SHORT_RETENTION,
+            Self::Grown | Self::Shrunk | Self::Restored => FULL_RETENTION,
+        }
+    }
+
+    /// Starts the nodes, forms the cluster and declares the initial resources. Returns `None` on timeout.
+    pub(crate) async fn form_cluster(
+        self,
+        world: &World,
+        operator: &mut SimClient,
+        chance: &mut SeededRng,
+    ) -> Option<()> {
+        world.trace.line(format_args!("{self:?}"));
+        let alone = BTreeSet::from([world.members.first()?.id]);
+        let founders = match self {
+            Self::Together | Self::Shrunk => &world.founders,
+            Self::Grown | Self::Restored => &alone,
+        };
+        if self == Self::Restored {
+            let first = world.members.first()?;
+            let (state, index) = first.disk.init_restored_node(first.id);
+            world.checker.begins_with(state, index);
+        }
+        let founding = || world.members.iter().filter(|member| founders.contains(&member.id));
+        for member in founding() {
+            member.start().await;
+        }
+        let first = world.members.first()?.node()?;
+        if self != Self::Restored {
+            let storages: BTreeMap<NodeId, _> =
+                founding().map(|member| (member.id, member.disk.storage())).collect();
+            if let Err(error) = first.form_cluster(&storages).await {
+                world.checker.fail(Invariant::Settles, error.to_string());
+                return None;
+            }
+        }
+        for command in setup::commands(chance) {
+            while !operator.propose(&first, command.clone()).await {
+                in_time()?;
+            }
+        }
+        if world.has_risen {
+            let raised: Command = RaiseLevel { to: Level::NEWEST }.into();
+            while !operator.propose(&first, raised.clone()).await {
+                in_time()?;
+            }
+        }
+        if world.is_remote {
+            let moved: Command =
+                PutTarget { network: Some(setup::parsed("plant")), ..setup::target() }.into();
+            while !operator.propose(&first, moved.clone()).await {
+                in_time()?;
+            }
+        }
+        if self == Self::Shrunk {
+            shrink(world, &first, &alone).await?;
+        }
+        Some(())
+    }
+}
+
+/// Demotes all voters except `alone`. The leader promotes them again later.
+async fn shrink(world: &World, first: &SimNode, alone: &BTreeSet<NodeId>) -> Option<()> {
+    while first.voters() != *alone || !first.progress().is_leader {
+        in_time()?;
+        if let Some(leader) = crate::faults::leader(world) {
+            // Failures are retried.
+            drop(leader.change_voters(alone).await);
+        }
+        time::sleep(POLL_INTERVAL).await;
+    }
+    Some(())
+}
+
+fn in_time() -> Option<()> {
+    (time::elapsed() <= START_TIMEOUT).then_some(())
+}
