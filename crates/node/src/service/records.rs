@@ -12,7 +12,7 @@ use api::{
 use aws_lc_rs::signature::{ED25519, UnparsedPublicKey};
 use model::{
     calls::{CallGroup, CallOutcome, CallSummary, CallTotals},
-    command::CommitSegment,
+    command::{CommitSegment, StampedCommand},
     level::Level,
     name::IdentityName,
     time::Time,
@@ -99,11 +99,22 @@ async fn commit_segment(
     };
     let mut foreign: Vec<String> = invalid.into_iter().map(|it| it.identity).collect();
     foreign.extend(state.foreign_identities(&command).iter().map(ToString::to_string));
-    call.propose(command).await?;
+    call.propose(fit_into_log_entry(command)).await?;
     Ok(v1::CommitSegmentResponse { foreign })
 }
 
-/// Trims trailing empty entries, because a stored command must not end with a long run of zero bytes.
+/// Database names make the command use the larger, tagged encoding. A segment that would then exceed a log entry is
+/// committed without them, because refusing it would block the chain permanently. The gate's records keep the names.
+fn fit_into_log_entry(mut segment: CommitSegment) -> CommitSegment {
+    let stamped = StampedCommand { at: segment.sent, actor: String::new(), command: segment.clone().into() };
+    if stamped.encode().len() > MAX_COMMIT_BYTES {
+        tracing::warn!(gate = %segment.gate, "a segment is too large to be summarized with its databases");
+        segment.databases.clear();
+    }
+    segment
+}
+
+/// Trims trailing empty entries, so that a segment without databases keeps the smaller, positional encoding.
 fn databases_by_summary(summaries: &[v1::CallSummary]) -> Vec<Vec<String>> {
     fn trimmed<T: Default + PartialEq>(items: impl Iterator<Item = T>) -> Vec<T> {
         let mut items: Vec<T> = items.collect();
@@ -155,4 +166,40 @@ fn parse_hex<const N: usize>(field: &'static str, text: &str) -> Result<[u8; N],
     hex::decode_to_slice(text, &mut bytes)
         .map_err(|_| FieldError::new(field, format!("must be {N} bytes in hex")))?;
     Ok(bytes)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn segment(sessions: usize) -> CommitSegment {
+        let request = v1::CallGroup { outcome: "done".into(), what: "w".repeat(40), ..Default::default() };
+        let summary = v1::CallSummary {
+            identity: "orders".into(),
+            task: "t".repeat(200),
+            requests: vec![request; 2],
+            ..Default::default()
+        };
+        CommitSegment {
+            gate: "edge".parse().unwrap(),
+            chain: [1; 32],
+            number: 1,
+            previous: [0; 32],
+            hash: [2; 32],
+            after_loss: false,
+            sealed: Time(1),
+            sent: Time(1),
+            summaries: vec![parse_summary(summary).unwrap(); sessions],
+            databases: vec![vec!["shop".to_owned()]; sessions],
+        }
+    }
+
+    #[test]
+    fn only_a_segment_that_would_exceed_a_log_entry_loses_its_databases() {
+        assert_eq!(fit_into_log_entry(segment(10)), segment(10));
+        let fitted = fit_into_log_entry(segment(MAX_SUMMARIES));
+        assert_eq!(fitted, CommitSegment { databases: Vec::new(), ..segment(MAX_SUMMARIES) });
+        let stamped = StampedCommand { at: Time(1), actor: "edge".into(), command: fitted.into() };
+        assert!(stamped.encode().len() < cluster::MAX_COMMAND_BYTES);
+    }
 }

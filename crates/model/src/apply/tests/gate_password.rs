@@ -155,9 +155,8 @@ fn the_rows_keep_their_numbers_and_fields() {
         PasswordStatus::Unverified(FIRST),
         LimitCounters(vec![counter]),
     );
-    let expected =
-        [&[1, 2, 1, 1, b'l', 1, b'c'][..], &[7; 16], &[2, 3, 1, 4, 1], &[0, 1, 1], &[1, 1, 2, 3, 4, 5]];
-    assert_eq!(postcard::to_stdvec(&all).unwrap(), expected.concat());
+    // JSON shows the names that the tagged encoding stores.
+    insta::assert_snapshot!("gate-rows", serde_json::to_string(&all).unwrap());
     assert_eq!([GatePasswords::TAG, LimitCounters::TAG], [161, 162]);
 }
 
