@@ -21,10 +21,11 @@ use self::{
 };
 use crate::{
     components::{badge, labelled_field, render_message, render_time, table},
+    error::{PageError, PageResult},
     export,
     export::ExportFormat,
     history::{audit_url, index::AuditSearchResult, record, scan_audit_log},
-    layout::{PageError, PageResult, render_page},
+    layout::render_page,
     request::PageRequest,
 };
 

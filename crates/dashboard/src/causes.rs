@@ -19,9 +19,9 @@ use model::{
     table::StateDigest,
     time::Time,
 };
-pub(super) use rotations::RotationActivity;
+pub(super) use rotations::{RotationActivity, effective_stage};
 
-use crate::changes::Change;
+use crate::change_kind::Change;
 
 /// Maximum number of items stored per cause. Further items are only counted.
 const MAX_ITEMS_PER_CAUSE: usize = 2_000;

@@ -21,14 +21,15 @@ use http_api::problem::ProblemResponse;
 pub(super) use many::{MAX_BULK_SIZE, bulk_button, bulk_report_page, bulk_selection_form};
 use maud::{Markup, html};
 use model::feed::event::ReasonCode;
-use node::auth::permission::Action;
 pub(super) use offer::{is_offered, is_within_limits};
 use v1::{admin_service_server::AdminService as _, revocation_subject::Subject};
 
 use crate::{
     HOME,
+    change_kind::Change,
     components::{badge, labelled_field, render_message, resource_link, table},
-    layout::{PageError, PageResult, render_page},
+    error::{PageError, PageResult},
+    layout::render_page,
     request::{FormData, PageRequest},
 };
 
@@ -39,77 +40,6 @@ const OFFERED_REASON_CODES: [ReasonCode; 4] = [
     ReasonCode::AffiliationChanged,
     ReasonCode::Hold,
 ];
-
-macro_rules! changes {
-    ($($change:ident = $path:literal, $label:literal, $action:ident, $asks:expr;)*) => {
-        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-        pub(super) enum Change { $($change,)* }
-
-        impl Change {
-            #[cfg(test)]
-            const ALL: &'static [Self] = &[$(Self::$change,)*];
-
-            pub(super) fn named(path: &str) -> Option<Self> {
-                match path { $($path => Some(Self::$change),)* _ => None }
-            }
-
-            const fn path(self) -> &'static str {
-                match self { $(Self::$change => $path,)* }
-            }
-
-            pub(super) const fn label(self) -> &'static str {
-                match self { $(Self::$change => $label,)* }
-            }
-
-            const fn action(self) -> Action {
-                match self { $(Self::$change => Action::$action,)* }
-            }
-
-            /// The label of the change's required text field, if it has one.
-            const fn asks(self) -> Option<&'static str> {
-                match self { $(Self::$change => $asks,)* }
-            }
-        }
-    };
-}
-
-const REASON: Option<&str> = Some("Reason");
-
-changes! {
-    Trigger = "trigger", "Rotate now", ControlSchedule, None;
-    Pause = "pause", "Pause", ControlSchedule, REASON;
-    Resume = "resume", "Resume", ControlSchedule, None;
-    Check = "check", "Check what is missing", Check, None;
-    Abort = "abort", "Roll back", ControlRotation, REASON;
-    Retry = "retry", "Retry", ControlRotation, None;
-    Confirm = "confirm", "Confirm", ControlRotation, Some("What you verified (never the secret)");
-    Revoke = "revoke", "Revoke", Revoke, REASON;
-    Lift = "lift", "Lift the hold", Revoke, REASON;
-    Waive = "waive", "Waive acknowledgement", WaiveReceipt, REASON;
-    Wake = "wake", "Resend events", ReplayConsumer, None;
-    Ask = "ask", "Request access", RequestGrant, REASON;
-    Approve = "approve", "Approve", DecideGrant, None;
-    Deny = "deny", "Deny", DecideGrant, REASON;
-    Withdraw = "withdraw", "Withdraw", EndGrant, REASON;
-    End = "end", "End now", EndGrant, REASON;
-    Review = "review", "Record the review", DecideGrant, Some("What you found");
-    EndLease = "end-lease", "End the lease", EndLease, REASON;
-    Close = "close", "Close", ManageIdentity, REASON;
-    Lock = "lock", "Lock: end every login it has", ManageIdentity, REASON;
-    Unlock = "unlock", "Unlock", ManageIdentity, REASON;
-}
-
-impl Change {
-    /// Whether the change revokes logins permanently, and so requires a typed confirmation as well as a reason.
-    const fn needs_confirmation(self) -> bool {
-        matches!(self, Self::Revoke | Self::Lock)
-    }
-
-    /// Whether the change can be applied in bulk. The excluded changes need input or a review for each object.
-    const fn supports_bulk(self) -> bool {
-        !matches!(self, Self::Check | Self::Confirm | Self::Waive | Self::Ask | Self::Approve | Self::Review)
-    }
-}
 
 /// Renders the form that applies `change` to the object `name`. The result is empty if the change is not possible or
 /// the user may not make it.
@@ -417,17 +347,4 @@ async fn check_result_page(request: &PageRequest, form: &FormData) -> PageResult
         }
     };
     render_page(request, &format!("What {kind} {name} lacks"), &body)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn every_change_is_found_by_its_path() {
-        for change in Change::ALL {
-            assert_eq!(Change::named(change.path()), Some(*change));
-        }
-        assert_eq!(Change::named("reveal"), None);
-    }
 }

@@ -6,7 +6,8 @@ use v1::admin_service_server::AdminService as _;
 
 use crate::{
     components::{badge, render_message, render_time, table},
-    layout::{PageResult, live_region, render_page},
+    error::PageResult,
+    layout::{live_region, render_page},
     request::PageRequest,
 };
 

@@ -21,6 +21,7 @@ use crate::{
     audit,
     audit::period::TimePeriod,
     components::{labelled_field, render_message, render_time, resource_link, table},
+    error::{PageError, PageResult},
     export,
     export::ExportFormat,
     history::{
@@ -28,7 +29,7 @@ use crate::{
         index::{AuditIndex, AuditSearch, BlockFilter},
         scan_audit_log,
     },
-    layout::{PageError, PageResult, render_page},
+    layout::render_page,
     request::PageRequest,
 };
 

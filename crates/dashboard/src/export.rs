@@ -8,7 +8,7 @@ use axum::{
 use serde::Serialize;
 
 use crate::{
-    layout::{PageError, PageResult},
+    error::{PageError, PageResult},
     request::PageRequest,
 };
 

@@ -3,7 +3,7 @@
 use maud::{Markup, html};
 use model::{State, finding::Severity, resource::notification::ResourceSelector};
 
-use crate::{causes::list_matches, request::PageRequest, search};
+use crate::{causes::list_matches, owners::belongs_to_user, request::PageRequest};
 
 const SEVERITIES: [Severity; 3] = [Severity::Critical, Severity::Warning, Severity::Notice];
 const FILTER_PARAMS: [&str; 3] = ["owner", "mine", "severity"];
@@ -30,9 +30,8 @@ pub(super) fn requested_selector(request: &PageRequest, state: &State) -> Resour
         "" => names.chain([&request.caller.principal]).cloned().collect(),
         owner => vec![owner.to_owned()],
     };
-    owners.retain(|it| {
-        list_matches(&limits.owners, it) && (!only_mine || search::belongs_to_user(request, state, it))
-    });
+    owners
+        .retain(|it| list_matches(&limits.owners, it) && (!only_mine || belongs_to_user(request, state, it)));
     if owners.is_empty() {
         // An empty list would match every owner. The empty name matches none.
         owners.push(String::new());

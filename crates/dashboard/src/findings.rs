@@ -11,11 +11,12 @@ use model::{
 use crate::{
     causes,
     causes::{CauseItem, FindingCause, FindingsSummary, SuggestedChange},
+    change_kind::Change,
     changes,
-    changes::Change,
     components::{badge, object_link, render_message, render_time, table},
+    error::PageResult,
     filter,
-    layout::{PageResult, live_region, render_page},
+    layout::{live_region, render_page},
     request::PageRequest,
 };
 
@@ -70,12 +71,6 @@ pub(super) async fn findings_page(request: PageRequest) -> PageResult {
         "Findings",
         &html! { (filter::render_form(&request, PATH, &kind_field)) (live_region(&request, &cards)) },
     )
-}
-
-/// Returns the number of causes that need attention.
-pub(super) fn attention_count(request: &PageRequest) -> usize {
-    let summary = causes::local_summary(request, &filter::token_limits(request, &request.local_state()));
-    summary.map_or(0, |it| it.causes.iter().filter(|cause| cause.needs_attention()).count())
 }
 
 /// Renders the findings for an object such as `target/NAME` under a heading. Empty if there are none.

@@ -12,7 +12,8 @@ use model::{
 use node::auth::permission::Action;
 
 use crate::{
-    changes::{Change, change_button},
+    change_kind::Change,
+    changes::change_button,
     components::{link, resource_link},
     request::PageRequest,
 };

@@ -20,10 +20,12 @@ use model::{
 use node::auth::permission::Action;
 
 use crate::{
-    changes::{Change, change_button, change_form},
+    change_kind::Change,
+    changes::{change_button, change_form},
     components::{badge, labelled_field, link, render_message, render_time, resource_link, table},
+    error::{PageError, PageResult},
     history,
-    layout::{PageError, PageResult, live_region, live_region_with_stage, render_page},
+    layout::{live_region, live_region_with_stage, render_page},
     request::PageRequest,
     search,
 };

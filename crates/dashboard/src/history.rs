@@ -23,7 +23,7 @@ use self::{
     index::{AuditIndex, AuditSearch, AuditSearchResult, BlockFilter},
     related::{RelatedRecords, is_visible_to},
 };
-use crate::{components::render_time, layout::PageError, request::PageRequest};
+use crate::{components::render_time, error::PageError, request::PageRequest};
 
 /// The number of entries shown expanded, and the number listed in total.
 const EXPANDED_ENTRIES: usize = 6;

@@ -26,10 +26,12 @@ use model::{
 use serde_json::Value;
 
 use crate::{
-    changes::{Change, change_button, change_form, collapsed_change_form},
+    change_kind::Change,
+    changes::{change_button, change_form, collapsed_change_form},
     components::{badge, render_document, render_time, resource_link, table},
+    error::{PageError, PageResult},
     evidence, findings, history,
-    layout::{PageError, PageResult, live_region, render_page},
+    layout::{live_region, render_page},
     request::PageRequest,
     search,
     search::SearchFilter,

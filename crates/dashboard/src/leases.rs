@@ -6,10 +6,12 @@ use model::{name::GrantId, process::grant::Grant};
 use node::auth::permission::Action;
 
 use crate::{
-    changes::{Change, change_button},
+    change_kind::Change,
+    changes::change_button,
     components::{badge, link, render_time, resource_link, table},
+    error::PageResult,
     grants::token_covers_grant,
-    layout::{PageResult, render_page},
+    layout::render_page,
     request::PageRequest,
     search,
 };

@@ -4,9 +4,12 @@
 mod assets;
 mod audit;
 mod causes;
+mod change_kind;
 mod changes;
 mod cluster;
 mod components;
+mod document;
+mod error;
 mod evidence;
 mod export;
 mod filter;
@@ -26,6 +29,7 @@ mod notice;
 mod oidc;
 mod overview;
 mod owners;
+mod redirects;
 mod request;
 mod revocations;
 mod rotations;
@@ -130,7 +134,7 @@ fn router(context: &Arc<DashboardContext>) -> Router {
         .route("/ui/{kind}", get(inventory::list_page))
         .route("/ui/{kind}/{name}", get(inventory::detail_page))
         .route_layer(from_fn_with_state(Arc::clone(context), history::last_visit::record_visit))
-        .route_layer(from_fn_with_state(Arc::clone(context), request::require_sign_in));
+        .route_layer(from_fn_with_state(Arc::clone(context), login::require_sign_in));
     let public = Router::new()
         .route("/", get(async || Redirect::to(HOME)))
         .route("/ui/enter", get(login::sign_in_page).post(login::sign_in_with_token))

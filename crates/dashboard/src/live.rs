@@ -20,14 +20,13 @@ use sha2::{Digest as _, Sha256};
 use crate::{
     HOME,
     components::badge,
-    findings,
-    layout::{PageError, html_response},
-    login, menu,
-    request::{PageRequest, header_str},
+    document::html_response,
+    error::PageError,
+    menu,
+    redirects::{safe_redirect_target, sign_in_url},
+    request::{DIGEST_HEADER, PageRequest, header_str},
 };
 
-/// The header with the content digest: of the displayed content in a request, and of the new content in a response.
-pub(super) const DIGEST_HEADER: &str = "revolve-shown";
 /// The header with the cluster's time, because the browser's clock may be wrong.
 const CLUSTER_TIME_HEADER: &str = "revolve-now";
 /// The opening tag of a relative time, as `components.rs` renders it.
@@ -46,7 +45,7 @@ pub(super) fn live_region_with_stage(request: &PageRequest, stage: &str, body: &
 
 /// Handles the refresh of a hidden tab or of a page without live content.
 pub(super) async fn handle_pulse(request: PageRequest) -> Response {
-    html_response(StatusCode::OK, render_frame_parts(&request, findings::attention_count(&request)))
+    html_response(StatusCode::OK, render_frame_parts(&request, menu::attention_count(&request)))
 }
 
 /// Renders the parts outside the content that every refresh updates.
@@ -66,7 +65,7 @@ pub(super) fn render_connection_warnings(request: &PageRequest) -> Markup {
     let (context, state) = (request.context(), request.local_state());
     let view = context.consensus.view();
     let scheme = if context.tls.is_plaintext() { "http" } else { "https" };
-    let address = if request.is_post { HOME } else { login::safe_redirect_target(&request.path_and_query) };
+    let address = if request.is_post { HOME } else { safe_redirect_target(&request.path_and_query) };
     let others = view.members.iter().filter(|member| member.id != view.node);
     let others =
         others.filter_map(|member| Some((member.id, &state.nodes().get(&member.id)?.client_address)));
@@ -76,7 +75,7 @@ pub(super) fn render_connection_warnings(request: &PageRequest) -> Markup {
             p id="silence" role="alert" hidden {}
             (render_no_leader_warning(request))
             p id="signed-out" hidden {
-                a href=(login::sign_in_url(address)) target="_blank" { "Sign in again in a new tab" } ". What you typed here stays."
+                a href=(sign_in_url(address)) target="_blank" { "Sign in again in a new tab" } ". What you typed here stays."
             }
             @if !others.is_empty() {
                 p.others {

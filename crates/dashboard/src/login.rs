@@ -1,27 +1,29 @@
-//! Signing in with a token, and signing out.
+//! Signing in with a token, signing out, and the middleware that requires a session.
 
 use std::sync::Arc;
 
 use axum::{
     extract::{Request, State as Context},
-    http::{StatusCode, header},
+    http::{Method, StatusCode, header},
+    middleware::Next,
     response::{IntoResponse as _, Redirect, Response},
 };
 use maud::{Markup, html};
 use model::{access::token::Role, resource::sign_in::SignInFlow};
-use node::error::CallError;
+use node::{auth::authenticator::AUTHENTICATED, error::CallError};
 
 use crate::{
-    DashboardContext, HOME,
+    DashboardContext,
     components::render_message,
-    layout::{PageResult, render_bare_page},
-    notice,
+    document::render_bare_page,
+    error::PageResult,
+    live, notice,
+    redirects::{SIGN_IN_PATH, safe_redirect_target, sign_in_url},
     request::{
-        FormData, authenticate_token, build_session_cookie, check_origin, clear_session_cookies, query_param,
+        DIGEST_HEADER, FormData, SESSION_COOKIE, authenticate_token, build_session_cookie, check_origin,
+        clear_session_cookies, cookie_name, find_cookie, header_str, query_param, request_path_and_query,
     },
 };
-
-pub(super) const PATH: &str = "/ui/enter";
 
 /// Why a token cannot be used for a dashboard session.
 #[derive(Debug, thiserror::Error)]
@@ -34,16 +36,46 @@ pub(super) enum SessionTokenError {
     InvalidCookieValue,
 }
 
-/// Returns the URL of the sign-in page, which redirects to `next` afterwards.
-pub(super) fn sign_in_url(next: &str) -> String {
-    let next = serde_urlencoded::to_string([("next", next)]).unwrap_or_default();
-    format!("{PATH}?{next}")
-}
-
-/// Returns `next` if it is a dashboard URL, and the home page otherwise. This prevents open redirects.
-pub(super) fn safe_redirect_target(next: &str) -> &str {
-    let is_local = next == HOME || next.starts_with("/ui/") || next.starts_with("/ui?");
-    if is_local && next.bytes().all(|byte| byte.is_ascii_graphic() && byte != b'\\') { next } else { HOME }
+/// Requires a valid token in the cookie, and otherwise redirects to the sign-in page.
+pub(super) async fn require_sign_in(
+    Context(context): Context<Arc<DashboardContext>>,
+    request: Request,
+    next: Next,
+) -> Response {
+    if let Err(error) = check_origin(&request) {
+        return error.into_response();
+    }
+    let (headers, is_posted) = (request.headers().clone(), request.method() == Method::POST);
+    if headers.contains_key("hx-request") {
+        // The request comes from a page of an earlier release that is still open. Tell its script to reload the page.
+        return [("hx-refresh", "true")].into_response();
+    }
+    let token = find_cookie(&headers, &cookie_name(&context, SESSION_COOKIE))
+        .or_else(|| find_cookie(&headers, SESSION_COOKIE))
+        .unwrap_or_default();
+    let is_refresh = headers.contains_key(DIGEST_HEADER);
+    let Ok(caller) = authenticate_token(&context, token).await else {
+        if is_posted {
+            return notice::save_draft_and_redirect(&context, request).await;
+        }
+        let address = request_path_and_query(&request.into_parts().0);
+        return if is_refresh {
+            StatusCode::UNAUTHORIZED.into_response()
+        } else if token.is_empty() && header_str(&headers, "sec-fetch-site") == Some("cross-site") {
+            // Browsers withhold the cookie after a cross-site navigation, but send it when this page redirects.
+            same_site_redirect(&address)
+        } else {
+            Redirect::to(&sign_in_url(&address)).into_response()
+        };
+    };
+    let mut response = AUTHENTICATED.scope(Ok(caller), next.run(request)).await;
+    let cookie = match (is_posted, is_refresh) {
+        (true, _) => notice::accepted_cookie(&context, &response),
+        (false, false) => build_session_cookie(&context, token),
+        (false, true) => None,
+    };
+    cookie.map(|cookie| response.headers_mut().append(header::SET_COOKIE, cookie));
+    live::finalize_response(&headers, context.consensus.now(), response).await
 }
 
 pub(super) async fn sign_in_page(
@@ -93,7 +125,7 @@ pub(super) async fn sign_out(
     request: Request,
 ) -> PageResult {
     check_origin(&request)?;
-    let mut response = Redirect::to(PATH).into_response();
+    let mut response = Redirect::to(SIGN_IN_PATH).into_response();
     for cookie in clear_session_cookies(&context) {
         response.headers_mut().append(header::SET_COOKIE, cookie);
     }
@@ -125,7 +157,7 @@ fn render_sign_in_form(context: &DashboardContext, status: StatusCode, next: &st
         @for (url, name) in providers {
             p { a.button href=(url) { "Sign in with " (name) } }
         }
-        form method="post" action=(PATH) {
+        form method="post" action=(SIGN_IN_PATH) {
             input type="hidden" name="next" value=(next);
             label for="token" { "Token" }
             input id="token" name="token" type="password" autocomplete="off" required;
@@ -134,19 +166,4 @@ fn render_sign_in_form(context: &DashboardContext, status: StatusCode, next: &st
         p { "If you use the command line, " code { "revolve ui" } " signs you in." }
     };
     render_bare_page(status, "Sign in", &body)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn redirects_to_other_sites_are_not_allowed() {
-        for own_page in ["/ui", "/ui/grants/G-1", "/ui?done=approve"] {
-            assert_eq!(safe_redirect_target(own_page), own_page);
-        }
-        for other in ["", "https://elsewhere", "//elsewhere", "/uix", "/ui/\\elsewhere", "/ui/a\r\nx: y"] {
-            assert_eq!(safe_redirect_target(other), HOME, "{other}");
-        }
-    }
 }

@@ -4,7 +4,7 @@ use api::resource::Kind;
 use maud::{Markup, html};
 use node::auth::permission::Action;
 
-use crate::{HOME, components::camel_case_to_words, request::PageRequest};
+use crate::{HOME, causes, components::camel_case_to_words, filter, request::PageRequest};
 
 /// These two pages require permission to read the audit log.
 const AUDIT_PATH: &str = "/ui/audit";
@@ -85,4 +85,10 @@ fn menu_groups(request: &PageRequest) -> [(&'static str, Vec<MenuEntry>); 3] {
         MenuEntry { path: format!("/ui/{plural}"), name: camel_case_to_words(first) + rest }
     });
     [("Watch", entries(&WATCH_PAGES)), ("Resources", kinds.into()), ("Activity", entries(&ACTIVITY_PAGES))]
+}
+
+/// Returns the number of causes that need attention.
+pub(super) fn attention_count(request: &PageRequest) -> usize {
+    let summary = causes::local_summary(request, &filter::token_limits(request, &request.local_state()));
+    summary.map_or(0, |it| it.causes.iter().filter(|cause| cause.needs_attention()).count())
 }

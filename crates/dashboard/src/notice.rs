@@ -12,9 +12,9 @@ use maud::{Markup, html};
 
 use crate::{
     DashboardContext, HOME,
-    changes::Change,
+    change_kind::Change,
     components::{badge, camel_case_to_words, labelled_field},
-    login,
+    redirects::{safe_redirect_target, sign_in_url},
     request::{FormData, PageRequest, build_cookie, cookie_name, find_cookie, header_str, query_param},
 };
 
@@ -44,10 +44,9 @@ pub(super) async fn save_draft_and_redirect(context: &Arc<DashboardContext>, req
     let referer: Option<Uri> =
         header_str(request.headers(), "referer").and_then(|referer| referer.parse().ok());
     let referer = referer.as_ref().and_then(Uri::path_and_query).map(PathAndQuery::as_str);
-    let back = login::safe_redirect_target(
-        referer.filter(|referer| !referer.starts_with("/ui/do/")).unwrap_or(HOME),
-    );
-    let mut response = Redirect::to(&login::sign_in_url(back)).into_response();
+    let back =
+        safe_redirect_target(referer.filter(|referer| !referer.starts_with("/ui/do/")).unwrap_or(HOME));
+    let mut response = Redirect::to(&sign_in_url(back)).into_response();
     let action = request.uri().path().to_owned();
     let form = match FormData::from_request(request, context).await {
         Ok(form) => form,

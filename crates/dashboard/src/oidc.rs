@@ -17,9 +17,9 @@ use workers::openid::OpenIdError;
 
 use crate::{
     DashboardContext,
-    layout::{PageError, PageResult},
+    error::{PageError, PageResult},
     login,
-    login::safe_redirect_target,
+    redirects::safe_redirect_target,
     request::{build_cookie, cookie_name, find_cookie, query_param},
 };
 

@@ -16,10 +16,12 @@ use node::service::admin::status::may_have_user;
 use crate::{
     HOME, causes,
     causes::{FindingCause, FindingsSummary, pluralize},
-    changes::{Change, is_within_limits},
+    change_kind::Change,
+    changes::is_within_limits,
     components::{badge, count_label, link, render_message, render_time, resource_link, table},
+    error::PageResult,
     filter, findings, first_steps, history,
-    layout::{PageResult, live_region, render_page},
+    layout::{live_region, render_page},
     request::PageRequest,
     rotations::progress,
 };

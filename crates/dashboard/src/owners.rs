@@ -5,7 +5,7 @@ use std::collections::{BTreeSet, HashSet};
 use maud::{Markup, html};
 use model::State;
 
-use crate::{request::PageRequest, search};
+use crate::request::PageRequest;
 
 /// Returns the owners to show, or `None` for all owners.
 pub(super) fn selected_owners(request: &PageRequest, state: &State) -> Option<BTreeSet<String>> {
@@ -22,7 +22,7 @@ pub(super) fn selected_owners(request: &PageRequest, state: &State) -> Option<BT
         limit.iter().map(String::as_str).collect()
     };
     owners.retain(|owner| {
-        may_see(request, state, owner) && (!is_mine || search::belongs_to_user(request, state, owner))
+        may_see(request, state, owner) && (!is_mine || belongs_to_user(request, state, owner))
     });
     Some(owners.into_iter().map(str::to_owned).collect())
 }
@@ -57,4 +57,22 @@ pub(super) fn filtered_url(request: &PageRequest, path: &str, extra: &[(&str, &s
     let pairs: Vec<_> = extra.iter().copied().chain(filter).filter(|(_, value)| !value.is_empty()).collect();
     let query = serde_urlencoded::to_string(pairs).expect("string pairs can always be encoded");
     if query.is_empty() { path.to_owned() } else { format!("{path}?{query}") }
+}
+
+/// Whether `owner` is the user's name, one of their sign-in groups, or an owner that their token is limited to.
+pub(super) fn belongs_to_user(request: &PageRequest, state: &State, owner: &str) -> bool {
+    user_owner_names(request, state).any(|name| eq_ignore_case(owner, name))
+}
+
+pub(super) fn user_owner_names<'a>(
+    request: &'a PageRequest,
+    state: &'a State,
+) -> impl Iterator<Item = &'a str> {
+    let token = state.tokens().get(&request.caller.token);
+    let others = token.into_iter().flat_map(|token| token.owners.iter().chain(token.groups()));
+    std::iter::once(&request.caller.principal).chain(others).map(String::as_str)
+}
+
+pub(super) fn eq_ignore_case(one: &str, other: &str) -> bool {
+    if one.is_ascii() { one.eq_ignore_ascii_case(other) } else { one.to_lowercase() == other.to_lowercase() }
 }

@@ -12,13 +12,12 @@ use std::{
 
 use axum::{
     body::to_bytes,
-    extract::{FromRequest, FromRequestParts, Request, State as Context},
+    extract::{FromRequest, FromRequestParts, Request},
     http::{
         Extensions, HeaderMap, HeaderValue, Method, StatusCode, Uri, header,
         request::Parts,
         uri::{Authority, PathAndQuery},
     },
-    middleware::Next,
     response::{IntoResponse as _, Redirect, Response},
 };
 use model::{State, time::Time};
@@ -32,10 +31,12 @@ use node::{
 };
 use tonic::{Request as Call, metadata::MetadataMap};
 
-use crate::{DashboardContext, HOME, layout::PageError, live, login, notice};
+use crate::{DashboardContext, HOME, error::PageError, redirects::SIGN_IN_PATH};
 
+/// The header with the content digest: of the displayed content in a request, and of the new content in a response.
+pub(super) const DIGEST_HEADER: &str = "revolve-shown";
 /// The session cookie's name without the cluster suffix. Earlier releases used this name on its own.
-const SESSION_COOKIE: &str = "revolve";
+pub(super) const SESSION_COOKIE: &str = "revolve";
 /// An idle user must sign in again after this long.
 const SESSION_IDLE_TIMEOUT: Duration = Duration::from_secs(3_600);
 /// How long a page waits for the latest state before it falls back to this node's local state.
@@ -117,7 +118,7 @@ impl FromRequestParts<Arc<DashboardContext>> for PageRequest {
         context: &Arc<DashboardContext>,
     ) -> Result<Self, Response> {
         let Ok(Ok(caller)) = AUTHENTICATED.try_with(Clone::clone) else {
-            return Err(Redirect::to(login::PATH).into_response());
+            return Err(Redirect::to(SIGN_IN_PATH).into_response());
         };
         let query = parts.uri.query().unwrap_or_default();
         Ok(Self {
@@ -126,7 +127,7 @@ impl FromRequestParts<Arc<DashboardContext>> for PageRequest {
             query: serde_urlencoded::from_str(query).unwrap_or_default(),
             path_and_query: request_path_and_query(parts),
             now: context.consensus.now(),
-            is_refresh: parts.headers.contains_key(live::DIGEST_HEADER),
+            is_refresh: parts.headers.contains_key(DIGEST_HEADER),
             is_post: parts.method == Method::POST,
             is_unconfirmed: AtomicBool::new(false),
             headers: parts.headers.clone(),
@@ -163,48 +164,6 @@ impl FormData {
     pub(super) fn get_all(&self, name: &str) -> Vec<&str> {
         self.fields().filter(|(field, _)| *field == name).map(|(_, value)| value.trim()).collect()
     }
-}
-
-/// Requires a valid token in the cookie, and otherwise redirects to the sign-in page.
-pub(super) async fn require_sign_in(
-    Context(context): Context<Arc<DashboardContext>>,
-    request: Request,
-    next: Next,
-) -> Response {
-    if let Err(error) = check_origin(&request) {
-        return error.into_response();
-    }
-    let (headers, is_posted) = (request.headers().clone(), request.method() == Method::POST);
-    if headers.contains_key("hx-request") {
-        // The request comes from a page of an earlier release that is still open. Tell its script to reload the page.
-        return [("hx-refresh", "true")].into_response();
-    }
-    let token = find_cookie(&headers, &cookie_name(&context, SESSION_COOKIE))
-        .or_else(|| find_cookie(&headers, SESSION_COOKIE))
-        .unwrap_or_default();
-    let is_refresh = headers.contains_key(live::DIGEST_HEADER);
-    let Ok(caller) = authenticate_token(&context, token).await else {
-        if is_posted {
-            return notice::save_draft_and_redirect(&context, request).await;
-        }
-        let address = request_path_and_query(&request.into_parts().0);
-        return if is_refresh {
-            StatusCode::UNAUTHORIZED.into_response()
-        } else if token.is_empty() && header_str(&headers, "sec-fetch-site") == Some("cross-site") {
-            // Browsers withhold the cookie after a cross-site navigation, but send it when this page redirects.
-            login::same_site_redirect(&address)
-        } else {
-            Redirect::to(&login::sign_in_url(&address)).into_response()
-        };
-    };
-    let mut response = AUTHENTICATED.scope(Ok(caller), next.run(request)).await;
-    let cookie = match (is_posted, is_refresh) {
-        (true, _) => notice::accepted_cookie(&context, &response),
-        (false, false) => build_session_cookie(&context, token),
-        (false, true) => None,
-    };
-    cookie.map(|cookie| response.headers_mut().append(header::SET_COOKIE, cookie));
-    live::finalize_response(&headers, context.consensus.now(), response).await
 }
 
 pub(super) async fn authenticate_token(context: &DashboardContext, token: &str) -> Result<Caller, CallError> {
@@ -247,7 +206,7 @@ pub(super) fn query_param(uri: &Uri, name: &str) -> String {
     all.get(name).cloned().unwrap_or_default()
 }
 
-fn request_path_and_query(parts: &Parts) -> String {
+pub(super) fn request_path_and_query(parts: &Parts) -> String {
     parts.uri.path_and_query().map_or(HOME, PathAndQuery::as_str).to_owned()
 }
 

@@ -31,10 +31,12 @@ use self::{
     report::{BarEnd, RevocationReport},
 };
 use crate::{
-    changes::{Change, change_button},
+    change_kind::Change,
+    changes::change_button,
     components::{badge, object_link, render_time, resource_link, table},
+    error::{PageError, PageResult},
     history,
-    layout::{PageError, PageResult, live_region, render_page},
+    layout::{live_region, render_page},
     owners,
     request::PageRequest,
 };

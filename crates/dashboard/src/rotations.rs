@@ -18,11 +18,13 @@ use model::{
 
 use crate::{
     causes::{matching_identity, pluralize},
+    change_kind::Change,
     changes,
-    changes::{Change, change_button},
+    changes::change_button,
     components::{badge, link, render_message, render_time, resource_link, table},
+    error::{PageError, PageResult},
     filter, findings, history as activity,
-    layout::{PageError, PageResult, live_region, render_page},
+    layout::{live_region, render_page},
     request::PageRequest,
 };
 

@@ -9,7 +9,11 @@ use axum::http::StatusCode;
 use maud::{Markup, html};
 use model::{State, resource::identity::Identity};
 
-use crate::{layout::PageError, owners, request::PageRequest};
+use crate::{
+    error::PageError,
+    owners::{eq_ignore_case, token_owners, user_owner_names},
+    request::PageRequest,
+};
 
 const MAX_SEARCH_WORDS: usize = 12;
 /// The filter parameters that links from other pages can set.
@@ -254,24 +258,9 @@ fn contains_ignore_case(text: &str, word: &str) -> bool {
     false
 }
 
-fn eq_ignore_case(one: &str, other: &str) -> bool {
-    if one.is_ascii() { one.eq_ignore_ascii_case(other) } else { one.to_lowercase() == other.to_lowercase() }
-}
-
-/// Whether `owner` is the user's name, one of their sign-in groups, or an owner that their token is limited to.
-pub(super) fn belongs_to_user(request: &PageRequest, state: &State, owner: &str) -> bool {
-    user_owner_names(request, state).any(|name| eq_ignore_case(owner, name))
-}
-
-fn user_owner_names<'a>(request: &'a PageRequest, state: &'a State) -> impl Iterator<Item = &'a str> {
-    let token = state.tokens().get(&request.caller.token);
-    let others = token.into_iter().flat_map(|token| token.owners.iter().chain(token.groups()));
-    std::iter::once(&request.caller.principal).chain(others).map(String::as_str)
-}
-
 /// Returns the owners that the user's token is limited to, if it has such a limit.
 fn token_owner_limit(request: &PageRequest, state: &State) -> Option<Vec<String>> {
-    Some(owners::token_owners(request, state).to_vec()).filter(|owners| !owners.is_empty())
+    Some(token_owners(request, state).to_vec()).filter(|owners| !owners.is_empty())
 }
 
 fn is_mine_checked(request: &PageRequest) -> bool {

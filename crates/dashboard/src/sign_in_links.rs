@@ -16,7 +16,9 @@ use http_api::{operation::json_response, problem::ProblemResponse};
 use maud::html;
 use secrecy::{ExposeSecret as _, SecretString};
 
-use crate::{DashboardContext, layout::render_bare_page, login, notice::FormDraft};
+use crate::{
+    DashboardContext, document::render_bare_page, login, notice::FormDraft, redirects::SIGN_IN_PATH,
+};
 
 const LINK_TTL: Duration = Duration::from_secs(600);
 /// Maximum number of unused links.
@@ -104,7 +106,7 @@ pub(super) async fn redeem_link(
     }
     let body = html! {
         p role="alert" { "The link was already used or has expired." }
-        p { "Next: " code { "revolve ui" } " creates a new link, or " a href=(login::PATH) { "sign in with a token" } "." }
+        p { "Next: " code { "revolve ui" } " creates a new link, or " a href=(SIGN_IN_PATH) { "sign in with a token" } "." }
     };
     render_bare_page(StatusCode::GONE, "This link is no longer valid", &body)
 }

@@ -18,7 +18,8 @@ use self::{
 };
 use crate::{
     components::{badge, render_time, resource_link, table},
-    layout::{PageResult, live_region, render_page},
+    error::PageResult,
+    layout::{live_region, render_page},
     owners,
     request::PageRequest,
 };

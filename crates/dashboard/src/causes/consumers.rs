@@ -15,7 +15,7 @@ use super::{
     CauseItem, CauseKey, CauseUrgency, FindingCause, SuggestedChange, SummaryScope, list_matches,
     matching_identity, pluralize,
 };
-use crate::changes::Change;
+use crate::change_kind::Change;
 
 /// Returns the causes, and the revisions that any required consumer has yet to acknowledge, regardless of its owner.
 pub(super) fn collect_causes(scope: SummaryScope<'_>) -> (Vec<FindingCause>, BTreeSet<u64>) {

@@ -16,7 +16,7 @@ use super::{
     CauseItem, CauseKey, CauseUrgency, FindingCause, SuggestedChange, SummaryScope, credential_object_names,
     matching_identity, pluralize,
 };
-use crate::{changes::Change, rotations::progress::effective_stage};
+use crate::change_kind::Change;
 
 const RECENT_PERIOD: Span = Span::days(1);
 
@@ -177,4 +177,14 @@ fn describe_failure(row: &Rotation, has_login: bool) -> String {
     };
     let login = if has_login { "" } else { ", which has no login meanwhile" };
     format!("“{reason}” in `{}` of `{}`{login}.", effective_stage(row).as_str(), row.credential)
+}
+
+/// Returns the stage that a rotation is in, or was in when it stopped.
+pub(crate) fn effective_stage(row: &Rotation) -> RotationStage {
+    if row.passed.contains(RotationStage::Rollback) {
+        return RotationStage::Rollback;
+    }
+    let stage =
+        if row.stage == RotationStage::Quarantined { row.order.next_stage(row.passed) } else { row.stage };
+    if stage == RotationStage::Uncertain { RotationStage::Install } else { stage }
 }

@@ -21,11 +21,13 @@ use model::{State, name::TokenName};
 use node::auth::{authenticator::AUTHENTICATED, permission::check_role};
 use v1::admin_service_server::AdminService as _;
 
-use super::{Change, apply_change, object_url, offer, refusal, render_confirmation_fields, return_url};
+use super::{apply_change, object_url, offer, refusal, render_confirmation_fields, return_url};
 use crate::{
     HOME,
+    change_kind::Change,
     components::{badge, labelled_field, table},
-    layout::{PageError, PageResult, render_page},
+    error::{PageError, PageResult},
+    layout::render_page,
     request::{FormData, PageRequest},
 };
 

@@ -16,8 +16,7 @@ use model::{
     time::Span,
 };
 
-use super::Change;
-use crate::request::PageRequest;
+use crate::{change_kind::Change, request::PageRequest};
 
 pub(crate) fn is_offered(request: &PageRequest, state: &State, change: Change, name: &str) -> bool {
     refusal_reason(request, state, change, name).is_none()

@@ -6,10 +6,12 @@ use http_api::problem::ProblemResponse;
 use maud::{Markup, html};
 use model::process::grant::GrantStage;
 
-use super::{Change, change_button, object_url, offer, render_confirmation_fields, return_url};
+use super::{change_button, object_url, offer, render_confirmation_fields, return_url};
 use crate::{
+    change_kind::Change,
     components::{labelled_field, render_message, render_time},
-    layout::{PageResult, render_page},
+    error::PageResult,
+    layout::render_page,
     request::{FormData, PageRequest},
 };
 

@@ -22,8 +22,8 @@ use super::{
 };
 use crate::{
     components::{badge, link, render_message, render_time, table},
+    error::PageError,
     history::scan_audit_log,
-    layout::PageError,
     request::PageRequest,
 };
 

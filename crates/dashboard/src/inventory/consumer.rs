@@ -11,7 +11,8 @@ use model::{
 
 use super::MAX_DETAIL_ROWS;
 use crate::{
-    changes::{Change, change_button, change_form, is_offered},
+    change_kind::Change,
+    changes::{change_button, change_form, is_offered},
     components::{badge, render_time, table},
     request::PageRequest,
 };

@@ -12,9 +12,10 @@ use model::{
 
 use super::{MAX_DETAIL_ROWS, credentials, render_check_form, render_hold, render_schedule_actions};
 use crate::{
-    changes::{Change, collapsed_change_form},
+    change_kind::Change,
+    changes::collapsed_change_form,
     components::{badge, render_time, resource_link, table},
-    layout::PageError,
+    error::PageError,
     request::PageRequest,
     rotations::render_rotation_table,
     search,

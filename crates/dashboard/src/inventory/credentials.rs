@@ -14,10 +14,12 @@ use node::auth::permission::Action;
 
 use super::MAX_ROWS;
 use crate::{
+    change_kind::Change,
     changes,
-    changes::{Change, MAX_BULK_SIZE},
+    changes::MAX_BULK_SIZE,
     components::{badge, render_time, resource_link, table},
-    layout::{PageError, PageResult, render_page},
+    error::{PageError, PageResult},
+    layout::render_page,
     request::PageRequest,
     search,
     search::{

@@ -12,7 +12,8 @@ use super::{
 };
 use crate::{
     components::{badge, link, render_time, table},
-    layout::{PageResult, live_region, render_page},
+    error::PageResult,
+    layout::{live_region, render_page},
     owners,
     request::PageRequest,
 };

@@ -11,6 +11,7 @@ use model::{
 };
 
 use crate::{
+    causes::effective_stage,
     components::{render_message, render_time, resource_link},
     request::PageRequest,
 };
@@ -33,16 +34,6 @@ const RETIRE_STEPS: StepLabels = &[
     (RotationStage::ProveRefused, "see it refused"),
 ];
 const ROLLBACK_STEPS: StepLabels = &[(RotationStage::Rollback, "take the new value back")];
-
-/// Returns the stage that a rotation is in, or was in when it stopped.
-pub(crate) fn effective_stage(row: &Rotation) -> RotationStage {
-    if row.passed.contains(RotationStage::Rollback) {
-        return RotationStage::Rollback;
-    }
-    let stage =
-        if row.stage == RotationStage::Quarantined { row.order.next_stage(row.passed) } else { row.stage };
-    if stage == RotationStage::Uncertain { RotationStage::Install } else { stage }
-}
 
 /// Renders the steps of the rotation in the order in which it runs them.
 pub(crate) fn render_steps(row: &Rotation) -> Markup {

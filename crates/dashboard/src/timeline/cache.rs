@@ -17,7 +17,7 @@ use tokio::{
 };
 
 use super::{forecast::RotationCalendar, query::CalendarQuery};
-use crate::{DashboardContext, layout::PageError};
+use crate::{DashboardContext, error::PageError};
 
 const TTL: Span = Span::minutes(1);
 /// A calendar older than this is not shown, even while its replacement is being computed.

@@ -8,7 +8,7 @@ use model::{
     time::{Span, Time},
 };
 
-use crate::{layout::PageError, owners, request::PageRequest};
+use crate::{error::PageError, owners, request::PageRequest};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum CalendarPeriod {
