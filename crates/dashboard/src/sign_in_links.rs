@@ -12,7 +12,7 @@ use axum::{
     response::Response,
 };
 use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
-use http_api::{operation::json_response, problem::ProblemResponse};
+use http_api::{problem::ProblemResponse, response::json_response};
 use maud::html;
 use secrecy::{ExposeSecret as _, SecretString};
 

@@ -8,7 +8,7 @@ use axum::{
     response::{IntoResponse as _, Response},
 };
 
-use crate::{JWKS_PATH, WEBHOOK_KEYS_PATH, feed, status_list::STATUS_LISTS_PATH};
+use crate::{FEED_SNAPSHOT_PATH, JWKS_PATH, WEBHOOK_KEYS_PATH, feed, status_list::STATUS_LISTS_PATH};
 
 const REQUEST_HEADERS: &str =
     "authorization, cache-control, content-type, if-none-match, last-event-id, revolve-instance";
@@ -40,7 +40,7 @@ pub(super) async fn allow_other_origins(request: Request, next: Next) -> Respons
 fn allowed_method(path: &str) -> Option<&'static str> {
     let is_below = |prefix| path.strip_prefix(prefix).is_some_and(|rest| rest.starts_with('/'));
     match path {
-        JWKS_PATH | STATUS_LISTS_PATH | feed::FEED_PATH | feed::SNAPSHOT_PATH => Some("GET"),
+        JWKS_PATH | STATUS_LISTS_PATH | feed::FEED_PATH | FEED_SNAPSHOT_PATH => Some("GET"),
         feed::ACKNOWLEDGEMENTS_PATH | feed::LEAVE_PATH => Some("POST"),
         _ => (is_below(STATUS_LISTS_PATH) || is_below(WEBHOOK_KEYS_PATH)).then_some("GET"),
     }
@@ -62,7 +62,7 @@ mod tests {
             STATUS_LISTS_PATH,
             "/v1/status-lists/orders-db",
             feed::FEED_PATH,
-            feed::SNAPSHOT_PATH,
+            FEED_SNAPSHOT_PATH,
         ]) {
             let preflight = api.request("", "OPTIONS", path, None, &PREFLIGHT).await;
             assert_eq!(preflight.status(), StatusCode::NO_CONTENT, "{path}");

@@ -26,12 +26,13 @@ use v1::{
 };
 
 use crate::{
-    operation::{HttpOperation, RawRequest, ResponseKind, document_response},
+    FEED_SNAPSHOT_PATH,
+    operation::{HttpOperation, RawRequest, ResponseKind},
     problem::ProblemResponse,
+    response::document_response,
 };
 
 pub(super) const FEED_PATH: &str = "/v1/feed";
-pub(super) const SNAPSHOT_PATH: &str = "/v1/feed/snapshot";
 pub(super) const ACKNOWLEDGEMENTS_PATH: &str = "/v1/feed/acknowledgements";
 pub(super) const LEAVE_PATH: &str = "/v1/feed/leave";
 pub(super) const EVENT_STREAM: &str = "text/event-stream";
@@ -50,7 +51,7 @@ pub(super) fn operations() -> [HttpOperation; 4] {
         .committing()
         .using_keys();
     let summary = "Gets a snapshot to resynchronize a consumer; `accept: application/jwt` signs it";
-    let get_feed_snapshot = Endpoint::new("get_feed_snapshot", Method::GET, SNAPSHOT_PATH, summary)
+    let get_feed_snapshot = Endpoint::new("get_feed_snapshot", Method::GET, FEED_SNAPSHOT_PATH, summary)
         .with_errors(&[Code::UnknownConsumer])
         .committing()
         .using_keys();

@@ -6,9 +6,10 @@ mod feed;
 mod monitoring;
 mod oauth;
 mod openapi;
-pub mod operation;
+mod operation;
 mod operations;
 pub mod problem;
+pub mod response;
 pub mod scim;
 mod sign_in;
 pub mod signals;
@@ -30,12 +31,14 @@ use axum::{
 use cluster::Cluster;
 use futures::future::BoxFuture;
 use node::{service::context::ServiceContext, transport::API_PREFIX};
-use operation::{HttpOperation, RawRequest, json_response};
+use operation::{HttpOperation, RawRequest};
 use problem::ProblemResponse;
 #[cfg(test)]
 use providers as _;
+use response::json_response;
 const JWKS_PATH: &str = "/.well-known/jwks.json";
 const WEBHOOK_KEYS_PATH: &str = "/.well-known/webhook-keys";
+const FEED_SNAPSHOT_PATH: &str = "/v1/feed/snapshot";
 const OPENAPI_PATH: &str = "/openapi.json";
 
 /// The OpenAPI document. It is built on first use, so that a node starts faster.

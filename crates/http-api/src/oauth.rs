@@ -27,7 +27,7 @@ use serde_json::{Value, json};
 use tokio::{sync::Semaphore, time::timeout};
 use tonic::metadata::MetadataMap;
 
-use crate::{operation::json_response, problem::ProblemResponse, signals::issuer_url};
+use crate::{problem::ProblemResponse, response::json_response, signals::issuer_url};
 
 const TOKEN_PATH: &str = "/oauth/token";
 const TOKEN_EXCHANGE_GRANT: &str = "urn:ietf:params:oauth:grant-type:token-exchange";

@@ -6,7 +6,7 @@ use api::{ask::Ask, endpoint::Endpoint, resource::Kind};
 use axum::{
     body::{Body, to_bytes},
     extract::{RawPathParams, Request as HttpRequest},
-    http::{Extensions, HeaderMap, HeaderValue, Method, StatusCode, header},
+    http::{Extensions, HeaderMap, Method, StatusCode},
     response::{IntoResponse as _, Response},
 };
 use futures::future::BoxFuture;
@@ -22,7 +22,7 @@ use serde::{
 use serde_json::{Map, Value};
 use tonic::{Request, Status, metadata::MetadataMap};
 
-use crate::problem::ProblemResponse;
+use crate::{problem::ProblemResponse, response::document_response};
 
 pub(super) type OperationHandler =
     Arc<dyn Fn(Arc<ServiceContext>, RawRequest) -> BoxFuture<'static, Response> + Send + Sync>;
@@ -207,33 +207,6 @@ pub(super) fn body_too_long() -> ProblemResponse {
 pub(super) fn incomplete_body(cause: &str) -> ProblemResponse {
     let detail = format!("the body is incomplete: {cause}");
     ProblemResponse::new(StatusCode::REQUEST_TIMEOUT, "incomplete_request", detail, "send it again")
-}
-
-/// Responds with a JSON document, or with 204 if it serializes to null.
-pub(super) fn document_response(document: &impl Serialize) -> Response {
-    match serde_json::to_value(document) {
-        Ok(Value::Null) => StatusCode::NO_CONTENT.into_response(),
-        Ok(document) => json_response(StatusCode::OK, &document),
-        Err(error) => serialization_failure(&error),
-    }
-}
-
-pub fn json_response(status: StatusCode, document: &impl Serialize) -> Response {
-    match serde_json::to_vec(document) {
-        Ok(text) => {
-            let headers = [
-                (header::CONTENT_TYPE, HeaderValue::from_static("application/json")),
-                (header::CACHE_CONTROL, HeaderValue::from_static("no-store")),
-            ];
-            (status, headers, text).into_response()
-        }
-        Err(error) => serialization_failure(&error),
-    }
-}
-
-fn serialization_failure(error: &serde_json::Error) -> Response {
-    tracing::error!(%error, "failed to serialize a response");
-    StatusCode::INTERNAL_SERVER_ERROR.into_response()
 }
 
 #[cfg(test)]

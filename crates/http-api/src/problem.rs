@@ -10,7 +10,7 @@ use node::auth::authenticator::{NO_TOKEN, NOT_BEARER};
 use tonic::{Code, Status};
 use tonic_types::StatusExt as _;
 
-use crate::operation::json_response;
+use crate::{FEED_SNAPSHOT_PATH, response::json_response};
 
 const MEDIA_TYPE: HeaderValue = HeaderValue::from_static("application/problem+json");
 /// The `Retry-After` value for retryable errors, in seconds.
@@ -97,7 +97,7 @@ impl From<&Status> for ProblemResponse {
             Self::new(http, &code, status.message(), &metadata.remove("remedy").unwrap_or_default());
         problem.document.request_id = metadata.remove("request_id");
         if http == StatusCode::GONE {
-            problem.document.snapshot = Some(crate::feed::SNAPSHOT_PATH);
+            problem.document.snapshot = Some(FEED_SNAPSHOT_PATH);
         }
         problem
     }

@@ -26,7 +26,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use workers::openid::OpenIdError;
 
-use crate::operation::json_response;
+use crate::response::json_response;
 
 const MAX_FORM_BYTES: usize = 8 << 10;
 const FORM_READ_TIMEOUT: Duration = Duration::from_secs(5);

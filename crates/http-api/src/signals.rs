@@ -41,11 +41,7 @@ use self::{
     polled_tokens::PolledTokens,
     streams::{PushEndpoint, StreamRequest},
 };
-use crate::{
-    JWKS_PATH,
-    operation::{json_response, read_json_object},
-    problem::ProblemResponse,
-};
+use crate::{JWKS_PATH, operation::read_json_object, problem::ProblemResponse, response::json_response};
 
 const STREAMS_PATH: &str = "/v1/signals/streams";
 const STATUS_PATH: &str = "/v1/signals/status";

@@ -16,7 +16,7 @@ use node::{
 };
 use serde_json::json;
 
-use crate::{operation::json_response, problem::ProblemResponse, signals::AuthorizedRequest};
+use crate::{problem::ProblemResponse, response::json_response, signals::AuthorizedRequest};
 
 pub(super) const STATUS_LISTS_PATH: &str = "/v1/status-lists";
 pub(super) const MEDIA_TYPE: &str = "application/statuslist+jwt";

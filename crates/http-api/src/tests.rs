@@ -159,9 +159,9 @@ async fn reading_before_the_retained_history_points_to_the_snapshot() {
     let (status, gone) = api.request_json("gate", "GET", "/v1/feed?after=1", None).await;
     assert_eq!(
         (status, &gone["code"], &gone["snapshot"]),
-        (StatusCode::GONE, &json!("history_gone"), &json!(feed::SNAPSHOT_PATH))
+        (StatusCode::GONE, &json!("history_gone"), &json!(FEED_SNAPSHOT_PATH))
     );
-    let (_, snapshot) = api.request_json("gate", "GET", feed::SNAPSHOT_PATH, None).await;
+    let (_, snapshot) = api.request_json("gate", "GET", FEED_SNAPSHOT_PATH, None).await;
     assert_eq!(snapshot["versions"][0]["credential"], "orders-db");
     let after = format!("/v1/feed?after={}", snapshot["revision"]);
     assert_eq!(api.request_json("gate", "GET", &after, None).await.0, StatusCode::OK);

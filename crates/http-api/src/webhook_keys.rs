@@ -11,7 +11,7 @@ use axum::{
 };
 use node::{error::CallError, service::context::ServiceContext};
 
-use crate::{WEBHOOK_KEYS_PATH, operation::json_response, problem::ProblemResponse};
+use crate::{WEBHOOK_KEYS_PATH, problem::ProblemResponse, response::json_response};
 
 pub(super) fn routes(context: &Arc<ServiceContext>) -> Router {
     Router::new()

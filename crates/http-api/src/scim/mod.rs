@@ -24,7 +24,7 @@ use node::{auth::permission::Action, service::context::ServiceContext};
 use search::UserSearch;
 use serde_json::{Value, json};
 
-use crate::{operation::json_response, problem::ProblemResponse, signals::AuthorizedRequest};
+use crate::{problem::ProblemResponse, response::json_response, signals::AuthorizedRequest};
 
 /// The base path that a directory is configured with.
 pub(super) const BASE_PATH: &str = "/v1/scim";
