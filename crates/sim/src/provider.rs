@@ -13,7 +13,7 @@ use provider_sdk::{
     store::Store,
 };
 use secrecy::SecretString;
-use workers::{StepTools, task::StorePlacement};
+use workers::{StepTools, placement::StorePlacement};
 
 use crate::{
     secrets::number,

@@ -8,9 +8,21 @@ use provider_sdk::{
     bundle::{Bundle, parse_json_object},
     store::{Store, StoredSecret, connect},
 };
+use secrecy::SecretString;
 use serde_json::Value;
 
-use crate::task::StorePlacement;
+/// A store that holds the credential, with the secret to access it.
+#[derive(Clone, Debug)]
+pub struct StorePlacement {
+    pub store: model::resource::store::Store,
+    /// The store's decrypted access secret. `None` uses ambient credentials.
+    pub access: Option<SecretString>,
+    /// The name of the secret there.
+    pub path: String,
+    /// Additional keys to write, each with the template of its value.
+    pub keys: BTreeMap<String, String>,
+    pub claims: SecretOwnership,
+}
 
 type HasSecret = dyn Fn(&str, &str) -> bool + Send + Sync;
 

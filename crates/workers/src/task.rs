@@ -5,14 +5,13 @@ use std::{collections::BTreeMap, sync::Arc};
 use model::{
     name::{CredentialName, GrantId},
     process::attempt::{PlaceObservation, PlaceStatus, Step},
-    resource::{credential::Strategy, permissions::LeasePermissions, store::Store, target::Target},
+    resource::{credential::Strategy, permissions::LeasePermissions, target::Target},
     sealed::Ciphertext,
     time::{Span, Time},
 };
 use provider_sdk::{Fault, Login, Material, bundle::Bundle};
-use secrecy::SecretString;
 
-use crate::{placement::SecretOwnership, seal::Seal};
+use crate::{placement::StorePlacement, seal::Seal};
 
 #[derive(Clone, Debug)]
 pub struct StepTask {
@@ -137,19 +136,6 @@ pub struct OpenedVersion {
     pub number: u32,
     /// Without material while the target has yet to issue it.
     pub login: Login,
-}
-
-/// A store that holds the credential, with the secret to access it.
-#[derive(Clone, Debug)]
-pub struct StorePlacement {
-    pub store: Store,
-    /// The store's decrypted access secret. `None` uses ambient credentials.
-    pub access: Option<SecretString>,
-    /// The name of the secret there.
-    pub path: String,
-    /// Additional keys to write, each with the template of its value.
-    pub keys: BTreeMap<String, String>,
-    pub claims: SecretOwnership,
 }
 
 /// A published version, and the stores from which consumers read it.

@@ -13,7 +13,7 @@ use model::{
 use provider_sdk::{Fault, Login, NodeSettings, bundle::Bundle, store, store::Store};
 use secrecy::{ExposeSecret as _, SecretString};
 use serde_json::{Map, Value};
-use workers::{placement::SecretOwnership, task::StorePlacement};
+use workers::placement::{SecretOwnership, StorePlacement};
 
 /// What a secret holds, each key as text.
 pub type Held = BTreeMap<String, String>;

@@ -19,8 +19,8 @@ use serde_json::{Value, json};
 use tokio::net::TcpListener;
 use workers::{
     DataKey, RealTools, StepTask, perform_step,
-    placement::SecretOwnership,
-    task::{OpenedVersion, RotationContext, StepSubject, StorePlacement},
+    placement::{SecretOwnership, StorePlacement},
+    task::{OpenedVersion, RotationContext, StepSubject},
 };
 
 const WITHIN: Duration = Duration::from_secs(60);

@@ -21,10 +21,10 @@ use provider_sdk::{Login, Material, store};
 use secrecy::SecretString;
 use workers::{
     Seal, StepTask,
-    placement::SecretOwnership,
+    placement::{SecretOwnership, StorePlacement},
     task::{
         GrantContext, InstallProgress, LoginProbeRequest, OpenedVersion, Publication, RotationContext,
-        StepSubject, StorePlacement, TargetCheck, TemplateAccess,
+        StepSubject, TargetCheck, TemplateAccess,
     },
 };
 

@@ -16,7 +16,7 @@ use super::{
     operations::Operation,
     wire::SentMaterial,
 };
-use crate::{StepTools, task::StorePlacement};
+use crate::{StepTools, placement::StorePlacement};
 
 /// Calls targets that name a network through `relay`, and does everything else with `local`.
 pub struct RemoteTools {

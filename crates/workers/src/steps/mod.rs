@@ -39,8 +39,10 @@ pub use usage::measure_usage;
 use crate::{
     crash::crash_point,
     deadline::timeout,
-    placement, retry,
-    task::{StepSubject, StepTask, StorePlacement},
+    placement,
+    placement::StorePlacement,
+    retry,
+    task::{StepSubject, StepTask},
     thread_pool,
 };
 

@@ -12,11 +12,7 @@ use serde_json::{Map, Value};
 use text::placeholder::percent_encode;
 
 use super::StepTools;
-use crate::{
-    deadline::timeout,
-    task::{Publication, StorePlacement},
-    thread_pool,
-};
+use crate::{deadline::timeout, placement::StorePlacement, task::Publication, thread_pool};
 
 /// Shorter secrets could match as a substring by coincidence.
 const MIN_SUBSTRING_BYTES: usize = 6;

@@ -10,8 +10,8 @@ use model::{
 use provider_sdk::NodeSettings;
 use workers::{
     RealTools,
-    placement::SecretOwnership,
-    task::{RotationContext, StepSubject, StorePlacement},
+    placement::{SecretOwnership, StorePlacement},
+    task::{RotationContext, StepSubject},
 };
 
 use super::stage::{SOON, Stage, WITHIN, class, note};
