@@ -5,28 +5,28 @@
 //! builds a [`Provider`] for it. A [`store::StoreKind`] describes a system from which applications read secrets. A
 //! [`notify::NotifierKind`] sends notifications. The [`KindRegistry`] lists the kinds that a binary was built with.
 
-pub mod bundle;
 pub mod certificate;
 pub mod clients;
 pub mod fault;
-pub mod http;
-pub mod network;
+mod kinds;
 mod node;
-pub mod notify;
-pub mod outbound;
 pub mod params;
 pub mod preflight;
 pub mod provider;
 pub mod rds_host;
-mod registry;
 pub mod secret;
 pub mod shell;
-pub mod store;
-pub mod target;
-pub mod tls;
+mod transport;
+mod url_error;
 pub mod values;
 
 pub use fault::{Effect, Fault};
+pub use kinds::{
+    bundle, notify,
+    registry::KindRegistry,
+    store, target,
+    target::{Capabilities, TargetAddress, ValueOrigin},
+};
 pub use node::NodeSettings;
 pub use preflight::{IssueSeverity, PreflightIssue, Requirements};
 pub use provider::{
@@ -34,6 +34,5 @@ pub use provider::{
     TEMPORARY_PREFIX, TargetPlace, TemporaryUser, Verification,
     optional::{AccountControl, Inspector, KeyIssuer, TemporaryUsers, Topology},
 };
-pub use registry::KindRegistry;
 pub use secret::{Login, Material, Password};
-pub use target::{Capabilities, TargetAddress, ValueOrigin};
+pub use transport::{http, network, outbound, tls};

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, fmt, time::Duration};
 
 use serde::{Serialize, Serializer, ser::SerializeStruct as _};
 
-use crate::http::UrlError;
+use crate::url_error::UrlError;
 
 /// Substrings that suggest that a parameter holds a secret.
 const SECRET_NAME_PARTS: [&str; 13] = [

@@ -11,7 +11,8 @@ use std::{
 use reqwest::dns::{Addrs, Name, Resolve, Resolving};
 use serde::Deserialize;
 
-use super::UrlError;
+pub use crate::url_error::NonPublicAddressError;
+use crate::url_error::UrlError;
 
 /// A CIDR block such as `10.0.0.0/8`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
@@ -32,14 +33,6 @@ pub struct AddressGuard {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("`{0}` is not a network such as `10.0.0.0/8` or `fd00::/8`")]
 pub struct NetworkError(String);
-
-/// A host has only addresses that a guarded client may not connect to.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error(
-    "{} is not a public address: if that is intended, allow it in every node's settings (`[webhooks] allow`)",
-    join_addresses(.0)
-)]
-pub struct NonPublicAddressError(Vec<IpAddr>);
 
 /// IPv4 ranges that are not public: RFC 6890 and its successors, multicast, and Azure's platform address.
 const NOT_PUBLIC_V4: [(Ipv4Addr, u32); 16] = [
@@ -126,10 +119,6 @@ impl Resolve for AddressGuard {
             Ok(Box::new(allowed.into_iter().map(|address| SocketAddr::new(address, 0))) as Addrs)
         })
     }
-}
-
-fn join_addresses(addresses: &[IpAddr]) -> String {
-    addresses.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
 }
 
 fn is_public(address: IpAddr) -> bool {

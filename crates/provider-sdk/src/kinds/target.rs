@@ -13,8 +13,8 @@ use model::{
 
 use crate::{
     Fault, Material, NodeSettings, Provider, RetireRequest,
+    kinds::registry,
     params::{KindDescription, ParamError},
-    registry,
 };
 
 /// A target does not support a rotation strategy.

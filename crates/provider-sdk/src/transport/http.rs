@@ -13,7 +13,7 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use guard::{AddressGuard, NonPublicAddressError};
+use guard::AddressGuard;
 use proxied::ProxiedClient;
 use proxy::OutboundProxy;
 use reqwest::{Client, Method, RequestBuilder, Response, StatusCode, header::HeaderMap, redirect::Policy};
@@ -24,6 +24,7 @@ use rustls::{
 use serde::de::DeserializeOwned;
 use zeroize::Zeroizing;
 
+pub use crate::url_error::UrlError;
 use crate::{
     Fault,
     outbound::OutboundSettings,
@@ -251,25 +252,6 @@ impl ParsedResponse {
             _ => Fault::rejected(message),
         }
     }
-}
-
-/// Why a URL is not allowed. The messages never quote the URL, which may contain a secret.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum UrlError {
-    #[error("it is not a URL such as `https://host`")]
-    NoScheme,
-    #[error("it is not a URL: {reason}")]
-    Malformed { reason: String },
-    #[error("it contains credentials: give them under `access`, where they are kept sealed")]
-    EmbeddedCredentials,
-    #[error("it has no host")]
-    NoHost,
-    #[error("`http` is only allowed for a loopback host: secrets would travel in the clear")]
-    Plaintext,
-    #[error("it is neither `https` nor `http`")]
-    UnsupportedScheme,
-    #[error(transparent)]
-    NonPublicAddress(#[from] NonPublicAddressError),
 }
 
 /// Rejects a URL that is unsafe for secrets: plain HTTP beyond loopback, or embedded credentials.

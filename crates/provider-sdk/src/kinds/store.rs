@@ -10,8 +10,8 @@ use secrecy::{ExposeSecret as _, SecretString};
 use crate::{
     Fault, Material, NodeSettings,
     bundle::Bundle,
+    kinds::registry,
     params::{AccessError, KindDescription, ParamError},
-    registry,
 };
 
 /// The path of a secret is not valid for its store.

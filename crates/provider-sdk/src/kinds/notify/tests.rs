@@ -1,7 +1,6 @@
 use model::{
     finding::{Finding, Kind as Event},
-    resource::notification::Notification,
-    resource::notification::NotificationSettings,
+    resource::notification::{Notification, NotificationSettings},
     time::Time,
 };
 

@@ -12,8 +12,8 @@ use tokio::time::timeout;
 pub use self::message::{FindingNote, NotificationMessage, SenderInfo};
 use crate::{
     Fault, Material,
+    kinds::registry,
     params::{AccessError, KindDescription, ParamError, Requiredness},
-    registry,
     secret::redact_secrets,
 };
 
