@@ -17,8 +17,9 @@ use tokio::time::sleep;
 use zeroize::Zeroizing;
 
 use crate::{
-    requests::{BodyTemplate, RequestSpec, RequestVerb},
+    requests::{BodyTemplate, RequestSpec},
     template::{Bindings, TextTemplate, percent_encode},
+    verb::RequestVerb,
 };
 
 /// The longest `Retry-After`, in seconds, that is honoured within one attempt. A longer one fails the attempt, which is

@@ -1,6 +1,6 @@
 //! Errors in the `requests` parameter of an `http` target.
 
-use crate::{requests::RequestVerb, template::TemplateError};
+use crate::{template::TemplateError, verb::RequestVerb};
 
 /// The `requests` parameter is invalid. `field` is a dotted path such as `issue.body`. The messages never quote a value
 /// that could be a secret.

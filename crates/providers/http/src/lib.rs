@@ -6,6 +6,7 @@ mod error;
 mod requests;
 mod schema;
 mod template;
+mod verb;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -32,10 +33,11 @@ use provider_sdk::{
     tls::{CA_CERT, CA_FILE, TrustedCa, client_config_with},
     values::{DATABASE, OVERLAP, PORT, VALUE, ValueSettings},
 };
-use requests::{RequestSpec, RequestSpecs, RequestVerb};
+use requests::{RequestSpec, RequestSpecs};
 use reqwest::{StatusCode, Url};
 use secrecy::ExposeSecret as _;
 use serde_json::Value;
+use verb::RequestVerb;
 
 static DESCRIPTION: KindDescription = KindDescription {
     name: "http",

@@ -10,78 +10,13 @@ use reqwest::{
 };
 use serde_json::Value;
 
-use crate::error::RequestSpecError;
-use crate::schema;
-use crate::schema::RawRequestSpec;
-use crate::schema::RawRequestSpecs;
-use crate::template::ACCESS_PREFIX;
-use crate::template::TextTemplate;
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum RequestVerb {
-    Install,
-    Issue,
-    List,
-    Retire,
-    Probe,
-    Sever,
-    Check,
-    Lend,
-    Remove,
-}
-
-impl RequestVerb {
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Install => "install",
-            Self::Issue => "issue",
-            Self::List => "list",
-            Self::Retire => "retire",
-            Self::Probe => "probe",
-            Self::Sever => "sever",
-            Self::Check => "check",
-            Self::Lend => "lend",
-            Self::Remove => "remove",
-        }
-    }
-
-    /// The verb's own placeholders. Parameters and the secrets under `access` are available to every verb.
-    pub const fn variables(self, origin: ValueOrigin) -> &'static [&'static str] {
-        match (self, origin) {
-            (Self::Install, _) => &["account", "password", "needed_until"],
-            (Self::Issue, _) => &["account", "key"],
-            (Self::List, _) => &["account", "page"],
-            (Self::Probe, _) => &["account", "principal", "password"],
-            // The secret of an unrecorded value is unknown, so `password` is not available.
-            (Self::Retire | Self::Sever, ValueOrigin::Issued) => &["account", "principal"],
-            (Self::Retire | Self::Sever, ValueOrigin::Generated) => {
-                &["account", "principal", "password", "random"]
-            }
-            (Self::Check, _) => &["account"],
-            (Self::Lend, _) => &["account", "password", "role", "valid_until"],
-            (Self::Remove, _) => &["account", "role"],
-        }
-    }
-
-    /// The placeholder that the request needs in order to address the right object.
-    const fn required_placeholder(self, origin: ValueOrigin) -> Option<&'static str> {
-        match (self, origin) {
-            (Self::Install | Self::Probe | Self::Lend, _) => Some("password"),
-            (Self::Retire | Self::Sever, ValueOrigin::Issued) => Some("principal"),
-            (Self::Retire | Self::Sever, ValueOrigin::Generated) | (Self::Remove, _) => Some("account"),
-            (Self::Issue | Self::List | Self::Check, _) => None,
-        }
-    }
-
-    const fn is_read_only(self) -> bool {
-        matches!(self, Self::List | Self::Probe | Self::Check)
-    }
-
-    /// Whether the verb removes something, so that 404 and 410 also count as success.
-    const fn is_removal(self) -> bool {
-        matches!(self, Self::Retire | Self::Sever | Self::Remove)
-    }
-}
+use crate::{
+    error::RequestSpecError,
+    schema,
+    schema::{RawRequestSpec, RawRequestSpecs},
+    template::{ACCESS_PREFIX, TextTemplate},
+    verb::RequestVerb,
+};
 
 pub struct RequestSpecs {
     specs: BTreeMap<RequestVerb, RequestSpec>,
