@@ -1,5 +1,7 @@
 //! Finds the Kubernetes API server and credentials, from the pod's service account or a kubeconfig.
 
+mod kubeconfig;
+
 use std::{
     env, fs,
     path::{Path, PathBuf},
@@ -13,8 +15,6 @@ use rustls::ClientConfig;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject as _};
 use secrecy::SecretString;
 use zeroize::Zeroizing;
-
-use crate::kubeconfig;
 
 /// Where Kubernetes mounts the pod's service account.
 const SERVICE_ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";

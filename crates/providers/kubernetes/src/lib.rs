@@ -6,7 +6,6 @@
 
 mod api;
 mod connection;
-mod kubeconfig;
 mod settings;
 
 use api::{ApplyMode, SecretsClient};

@@ -11,7 +11,7 @@ use secrecy::{ExposeSecret as _, SecretString};
 use serde::{Deserialize, de::IgnoredAny};
 use zeroize::Zeroizing;
 
-use crate::connection::{ClusterConnection, ClusterCredentials};
+use super::{ClusterConnection, ClusterCredentials};
 
 #[derive(Deserialize)]
 #[serde(rename_all = "kebab-case")]
