@@ -4,10 +4,11 @@ use mysql_async::Error;
 use provider_sdk::Fault;
 use serde::Deserialize;
 
-use crate::auth_method::AuthMethod;
-use crate::auth_method::NATIVE;
-use crate::errors;
-use crate::session::MySqlSession;
+use crate::{
+    auth_method::{AuthMethod, NATIVE},
+    errors,
+    session::MySqlSession,
+};
 
 /// The version and settings of a server that affect account changes.
 #[derive(Clone, Debug)]
@@ -271,20 +272,6 @@ fn parse_global_priv(host: String, text: &str) -> Result<MySqlAccount, Fault> {
     })
 }
 
-/// Quotes an account name for a statement. Between backticks, only the backtick is special.
-pub fn quote_account(name: &str, host: &str) -> String {
-    format!("{}@{}", quote_identifier(name), quote_identifier(host))
-}
-
-pub fn quote_identifier(name: &str) -> String {
-    format!("`{}`", name.replace('`', "``"))
-}
-
-/// Quotes a string literal for a session in which backslashes are escapes.
-pub fn quote_literal(text: &str) -> String {
-    format!("'{}'", text.replace('\\', "\\\\").replace('\'', "''"))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -383,11 +370,5 @@ mod tests {
         let [new, unset] = [AuthMethod::new(NATIVE, ""), AuthMethod::new(NATIVE, "")]
             .map(|method| MySqlAccount { methods: vec![method], ..MySqlAccount::default() });
         assert!(!new.shares_password_with(&unset), "none has a password yet");
-    }
-
-    #[test]
-    fn identifiers_and_literals_are_escaped() {
-        assert_eq!(quote_account("a`b", "%"), "`a``b`@`%`");
-        assert_eq!(quote_literal(r"a'b\"), r"'a''b\\'");
     }
 }

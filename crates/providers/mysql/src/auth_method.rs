@@ -13,7 +13,7 @@ use rand::distr::{Alphanumeric, SampleString as _};
 use zeroize::Zeroizing;
 
 use crate::{
-    accounts::{quote_identifier, quote_literal},
+    quoting::{quote_identifier, quote_literal},
     sha_crypt,
 };
 

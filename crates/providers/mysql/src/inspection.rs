@@ -6,14 +6,14 @@ use futures::future::join_all;
 use model::{time::Span, watch};
 use provider_sdk::{Fault, RightsByName, network::Endpoint, provider::merge_server_lists};
 
-use crate::MySqlProvider;
-use crate::accounts::quote_account;
-use crate::accounts::quote_identifier;
-use crate::activity::strip_port;
-use crate::errors;
-use crate::preflight::can_see_sessions;
-use crate::preflight::split_grant_line;
-use crate::session::MySqlSession;
+use crate::{
+    MySqlProvider,
+    activity::strip_port,
+    errors,
+    preflight::{can_see_sessions, split_grant_line},
+    quoting::{quote_account, quote_identifier},
+    session::MySqlSession,
+};
 
 impl MySqlProvider {
     pub(super) async fn list_all_sessions(&self) -> Result<Vec<watch::TargetSession>, Fault> {

@@ -15,6 +15,7 @@ mod permissions;
 mod places;
 mod preflight;
 mod privileges;
+mod quoting;
 mod second_user;
 mod session;
 mod settings;
@@ -25,7 +26,7 @@ mod users;
 
 use std::collections::BTreeSet;
 
-use accounts::{Dialect, quote_identifier};
+use accounts::Dialect;
 use async_trait::async_trait;
 use model::{
     process::attempt::FailureClass,
@@ -50,6 +51,7 @@ use provider_sdk::{
     provider::{check_wrong_password_refused, verify},
     target::{AccountNameError, StrategyError, TargetKind, invalid_target_fault, protect_admin},
 };
+use quoting::quote_identifier;
 use second_user::UserComparison;
 use session::{MySqlConnector, MySqlSession};
 use settings::{DESCRIPTION, MySqlSettings};

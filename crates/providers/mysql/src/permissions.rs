@@ -5,16 +5,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use model::resource::permissions::LeasePermissions;
 use provider_sdk::{Fault, PreflightIssue};
 
-use crate::accounts::Dialect;
-use crate::accounts::quote_account;
-use crate::accounts::quote_identifier;
-use crate::accounts::quote_literal;
-use crate::errors;
-use crate::preflight::AdminInfo;
-use crate::privileges;
-use crate::privileges::DataPrivilege;
-use crate::privileges::read_fault;
-use crate::session::MySqlSession;
+use crate::{
+    accounts::Dialect,
+    errors,
+    preflight::AdminInfo,
+    privileges,
+    privileges::{DataPrivilege, read_fault},
+    quoting::{quote_account, quote_identifier, quote_literal},
+    session::MySqlSession,
+};
 
 /// Databases that contain password hashes, or the statements and settings of other accounts.
 const SYSTEM_DATABASES: [&str; 5] =

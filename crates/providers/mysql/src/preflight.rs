@@ -5,16 +5,15 @@ use std::collections::BTreeSet;
 use model::{resource::credential::Strategy, time::Span};
 use provider_sdk::{Fault, PreflightIssue};
 
-use crate::accounts;
-use crate::accounts::Dialect;
-use crate::accounts::MySqlAccount;
-use crate::accounts::ServerInfo;
-use crate::accounts::quote_account;
-use crate::accounts::quote_identifier;
-use crate::errors;
-use crate::grants::GrantSet;
-use crate::privileges::AccountId;
-use crate::session::MySqlSession;
+use crate::{
+    accounts,
+    accounts::{Dialect, MySqlAccount, ServerInfo},
+    errors,
+    grants::GrantSet,
+    privileges::AccountId,
+    quoting::{quote_account, quote_identifier},
+    session::MySqlSession,
+};
 
 /// Global privileges that allow creating logins or accessing the server's files.
 const DANGEROUS_GLOBAL_PRIVILEGES: [&str; 10] = [

@@ -5,20 +5,18 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use provider_sdk::{Fault, Login, PreflightIssue, network::MANAGE_SECOND_USER_HINT};
 
-use crate::accounts;
-use crate::accounts::Dialect;
-use crate::accounts::MySqlAccount;
-use crate::accounts::quote_account;
-use crate::accounts::quote_identifier;
-use crate::accounts::quote_literal;
-use crate::auth_method::AuthMethod;
-use crate::errors;
-use crate::grants::GLOBAL_SCOPE;
-use crate::grants::GrantSet;
-use crate::preflight::AdminInfo;
-use crate::privileges;
-use crate::privileges::read_fault;
-use crate::session::MySqlSession;
+use crate::{
+    accounts,
+    accounts::{Dialect, MySqlAccount},
+    auth_method::AuthMethod,
+    errors,
+    grants::{GLOBAL_SCOPE, GrantSet},
+    preflight::AdminInfo,
+    privileges,
+    privileges::read_fault,
+    quoting::{quote_account, quote_identifier, quote_literal},
+    session::MySqlSession,
+};
 
 const FIRST_USER_BLOCKER: &str = "`manage_second_user` never changes the first user";
 const IN_USE_BLOCKER: &str = "`manage_second_user` does not restrict a user that may be in use";

@@ -5,19 +5,16 @@ use mysql_async::Error;
 use provider_sdk::{Fault, InstallRequest, Login, TEMPORARY_PREFIX, TemporaryUser};
 use zeroize::Zeroizing;
 
-use crate::accounts;
-use crate::accounts::Dialect;
-use crate::accounts::MySqlAccount;
-use crate::accounts::ServerInfo;
-use crate::accounts::quote_account;
-use crate::accounts::quote_identifier;
-use crate::accounts::quote_literal;
-use crate::auth_method::AuthMethod;
-use crate::auth_method::NATIVE;
-use crate::errors;
-use crate::permissions::TableGrant;
-use crate::privileges;
-use crate::session::MySqlSession;
+use crate::{
+    accounts,
+    accounts::{Dialect, MySqlAccount, ServerInfo},
+    auth_method::{AuthMethod, NATIVE},
+    errors,
+    permissions::TableGrant,
+    privileges,
+    quoting::{quote_account, quote_identifier, quote_literal},
+    session::MySqlSession,
+};
 
 /// Connection limit of a temporary user.
 const TEMPORARY_CONNECTION_LIMIT: u8 = 8;
