@@ -4,12 +4,11 @@ pub mod rollbacks;
 
 use postgres_protocol::escape::escape_identifier;
 use provider_sdk::Fault;
+use rollbacks::RollbackStats;
 
-use crate::admin_session::AdminSession;
-use crate::catalog::query;
-use crate::errors;
-use crate::label::RoleLabel;
-use crate::statement::ParsedStatement;
+use crate::{
+    admin_session::AdminSession, catalog::query, errors, label::RoleLabel, statement::ParsedStatement,
+};
 
 pub const OTHER_DATABASE_GAP: &str = "it ran statements in another database";
 /// Maximum number of statements that are read for one login, and maximum length of each in characters.
@@ -211,4 +210,24 @@ async fn uncounted_reasons(
         gaps.push("`COPY` and `DO` are not counted: set `pg_stat_statements.track_utility = on`".into());
     }
     Ok(gaps)
+}
+
+/// Builds the label of a role that is being created, with the current values of the counters.
+pub async fn new_role_label(client: &AdminSession, has_may: bool) -> Result<RoleLabel, Fault> {
+    let extension = StatsExtension::find(client).await?;
+    // Unreadable statistics must not prevent a login from being created. Without the count, the login's usage is
+    // reported as partial after any eviction.
+    let history = extension.read_history(client).await.unwrap_or_else(|fault| {
+        tracing::warn!(%fault, "failed to read `pg_stat_statements_info`");
+        None
+    });
+    let rollbacks = RollbackStats::read(client).await.map_or_else(
+        |fault| {
+            tracing::warn!(%fault, "failed to read the database's rollback count");
+            None
+        },
+        |it| it.current,
+    );
+    let evictions = history.map_or(0, |it| it.evictions);
+    Ok(RoleLabel { has_may, created_ms: extension.now_ms, evictions, rollbacks })
 }

@@ -5,12 +5,7 @@ use postgres_protocol::escape::escape_literal;
 use provider_sdk::Fault;
 use serde::{Deserialize, Serialize};
 
-use crate::{
-    admin_session::AdminSession,
-    catalog::query,
-    counters,
-    counters::rollbacks::{RollbackCount, RollbackStats},
-};
+use crate::{admin_session::AdminSession, catalog::query};
 
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
@@ -24,26 +19,15 @@ pub struct RoleLabel {
     pub rollbacks: Option<RollbackCount>,
 }
 
-impl RoleLabel {
-    pub async fn new(client: &AdminSession, has_may: bool) -> Result<Self, Fault> {
-        let extension = counters::StatsExtension::find(client).await?;
-        // Unreadable statistics must not prevent a login from being created. Without the count, the login's usage is
-        // reported as partial after any eviction.
-        let history = extension.read_history(client).await.unwrap_or_else(|fault| {
-            tracing::warn!(%fault, "failed to read `pg_stat_statements_info`");
-            None
-        });
-        let rollbacks = RollbackStats::read(client).await.map_or_else(
-            |fault| {
-                tracing::warn!(%fault, "failed to read the database's rollback count");
-                None
-            },
-            |it| it.current,
-        );
-        let evictions = history.map_or(0, |it| it.evictions);
-        Ok(Self { has_may, created_ms: extension.now_ms, evictions, rollbacks })
-    }
+/// How many transactions one server has rolled back in the target's database.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+pub struct RollbackCount {
+    /// Identifies the server, because each standby has its own counters.
+    pub server_started_ms: i64,
+    pub count: i64,
+}
 
+impl RoleLabel {
     /// Returns `None` if the role has no comment that Revolve wrote.
     pub async fn read(client: &AdminSession, login: &str) -> Result<Option<Self>, Fault> {
         const QUERY: &str = "SELECT shobj_description(oid, 'pg_authid') FROM pg_roles WHERE rolname = $1";

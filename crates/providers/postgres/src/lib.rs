@@ -19,7 +19,6 @@ mod label;
 mod logins;
 mod permissions;
 mod preflight;
-mod public_rights;
 mod rds;
 mod roles;
 mod rotation_risks;
@@ -38,13 +37,12 @@ mod verifier;
 use std::{collections::BTreeSet, sync::Arc};
 
 use async_trait::async_trait;
-use model::resource::target::ProviderProfile;
 use model::{
     process::attempt::FailureClass,
     resource::{
         credential::Strategy,
         permissions::LeasePermissions,
-        target::{SecretPolicy, Target},
+        target::{ProviderProfile, SecretPolicy, Target},
     },
     time::Time,
     usage::{AccessRight, GateEvidence, ObservedUsage},

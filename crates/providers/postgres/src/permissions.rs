@@ -1,5 +1,7 @@
 //! Translates `may` into the grants and row policies of one login, and reports what prevents them.
 
+mod public_rights;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use model::resource::permissions::LeasePermissions;
@@ -7,13 +9,13 @@ use postgres_protocol::escape::{escape_identifier, escape_literal};
 use provider_sdk::{Fault, PreflightIssue};
 use tokio_postgres::Row;
 
-use crate::admin_session::AdminSession;
-use crate::catalog;
-use crate::catalog::UNDERLYING_RELATIONS_CTE;
-use crate::catalog::query;
-use crate::errors;
-use crate::public_rights;
-use crate::settings::PostgresSettings;
+use crate::{
+    admin_session::AdminSession,
+    catalog,
+    catalog::{UNDERLYING_RELATIONS_CTE, query},
+    errors,
+    settings::PostgresSettings,
+};
 
 /// The grants and policies that give a login exactly its permissions.
 #[derive(Default)]

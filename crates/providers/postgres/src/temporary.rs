@@ -7,17 +7,17 @@ use postgres_protocol::escape::escape_literal;
 use provider_sdk::{Fault, TEMPORARY_PREFIX, TemporaryUser, preflight::fail_if_blocking};
 use zeroize::Zeroizing;
 
-use crate::PostgresProvider;
-use crate::admin_session::AdminSession;
-use crate::errors;
-use crate::grants;
-use crate::label::RoleLabel;
-use crate::permissions::GrantPlan;
-use crate::preflight;
-use crate::roles::password_literal;
-use crate::roles::quote_role;
-use crate::topology::PrimaryServer;
-use crate::topology::SessionSource;
+use crate::{
+    PostgresProvider,
+    admin_session::AdminSession,
+    counters::new_role_label,
+    errors, grants,
+    label::RoleLabel,
+    permissions::GrantPlan,
+    preflight,
+    roles::{password_literal, quote_role},
+    topology::{PrimaryServer, SessionSource},
+};
 
 /// Connection limit of a temporary user.
 const CONNECTION_LIMIT: u8 = 8;
@@ -91,7 +91,7 @@ impl PostgresProvider {
         let (verb, comment) = if role_exists(client, name).await? {
             ("ALTER", String::new())
         } else {
-            let label = RoleLabel::new(client, temporary.may.is_some()).await?;
+            let label = new_role_label(client, temporary.may.is_some()).await?;
             ("CREATE", format!("COMMENT ON ROLE {user} IS {}; ", label.to_sql_literal()))
         };
         let (password, _) =

@@ -4,19 +4,12 @@
 //! of the database together.
 
 use provider_sdk::Fault;
-use serde::{Deserialize, Serialize};
 
-use crate::admin_session::AdminSession;
-use crate::errors;
-use crate::label::RoleLabel;
-
-/// How many transactions one server has rolled back in the target's database.
-#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
-pub struct RollbackCount {
-    /// Identifies the server, because each standby has its own counters.
-    server_started_ms: i64,
-    count: i64,
-}
+use crate::{
+    admin_session::AdminSession,
+    errors,
+    label::{RoleLabel, RollbackCount},
+};
 
 pub struct RollbackStats {
     /// `None` with `track_counts = off`, and before PostgreSQL 15, whose collector may delay or drop counts.
