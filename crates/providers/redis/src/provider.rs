@@ -1,0 +1,435 @@
+//! The operations of the provider, each of which runs at all servers of a target.
+
+use std::collections::BTreeSet;
+
+use async_trait::async_trait;
+use futures::future::join_all;
+use model::{
+    resource::{permissions::LeasePermissions, target::SecretPolicy},
+    time::Time,
+    usage::{AccessRight, ObservedUsage},
+};
+use provider_sdk::{
+    AccountControl, ClosedSessions, Fault, Inspector, InstallRequest, IssueSeverity, Login, LoginActivity,
+    Password, PlaceKind, PreflightIssue, Probe, Provider, Requirements, RetireRequest, RightsByName,
+    TEMPORARY_PREFIX, TargetPlace, TemporaryUser, TemporaryUsers, Topology, Verification,
+    preflight::fail_if_blocking, target::protect_admin,
+};
+
+use crate::{
+    change,
+    change::{ChangeResults, PasswordChange},
+    check_strategy, clients, inspection, permissions, preflight,
+    servers::RedisServer,
+    session::RedisConnector,
+    statistics,
+};
+
+/// Fresh logins in a row that must succeed before a version counts as verified.
+const VERIFICATIONS: u32 = 2;
+
+/// All servers of one target.
+#[derive(Debug)]
+pub struct RedisProvider {
+    pub connector: RedisConnector,
+    pub admin: Login,
+}
+
+struct PreflightReport {
+    issues: Vec<PreflightIssue>,
+    /// The users that can log in with a password now, each with its server's index.
+    live_users: Vec<(usize, String)>,
+    /// The repairs that `manage_second_user` has to make, each with its server's index.
+    repairs: Vec<(usize, preflight::UserRepair)>,
+}
+
+impl RedisProvider {
+    async fn discover_servers(&self) -> Vec<RedisServer> {
+        self.connector.discover_servers(&self.admin).await
+    }
+
+    fn protect_admin(&self, request: &RetireRequest<'_>) -> Result<(), Fault> {
+        protect_admin(request, |name| name == self.admin.principal)
+    }
+
+    /// Runs the read-only checks. If `is_urgent`, one usable server is enough, and issues at the others become notices.
+    async fn run_checks(
+        &self,
+        servers: &[RedisServer],
+        requirements: &Requirements<'_>,
+        is_urgent: bool,
+    ) -> Result<PreflightReport, Fault> {
+        let name = &self.admin.principal;
+        if let Some(strategy) = requirements.strategy {
+            check_strategy(strategy).map_err(Fault::permanent)?;
+            if !requirements.is_own_login && strategy.usernames().contains(&name.as_str()) {
+                return Err(Fault::permanent(format!(
+                    "`{name}` is the administrative user and cannot revoke its own login"
+                )));
+            }
+        }
+        let mut repairs = Vec::new();
+        let (mut found, mut live, mut faults) = (Vec::new(), Vec::new(), Vec::new());
+        for (index, server) in servers.iter().enumerate() {
+            match preflight::run_checks(server, self.connector.settings(), requirements).await {
+                Ok(result) => {
+                    found.push(result.issues);
+                    repairs.extend(result.repair.map(|repair| (index, repair)));
+                    live.extend(result.live_users.into_iter().map(|name| (index, name)));
+                }
+                Err(fault) if server.is_required && !is_urgent => return Err(fault),
+                Err(fault) => faults.push(fault),
+            }
+        }
+        if found.is_empty()
+            && let Some(fault) = faults.first()
+        {
+            return Err(fault.clone());
+        }
+        if is_urgent && found.iter().any(|result| fail_if_blocking(result).is_ok()) {
+            let missing = found.iter_mut().flatten().filter(|one| one.severity == IssueSeverity::Missing);
+            missing.for_each(|one| one.severity = IssueSeverity::Notice);
+        }
+        let mut found: Vec<PreflightIssue> = found.into_iter().flatten().collect();
+        found.extend(faults.into_iter().map(|fault| PreflightIssue::notice(fault.message)));
+        found.extend(preflight::check_undeclared_replicas(servers));
+        // In an emergency no login works, including that of the replicas, so there is nothing to protect.
+        if let Some(strategy) = requirements.strategy.filter(|_| !is_urgent) {
+            found.extend(preflight::check_replication_logins(servers, strategy).await?);
+        }
+        Ok(PreflightReport { issues: found, live_users: live, repairs })
+    }
+
+    /// Runs `change` at every server concurrently, and returns the results in the order of the servers.
+    async fn run_at_each<'a, T, F: Future<Output = Result<T, Fault>>>(
+        servers: &'a [RedisServer],
+        change: impl Fn(&'a RedisServer) -> F,
+    ) -> Vec<Result<T, Fault>> {
+        join_all(servers.iter().map(change)).await
+    }
+
+    /// Logs in twice, then tries a wrong password: a server that accepts any password proves nothing.
+    async fn verify_at(&self, server: &RedisServer, login: &Login) -> Result<Probe, Fault> {
+        if !server.is_relevant_for(&login.principal).await {
+            return Ok(self.connector.probe_server(server, login).await);
+        }
+        for _ in 0..VERIFICATIONS {
+            match self.connector.probe_server(server, login).await {
+                Probe::Live => {}
+                Probe::Refused(reason) => {
+                    let message =
+                        format!("`{}` is refused at {}: {reason}", login.principal, server.endpoint);
+                    return Err(Fault::retryable(message));
+                }
+                other @ (Probe::Admitted(_) | Probe::Unknown(_) | Probe::Unasked(_)) => return Ok(other),
+            }
+        }
+        self.check_wrong_password_refused(server, login).await.map(|()| Probe::Live)
+    }
+
+    async fn check_wrong_password_refused(&self, server: &RedisServer, login: &Login) -> Result<(), Fault> {
+        let wrong = login.material.with_all_replaced(&Password::generate(&SecretPolicy::default()));
+        match self.connector.probe_server(server, &Login::new(login.principal.clone(), wrong)).await {
+            Probe::Live | Probe::Admitted(_) => Err(Fault::permanent(format!(
+                "{} accepts any password for `{}`: rotating it would prove nothing",
+                server.endpoint, login.principal
+            ))),
+            Probe::Refused(_) | Probe::Unasked(_) => Ok(()),
+            Probe::Unknown(fault) => Err(fault),
+        }
+    }
+}
+
+#[async_trait]
+impl Provider for RedisProvider {
+    async fn check(&self, requirements: Requirements<'_>) -> Result<Vec<PreflightIssue>, Fault> {
+        let mut issues = self.run_checks(&self.discover_servers().await, &requirements, false).await?.issues;
+        issues.extend(self.connector.settings().network.tls.unverified_notice());
+        Ok(issues)
+    }
+
+    async fn preflight(&self, requirements: Requirements<'_>) -> Result<(), Fault> {
+        let is_urgent = requirements.current.is_none();
+        let servers = self.discover_servers().await;
+        let PreflightReport { issues: found, live_users: live, repairs } =
+            self.run_checks(&servers, &requirements, is_urgent).await?;
+        fail_if_blocking(&found)?;
+        for (index, name) in live {
+            let random_login = Login::new(name, Password::generate(&SecretPolicy::default()));
+            self.check_wrong_password_refused(&servers[index], &random_login).await?;
+        }
+        for (index, repair) in repairs {
+            let session = servers[index].session()?;
+            session.set_user(&repair.user, &repair.rules).await?;
+            session.save_users().await?;
+        }
+        Ok(())
+    }
+
+    /// A login is live only if every server accepts it, so that a partial install is repeated.
+    async fn probe(&self, login: &Login) -> Probe {
+        let servers = self.discover_servers().await;
+        let probes = servers.iter().map(|server| async move {
+            match server.is_relevant_for(&login.principal).await {
+                true => self.connector.probe_server(server, login).await,
+                false => Probe::Live,
+            }
+        });
+        let mut failed: Vec<Probe> =
+            join_all(probes).await.into_iter().filter(|probe| *probe != Probe::Live).collect();
+        let refused = failed.iter().position(|probe| matches!(probe, Probe::Refused(_)));
+        if failed.is_empty() { Probe::Live } else { failed.swap_remove(refused.unwrap_or_default()) }
+    }
+
+    async fn install(&self, request: &InstallRequest<'_>) -> Result<String, Fault> {
+        let name = &request.login.principal;
+        let servers = self.discover_servers().await;
+        let (mut changes, mut tally) = (Vec::new(), ChangeResults::default());
+        for server in &servers {
+            match PasswordChange::prepare(server, request).await {
+                Ok(change) => changes.extend(change),
+                Err(fault) if server.is_required && !request.is_urgent => return Err(fault),
+                Err(fault) => tally.add(Err(fault)),
+            }
+        }
+        for change in changes {
+            let result = change.apply(name).await;
+            if !request.is_urgent {
+                result.clone()?;
+            }
+            tally.add(result);
+        }
+        tally.summarize(&format!("`{name}` has a new password"))
+    }
+
+    /// Verifies the login at each server that responds. One that does not either has the login, or was already down
+    /// when it was installed.
+    async fn verify(&self, login: &Login) -> Result<Verification, Fault> {
+        let servers = self.discover_servers().await;
+        let mut places = Vec::new();
+        for (server, result) in
+            servers.iter().zip(Self::run_at_each(&servers, |server| self.verify_at(server, login)).await)
+        {
+            places.push((server.endpoint.to_string(), result?));
+        }
+        let live = places.iter().filter(|(_, probe)| *probe == Probe::Live).count();
+        if live == 0 {
+            let unknown = places.into_iter().find_map(|(_, probe)| match probe {
+                Probe::Unknown(fault) => Some(fault),
+                Probe::Live | Probe::Admitted(_) | Probe::Refused(_) | Probe::Unasked(_) => None,
+            });
+            return Err(
+                unknown.unwrap_or_else(|| Fault::retryable("no server was available to verify the login"))
+            );
+        }
+        let note = format!(
+            "`{}` logged in at {}; a wrong password was refused",
+            login.principal,
+            change::format_server_count(live)
+        );
+        Ok(Verification { note, places: if places.len() == 1 { Vec::new() } else { places } })
+    }
+
+    async fn retire(&self, request: &RetireRequest<'_>) -> Result<String, Fault> {
+        self.protect_admin(request)?;
+        let name = &request.login.principal;
+        let results =
+            Self::run_at_each(&self.discover_servers().await, |server| change::retire_login(server, request))
+                .await;
+        ChangeResults::from_results(results).summarize(&match request
+            .survivor
+            .is_some_and(|survivor| survivor.principal == *name)
+        {
+            true => format!("`{name}` no longer has the old password"),
+            false => format!("`{name}` is off and has no password"),
+        })
+    }
+
+    async fn sever(&self, request: &RetireRequest<'_>) -> Result<ClosedSessions, Fault> {
+        self.protect_admin(request)?;
+        let servers = self.discover_servers().await;
+        let results =
+            Self::run_at_each(&servers, |server| change::kill_sessions(server, &request.login.principal))
+                .await;
+        if results.iter().all(Result::is_err) {
+            return results.into_iter().collect::<Result<Vec<u64>, _>>().map(|_| ClosedSessions::default());
+        }
+        // `hidden_sessions` reports unreachable servers that are not awaited.
+        let relevant =
+            servers.iter().zip(results).filter(|(server, result)| result.is_ok() || server.is_awaited());
+        Ok(relevant.map(|(server, result)| (server.endpoint.to_string(), result)).collect())
+    }
+
+    fn topology(&self) -> Option<&dyn Topology> {
+        Some(self)
+    }
+
+    fn temporary_users(&self) -> &dyn TemporaryUsers {
+        self
+    }
+
+    fn accounts(&self) -> &dyn AccountControl {
+        self
+    }
+
+    fn inspector(&self) -> &dyn Inspector {
+        self
+    }
+}
+
+#[async_trait]
+impl Topology for RedisProvider {
+    async fn places(&self) -> Result<Vec<TargetPlace>, Fault> {
+        let servers = self.discover_servers().await;
+        let place = |server: &RedisServer| TargetPlace {
+            name: server.endpoint.to_string(),
+            kind: PlaceKind::Server,
+            hindrance: server.session().err().map(|fault| fault.message),
+        };
+        Ok(if servers.len() == 1 { Vec::new() } else { servers.iter().map(place).collect() })
+    }
+
+    async fn probe_everywhere(&self, login: &Login) -> Vec<(String, Probe)> {
+        let servers = self.discover_servers().await;
+        let probes = servers.iter().map(|server| async move {
+            (server.endpoint.to_string(), self.connector.probe_server(server, login).await)
+        });
+        join_all(probes).await
+    }
+
+    async fn probe_for_consumers(&self, login: &Login) -> Option<(String, Probe)> {
+        self.connector.probe_for_consumers(login).await
+    }
+
+    async fn sever_at(
+        &self,
+        request: &RetireRequest<'_>,
+        places: &[String],
+    ) -> Result<ClosedSessions, Fault> {
+        self.protect_admin(request)?;
+        let all = self.discover_servers().await;
+        let servers: Vec<RedisServer> =
+            all.into_iter().filter(|server| places.contains(&server.endpoint.to_string())).collect();
+        let results =
+            Self::run_at_each(&servers, |server| change::kill_sessions(server, &request.login.principal))
+                .await;
+        Ok(servers.iter().map(|server| server.endpoint.to_string()).zip(results).collect())
+    }
+}
+
+#[async_trait]
+impl TemporaryUsers for RedisProvider {
+    async fn check_permissions(&self, may: &LeasePermissions) -> Result<Vec<PreflightIssue>, Fault> {
+        let mut issues = permissions::validate(may);
+        if issues.is_empty() {
+            let servers = self.discover_servers().await;
+            issues = self.run_checks(&servers, &Requirements::default(), true).await?.issues;
+            if fail_if_blocking(&issues).is_ok() {
+                issues.extend(preflight::check_default_user(&servers).await?);
+            }
+        }
+        Ok(issues)
+    }
+
+    async fn right_to_all_data(&self, role: &str) -> Result<Option<String>, Fault> {
+        let is_every_key = |rule: &str| {
+            let pattern = rule.trim_end_matches(')').split_once('~').map(|(_, pattern)| pattern);
+            pattern.is_some_and(|it| it.contains('*') && it.chars().all(|c| matches!(c, '*' | '?')))
+        };
+        let rights = self.list_rights(&[role.to_owned()].into()).await?;
+        Ok(rights.into_values().flatten().find(|right| right.split(' ').any(is_every_key)))
+    }
+
+    async fn install_user(&self, temporary: &TemporaryUser) -> Result<String, Fault> {
+        let name = check_temporary_name(&temporary.login.principal)?;
+        let role = &temporary.role;
+        let (roles, source) = match &temporary.may {
+            Some(may) => {
+                fail_if_blocking(&permissions::validate(may))?;
+                (&[][..], "may")
+            }
+            None => (std::slice::from_ref(role), role.as_str()),
+        };
+        let requirements = Requirements { break_glass_roles: roles, ..Requirements::default() };
+        let servers = self.discover_servers().await;
+        fail_if_blocking(&self.run_checks(&servers, &requirements, true).await?.issues)?;
+        let results =
+            Self::run_at_each(&servers, |server| change::create_temporary_user(server, name, temporary))
+                .await;
+        ChangeResults::from_results(results)
+            .summarize(&format!("`{name}` has the rules of `{source}` until Revolve removes it,"))
+    }
+
+    async fn remove_user(&self, principal: &str, _role: &str) -> Result<String, Fault> {
+        let name = check_temporary_name(principal)?;
+        let servers = self.discover_servers().await;
+        for (server, deleted) in
+            servers.iter().zip(Self::run_at_each(&servers, |server| change::delete_user(server, name)).await)
+        {
+            if server.is_awaited() {
+                deleted?;
+            }
+        }
+        Ok(format!("`{name}` is removed"))
+    }
+}
+
+#[async_trait]
+impl AccountControl for RedisProvider {
+    async fn close_user(&self, stand_in: &Login) -> Result<String, Fault> {
+        provider_sdk::provider::close_user(self, stand_in, stand_in.principal == self.admin.principal).await
+    }
+}
+
+#[async_trait]
+impl Inspector for RedisProvider {
+    async fn list_sessions(&self) -> Result<Option<Vec<model::watch::TargetSession>>, Fault> {
+        inspection::list_sessions(&self.discover_servers().await).await.map(Some)
+    }
+
+    async fn list_rights(&self, names: &BTreeSet<String>) -> Result<RightsByName, Fault> {
+        inspection::list_rights(&self.discover_servers().await, names).await
+    }
+
+    async fn granted_rights(&self, principal: &str) -> Result<BTreeSet<AccessRight>, Fault> {
+        inspection::granted_rights(&self.discover_servers().await, principal).await
+    }
+
+    async fn access_stats(&self, principal: &str) -> Result<ObservedUsage, Fault> {
+        Ok(statistics::measure_usage(&self.discover_servers().await, &self.admin.principal, principal).await)
+    }
+
+    async fn list_logins(&self) -> Result<Vec<String>, Fault> {
+        let servers = self.discover_servers().await;
+        let reachable = servers.iter().find(|server| server.session().is_ok()).unwrap_or(&servers[0]);
+        // Each line is `user NAME` and the rules.
+        let lines: Vec<String> = reachable.session()?.query(&["ACL", "LIST"]).await?;
+        let names = lines.iter().filter_map(|line| line.split(' ').nth(1));
+        Ok(names.filter(|name| *name != self.admin.principal).map(str::to_owned).collect())
+    }
+
+    async fn logins_since(&self, login: &Login, since: Time) -> Result<LoginActivity, Fault> {
+        let servers = self.discover_servers().await;
+        let sessions: Vec<_> = servers.iter().filter_map(|server| server.session().ok()).collect();
+        match sessions.is_empty() {
+            true => servers[0].session().map(|_| LoginActivity::Unsupported),
+            false => clients::sample_activity(&sessions, &login.principal, since).await,
+        }
+    }
+
+    async fn hidden_sessions(&self) -> Result<Option<String>, Fault> {
+        let servers = self.discover_servers().await;
+        let hidden = servers.iter().filter(|server| !server.is_awaited());
+        let hidden: Vec<String> =
+            hidden.filter_map(|it| it.session().err()).map(|fault| fault.message).collect();
+        Ok((!hidden.is_empty()).then(|| format!("sessions may remain open at {}", hidden.join("; "))))
+    }
+}
+
+/// Rejects any name that is not a temporary user's.
+fn check_temporary_name(name: &str) -> Result<&str, Fault> {
+    match name.starts_with(TEMPORARY_PREFIX) {
+        true => Ok(name),
+        false => Err(Fault::permanent(format!("`{name}` is not a temporary user"))),
+    }
+}
