@@ -1,38 +1,23 @@
 //! The LDAP provider, which acts on all servers of a directory.
 
+mod optional;
+
 use async_trait::async_trait;
 use futures::future::join_all;
-use model::{
-    process::attempt::FailureClass,
-    time::{Span, Time},
-};
+use model::process::attempt::FailureClass;
 use provider_sdk::{
     AccountControl, ClosedSessions, Effect, Fault, Inspector, InstallRequest, IssueSeverity, Login,
-    LoginActivity, PlaceKind, PreflightIssue, Probe, Provider, Requirements, RetireRequest, TEMPORARY_PREFIX,
-    TargetPlace, TemporaryUser, TemporaryUsers, Topology, Verification, network::Endpoint,
-    preflight::fail_if_blocking, provider::verify, target::protect_admin,
+    PreflightIssue, Probe, Provider, Requirements, RetireRequest, TEMPORARY_PREFIX, TemporaryUser,
+    TemporaryUsers, Topology, Verification, network::Endpoint, preflight::fail_if_blocking, provider::verify,
+    target::protect_admin,
 };
 use tokio::sync::OnceCell;
 
-use crate::check_strategy;
-use crate::entries;
-use crate::errors;
-use crate::groups;
-use crate::must_change;
-use crate::names;
-use crate::password;
-use crate::policy;
-use crate::preflight;
-use crate::replicas;
-use crate::session::LdapConnector;
-use crate::session::LdapSession;
-use crate::session::first_value;
-use crate::settings::DESCRIPTION;
-use crate::settings::DirectoryKind;
-use crate::settings::LdapSettings;
-
-/// Attributes in which OpenLDAP records the last login: with `lastbind on` since version 2.5, with a module before.
-const LAST_LOGIN_ATTRIBUTES: [&str; 2] = ["pwdLastSuccess", "authTimestamp"];
+use crate::{
+    check_strategy, entries, errors, groups, must_change, names, password, policy, preflight, replicas,
+    session::{LdapConnector, LdapSession},
+    settings::{DirectoryKind, LdapSettings},
+};
 
 pub struct LdapProvider {
     connector: LdapConnector,
@@ -403,125 +388,5 @@ impl Provider for LdapProvider {
 
     fn inspector(&self) -> &dyn Inspector {
         self
-    }
-}
-
-#[async_trait]
-impl Topology for LdapProvider {
-    async fn places(&self) -> Result<Vec<TargetPlace>, Fault> {
-        let servers = self.servers().await;
-        if servers.len() == 1 {
-            return Ok(Vec::new());
-        }
-        Ok(join_all(servers.iter().map(async |server| {
-            let hindrance =
-                self.connector.open_admin_session(server, &self.admin).await.err().map(|fault| fault.message);
-            TargetPlace { name: server.to_string(), kind: PlaceKind::Server, hindrance }
-        }))
-        .await)
-    }
-
-    async fn probe_everywhere(&self, login: &Login) -> Vec<(String, Probe)> {
-        let dn = match self.account_dn(&login.principal) {
-            Ok(dn) => dn,
-            Err(fault) => return vec![(String::new(), Probe::Unknown(fault))],
-        };
-        let servers = self.servers().await;
-        if let [only] = servers {
-            return vec![(String::new(), self.probe_at(only, &dn, login.password()).await)];
-        }
-        let probes = servers
-            .iter()
-            .map(async |server| (server.to_string(), self.probe_at(server, &dn, login.password()).await));
-        join_all(probes).await
-    }
-
-    async fn probe_for_consumers(&self, login: &Login) -> Option<(String, Probe)> {
-        let address = self.settings().network.consumer_address(DESCRIPTION.name, None);
-        let consumers = Endpoint { host: address.host?, port: address.port? };
-        if self.servers().await.contains(&consumers) {
-            return None;
-        }
-        let dn = self.account_dn(&login.principal).ok()?;
-        Some((consumers.to_string(), self.connector.probe(&consumers, &dn, login.password()).await))
-    }
-}
-
-#[async_trait]
-impl TemporaryUsers for LdapProvider {
-    async fn install_user(&self, temporary: &TemporaryUser) -> Result<String, Fault> {
-        let dn = self.temporary_dn(&temporary.login.principal)?;
-        let mut tries = self.failover().await;
-        loop {
-            let mut session = tries.next_session().await?;
-            let checked =
-                preflight::check_break_glass_group(&mut session, self.settings(), &temporary.role).await?;
-            let group = checked.map_err(|issue| Fault::rejected(issue.message))?;
-            match self.create_temporary_entry(&mut session, &dn, temporary, &group).await {
-                Ok(done) => return Ok(done),
-                Err(fault) => tries.record_failure(fault)?,
-            }
-        }
-    }
-
-    async fn remove_user(&self, principal: &str, role: &str) -> Result<String, Fault> {
-        let dn = self.temporary_dn(principal)?;
-        let mut tries = self.failover().await;
-        loop {
-            let mut session = tries.next_session().await?;
-            let group = groups::read_group(&mut session, self.settings().directory, role).await?;
-            match entries::remove_temporary(&mut session, &dn, group.as_ref()).await {
-                Ok(done) => return Ok(done),
-                Err(fault) => tries.record_failure(fault)?,
-            }
-        }
-    }
-}
-
-#[async_trait]
-impl AccountControl for LdapProvider {
-    async fn clear_failures(&self, survivor: &Login) {
-        self.probe_everywhere(survivor).await;
-    }
-
-    async fn close_user(&self, stand_in: &Login) -> Result<String, Fault> {
-        provider_sdk::provider::close_user(self, stand_in, self.is_admin(&stand_in.principal)).await
-    }
-}
-
-#[async_trait]
-impl Inspector for LdapProvider {
-    /// Uses the last login time, which each OpenLDAP server records separately if configured. Active Directory does not
-    /// record every login.
-    async fn logins_since(&self, login: &Login, since: Time) -> Result<LoginActivity, Fault> {
-        let dn = self.account_dn(&login.principal)?;
-        let queries = self.servers().await.iter().map(async |server| {
-            let mut session = self.connector.open_admin_session(server, &self.admin).await?;
-            let entry = session.read_entry(&dn, "(objectClass=*)", &LAST_LOGIN_ATTRIBUTES).await?;
-            let last = entry.and_then(|entry| {
-                LAST_LOGIN_ATTRIBUTES
-                    .iter()
-                    .find_map(|name| password::parse_ldap_time(first_value(&entry, name)?))
-            });
-            Ok::<_, Fault>((server, last))
-        });
-        let results = join_all(queries).await;
-        let replies: Vec<_> = results.iter().filter_map(|one| one.as_ref().ok()).collect();
-        // Some servers record whole seconds, so a login in the same second may have been earlier.
-        let is_later = |last: Time| last.0 > since.plus(Span::seconds(1)).0;
-        let recent_login = replies
-            .iter()
-            .find_map(|(server, last)| last.filter(|last| is_later(*last)).map(|last| (server, last)));
-        Ok(match recent_login {
-            Some((server, last)) => LoginActivity::Active(format!("a login at {server}, {last}")),
-            None if replies.len() == results.len() && replies.iter().all(|(_, last)| last.is_some()) => {
-                LoginActivity::Idle
-            }
-            None => LoginActivity::Unsupported,
-        })
-    }
-
-    async fn hidden_sessions(&self) -> Result<Option<String>, Fault> {
-        Ok(Some("connections to the directory stay open until their clients close them".into()))
     }
 }
