@@ -15,6 +15,7 @@ use protox::{Compiler, prost_reflect::DescriptorPool};
 
 const FILES: [&str; 8] = ["admin", "approval", "feed", "gate", "peer", "records", "join", "worker"];
 
+#[expect(clippy::print_stdout, reason = "cargo reads the output of a build script")]
 fn main() -> Result<()> {
     // Read at run time: this script may be built in one copy of the workspace and run for another.
     let root = PathBuf::from(env::var("CARGO_MANIFEST_DIR")?).join("proto");

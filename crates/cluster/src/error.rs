@@ -54,7 +54,7 @@ pub enum ProposeError {
     /// Not proposed, because a node runs a version that does not support the command.
     #[error("not every node supports this command: {0}")]
     Unsupported(String),
-    /// Not proposed, because the encoded command is larger than [`crate::COMMAND_BYTES`].
+    /// Not proposed, because the encoded command is larger than [`crate::MAX_COMMAND_BYTES`].
     #[error("the command is {0} bytes long, which exceeds the size limit of a log entry")]
     TooLarge(usize),
     /// Not proposed.

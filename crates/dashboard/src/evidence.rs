@@ -224,49 +224,14 @@ fn evidence_rows(evidence: &EvidenceReport) -> Vec<EvidenceRow> {
         [("Identity", identity), ("Credentials", &evidence.credentials), ("May lease", &evidence.templates)]
     {
         for resource in all {
-            add(
-                part,
-                0,
-                [
-                    "",
-                    &format!("{}/{}", resource.kind, resource.metadata.name),
-                    &resource.summary.state,
-                    &resource.summary.about,
-                ],
-            );
+            let object = format!("{}/{}", resource.kind, resource.metadata.name);
+            add(part, 0, ["", &object, &resource.summary.state, &resource.summary.about]);
         }
     }
     for sentence in &evidence.legacy_keys {
         add("Legacy keys", 0, ["", "", "", sentence]);
     }
-    for rotation in &evidence.rotations {
-        let failure = rotation.failure.as_ref().map(|failure| format!(": {failure}")).unwrap_or_default();
-        let detail = format!("of {}, {}{failure}", rotation.credential, rotation.cause);
-        add(
-            "Rotations",
-            rotation.started.0,
-            ["", &format!("rotation/{}", rotation.id), &rotation.stage, &detail],
-        );
-    }
-    for revocation in &evidence.revocations {
-        let what = if revocation.acked { "acknowledged" } else { "not acknowledged by all" };
-        let lifted = revocation.lifted_by.as_ref().map(|by| format!("; lifted by {by}")).unwrap_or_default();
-        let detail =
-            format!("{}, {}: {}{lifted}", revocation.subject, revocation.reason_code, revocation.reason);
-        add(
-            "Revocations",
-            revocation.at.0,
-            [&revocation.by, &format!("revocation/{}", revocation.id), what, &detail],
-        );
-    }
-    for lease in &evidence.leases {
-        let detail = format!("{} at {} for task {}", lease.role, lease.target, lease.task);
-        add(
-            "Leases",
-            lease.issued.0,
-            [&lease.requester, &format!("lease/{}", lease.id), &lease.state, &detail],
-        );
-    }
+    add_activity_rows(evidence, &mut add);
     if let Some(warning) = evidence.missing_receipts_warning() {
         add(RECEIPTS_SECTION, 0, ["", "", "", &warning]);
     }
@@ -301,6 +266,38 @@ fn evidence_rows(evidence: &EvidenceReport) -> Vec<EvidenceRow> {
     add("Chain", evidence.made.0, ["", "", if chain.intact { "whole" } else { "broken" }, &detail]);
     add("Records since", evidence.from.0, [""; 4]);
     lines
+}
+
+/// Adds the rotations, revocations and leases.
+fn add_activity_rows(evidence: &EvidenceReport, add: &mut impl FnMut(&'static str, u64, [&str; 4])) {
+    for rotation in &evidence.rotations {
+        let failure = rotation.failure.as_ref().map(|failure| format!(": {failure}")).unwrap_or_default();
+        let detail = format!("of {}, {}{failure}", rotation.credential, rotation.cause);
+        add(
+            "Rotations",
+            rotation.started.0,
+            ["", &format!("rotation/{}", rotation.id), &rotation.stage, &detail],
+        );
+    }
+    for revocation in &evidence.revocations {
+        let what = if revocation.acked { "acknowledged" } else { "not acknowledged by all" };
+        let lifted = revocation.lifted_by.as_ref().map(|by| format!("; lifted by {by}")).unwrap_or_default();
+        let detail =
+            format!("{}, {}: {}{lifted}", revocation.subject, revocation.reason_code, revocation.reason);
+        add(
+            "Revocations",
+            revocation.at.0,
+            [&revocation.by, &format!("revocation/{}", revocation.id), what, &detail],
+        );
+    }
+    for lease in &evidence.leases {
+        let detail = format!("{} at {} for task {}", lease.role, lease.target, lease.task);
+        add(
+            "Leases",
+            lease.issued.0,
+            [&lease.requester, &format!("lease/{}", lease.id), &lease.state, &detail],
+        );
+    }
 }
 
 fn render_evidence(request: &PageRequest, evidence: &EvidenceReport) -> Markup {

@@ -169,7 +169,7 @@ impl ListenerHandle {
         self.0.certificate.as_ref()?.channel_binding()
     }
 
-    /// Counts a caller that the protocol refuses before [`ListenerHandle::admit_caller`].
+    /// Counts a caller that the protocol refuses before [`ListenerHandle::admit`].
     pub fn count_refusal(&self) {
         self.0.refused.fetch_add(1, Ordering::Relaxed);
     }

@@ -9,20 +9,20 @@ use crate::CallerSession;
 
 impl CallerSession {
     /// Whether a policy, or the built-in rule for `execute`, could refuse some SQL of this caller. If not, use
-    /// [`gate_sql::Reader::strip_only`]. The result is cached, and changes only with [`Self::rules_changed`].
+    /// [`gate_sql::SqlAnalyzer::strip_only`]. The result is cached, and changes only with [`Self::rules_changed`].
     #[must_use]
     pub fn needs_sql_verdict(&self) -> bool {
         self.sql_depth() > SqlDepth::Stripped
     }
 
-    /// Whether a verdict depends on the tables behind the names. If not, [`gate_sql::Reader::parse`] is enough.
+    /// Whether a verdict depends on the tables behind the names. If not, [`gate_sql::SqlAnalyzer::parse`] is enough.
     #[must_use]
     pub fn needs_sql_catalog(&self) -> bool {
         self.sql_depth() == SqlDepth::Resolved
     }
 
     /// Returns false for a statement that was analyzed under earlier rules, less deeply than the current rules require.
-    /// [`Self::judge`] refuses such a statement, so analyze its original text again. Do not use `Statement::text`,
+    /// [`Self::authorize`] refuses such a statement, so analyze its original text again. Do not use `Statement::text`,
     /// which may be truncated.
     #[must_use]
     pub fn can_authorize(&self, statement: &AnalyzedStatement) -> bool {

@@ -423,12 +423,8 @@ async fn poll_stream(
 ) -> HandlerResult {
     let mut request = AuthorizedRequest::for_reading(&context, request, Action::WatchOwnFeed).await?;
     let PollBody { max_events, return_immediately, ack, set_errs } = request.parse_body()?;
-    let answers = SignalsPollRequest {
-        max_events: max_events,
-        return_immediately: return_immediately,
-        acknowledged: ack,
-        rejected: set_errs,
-    };
+    let answers =
+        SignalsPollRequest { max_events, return_immediately, acknowledged: ack, rejected: set_errs };
     let call = request.call.without_slot();
     let fetched =
         poll::poll_stream(&call, &leases, &id, answers).await.map_err(|error| call.error_status(&error))?;

@@ -78,7 +78,7 @@ pub enum DecodeError {
 }
 
 impl StampedCommand {
-    /// The persisted form: version, number, time and actor, then the fields as [`stored`] encodes them.
+    /// The persisted form: version, number, time and actor, then the fields as the `stored` module encodes them.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let header = (ENCODING_VERSION, self.command.tag().to_le_bytes(), self.at, &self.actor);

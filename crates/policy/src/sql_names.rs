@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use super::{PolicyContext, PolicyRequest};
 
-/// The remedy for a denial with [`crate::Denial::is_for_other_database`].
+/// The remedy for a denial with [`crate::PolicyDenial::is_for_other_database`].
 pub const OTHER_DATABASE_REMEDY: &str = "a policy's `schema.table` means the target's database; connect to that one, or ask an \
                                          admin for a rule that tests `context.database`";
 

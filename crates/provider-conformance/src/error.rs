@@ -3,7 +3,7 @@
 use model::process::attempt::{Step, StepOutcome};
 use provider_sdk::{Fault, Probe};
 
-/// An error of an [`Application`](crate::Application) or an [`Outage`](crate::Outage).
+/// An error of a [`crate::TestApplication`] or a [`crate::ServerOutage`].
 pub type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
 #[derive(Debug, thiserror::Error)]

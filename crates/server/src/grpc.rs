@@ -4,7 +4,6 @@ use std::{future::ready, sync::Arc, time::Duration};
 
 use axum::middleware::{from_fn, from_fn_with_state};
 use cluster::Cluster;
-use dashboard;
 use futures::{FutureExt as _, TryStreamExt as _};
 use node::{
     config::AdmissionPolicy,

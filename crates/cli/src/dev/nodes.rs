@@ -70,7 +70,7 @@ impl DevCluster {
                 (1..=count).map(|n| spawn_node(&dir, n, log)).collect::<anyhow::Result<_>>()?,
             ),
         };
-        Ok(Self { dir: dir, addresses, running })
+        Ok(Self { dir, addresses, running })
     }
 
     /// Returns the addresses of all nodes in the format of `REVOLVE_ADDR`.

@@ -181,11 +181,8 @@ impl State {
             self.queue_inherited_users(&credential, users);
         }
         for rotation in obsolete {
-            self.change_rotation_order(
-                rotation,
-                RotationOrder::RevokeOnly,
-                "nothing is to follow, by a further revocation",
-            );
+            let note = "nothing is to follow, by a further revocation";
+            self.change_rotation_order(rotation, RotationOrder::RevokeOnly, note);
         }
         if let RevocationSubject::Identity(name) = &command.subject {
             self.end_tasks_of(name, &GrantEnd::Revoked);

@@ -36,7 +36,7 @@ pub struct RecordBackupCompleted {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RecordLoginChecks {
-    /// The results, at most [`caps::MAX_LOGIN_CHECKS`](crate::caps::LOGIN_CHECKS).
+    /// The results, at most [`caps::MAX_LOGIN_CHECKS`](crate::caps::MAX_LOGIN_CHECKS).
     pub login_checks: Vec<LoginCheckResult>,
     /// The results for the stores of these versions, where there is something to report.
     pub stores: Vec<StoreCheckResult>,

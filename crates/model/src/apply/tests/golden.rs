@@ -411,15 +411,8 @@ fn rows_keep_their_fields_and_their_order() {
     machine.ok_by(&decision.attach("alice"), policy());
     let told = vec!["grant-waiting grant/bg-1".to_owned()];
     let failure = Some(("no answer".to_owned(), Span::seconds(5)));
-    let since = machine.now;
-    machine.ok(RecordNotificationDelivery {
-        name: name("ops"),
-        since,
-        told,
-        over: Vec::new(),
-        failure,
-        counted: Vec::new(),
-    });
+    let empty = RecordNotificationDelivery::empty(name("ops"), machine.now);
+    machine.ok(RecordNotificationDelivery { told, failure, ..empty });
     super::windows::write_golden_rows(&mut machine);
     super::permissions::write_golden_rows(&mut machine);
     super::declared_task::write_golden_rows(&mut machine);

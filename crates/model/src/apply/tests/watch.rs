@@ -209,7 +209,7 @@ fn keys_from_another_place_need_the_third_level_and_are_found() {
     let before = PutIdentity { authentication, ..identity("job") };
     let source = KeySource { url: "https://keys.example".into(), ..KeySource::default() };
     let after = PutIdentity { keys_from: Some(Box::new(source)), ..before.clone() };
-    assert_eq!([&before, &after].map(|put| crate::stored::required_level(put)), [Level(2), Level::THIRD]);
+    assert_eq!([&before, &after].map(crate::stored::required_level), [Level(2), Level::THIRD]);
     let mut machine = machine();
     machine.ok_by("ann", before);
     machine.ok_by("ann", after);

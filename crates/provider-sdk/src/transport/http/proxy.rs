@@ -123,7 +123,7 @@ impl OutboundProxy {
         self.route(host).is_some()
     }
 
-    /// Opens a tunnel to a host that the proxy [handles](Self::carries). With `reach`, the destination is checked
+    /// Opens a tunnel to a host that the proxy [handles](Self::handles). With `reach`, the destination is checked
     /// first.
     pub async fn open_tunnel(
         &self,
