@@ -35,7 +35,7 @@ impl RoleLabel {
         Ok(rows.first().and_then(|row| serde_json::from_str(row.get::<_, Option<&str>>(0)?).ok()))
     }
 
-    pub fn to_sql_literal(&self) -> String {
+    pub fn to_sql_literal(self) -> String {
         escape_literal(&serde_json::to_string(self).expect("a label serializes to JSON"))
     }
 }

@@ -69,17 +69,11 @@ pub(crate) async fn check(call: &ApiCall, request: v1::CheckRequest) -> Result<v
         workers::list_places(target_check.clone(), tools(), TIMEOUT).await.unwrap_or_default()
     };
     let watch = async {
-        if kind == Kind::Target {
-            target_survey::survey_target(
-                &call.context,
-                &target_check.target.name,
-                SurveyDepth::Everything,
-                TIMEOUT,
-            )
-            .await
-        } else {
-            Ok(())
+        if kind != Kind::Target {
+            return Ok(());
         }
+        let name = &target_check.target.name;
+        target_survey::survey_target(&call.context, name, SurveyDepth::Everything, TIMEOUT).await
     };
     let (places, watched, template_issues, checked, store_report) = tokio::join!(
         places,
