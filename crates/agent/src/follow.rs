@@ -72,9 +72,9 @@ impl<H: ValueSink> FeedFollower<H> {
     pub fn new(sink: H, identity: FollowerOptions, cursor: u64, confirmed_ms: u64) -> Self {
         let credentials = sink.credentials().into_iter().map(|name| (name, PendingWork::new())).collect();
         Self {
-            sink: sink,
+            sink,
             options: identity,
-            cursor: cursor,
+            cursor,
             credentials,
             announcements: BTreeMap::new(),
             has_watched: false,

@@ -73,16 +73,7 @@ impl FileInstaller {
         };
         let vanished =
             credentials.iter().filter(has_vanished).map(|credential| credential.name.clone()).collect();
-        Self {
-            credentials,
-            state_dir: state_dir,
-            state,
-            saved_at_ms: 0,
-            changed,
-            vanished,
-            is_ready: false,
-            on_ready,
-        }
+        Self { credentials, state_dir, state, saved_at_ms: 0, changed, vanished, is_ready: false, on_ready }
     }
 
     /// Calls `on_ready` once every file exists. Hooks and checks come later, because they may need the application,

@@ -30,7 +30,7 @@ impl FieldFiles {
             create_private_dir(&dir.join(credential)).map_err(dir_error)?;
         }
         let dir = fs::canonicalize(dir).map_err(dir_error)?;
-        Ok(Self { dir: dir, subdirs: credentials.to_vec(), created_dir: was_made })
+        Ok(Self { dir, subdirs: credentials.to_vec(), created_dir: was_made })
     }
 
     pub fn field_path(&self, credential: &str, field: &str) -> String {

@@ -36,6 +36,6 @@ impl RoleLabel {
     }
 
     pub fn to_sql_literal(self) -> String {
-        escape_literal(&serde_json::to_string(self).expect("a label serializes to JSON"))
+        escape_literal(&serde_json::to_string(&self).expect("a label serializes to JSON"))
     }
 }

@@ -45,10 +45,7 @@ pub async fn find_extra_rights(
             "`PUBLIC` has {more} more rights: revoke these to see them"
         )));
     }
-    Ok(ExtraPublicRights {
-        rights: public_rights.into_iter().map(|(right, _)| right).collect(),
-        issues: issues,
-    })
+    Ok(ExtraPublicRights { rights: public_rights.into_iter().map(|(right, _)| right).collect(), issues })
 }
 
 async fn rights_on_relations(
