@@ -42,15 +42,12 @@ pub(crate) fn encode<T: Serialize + Any>(value: &T, since: Level) -> Vec<u8> {
 
 /// Decodes what [`encode`] wrote in this or an earlier build. Returns `None` for damaged bytes and unknown fields.
 pub(crate) fn decode<T: Serialize + DeserializeOwned + Any>(bytes: &[u8], since: Level) -> Option<T> {
-    // A positional value that starts with a hash may start with the marker too, but is no valid tagged value then.
-    let tagged = bytes.strip_prefix(&TAGGED).and_then(|body| {
-        T::deserialize(&mut rmp_serde::Deserializer::from_read_ref(body).with_human_readable()).ok()
-    });
-    match tagged {
-        // Serde skips unknown fields. Dropping them would make this replica differ from the others.
-        Some(value) => (encode(&value, since) == bytes).then_some(value),
-        None => (since < Level::FOURTH).then(|| positional::decode(bytes)).flatten(),
-    }
+    let positional = || (since < Level::FOURTH).then(|| positional::decode(bytes)).flatten();
+    let Some(body) = bytes.strip_prefix(&TAGGED) else { return positional() };
+    let tagged = T::deserialize(&mut rmp_serde::Deserializer::from_read_ref(body).with_human_readable());
+    // A positional value that starts with a hash may start with the marker too. Encoding the result again rejects
+    // damaged tagged bytes that happen to parse as positional, and unknown fields, which serde would drop.
+    tagged.ok().or_else(positional).filter(|value| encode(value, since) == bytes)
 }
 
 /// The lowest feature level that knows every field that the value uses.

@@ -183,7 +183,7 @@ fn rows_keep_their_numbers_and_fields() {
         calls: 9,
         is_open: true,
     };
-    let row = TaskCalls {
+    let mut row = TaskCalls {
         run: RunKind::Daily,
         last: Time(2),
         totals: CallTotals::default(),
@@ -192,8 +192,9 @@ fn rows_keep_their_numbers_and_fields() {
         closed: [GrantId(10)].into(),
         databases: vec!["d".into()],
     };
-    let parts =
-        [&[2, 2][..], &[0; 9], b"\x01\x01g", &[3; 32], &[4, 5], &[6; 32], &[7, 8, 9, 1, 1, 10], b"\x01\x01d"];
+    let parts = [&[2, 2][..], &[0; 9], b"\x01\x01g", &[3; 32], &[4, 5], &[6; 32], &[7, 8, 9, 1, 1, 10]];
+    assert!(crate::stored::encode(&row, crate::level::Level::FIRST).ends_with(b"\xa9databases\x91\xa1d"));
+    row.databases.clear();
     assert_eq!(postcard::to_stdvec(&row).unwrap(), parts.concat());
     assert_eq!(
         postcard::to_stdvec(&(CallOutcome::ALL, RunKind::Named, RunKind::Declared)).unwrap(),
