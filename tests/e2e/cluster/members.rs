@@ -2,7 +2,7 @@
 //! good. Whatever was acknowledged meanwhile is there at the end.
 
 mod machines;
-mod midst;
+mod suite_faults;
 mod writers;
 
 use std::collections::BTreeSet;

@@ -48,7 +48,7 @@ pub const SUITES: &[Suite] = &[
     Suite::new("operations", E2E, &[tools::POSTGRES, tools::PROMTOOL, tools::AGE, tools::GNUPG, tools::IPROUTE],
         "The operator's manual as written, `deploy/`, key rotation, envelopes and remote workers"),
     Suite::new("faults", E2E, &[tools::FAKETIME, tools::POSTGRES, tools::PYTHON, tools::IPROUTE],
-        "Wrong clocks, daylight saving time, failing disks, power cuts and partitions"),
+        "Wrong clocks, daylight saving time, failing disks, power cuts, partitions and interrupted membership changes"),
     Suite::new("integrations", E2E,
         &[tools::WEBHOOK_LIBRARIES, tools::MAIL_SERVER, tools::TINYPROXY, tools::OPENID_PROVIDER, tools::SCIM_TESTER, tools::MOTO,
             tools::POSTGRES],
