@@ -1,19 +1,25 @@
 //! A client for the Kubernetes Secrets API.
+//!
+//! `kube` builds the requests, but our own HTTP client sends them. `kube::Client` logs the body of a response that it
+//! cannot parse, and knows neither the node's proxy nor whether a failed request may have taken effect.
 
 use std::collections::BTreeMap;
 
 use base64::{Engine as _, prelude::BASE64_STANDARD};
+use k8s_openapi::{ByteString, api::core::v1::Secret};
+use kube::core::{
+    ObjectMeta, Request, Resource as _, Status,
+    params::{GetParams, Patch, PatchParams},
+};
 use provider_sdk::{
     Fault, Material,
     bundle::Bundle,
     http::{OutboundHttpClient, ParsedResponse},
     secret::redact_secrets,
 };
-use reqwest::{Method, StatusCode};
+use reqwest::StatusCode;
 use secrecy::{ExposeSecret as _, SecretString};
-use serde::Deserialize;
 use serde_json::{Map, Value, json};
-use zeroize::Zeroizing;
 
 use crate::{NamespacedName, connection::ClusterConnection, settings::Settings};
 
@@ -39,41 +45,6 @@ pub enum ApplyMode {
     Commit,
 }
 
-#[derive(Deserialize)]
-struct Secret {
-    metadata: Metadata,
-    #[serde(default)]
-    data: BTreeMap<String, SecretString>,
-}
-
-#[derive(Deserialize)]
-#[serde(rename_all = "camelCase")]
-struct Metadata {
-    resource_version: String,
-}
-
-/// The body of a Kubernetes error response.
-#[derive(Default, Deserialize)]
-#[serde(default)]
-struct ErrorStatus {
-    message: String,
-    details: Option<Details>,
-}
-
-#[derive(Default, Deserialize)]
-#[serde(default)]
-struct Details {
-    causes: Vec<Cause>,
-}
-
-#[derive(Default, Deserialize)]
-#[serde(default)]
-struct Cause {
-    reason: String,
-    message: String,
-    field: String,
-}
-
 impl SecretsClient {
     pub fn new(settings: &Settings) -> Result<Self, Fault> {
         let connection =
@@ -82,21 +53,18 @@ impl SecretsClient {
         Ok(Self { http, connection, force_conflicts: settings.force_conflicts })
     }
 
-    pub async fn read(&self, place: &NamespacedName<'_>) -> Result<Option<ExistingSecret>, Fault> {
-        let reply = self.call(Method::GET, &place.url(), None).await?;
+    pub async fn read(&self, secret: &NamespacedName<'_>) -> Result<Option<ExistingSecret>, Fault> {
+        let request = secrets_in(secret.namespace).get(secret.name, &GetParams::default());
+        let reply = self.send(request.map_err(Fault::permanent)?).await?;
         match reply.status {
             StatusCode::OK => {
-                let Secret { metadata, data } = reply.json()?;
-                let text = |encoded: &SecretString| {
-                    let bytes = BASE64_STANDARD.decode(encoded.expose_secret()).ok()?;
-                    String::from_utf8(bytes).ok().map(Value::from)
-                };
-                let data: Map<_, _> =
-                    data.iter().filter_map(|(name, encoded)| Some((name.clone(), text(encoded)?))).collect();
-                Ok(Some(ExistingSecret {
-                    resource_version: metadata.resource_version,
-                    data: Value::from(data).to_string().into(),
-                }))
+                let Secret { metadata, data, .. } = reply.json()?;
+                let as_text = |(key, ByteString(value))| Some((key, String::from_utf8(value).ok()?.into()));
+                let data: Map<_, _> = data.into_iter().flatten().filter_map(as_text).collect();
+                let resource_version = metadata.resource_version.ok_or_else(|| {
+                    Fault::retryable("the response is not a Secret: it has no `resourceVersion`")
+                })?;
+                Ok(Some(ExistingSecret { resource_version, data: Value::from(data).to_string().into() }))
             }
             StatusCode::NOT_FOUND => Ok(None),
             _ => Err(fault_from_reply(&reply, None)),
@@ -107,57 +75,60 @@ impl SecretsClient {
     /// Secret has changed since that version.
     pub async fn apply(
         &self,
-        place: &NamespacedName<'_>,
+        secret: &NamespacedName<'_>,
         bundle: Option<&Bundle>,
         version: Option<&str>,
         mode: ApplyMode,
     ) -> Result<(), Fault> {
-        let mut metadata = json!({ "name": place.name, "namespace": place.namespace });
-        if let Some(version) = version {
-            metadata["resourceVersion"] = version.into();
-        }
-        let mut secret = json!({ "apiVersion": "v1", "kind": "Secret" });
-        if let Some(bundle) = bundle {
-            metadata["annotations"] = json!({
-                "revolve/credential": bundle.credential,
-                "revolve/version": bundle.version.to_string(),
-            });
-            secret["data"] = encode_data(bundle);
-        }
-        secret["metadata"] = metadata;
-        let dry_run = if mode == ApplyMode::DryRun { "&dryRun=All" } else { "" };
-        let force = self.force_conflicts;
-        let url = format!("{}?fieldManager={FIELD_MANAGER}&force={force}{dry_run}", place.url());
-        let reply = self.call(Method::PATCH, &url, Some(&Zeroizing::new(secret.to_string()))).await?;
+        let annotations = bundle.map(|bundle| {
+            BTreeMap::from([
+                ("revolve/credential".to_owned(), bundle.credential.to_string()),
+                ("revolve/version".to_owned(), bundle.version.to_string()),
+            ])
+        });
+        let metadata = ObjectMeta {
+            name: Some(secret.name.to_owned()),
+            namespace: Some(secret.namespace.to_owned()),
+            resource_version: version.map(str::to_owned),
+            annotations,
+            ..ObjectMeta::default()
+        };
+        let patch = Patch::Apply(Secret { metadata, data: bundle.map(secret_data), ..Secret::default() });
+        let params = PatchParams {
+            dry_run: mode == ApplyMode::DryRun,
+            force: self.force_conflicts,
+            ..PatchParams::apply(FIELD_MANAGER)
+        };
+        let request = secrets_in(secret.namespace).patch(secret.name, &params, &patch);
+        let reply = self.send(request.map_err(Fault::permanent)?).await?;
         if reply.status.is_success() { Ok(()) } else { Err(fault_from_reply(&reply, bundle)) }
     }
 
-    async fn call(&self, method: Method, url: &str, applied: Option<&str>) -> Result<ParsedResponse, Fault> {
-        let mut request = self.http.request(method, &format!("{}{url}", self.connection.server));
+    async fn send(&self, request: http::Request<Vec<u8>>) -> Result<ParsedResponse, Fault> {
+        let (head, body) = request.into_parts();
+        let url = format!("{}{}", self.connection.server, head.uri);
+        let mut request = self.http.request(head.method, &url).headers(head.headers).body(body);
         if let Some(token) = self.connection.token()? {
             request = request.bearer_auth(token.expose_secret());
-        }
-        if let Some(applied) = applied {
-            // JSON is YAML.
-            request = request.header("Content-Type", "application/apply-patch+yaml").body(applied.to_owned());
         }
         self.http.send(request).await
     }
 }
 
-/// Encodes the bundle as the `data` of a Secret, with one key per field.
-fn encode_data(bundle: &Bundle) -> Value {
-    let Value::Object(fields) = json!(bundle) else { return Value::Null };
-    let coded = |value: Value| match value.as_str() {
-        Some(text) => BASE64_STANDARD.encode(text),
-        None => BASE64_STANDARD.encode(value.to_string()),
-    };
-    fields.into_iter().map(|(name, value)| (name, Value::from(coded(value)))).collect()
+fn secrets_in(namespace: &str) -> Request {
+    Request::new(Secret::url_path(&(), Some(namespace)))
+}
+
+/// The bundle as the `data` of a Secret, with one key per field.
+fn secret_data(bundle: &Bundle) -> BTreeMap<String, ByteString> {
+    let Value::Object(fields) = json!(bundle) else { return BTreeMap::new() };
+    let as_text = |value: Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
+    fields.into_iter().map(|(key, value)| (key, ByteString(as_text(value).into_bytes()))).collect()
 }
 
 /// Converts an error response to a fault. Secrets are redacted, because admission webhooks may echo the request.
 fn fault_from_reply(reply: &ParsedResponse, bundle: Option<&Bundle>) -> Fault {
-    let ErrorStatus { message, details } = reply.json().unwrap_or_default();
+    let Status { message, details, .. } = reply.json().unwrap_or_default();
     let conflicts: Vec<_> = details
         .iter()
         .flat_map(|details| &details.causes)
@@ -172,12 +143,12 @@ fn fault_from_reply(reply: &ParsedResponse, bundle: Option<&Bundle>) -> Fault {
     }
     let secrets: Vec<_> =
         bundle.iter().flat_map(|bundle| [&bundle.login.material, &bundle.extra_keys]).collect();
-    let coded = |(name, secret): (&str, &SecretString)| {
+    let encoded = |(name, secret): (&str, &SecretString)| {
         (name.to_owned(), BASE64_STANDARD.encode(secret.expose_secret()).into())
     };
-    let coded: Vec<_> = secrets.iter().map(|secrets| Material::new(secrets.iter().map(coded))).collect();
+    let encoded: Vec<_> = secrets.iter().map(|secrets| Material::new(secrets.iter().map(encoded))).collect();
     let message = if message.is_empty() { "no reason is given" } else { &message };
-    let fault = reply.to_fault(&redact_secrets(message, secrets.into_iter().chain(&coded)));
+    let fault = reply.to_fault(&redact_secrets(message, secrets.into_iter().chain(&encoded)));
     match reply.status {
         StatusCode::FORBIDDEN => {
             fault.with_advice("a Role has to allow `get`, `create` and `patch` for `secrets` there")

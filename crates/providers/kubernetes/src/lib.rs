@@ -92,10 +92,6 @@ impl<'a> NamespacedName<'a> {
             )),
         }
     }
-
-    fn url(&self) -> String {
-        format!("/api/v1/namespaces/{}/secrets/{}", self.namespace, self.name)
-    }
 }
 
 struct SecretStore(SecretsClient);

@@ -6,79 +6,17 @@ use std::{
 };
 
 use base64::{Engine as _, prelude::BASE64_STANDARD};
+use kube::config::{AuthInfo, Cluster, Context, Kubeconfig, KubeconfigError as ReadError};
 use provider_sdk::http::{UrlError, check_url};
-use secrecy::{ExposeSecret as _, SecretString};
-use serde::{Deserialize, de::IgnoredAny};
+use secrecy::ExposeSecret as _;
 use zeroize::Zeroizing;
 
 use super::{ClusterConnection, ClusterCredentials};
 
-#[derive(Deserialize)]
-#[serde(rename_all = "kebab-case")]
-struct Kubeconfig {
-    current_context: Option<String>,
-    contexts: Option<Vec<NamedContext>>,
-    clusters: Option<Vec<NamedCluster>>,
-    users: Option<Vec<NamedUser>>,
-}
-
-#[derive(Deserialize)]
-struct NamedContext {
-    name: String,
-    context: Context,
-}
-
-#[derive(Deserialize)]
-struct Context {
-    cluster: String,
-    user: String,
-}
-
-#[derive(Deserialize)]
-struct NamedCluster {
-    name: String,
-    cluster: Cluster,
-}
-
-#[derive(Deserialize)]
-#[serde(rename_all = "kebab-case")]
-struct Cluster {
-    server: String,
-    certificate_authority: Option<PathBuf>,
-    certificate_authority_data: Option<String>,
-    #[serde(default)]
-    insecure_skip_tls_verify: bool,
-    tls_server_name: Option<IgnoredAny>,
-    proxy_url: Option<IgnoredAny>,
-}
-
-#[derive(Deserialize)]
-struct NamedUser {
-    name: String,
-    user: Option<User>,
-}
-
-#[derive(Default, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-struct User {
-    token: Option<SecretString>,
-    #[serde(rename = "tokenFile")]
-    token_file: Option<PathBuf>,
-    client_certificate: Option<PathBuf>,
-    client_certificate_data: Option<String>,
-    client_key: Option<PathBuf>,
-    client_key_data: Option<SecretString>,
-    exec: Option<IgnoredAny>,
-    auth_provider: Option<IgnoredAny>,
-    username: Option<IgnoredAny>,
-    #[serde(rename = "as")]
-    impersonated: Option<IgnoredAny>,
-}
-
 #[derive(Debug, thiserror::Error)]
 pub enum KubeconfigError {
     #[error(transparent)]
-    Io(#[from] io::Error),
+    Io(io::Error),
     #[error("not a valid kubeconfig")]
     Invalid,
     #[error("not a valid kubeconfig at line {line}, column {column}{hint}")]
@@ -114,89 +52,91 @@ pub enum KubeconfigEntryError {
 
 /// Reads the named context, or else the current one.
 pub fn read(file: &Path, context: Option<&str>) -> Result<ClusterConnection, KubeconfigError> {
-    let text = fs::read_to_string(file).map(Zeroizing::new)?;
-    let Kubeconfig { current_context, contexts, clusters, users } = parse(&text)?;
-    let context = context.or(current_context.as_deref()).filter(|name| !name.is_empty());
-    let context = context.ok_or(KubeconfigError::NoCurrentContext)?;
-    let contexts = contexts.unwrap_or_default();
-    let Some(selected) = contexts.iter().find(|it| it.name == context) else {
-        let available = contexts.iter().map(|it| it.name.clone()).collect();
-        return Err(KubeconfigError::UnknownContext { name: context.to_owned(), available });
+    let Kubeconfig { current_context, contexts, clusters, auth_infos, .. } =
+        Kubeconfig::read_from(file).map_err(|error| without_content(error, file))?;
+    let name = context.or(current_context.as_deref()).filter(|name| !name.is_empty());
+    let name = name.ok_or(KubeconfigError::NoCurrentContext)?;
+    let Some(Context { cluster: cluster_name, user: user_name, .. }) =
+        contexts.iter().find(|entry| entry.name == name).and_then(|entry| entry.context.clone())
+    else {
+        let available = contexts.into_iter().map(|entry| entry.name).collect();
+        return Err(KubeconfigError::UnknownContext { name: name.to_owned(), available });
     };
-    let Context { cluster: cluster_name, user: user_name } = &selected.context;
-    let cluster = clusters.into_iter().flatten().find(|it| it.name == *cluster_name);
-    let cluster = cluster.ok_or_else(|| KubeconfigError::UnknownCluster(cluster_name.clone()))?.cluster;
-    let user = users.into_iter().flatten().find(|it| it.name == *user_name);
-    let user = user.ok_or_else(|| KubeconfigError::UnknownUser(user_name.clone()))?.user.unwrap_or_default();
-    // Paths are relative to the file.
-    let directory = file.parent().unwrap_or(Path::new(""));
+    let cluster =
+        clusters.into_iter().find(|entry| entry.name == cluster_name).and_then(|entry| entry.cluster);
+    let cluster = cluster.ok_or_else(|| KubeconfigError::UnknownCluster(cluster_name.clone()))?;
+    let user_name = user_name.unwrap_or_default();
+    let user = auth_infos.into_iter().find(|entry| entry.name == user_name);
+    let user = user.ok_or_else(|| KubeconfigError::UnknownUser(user_name.clone()))?.auth_info;
     let in_entry = |name: &str, error| KubeconfigError::Entry { name: name.to_owned(), error };
     Ok(ClusterConnection {
-        authorities: cluster.authorities(directory).map_err(|error| in_entry(cluster_name, error))?,
-        server: cluster.server.trim_end_matches('/').to_owned(),
-        identity: user.identity(directory).map_err(|error| in_entry(user_name, error))?,
+        server: server_url(&cluster).map_err(|error| in_entry(&cluster_name, error))?,
+        authorities: authorities(&cluster).map_err(|error| in_entry(&cluster_name, error))?,
+        identity: credentials(user.unwrap_or_default()).map_err(|error| in_entry(&user_name, error))?,
     })
 }
 
-fn parse(text: &str) -> Result<Kubeconfig, KubeconfigError> {
-    let options = serde_saphyr::options! { with_snippet: false };
-    serde_saphyr::from_str_with_options(text, options).map_err(|error| {
-        let Some(at) = error.location().filter(|at| at.line() > 0) else {
-            return KubeconfigError::Invalid;
-        };
-        let line = usize::try_from(at.line()).ok().and_then(|line| text.lines().nth(line.checked_sub(1)?));
-        let indent = |line: &str| line.chars().take_while(|c| c.is_whitespace()).any(|c| c == '\t');
-        let hint = if line.is_some_and(indent) { ": indent it with spaces, not with tabs" } else { "" };
-        KubeconfigError::Syntax { line: at.line(), column: at.column(), hint }
-    })
+/// Keeps only the position of a syntax error, because its message quotes the file.
+fn without_content(error: ReadError, file: &Path) -> KubeconfigError {
+    if let ReadError::ReadConfig(error, _) = error {
+        return KubeconfigError::Io(error);
+    }
+    let ReadError::Parse(error) = error else { return KubeconfigError::Invalid };
+    let Some(at) = error.location().filter(|at| at.line() > 0) else { return KubeconfigError::Invalid };
+    let text = Zeroizing::new(fs::read_to_string(file).unwrap_or_default());
+    let line = usize::try_from(at.line() - 1).ok().and_then(|index| text.lines().nth(index));
+    let has_tab = |line: &str| line.chars().take_while(|c| c.is_whitespace()).any(|c| c == '\t');
+    let hint = if line.is_some_and(has_tab) { ": indent it with spaces, not with tabs" } else { "" };
+    KubeconfigError::Syntax { line: at.line(), column: at.column(), hint }
 }
 
-impl Cluster {
-    fn authorities(&self, directory: &Path) -> Result<Option<Vec<u8>>, KubeconfigEntryError> {
-        check_url(&self.server).map_err(KubeconfigEntryError::ServerUrl)?;
-        let unsupported = [
-            (self.insecure_skip_tls_verify, "insecure-skip-tls-verify", "give `certificate-authority`"),
-            (self.tls_server_name.is_some(), "tls-server-name", "name the server as its certificate does"),
-            (self.proxy_url.is_some(), "proxy-url", "the node has to reach the server itself"),
-        ];
-        if let Some(&(_, field, advice)) = unsupported.iter().find(|(is_given, ..)| *is_given) {
-            return Err(KubeconfigEntryError::Unsupported { field, advice });
-        }
-        let data = self.certificate_authority_data.as_deref();
-        read_inline_or_file("certificate-authority", data, self.certificate_authority.as_deref(), directory)
-            .map(|found| found.map(|found| found.to_vec()))
+fn server_url(cluster: &Cluster) -> Result<String, KubeconfigEntryError> {
+    let url = cluster.server.as_deref().unwrap_or_default();
+    check_url(url).map_err(KubeconfigEntryError::ServerUrl)?;
+    let skips_verification = cluster.insecure_skip_tls_verify == Some(true);
+    let unsupported = [
+        (skips_verification, "insecure-skip-tls-verify", "give `certificate-authority`"),
+        (cluster.tls_server_name.is_some(), "tls-server-name", "name the server as its certificate does"),
+        (cluster.proxy_url.is_some(), "proxy-url", "the node has to reach the server itself"),
+    ];
+    match unsupported.into_iter().find(|(is_given, ..)| *is_given) {
+        Some((_, field, advice)) => Err(KubeconfigEntryError::Unsupported { field, advice }),
+        None => Ok(url.trim_end_matches('/').to_owned()),
     }
 }
 
-impl User {
-    fn identity(self, directory: &Path) -> Result<ClusterCredentials, KubeconfigEntryError> {
-        let unsupported = [
-            (self.exec.is_some(), "exec"),
-            (self.auth_provider.is_some(), "auth-provider"),
-            (self.username.is_some(), "username"),
-            (self.impersonated.is_some(), "as"),
-        ];
-        if let Some(&(_, field)) = unsupported.iter().find(|(is_given, _)| *is_given) {
-            let advice = "use a service account's `token` or `tokenFile`, or a client certificate";
-            return Err(KubeconfigEntryError::Unsupported { field, advice });
-        }
-        // As in kubectl, `tokenFile` takes precedence over `token`.
-        if let Some(file) = self.token_file {
-            return Ok(ClusterCredentials::TokenFile(directory.join(file)));
-        }
-        if let Some(token) = self.token {
-            return Ok(ClusterCredentials::Token(token));
-        }
-        let chain = self.client_certificate_data.as_deref();
-        let chain =
-            read_inline_or_file("client-certificate", chain, self.client_certificate.as_deref(), directory)?;
-        let key = self.client_key_data.as_ref().map(|key| key.expose_secret());
-        let key = read_inline_or_file("client-key", key, self.client_key.as_deref(), directory)?;
-        match (chain, key) {
-            (Some(chain), Some(key)) => Ok(ClusterCredentials::Certificate { chain: chain.to_vec(), key }),
-            (Some(_), None) => Err(KubeconfigEntryError::NoClientKey),
-            (None, _) => Err(KubeconfigEntryError::NoCredentials),
-        }
+fn authorities(cluster: &Cluster) -> Result<Option<Vec<u8>>, KubeconfigEntryError> {
+    let (data, file) = (&cluster.certificate_authority_data, &cluster.certificate_authority);
+    let pem = read_inline_or_file("certificate-authority", data.as_deref(), file.as_deref())?;
+    Ok(pem.map(|pem| pem.to_vec()))
+}
+
+fn credentials(user: AuthInfo) -> Result<ClusterCredentials, KubeconfigEntryError> {
+    let unsupported = [
+        (user.exec.is_some(), "exec"),
+        (user.auth_provider.is_some(), "auth-provider"),
+        (user.username.is_some(), "username"),
+        (user.impersonate.is_some(), "as"),
+    ];
+    if let Some((_, field)) = unsupported.into_iter().find(|(is_given, _)| *is_given) {
+        let advice = "use a service account's `token` or `tokenFile`, or a client certificate";
+        return Err(KubeconfigEntryError::Unsupported { field, advice });
+    }
+    // As in kubectl, `tokenFile` takes precedence over `token`.
+    if let Some(file) = user.token_file {
+        return Ok(ClusterCredentials::TokenFile(file.into()));
+    }
+    if let Some(token) = user.token {
+        return Ok(ClusterCredentials::Token(token));
+    }
+    let chain = user.client_certificate_data.as_deref();
+    let chain = read_inline_or_file("client-certificate", chain, user.client_certificate.as_deref())?;
+    let key = user.client_key_data.as_ref().map(|key| key.expose_secret());
+    let key = read_inline_or_file("client-key", key, user.client_key.as_deref())?;
+    match (chain, key) {
+        (Some(chain), Some(key)) => Ok(ClusterCredentials::Certificate { chain: chain.to_vec(), key }),
+        (Some(_), None) => Err(KubeconfigEntryError::NoClientKey),
+        (None, _) => Err(KubeconfigEntryError::NoCredentials),
     }
 }
 
@@ -204,17 +144,20 @@ impl User {
 fn read_inline_or_file(
     field: &'static str,
     data: Option<&str>,
-    file: Option<&Path>,
-    directory: &Path,
+    file: Option<&str>,
 ) -> Result<Option<Zeroizing<Vec<u8>>>, KubeconfigEntryError> {
     if let Some(data) = data.filter(|data| !data.is_empty()) {
         let data = Zeroizing::new(data.split_whitespace().collect::<String>());
         let read = BASE64_STANDARD.decode(data.as_bytes());
         return read.map(|read| Some(read.into())).map_err(|_| KubeconfigEntryError::NotBase64 { field });
     }
-    let Some(file) = file.filter(|file| !file.as_os_str().is_empty()) else { return Ok(None) };
-    let file = directory.join(file);
-    let read = fs::read(&file).map_err(|error| KubeconfigEntryError::Unreadable { field, file, error })?;
+    // `kube` has resolved the path against the kubeconfig's directory, so an empty one ends with a slash.
+    let Some(file) = file.filter(|file| !file.is_empty() && !file.ends_with('/')) else { return Ok(None) };
+    let read = fs::read(file).map_err(|error| KubeconfigEntryError::Unreadable {
+        field,
+        file: file.into(),
+        error,
+    })?;
     Ok(Some(read.into()))
 }
 
@@ -263,7 +206,7 @@ users:
 
     #[test]
     fn the_current_context_counts_unless_another_is_named() {
-        for text in [TWO.to_owned(), TWO.replace('\n', "\r\n")] {
+        for text in [TWO.to_owned(), TWO.replace('\n', "\r\n"), format!("\u{feff}{TWO}")] {
             let dev = read_text(&text, None).unwrap();
             assert_eq!(
                 (dev.server.as_str(), dev.authorities.as_deref()),
@@ -275,6 +218,8 @@ users:
             assert_eq!((chain.as_slice(), key.as_slice()), (&b"cert"[..], &b"key"[..]));
             let prod = read_text(&text, Some("prod")).unwrap();
             assert_eq!(prod.authorities.as_deref(), Some(&b"authority"[..]), "from beside the file");
+            let empty = text.replace("certificate-authority: pki/ca.crt", "certificate-authority: ''");
+            assert_eq!(read_text(&empty, Some("prod")).unwrap().authorities, None);
             let ClusterCredentials::TokenFile(file) = prod.identity else { panic!("another identity") };
             assert!(file.ends_with("../robot.token") && file.is_absolute(), "{}", file.display());
         }
@@ -311,7 +256,11 @@ users:
                 "give `certificate-authority`",
             ),
             ("pki/ca.crt", "pki/none.crt", "none.crt`: No such file"),
-            ("https://prod.example.com", "http://prod.example.com", "`prod`: `server`: "),
+            (
+                "https://prod.example.com",
+                "http://prod.example.com",
+                "`prod`: `server`: `http` is only allowed for a loopback host",
+            ),
             ("    tokenFile", "\ttokenFile", "spaces, not with tabs"),
             ("user: robot", "user: nobody", "there is no user `nobody`"),
             ("token: hunter2", "token: [hunter2", "not a valid kubeconfig at line"),
