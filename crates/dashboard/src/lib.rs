@@ -59,6 +59,7 @@ use providers as _;
 use revocations::EnforcementTimes;
 use sign_in_links::PendingSignIns;
 use timeline::CalendarCache;
+use tower_http::compression::CompressionLayer;
 
 /// The path of the home page, and the prefix of all other pages.
 const HOME: &str = "/ui";
@@ -134,7 +135,9 @@ fn router(context: &Arc<DashboardContext>) -> Router {
         .route("/ui/{kind}", get(inventory::list_page))
         .route("/ui/{kind}/{name}", get(inventory::detail_page))
         .route_layer(from_fn_with_state(Arc::clone(context), history::last_visit::record_visit))
-        .route_layer(from_fn_with_state(Arc::clone(context), login::require_sign_in));
+        .route_layer(from_fn_with_state(Arc::clone(context), login::require_sign_in))
+        // Pages contain no secrets that compression could leak.
+        .route_layer(CompressionLayer::new());
     let public = Router::new()
         .route("/", get(async || Redirect::to(HOME)))
         .route("/ui/enter", get(login::sign_in_page).post(login::sign_in_with_token))

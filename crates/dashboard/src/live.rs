@@ -4,15 +4,12 @@
 #[cfg(test)]
 mod tests;
 
-use std::io::Write as _;
-
 use api::document::Tone;
 use axum::{
     body::{Body, to_bytes},
     http::{HeaderMap, HeaderValue, StatusCode, header},
     response::{IntoResponse as _, Response},
 };
-use flate2::{Compression, write::GzEncoder};
 use maud::{Markup, html};
 use model::time::Time;
 use sha2::{Digest as _, Sha256};
@@ -101,8 +98,7 @@ fn render_no_leader_warning(request: &PageRequest) -> Markup {
     }
 }
 
-/// Minimizes an HTML response: returns 204 if a refresh finds no change, and compresses the body if the client allows.
-/// Pages contain no secrets that compression could leak.
+/// Replaces an HTML response by a 204 if a refresh finds no change.
 pub(super) async fn finalize_response(
     request_headers: &HeaderMap,
     now: Time,
@@ -133,12 +129,6 @@ pub(super) async fn finalize_response(
         head.headers.insert(DIGEST_HEADER, HeaderValue::from_str(&digest).expect("hex is a header value"));
         head.headers.insert(CLUSTER_TIME_HEADER, HeaderValue::from(now.0));
     }
-    if accepts_gzip(request_headers) {
-        let mut encoder = GzEncoder::new(Vec::new(), Compression::default());
-        page =
-            encoder.write_all(&page).and_then(|()| encoder.finish()).expect("writing to a Vec cannot fail");
-        head.headers.insert(header::CONTENT_ENCODING, HeaderValue::from_static("gzip"));
-    }
     Response::from_parts(head, Body::from(page))
 }
 
@@ -150,8 +140,4 @@ fn strip_relative_times(page: &str) -> String {
         stripped.extend([RELATIVE_TIME_TAG, &part[part.find('<').unwrap_or(0)..]]);
     }
     stripped
-}
-
-fn accepts_gzip(headers: &HeaderMap) -> bool {
-    header_str(headers, "accept-encoding").is_some_and(|all| all.split(',').any(|it| it.trim() == "gzip"))
 }

@@ -1,55 +1,50 @@
 //! CORS: pages of any origin may read key sets and status lists, and follow the feed. Such a page must send its own
 //! token, because a browser adds neither cookies nor a client certificate to a request that the origin `*` allows.
 
-use axum::{
-    extract::Request,
-    http::{HeaderValue, Method, StatusCode, header},
-    middleware::Next,
-    response::{IntoResponse as _, Response},
-};
+use std::time::Duration;
 
-use crate::{FEED_SNAPSHOT_PATH, JWKS_PATH, WEBHOOK_KEYS_PATH, feed, status_list::STATUS_LISTS_PATH};
+use axum::http::{HeaderName, Method, header};
+use tower_http::cors::{Any, CorsLayer};
 
-const REQUEST_HEADERS: &str =
-    "authorization, cache-control, content-type, if-none-match, last-event-id, revolve-instance";
-const RESPONSE_HEADERS: &str = "etag, retry-after, www-authenticate";
+use crate::{FEED_SNAPSHOT_PATH, feed};
+
 /// The longest time for which Chromium caches a preflight.
-const PREFLIGHT_TTL_SECONDS: &str = "7200";
+const PREFLIGHT_TTL: Duration = Duration::from_secs(7200);
 
-pub(super) async fn allow_other_origins(request: Request, next: Next) -> Response {
-    let Some(method) = allowed_method(request.uri().path()) else { return next.run(request).await };
-    let is_preflight = request.method() == Method::OPTIONS
-        && request.headers().contains_key(header::ACCESS_CONTROL_REQUEST_METHOD);
-    let mut response = if is_preflight {
-        let allowed = [
-            (header::ACCESS_CONTROL_ALLOW_METHODS, method),
-            (header::ACCESS_CONTROL_ALLOW_HEADERS, REQUEST_HEADERS),
-            (header::ACCESS_CONTROL_MAX_AGE, PREFLIGHT_TTL_SECONDS),
-        ];
-        (StatusCode::NO_CONTENT, allowed).into_response()
-    } else {
-        next.run(request).await
-    };
-    // Every response gets these headers, so that caches do not need `vary: origin`.
-    let headers = response.headers_mut();
-    headers.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, HeaderValue::from_static("*"));
-    headers.insert(header::ACCESS_CONTROL_EXPOSE_HEADERS, HeaderValue::from_static(RESPONSE_HEADERS));
-    response
+/// Lets any origin call a route with `method`.
+pub(super) fn allow_any_origin(method: Method) -> CorsLayer {
+    CorsLayer::new()
+        .allow_origin(Any)
+        .allow_methods(method)
+        .allow_headers([
+            header::AUTHORIZATION,
+            header::CACHE_CONTROL,
+            header::CONTENT_TYPE,
+            header::IF_NONE_MATCH,
+            HeaderName::from_static("last-event-id"),
+            HeaderName::from_static("revolve-instance"),
+        ])
+        .expose_headers([header::ETAG, header::RETRY_AFTER, header::WWW_AUTHENTICATE])
+        .max_age(PREFLIGHT_TTL)
+        // The headers are the same for every origin.
+        .vary([])
 }
 
-fn allowed_method(path: &str) -> Option<&'static str> {
-    let is_below = |prefix| path.strip_prefix(prefix).is_some_and(|rest| rest.starts_with('/'));
+/// The layer for the API operations at `path`, if other origins may call them.
+pub(super) fn for_operations_at(path: &str) -> Option<CorsLayer> {
     match path {
-        JWKS_PATH | STATUS_LISTS_PATH | feed::FEED_PATH | FEED_SNAPSHOT_PATH => Some("GET"),
-        feed::ACKNOWLEDGEMENTS_PATH | feed::LEAVE_PATH => Some("POST"),
-        _ => (is_below(STATUS_LISTS_PATH) || is_below(WEBHOOK_KEYS_PATH)).then_some("GET"),
+        feed::FEED_PATH | FEED_SNAPSHOT_PATH => Some(allow_any_origin(Method::GET)),
+        feed::ACKNOWLEDGEMENTS_PATH | feed::LEAVE_PATH => Some(allow_any_origin(Method::POST)),
+        _ => None,
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use axum::http::StatusCode;
+
     use super::*;
-    use crate::tests::TestApi;
+    use crate::{JWKS_PATH, status_list::STATUS_LISTS_PATH, tests::TestApi};
 
     const ORIGIN: (&str, &str) = ("origin", "https://app.example");
     const PREFLIGHT: [(&str, &str); 2] = [ORIGIN, ("access-control-request-method", "GET")];
@@ -65,7 +60,7 @@ mod tests {
             FEED_SNAPSHOT_PATH,
         ]) {
             let preflight = api.request("", "OPTIONS", path, None, &PREFLIGHT).await;
-            assert_eq!(preflight.status(), StatusCode::NO_CONTENT, "{path}");
+            assert_eq!(preflight.status(), StatusCode::OK, "{path}");
             assert_eq!(preflight.headers()[header::ACCESS_CONTROL_ALLOW_METHODS], "GET");
             let with_token = api.request("gate", "GET", path, None, &[ORIGIN]).await;
             assert_eq!(with_token.status(), StatusCode::OK, "{path}");
@@ -75,6 +70,14 @@ mod tests {
                 assert_eq!(response.headers()[header::ACCESS_CONTROL_ALLOW_ORIGIN], "*", "{path}");
                 assert!(!response.headers().contains_key(header::ACCESS_CONTROL_ALLOW_CREDENTIALS));
             }
+        }
+    }
+
+    #[tokio::test]
+    async fn other_origins_may_acknowledge_and_leave() {
+        for path in [feed::ACKNOWLEDGEMENTS_PATH, feed::LEAVE_PATH] {
+            let preflight = TestApi::new().request("", "OPTIONS", path, None, &PREFLIGHT).await;
+            assert_eq!(preflight.headers()[header::ACCESS_CONTROL_ALLOW_METHODS], "POST", "{path}");
         }
     }
 

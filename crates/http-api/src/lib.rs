@@ -59,7 +59,7 @@ fn api_router(context: &Arc<ServiceContext>) -> Router {
     };
     let mut router = Router::new()
         .route(OPENAPI_PATH, get(async || json_response(StatusCode::OK, &*OPENAPI)))
-        .route(JWKS_PATH, get(get_key_set))
+        .route(JWKS_PATH, get(get_key_set).layer(cors::allow_any_origin(Method::GET)))
         .route(
             &format!("{API_PREFIX}{{*rest}}"),
             any(async || ProblemResponse::unknown_path().into_response()),
@@ -84,9 +84,12 @@ fn api_router(context: &Arc<ServiceContext>) -> Router {
         let methods = at_path().fold(any(method_not_allowed), |methods, operation| {
             methods.on(method_filter(&operation.endpoint.method), operation_handler(operation, context))
         });
-        router = router.route(path, methods);
+        router = match cors::for_operations_at(path) {
+            Some(cors) => router.route(path, methods.layer(cors)),
+            None => router.route(path, methods),
+        };
     }
-    router.route_layer(from_fn(refuse_undecodable_path)).route_layer(from_fn(cors::allow_other_origins))
+    router.route_layer(from_fn(refuse_undecodable_path))
 }
 
 /// Rejects a path that is not UTF-8 with a problem document. The handlers' extractors would respond in plain text.

@@ -5,17 +5,18 @@ use std::sync::Arc;
 use axum::{
     Router,
     extract::{Path, State},
-    http::StatusCode,
+    http::{Method, StatusCode},
     response::Response,
     routing::get,
 };
 use node::{error::CallError, service::context::ServiceContext};
 
-use crate::{WEBHOOK_KEYS_PATH, problem::ProblemResponse, response::json_response};
+use crate::{WEBHOOK_KEYS_PATH, cors, problem::ProblemResponse, response::json_response};
 
 pub(super) fn routes(context: &Arc<ServiceContext>) -> Router {
     Router::new()
         .route(&format!("{WEBHOOK_KEYS_PATH}/{{consumer}}"), get(get_webhook_keys))
+        .route_layer(cors::allow_any_origin(Method::GET))
         .with_state(Arc::clone(context))
 }
 
