@@ -6,13 +6,11 @@ mod boot;
 pub mod fuzz;
 mod grpc;
 mod health;
+pub mod owner;
 pub mod restore;
 
 pub use ::node::{
-    auth::claims,
-    config, evidence,
-    files::{owner, text},
-    join, keys, ledger_file, logs, pki, time_zones, version,
+    auth::claims, config, evidence, files::text, join, keys, ledger_file, logs, pki, time_zones, version,
 };
 pub use boot::{init, node};
 pub use cluster::trace::TARGET as TRACE_TARGET;

@@ -14,7 +14,7 @@ use std::{
 use model::{cluster::key::RootKeyId, name::TokenName};
 use node::{
     auth::bearer_token::BearerToken,
-    files::{create_atomically, create_new, owner::create_for_owner},
+    files::{create_atomically, create_new},
     join::NodeAssignment,
     pki::{IssuedFiles, PkiError, issue_files},
 };
@@ -22,6 +22,7 @@ use secrecy::ExposeSecret as _;
 use workers::{RootKey, root_key::RootKeyError};
 
 use super::join::peers_setting;
+use crate::owner::create_for_owner;
 
 /// File name of the root key in the cluster directory.
 pub const ROOT_KEY_FILE: &str = "root.key";

@@ -18,7 +18,6 @@ use model::{
     table::{LoadError, RowRecord},
     time::Time,
 };
-use node::files::owner::create_for_owner;
 pub use node::ledger_file;
 pub use records::ConsumerRecord;
 use records::ConsumerRecordSet;
@@ -26,6 +25,8 @@ use workers::{
     DataKey, RootKey,
     backup::{BackupError, BackupInfo, BackupReader},
 };
+
+use crate::owner::create_for_owner;
 
 /// Revisions that are skipped after an accepted loss, so that no revision is given to two events.
 const REVISION_GAP: u64 = 1_000_000;

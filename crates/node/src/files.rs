@@ -1,6 +1,4 @@
-//! Helpers to create files safely, set their owner and decode their text.
-
-pub mod owner;
+//! Helpers to create files safely and to decode their text.
 
 pub use ::text;
 
