@@ -40,7 +40,7 @@ const UNANSWERED: i32 = 3;
 /// Before a command that was not answered is typed again.
 const PAUSE: Duration = Duration::from_millis(100);
 /// What the nodes log.
-const LOG: &str = "info,openraft=warn,server=debug,node=debug,http_api=debug,dashboard=debug,cluster=debug,workers=debug,provider=debug";
+const LOG: &str = "info,openraft=warn,server=debug,node=debug,reconcile=debug,http_api=debug,dashboard=debug,cluster=debug,workers=debug,provider=debug";
 /// What they log where leaks are looked for: each step of Raft too, of which there are very many.
 const LOUD: &str = "debug,h2=warn,hyper=warn,tower=warn";
 

@@ -1,10 +1,10 @@
-//! The services and background loops of a Revolve node. It authorizes calls and audits refusals; the `model` crate
-//! makes the decisions, and `workers` acts on targets. The HTTP API and the dashboard are built on this crate.
+//! The services of a Revolve node. It authorizes calls and audits refusals; the `model` crate makes the decisions, and
+//! `workers` acts on targets. The reconcilers, the HTTP API and the dashboard are built on this crate.
 
 pub mod auth;
 pub mod config;
 pub mod consensus;
-mod cooperative;
+pub mod cooperative;
 pub mod error;
 pub mod evidence;
 pub mod files;
@@ -14,9 +14,10 @@ pub mod join;
 pub mod keys;
 pub mod ledger_file;
 pub mod logs;
+pub mod notification;
 pub mod pki;
-pub mod reconcile;
 pub mod service;
+pub mod task;
 #[cfg(any(test, feature = "testing"))]
 #[allow(clippy::unwrap_used, reason = "only tests use it")]
 pub mod testing;

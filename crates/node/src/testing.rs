@@ -7,7 +7,6 @@ use std::{
         Arc, Mutex,
         atomic::{AtomicBool, AtomicU64, Ordering},
     },
-    time::Duration,
 };
 
 use cluster::{NodeOperationError, RaftProgress};
@@ -33,7 +32,6 @@ use crate::{
     consensus::{ClusterMemberView, ClusterOperations, ClusterView, Consensus, ConsensusError, MemberChange},
     keys::Keyring,
     pki::client_port::ClientPortTls,
-    reconcile::runtime::ReconcileRuntime,
     service::{admin, context::ServiceContext, feed, limits::ServiceLimits},
 };
 
@@ -165,28 +163,6 @@ impl ClusterOperations for FakeCluster {
     ) -> BoxFuture<'_, std::io::Result<Vec<model::ledger::LedgerEntry>>> {
         let entries = self.ledger_entries.lock().unwrap().clone();
         Box::pin(async move { Ok(entries.into_iter().filter(|entry| entry.sequence > after).collect()) })
-    }
-}
-
-/// A runtime whose `sleep` advances the fake clock instead of waiting.
-pub struct InstantRuntime(pub Arc<FakeCluster>);
-
-impl ReconcileRuntime for InstantRuntime {
-    fn now(&self) -> Time {
-        self.0.now()
-    }
-
-    fn uptime(&self) -> Duration {
-        Duration::ZERO
-    }
-
-    fn sleep(&self, duration: Duration) -> BoxFuture<'static, ()> {
-        self.0.advance(Span(u64::try_from(duration.as_millis()).unwrap()));
-        Box::pin(tokio::task::yield_now())
-    }
-
-    fn spawn(&self, task: BoxFuture<'static, ()>) {
-        drop(tokio::spawn(task));
     }
 }
 

@@ -1,5 +1,5 @@
-//! Assembles a running node from the `node` crate, the HTTP API and the dashboard, and serves them on the client port.
-//! It also creates and restores a node's data directory.
+//! Assembles a running node from the `node` crate, the reconcilers, the HTTP API and the dashboard, and serves its
+//! client port. It also creates and restores a node's data directory.
 
 mod boot;
 #[cfg(any(test, feature = "fuzz"))]

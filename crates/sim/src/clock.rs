@@ -11,7 +11,7 @@ use std::{
 use cluster::sim::time;
 use futures::future::BoxFuture;
 use model::time::Time;
-use node::reconcile::runtime::ReconcileRuntime;
+use reconcile::runtime::ReconcileRuntime;
 
 /// The start time of every run.
 pub(crate) const START: Time = Time(1_800_000_000_000);

@@ -10,7 +10,8 @@ use model::{
     command::{AddDataKey, Command},
     process::attempt::StepOutcome,
 };
-use node::reconcile::{StepExecutor, task};
+use node::task;
+use reconcile::StepExecutor;
 use workers::{remote::RemoteTools, steps};
 
 use crate::{

@@ -22,10 +22,8 @@ use model::{
     outcome::CommandOutcome,
     time::Time,
 };
-use node::{
-    consensus::{ClusterView, Consensus, ConsensusError},
-    reconcile::{self, ReconcileContext},
-};
+use node::consensus::{ClusterView, Consensus, ConsensusError};
+use reconcile::ReconcileContext;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 

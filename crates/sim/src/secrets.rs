@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use model::{State, resource::credential::Version, sealed::Ciphertext};
-use node::{keys::KeyError, reconcile::task::SecretCipher};
+use node::{keys::KeyError, task::SecretCipher};
 use provider_sdk::Login;
 use secrecy::{ExposeSecret, SecretString};
 use workers::{Seal, seal::SealError};

@@ -10,7 +10,7 @@ use std::{
 };
 
 use model::name::TargetName;
-use node::reconcile::{task, task::TaskError};
+use node::task::{self, TaskError};
 use provider_sdk::Fault;
 
 use crate::DashboardContext;

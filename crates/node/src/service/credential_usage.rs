@@ -22,7 +22,7 @@ use provider_sdk::Fault;
 
 use super::context::ServiceContext;
 use crate::cooperative::run_blocking;
-use crate::reconcile::task;
+use crate::task;
 
 const MEASUREMENT_INTERVAL: Span = Span::days(1);
 const RETRY_INTERVAL: Span = Span::hours(1);

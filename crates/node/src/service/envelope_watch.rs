@@ -21,7 +21,7 @@ use workers::{
 };
 
 use super::context::ServiceContext;
-use crate::{error::CallError, reconcile::task};
+use crate::{error::CallError, task};
 
 const TICK: Duration = Duration::from_millis(500);
 const MAX_CONCURRENT_CHECKS: usize = 8;

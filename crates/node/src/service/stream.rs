@@ -13,7 +13,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Response, Status};
 
 use super::{call::ApiCall, limits::StreamPermit};
-use crate::{error::CallError, reconcile::runtime};
+use crate::error::CallError;
 
 /// The number of messages buffered for the reader.
 const BUFFER_SIZE: usize = 32;
@@ -120,7 +120,7 @@ async fn wait_for_invalid_token(call: &ApiCall) -> CallError {
         if let Err(error) = check_token(call, &call.local_state()) {
             return error;
         }
-        let expiry = tokio::time::sleep(runtime::to_duration(record_token_use(call)));
+        let expiry = tokio::time::sleep(Duration::from_millis(record_token_use(call).0));
         tokio::select! {
             changed = progress.changed() => if changed.is_err() {
                 return CallError::ShuttingDown;

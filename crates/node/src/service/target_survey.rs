@@ -10,8 +10,8 @@ use tokio::time::{Instant, MissedTickBehavior, interval};
 use super::context::ServiceContext;
 use crate::consensus::ConsensusError;
 use crate::cooperative::run_blocking;
-use crate::reconcile::task;
-use crate::reconcile::task::TaskError;
+use crate::task;
+use crate::task::TaskError;
 
 /// How often sessions are checked while a break-glass login waits for its first use.
 const TICK: Duration = Duration::from_secs(1);

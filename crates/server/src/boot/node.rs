@@ -11,16 +11,14 @@ use node::{
     config::{ConfigError, NodeConfig},
     keys::{Keyring, root_key_files::RootKeyFiles},
     pki::client_port::ClientPortTls,
-    reconcile,
-    reconcile::{NodeExecutor, runtime::TokioRuntime},
     service::{
         context::{NodeInfo, ServiceContext},
         exchange::{key_reader::KeyFetchFiles, key_refresh},
         limits::ServiceLimits,
     },
-    time_zones::NewestTimeZones,
 };
 use provider_sdk::http::guard::AddressGuard;
+use reconcile::{NewestTimeZones, NodeExecutor, runtime::TokioRuntime};
 use tokio::{
     sync::{broadcast::error::RecvError, watch},
     task::JoinHandle,

@@ -1,6 +1,6 @@
 //! Client certificates, and the revocation of certificates and nodes.
 
-use std::{collections::BTreeSet, ops::Bound, sync::Arc};
+use std::{collections::BTreeSet, ops::Bound, sync::Arc, time::Duration};
 
 use api::{FieldError, v1};
 use model::{
@@ -15,7 +15,7 @@ use model::{
 use workers::RootKey;
 
 use super::page;
-use crate::{error::CallError, keys::KeyError, pki::authority, reconcile::runtime, service::call::ApiCall};
+use crate::{error::CallError, keys::KeyError, pki::authority, service::call::ApiCall};
 
 const DEFAULT_LIFETIME: Span = Span::days(90);
 const MAX_LIFETIME: Span = Span::days(398);
@@ -44,7 +44,7 @@ pub(super) async fn renew_certificate(
     let presented = call.certificate.as_ref();
     let presented = presented.ok_or_else(|| refused("no client certificate was presented to renew"))?;
     let cluster_cas = call.context.tls.authorities_pem();
-    if !presented.0.is_issued_by(&cluster_cas, runtime::to_duration(Span(call.now().0))) {
+    if !presented.0.is_issued_by(&cluster_cas, Duration::from_millis(call.now().0)) {
         return Err(refused("the certificate was not issued by this cluster; renew it with its issuer"));
     }
     let facts = tls::parse_certificate(&presented.0.leaf).map_err(|error| refused(&error.to_string()))?;
@@ -61,7 +61,7 @@ pub(super) async fn get_authorities(
 ) -> Result<v1::GetAuthoritiesResponse, CallError> {
     let root = active_root_key(call, &call.local_state())?;
     let active = authority(&root).map_err(|error| CallError::Internal(error.to_string()))?;
-    let (ca_pem, now) = (call.context.tls.authorities_pem(), runtime::to_duration(Span(call.now().0)));
+    let (ca_pem, now) = (call.context.tls.authorities_pem(), Duration::from_millis(call.now().0));
     let is_from =
         |authorities: &str| call.certificate.as_ref().is_some_and(|it| it.0.is_issued_by(authorities, now));
     Ok(v1::GetAuthoritiesResponse { must_renew: is_from(&ca_pem) && !is_from(active.pem()), ca_pem })
@@ -91,7 +91,7 @@ async fn sign_and_record(
         request_pem,
         name.as_str(),
         &bytes,
-        runtime::to_duration(lifetime),
+        Duration::from_millis(lifetime.0),
     );
     let certificate_pem = signed.map_err(|error| FieldError::new("request_pem", error.to_string()))?;
     let expires = call.now().plus(lifetime);

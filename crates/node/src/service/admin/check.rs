@@ -26,11 +26,11 @@ use workers::{
 
 use super::resource;
 use crate::error::CallError;
-use crate::reconcile::access;
-use crate::reconcile::task;
 use crate::service::call::ApiCall;
 use crate::service::target_survey;
 use crate::service::target_survey::SurveyDepth;
+use crate::task;
+use crate::task::access;
 
 /// Time limit for one target.
 const TIMEOUT: Duration = Duration::from_secs(9);

@@ -7,7 +7,7 @@ use model::command::RecordNotificationDelivery;
 use provider_sdk::notify::NotificationMessage;
 
 use super::resource;
-use crate::{error::CallError, reconcile::notifications::delivery, service::call::ApiCall};
+use crate::{error::CallError, notification, service::call::ApiCall};
 
 /// Time limit for one message, because the caller waits for it.
 const TIMEOUT: Duration = Duration::from_secs(9);
@@ -20,8 +20,8 @@ pub(super) async fn test_notification(
     let (state, keys) = (call.current_state().await?, &*call.context.keys);
     let row = state.notifications().get(&api::parse("name", &request.name)?);
     let row = row.ok_or_else(|| resource::unknown_resource(Kind::Notification, &request.name))?;
-    let message = NotificationMessage::test(&row.name, delivery::cluster_id(&state), call.now());
-    let sent = delivery::send_message(&state, keys, row, &message, TIMEOUT).await;
+    let message = NotificationMessage::test(&row.name, notification::cluster_id(&state), call.now());
+    let sent = notification::send_message(&state, keys, row, &message, TIMEOUT).await;
     if sent.is_ok() && row.failure.is_some() {
         let recovered = RecordNotificationDelivery::empty(row.name.clone(), row.since);
         // Records that the notification works again. If this fails, the next delivery records it.

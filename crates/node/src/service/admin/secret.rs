@@ -20,7 +20,7 @@ use model::{
 use provider_sdk::{Material, secret::PASSWORD, target::find_target_kind};
 use secrecy::ExposeSecret as _;
 
-use crate::{auth::authenticator::Caller, error::CallError, reconcile::task, service::call::ApiCall};
+use crate::{auth::authenticator::Caller, error::CallError, service::call::ApiCall, task};
 
 /// Responds only after the read is recorded in the audit log.
 pub(super) async fn get_secret(

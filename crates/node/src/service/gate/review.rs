@@ -18,10 +18,10 @@ use model::{
 use super::{caller_gate, reports::GateReports};
 use crate::cooperative::YieldTimer;
 use crate::error::CallError;
-use crate::reconcile::task::credential_target;
 use crate::service::admin::secret::gate_connection_params;
 use crate::service::call::ApiCall;
 use crate::service::policy_evaluator;
+use crate::task::credential_target;
 
 /// Why a gate must close a session. The message is sent to the gate.
 #[derive(Debug, thiserror::Error)]

@@ -23,8 +23,8 @@ use workers::channel::webhook::SigningKey;
 use crate::auth::declaration;
 use crate::cooperative::YieldTimer;
 use crate::error::CallError;
-use crate::reconcile::consumer_address;
 use crate::service::call::ApiCall;
+use crate::task::consumer_address;
 
 /// The store that holds every credential.
 const BUILTIN_STORE: &str = "builtin";

@@ -21,7 +21,7 @@ use tokio::time::{Instant, timeout_at};
 use workers::steps::{RepairMode, StoreCheckReport};
 
 use super::{ApplySimulation, PlannedChange, target_checks::describe_issue};
-use crate::{error::CallError, reconcile::task, service::call::ApiCall};
+use crate::{error::CallError, service::call::ApiCall, task};
 
 /// Time limit for all stores together, because the caller waits for it.
 const TIMEOUT: Duration = Duration::from_secs(3);

@@ -32,8 +32,8 @@ use workers::task::{LoginProbeRequest, TargetCheck};
 use super::{ApplySimulation, PlannedChange};
 use crate::{
     error::CallError,
-    reconcile::{access, task},
     service::{admin::status, call::ApiCall},
+    task::{self, access},
 };
 
 /// Time limit for all targets together, because the caller waits for it.

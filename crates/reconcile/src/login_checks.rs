@@ -12,10 +12,10 @@ use model::{
     name::CredentialName,
     resource::credential::Credential,
 };
+use node::cooperative::run_blocking;
 use tokio_util::sync::CancellationToken;
 
-use super::{ReconcileContext, SYSTEM_ACTOR};
-use crate::cooperative::run_blocking;
+use crate::{ReconcileContext, SYSTEM_ACTOR};
 
 /// Versions per batch. Each batch is one log entry.
 const BATCH_SIZE: usize = 64;

@@ -6,7 +6,7 @@ use model::{command::ReportWorkers, level::Level};
 use tokio_util::sync::CancellationToken;
 use workers::remote::WorkerRegistry;
 
-use super::ReconcileContext;
+use crate::ReconcileContext;
 
 /// Limits the rate of log entries that a flapping worker can cause.
 const REPORT_INTERVAL: Duration = Duration::from_millis(500);

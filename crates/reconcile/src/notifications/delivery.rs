@@ -1,4 +1,4 @@
-//! Opens a notification's secrets and sends its messages.
+//! Sends the messages that report a notification's changes.
 
 use std::time::Duration;
 
@@ -6,17 +6,15 @@ use model::{
     State,
     command::RecordNotificationDelivery,
     resource::notification::{FindingChanges, Notification},
-    sealed::associated,
     time::Time,
 };
-use provider_sdk::{
-    Fault, Material, notify,
-    notify::{NotificationMessage, SenderInfo},
-    outbound::OutboundSettings,
+use node::{
+    notification::{cluster_id, send_message},
+    task::SecretCipher,
 };
+use provider_sdk::{notify::SenderInfo, outbound::OutboundSettings};
 
 use super::round::DeliveryRound;
-use crate::reconcile::task::SecretCipher;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -33,31 +31,6 @@ pub(crate) async fn deliver_changes(
         round.handle_result(send_message(state, secrets, row, &message, TIMEOUT).await.map(drop));
     }
     round.into_record(rand::random())
-}
-
-/// Sends a message and returns the server's response.
-pub(crate) async fn send_message(
-    state: &State,
-    secrets: &dyn SecretCipher,
-    row: &Notification,
-    message: &NotificationMessage,
-    timeout: Duration,
-) -> Result<String, Fault> {
-    let kind = notify::find_notifier_kind(&row.kind).map_err(|error| Fault::permanent(error.to_string()))?;
-    let access = match &row.access {
-        None => Material::default(),
-        Some(sealed) => {
-            let opened = secrets.open(state, sealed, &associated::notification(&row.name));
-            let open_failed = |error| Fault::retryable(format!("its secrets cannot be opened: {error}"));
-            Material::from_text(opened.map_err(open_failed)?)
-        }
-    };
-    notify::send(kind, &row.params, &access, message, timeout).await
-}
-
-/// Identifies the cluster by its creation time.
-pub(crate) fn cluster_id(state: &State) -> String {
-    state.founded_at().0.to_string()
 }
 
 fn build_sender(state: &State) -> SenderInfo {

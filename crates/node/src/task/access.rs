@@ -26,7 +26,7 @@ use workers::{
     task::{LoginProbeRequest, StepSubject},
 };
 
-use super::task::{SecretCipher, TaskError, open_secret, open_version};
+use super::{SecretCipher, TaskError, open_secret, open_version};
 
 /// How many times a refused step is retried, because Revolve's own password may have just changed.
 const MAX_REFUSAL_RETRIES: u32 = 2;
@@ -157,7 +157,7 @@ pub(super) fn store_access(
 
 /// Performs a step. While the target's administrative password is being rotated, test logins determine which version is
 /// valid.
-pub(super) async fn perform_with_valid_access(
+pub async fn perform_with_valid_access(
     state: &State,
     secrets: &dyn SecretCipher,
     mut task: StepTask,

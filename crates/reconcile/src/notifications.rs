@@ -17,11 +17,10 @@ use model::{
     resource::notification::{FindingChanges, Notification},
     time::{Span, Time},
 };
+use node::{consensus::ClusterView, cooperative::run_blocking};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
-use super::{ReconcileContext, SYSTEM_ACTOR};
-use crate::consensus::ClusterView;
-use crate::cooperative::run_blocking;
+use crate::{ReconcileContext, SYSTEM_ACTOR};
 
 /// How long changes are batched into one message.
 const BATCH_DELAY: Duration = Duration::from_secs(3);

@@ -1,8 +1,6 @@
-//! Reconcilers: loops that compare the state with the desired state and act. Each rereads the state on a change and on
-//! a timer.
+//! A node's reconcilers: background loops that compare the state with the desired state and act. Each rereads the state
+//! on a change and on a timer.
 
-pub(crate) mod access;
-pub(crate) mod consumer_address;
 pub mod data_keys;
 mod executor;
 mod former_servers;
@@ -11,7 +9,9 @@ pub mod login_checks;
 pub mod networks;
 pub mod notifications;
 pub mod runtime;
-pub mod task;
+#[cfg(test)]
+mod testing;
+mod time_zones;
 pub mod worker;
 
 use std::{sync::Arc, time::Duration};
@@ -35,12 +35,14 @@ use model::{
     time::{Span, Time},
     usage::{ObservedUsage, UsageMeasurement},
 };
+use node::consensus::Consensus;
+#[cfg(test)]
+use providers as _;
 use runtime::ReconcileRuntime;
+pub use time_zones::NewestTimeZones;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use workers::steps::StoreCheckReport;
-
-use crate::consensus::Consensus;
 
 /// The actor in the audit log for actions that the cluster takes by itself.
 const SYSTEM_ACTOR: &str = "system";

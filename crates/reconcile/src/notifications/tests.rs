@@ -7,13 +7,13 @@ use model::{
     resource::notification::NotificationSettings,
     resource::target::SecretPolicy,
 };
+use node::{
+    consensus::{ClusterMemberView, Consensus},
+    testing::FakeCluster,
+};
 
 use super::*;
-use crate::{
-    consensus::{ClusterMemberView, Consensus},
-    reconcile::StepExecutor,
-    testing::{FakeCluster, InstantRuntime},
-};
+use crate::{StepExecutor, testing::InstantRuntime};
 
 /// Delivers at once, except for the notification `dead`, whose server never responds.
 #[derive(Default)]

@@ -12,6 +12,7 @@ use model::{
     resource::{former_server::FormerServer, target::Target},
     time::Span,
 };
+use node::task::{SecretCipher, TaskError, open_version};
 use provider_sdk::{Fault, Login, Material};
 use secrecy::SecretString;
 use workers::{
@@ -19,8 +20,6 @@ use workers::{
     steps::{FormerLogin, end_at_former_server},
     task::{LoginProbeRequest, StepSubject},
 };
-
-use super::task::{SecretCipher, TaskError, open_version};
 
 /// Prefix of the place name of a former server.
 const PLACE_PREFIX: &str = "old server ";

@@ -16,16 +16,16 @@ use model::{
     resource::credential::SecretPlacement,
     time::{Span, Time},
 };
+use node::{
+    consensus::Consensus,
+    keys::Keyring,
+    testing::{FakeCluster, declare_credentials},
+};
 use provider_sdk::PreflightIssue;
 use workers::steps::StoreCheckReport;
 
 use super::*;
-use crate::{
-    consensus::Consensus,
-    keys::Keyring,
-    reconcile::StepExecutor,
-    testing::{FakeCluster, InstantRuntime, declare_credentials},
-};
+use crate::{StepExecutor, testing::InstantRuntime};
 
 /// More than two passes.
 const CREDENTIALS: usize = 150;

@@ -19,17 +19,17 @@ use model::{
     time::Time,
     usage::{ObservedUsage, UsageMeasurement},
 };
+use node::{
+    auth::bootstrap_token::BootstrapToken,
+    keys::Keyring,
+    task::{self, TaskError},
+};
 use workers::{
     StepTools,
     steps::{RepairMode, StoreCheckReport},
 };
 
-use super::{
-    StepExecutor, access, former_servers,
-    notifications::delivery,
-    task::{self, TaskError},
-};
-use crate::{auth::bootstrap_token::BootstrapToken, keys::Keyring, time_zones::NewestTimeZones};
+use crate::{StepExecutor, former_servers, notifications::delivery, time_zones::NewestTimeZones};
 
 /// The reason in the audit log.
 const FIRST_DATA_KEY_REASON: &str = "the cluster is formed";
@@ -171,8 +171,7 @@ impl NodeExecutor {
         let started = tokio::time::Instant::now();
         let task = task::build_task(state, &*self.keys, work)?;
         let former_logins = former_servers::logins_to_invalidate(state, &*self.keys, work, &task)?;
-        let outcome =
-            access::perform_with_valid_access(state, &*self.keys, task, &self.tools, timeout).await?;
+        let outcome = task::perform_with_valid_access(state, &*self.keys, task, &self.tools, timeout).await?;
         let remaining = timeout.saturating_sub(started.elapsed());
         Ok(former_servers::invalidate_logins(former_logins, outcome, work.job, &self.tools, remaining).await)
     }

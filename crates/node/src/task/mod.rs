@@ -1,7 +1,11 @@
 //! Turns pending work into a task for the workers: looks up everything that one step needs, and opens its secrets.
 
+pub(crate) mod access;
+pub(crate) mod consumer_address;
+
 use std::{error::Error as _, sync::Arc};
 
+pub use access::perform_with_valid_access;
 use model::{
     State, WorkItem,
     name::{CredentialName, GrantId, RotationId, TargetName},
@@ -28,7 +32,6 @@ use workers::{
     },
 };
 
-use super::{access, consumer_address};
 use crate::keys::{KeyError, Keyring};
 
 /// How long a new password must stay valid beyond the next overlap.
@@ -82,7 +85,7 @@ impl TaskError {
         StepOutcome::Failed { failure, retry_after: Span::seconds(1) }
     }
 
-    pub(crate) fn to_string_with_causes(&self) -> String {
+    pub fn to_string_with_causes(&self) -> String {
         let mut text = self.to_string();
         let mut source = self.source();
         while let Some(cause) = source {
@@ -106,7 +109,7 @@ pub fn build_task(state: &State, secrets: &dyn SecretCipher, work: &WorkItem) ->
     Ok(StepTask { step: work.step, subject, target, access, key, failures: work.failures })
 }
 
-pub(crate) fn build_login_probe(
+pub fn build_login_probe(
     state: &State,
     secrets: &dyn SecretCipher,
     name: &CredentialName,
@@ -294,7 +297,7 @@ fn grant_subject(
 }
 
 /// Opens a version's secret, which is empty until the target has issued it. Returns `None` if the version is destroyed.
-pub(super) fn open_version(
+pub fn open_version(
     state: &State,
     secrets: &dyn SecretCipher,
     name: &CredentialName,
@@ -349,7 +352,7 @@ fn secret_claims(state: &State) -> SecretOwnership {
 
 /// Returns what a credential's stores should contain: the current version, or else the next one, which has no secret
 /// yet.
-pub(crate) fn build_publication(
+pub fn build_publication(
     state: &State,
     secrets: &dyn SecretCipher,
     credential: &Credential,
@@ -391,7 +394,7 @@ fn find_target(state: &State, name: &TargetName) -> Result<Target, TaskError> {
     state.targets().get(name).cloned().ok_or_else(|| TaskError::NotFound(format!("target `{name}`")))
 }
 
-pub(super) fn open_secret(
+fn open_secret(
     state: &State,
     secrets: &dyn SecretCipher,
     sealed: &Ciphertext,

@@ -11,7 +11,7 @@ use model::{
 };
 use tokio_util::sync::CancellationToken;
 
-use super::{ReconcileContext, SYSTEM_ACTOR};
+use crate::{ReconcileContext, SYSTEM_ACTOR};
 
 /// Limits of a batch, which is one log entry.
 const BATCH_VALUES: usize = 64;
@@ -116,16 +116,11 @@ mod tests {
     use model::{
         cluster::key::DataKeyState, command::PutTarget, name::NodeId, resource::target::SecretPolicy,
     };
+    use node::{consensus::Consensus, keys::Keyring, testing::FakeCluster};
     use secrecy::ExposeSecret as _;
 
     use super::*;
-    use crate::{
-        consensus::Consensus,
-        keys::Keyring,
-        reconcile::NodeExecutor,
-        testing::{FakeCluster, InstantRuntime},
-        time_zones::NewestTimeZones,
-    };
+    use crate::{NewestTimeZones, NodeExecutor, testing::InstantRuntime};
 
     /// More than two batches.
     const TARGETS: usize = 150;

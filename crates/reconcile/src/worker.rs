@@ -17,11 +17,11 @@ use model::{
     time::{Span, Time},
     usage::UsageMeasurement,
 };
+use node::consensus::ConsensusError;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
-use super::{ReconcileContext, runtime};
-use crate::consensus::ConsensusError;
+use crate::{ReconcileContext, runtime};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Extra slots beyond all limits, reserved for revocations and for ending grants.
@@ -307,14 +307,14 @@ mod tests {
         },
         timing::Timing,
     };
+    use node::{
+        consensus::{ClusterView, Consensus},
+        testing::FakeCluster,
+    };
     use tokio::sync::watch;
 
     use super::*;
-    use crate::{
-        consensus::{ClusterView, Consensus},
-        reconcile::{StepExecutor, runtime::ReconcileRuntime},
-        testing::FakeCluster,
-    };
+    use crate::{StepExecutor, runtime::ReconcileRuntime};
 
     /// A runtime whose clock advances only on `sleep`.
     #[derive(Clone, Default)]

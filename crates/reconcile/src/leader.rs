@@ -10,10 +10,10 @@ use model::{
     name::NodeId,
     time::{Span, Time},
 };
+use node::consensus::ClusterView;
 use tokio_util::sync::CancellationToken;
 
-use super::{ReconcileContext, SYSTEM_ACTOR};
-use crate::consensus::ClusterView;
+use crate::{ReconcileContext, SYSTEM_ACTOR};
 
 /// Reachability changes without a log entry, so the leader polls at least this often.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -95,9 +95,9 @@ async fn propose(context: &ReconcileContext, command: Command) {
 #[cfg(test)]
 mod tests {
     use model::{command::StampedCommand, time::Time};
+    use node::consensus::ClusterMemberView;
 
     use super::*;
-    use crate::consensus::ClusterMemberView;
 
     #[test]
     fn the_level_rises_when_every_member_responds_and_supports_it() {
