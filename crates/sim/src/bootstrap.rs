@@ -117,7 +117,7 @@ impl StartState {
 async fn shrink(world: &World, first: &SimNode, alone: &BTreeSet<NodeId>) -> Option<()> {
     while first.voters() != *alone || !first.progress().is_leader {
         in_time()?;
-        if let Some(leader) = crate::faults::leader(world) {
+        if let Some(leader) = crate::world::leader(world) {
             // Failures are retried.
             drop(leader.change_voters(alone).await);
         }

@@ -8,7 +8,7 @@ use model::{
     command::{Command, PutFreeze, PutSchedule, RemoveFreeze},
     resource::schedule::ScheduleSettings,
     resource::{notification::ResourceSelector, schedule::Stagger},
-    time::{Span, Time},
+    time::Span,
     timing::{DateRange, Timing},
 };
 
@@ -17,11 +17,8 @@ use crate::clock::true_time;
 use crate::member::any_node;
 use crate::rng::SeededRng;
 use crate::setup;
-use crate::setup::parsed;
+use crate::setup::{WINDOWS, format_freeze_time, parsed};
 use crate::world::World;
-
-/// The windows of schedules: the even minutes, and the odd ones.
-pub(crate) const WINDOWS: [&str; 2] = ["*/2 * * * *", "1-59/2 * * * *"];
 
 /// Changes the calendar until faults end.
 pub(crate) async fn run(world: Arc<World>, mut planner: SimClient) {
@@ -32,11 +29,6 @@ pub(crate) async fn run(world: Arc<World>, mut planner: SimClient) {
         }
         time::sleep(planner.chance.millis(500..=5_000)).await;
     }
-}
-
-/// Formats a time for a freeze: in UTC, to the second.
-pub(crate) fn format_freeze_time(at: Time) -> String {
-    at.to_string()[.."2027-01-15T08:00:00".len()].to_owned()
 }
 
 fn choose(state: &State, chance: &mut SeededRng) -> Command {

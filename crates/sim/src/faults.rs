@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use cluster::sim::{CrashLoss, LinkQuality, SimNode, time};
+use cluster::sim::{CrashLoss, LinkQuality, time};
 use model::name::NodeId;
 
 use crate::consumer::ABSENCE_MS;
@@ -15,7 +15,7 @@ use crate::turnover::can_lose_a_disk;
 use crate::turnover::crash_during_change;
 use crate::turnover::misses_a_disk;
 use crate::turnover::remove_voter;
-use crate::world::World;
+use crate::world::{World, leader, start_later};
 
 /// How long a fault waits for its trigger.
 const TRIGGER_TIMEOUT: Duration = Duration::from_secs(5);
@@ -144,18 +144,6 @@ async fn wait_until(world: &World, holds: impl Fn() -> bool + Sync) -> bool {
         }
     };
     time::with_timeout(TRIGGER_TIMEOUT, looking).await.is_some() && !world.is_quiet()
-}
-
-pub(crate) fn start_later(world: &Arc<World>, place: usize, pause: Duration) {
-    let world = Arc::clone(world);
-    time::spawn(async move {
-        time::sleep(pause).await;
-        let member = &world.members[place];
-        // A removed node may be restarted while faults last.
-        if world.was_admitted(member.id) && !(world.checker.is_gone(member.id) && world.is_quiet()) {
-            member.start().await;
-        }
-    });
 }
 
 fn cut_one_way(world: &Arc<World>, chance: &mut SeededRng) {
@@ -314,11 +302,6 @@ async fn transfer_leadership(world: &Arc<World>, chance: &mut SeededRng) {
         world.count("leader-handed-over");
         leader.transfer_leadership(to).await;
     }
-}
-
-/// Returns a node that believes it is the leader.
-pub(crate) fn leader(world: &World) -> Option<SimNode> {
-    world.members.iter().filter_map(SimHost::node).find(|node| node.progress().is_leader)
 }
 
 fn any_host_index(world: &World, chance: &mut SeededRng) -> Option<usize> {

@@ -17,13 +17,17 @@ mod remote;
 mod rng;
 mod secrets;
 mod setup;
+mod simulation;
 mod takeover;
 mod target;
+mod target_state;
 mod trace;
 mod turnover;
+mod worker_faults;
 mod world;
 
 pub use check::{Invariant, Violation};
 use providers as _;
+pub use simulation::{SimReport, run};
 pub use trace::TraceRecord;
-pub use world::{EXTENDED_FROM, SimReport, SimStats, run};
+pub use world::{EXTENDED_FROM, SimStats};

@@ -17,7 +17,8 @@ use workers::{StepTools, placement::StorePlacement};
 
 use crate::{
     secrets::number,
-    target::{Caller, MULTI_SECRET_PREFIX, SimTarget, TargetRequest, TargetResponse},
+    target::{Caller, SimTarget},
+    target_state::{MULTI_SECRET_PREFIX, TargetRequest, TargetResponse},
 };
 
 /// The simulated tools for one attempt.

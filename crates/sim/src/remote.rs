@@ -18,9 +18,8 @@ use crate::check::Checker;
 use crate::provider::SimTools;
 use crate::rng::SeededRng;
 use crate::trace::lock;
-use crate::world::World;
 
-const WORKERS: u64 = 2;
+pub(crate) const WORKERS: u64 = 2;
 /// How much longer than [`SILENCE_TIMEOUT`] a node waits before it calls a change lost.
 const MARGIN: Duration = Duration::from_millis(500);
 
@@ -43,32 +42,25 @@ pub(crate) struct SimRelay {
     pub(crate) tools: SimTools,
 }
 
-/// Disconnects workers, sometimes all of them, until faults end.
-pub(crate) async fn run(world: Arc<World>, mut chance: SeededRng) {
-    loop {
-        time::sleep(chance.millis(500..=8_000)).await;
-        if world.is_quiet() {
-            return;
-        }
-        let Ok(place) = usize::try_from(chance.number(0..=WORKERS - 1)) else { continue };
-        let (pool, away) = (Arc::clone(&world.workers.pool), chance.millis(500..=6_000));
+impl Workers {
+    pub(crate) fn new(chance: SeededRng, checker: Checker) -> Self {
+        let connections = (0..WORKERS).map(|_| CancellationToken::new()).collect();
+        Self { pool: Arc::new(Mutex::new(Pool { connections, chance })), checker }
+    }
+
+    pub(crate) fn is_connected(&self, place: usize) -> bool {
+        !lock(&self.pool).connections[place].is_cancelled()
+    }
+
+    /// Disconnects a worker, which connects again after `away`.
+    pub(crate) fn disconnect(&self, place: usize, away: Duration) {
+        let pool = Arc::clone(&self.pool);
         let connection = lock(&pool).connections[place].clone();
-        if connection.is_cancelled() {
-            continue;
-        }
-        world.count("worker-lost");
         connection.cancel();
         time::spawn(async move {
             time::sleep(away).await;
             lock(&pool).connections[place] = CancellationToken::new();
         });
-    }
-}
-
-impl Workers {
-    pub(crate) fn new(chance: SeededRng, checker: Checker) -> Self {
-        let connections = (0..WORKERS).map(|_| CancellationToken::new()).collect();
-        Self { pool: Arc::new(Mutex::new(Pool { connections, chance })), checker }
     }
 
     /// Returns a connected worker, its message latency, and how long it keeps working after a disconnect.

@@ -21,8 +21,7 @@ use model::{
 use crate::rng::SeededRng;
 use crate::secrets::Secret;
 use crate::secrets::seal;
-use crate::target::MULTI_SECRET_PREFIX;
-use crate::target::SimTarget;
+use crate::target_state::MULTI_SECRET_PREFIX;
 
 /// The role that grants are for.
 pub(crate) const ROLE: &str = "reader";
@@ -32,6 +31,8 @@ pub(crate) const ADMIN_SECRET: Secret = 1;
 const STORE: &str = "shelf";
 /// The names of the consumers; rotations wait for the first.
 pub(crate) const CONSUMERS: [&str; 2] = ["edge", "archive"];
+/// The windows of schedules: the even minutes, and the odd ones.
+pub(crate) const WINDOWS: [&str; 2] = ["*/2 * * * *", "1-59/2 * * * *"];
 /// Credentials that are there from the beginning.
 const CREDENTIALS: u64 = 3;
 /// Secrets of adopted versions begin here, far above any fence.
@@ -83,15 +84,9 @@ pub(crate) fn commands(chance: &mut SeededRng) -> Vec<Command> {
     commands
 }
 
-/// Sets up the target to accept the administrative user and the logins that will be adopted.
-pub(crate) fn prepare(target: &SimTarget) {
-    target.add_user(ADMIN, ADMIN_SECRET);
-    target.set_protected(ADMIN, true);
-    for number in 0..CREDENTIALS {
-        if let Some(adopt) = adopted(number) {
-            target.add_user(&adopt.username, ADOPTED + number);
-        }
-    }
+/// Returns the users and secrets of the logins that will be adopted.
+pub(crate) fn adopted_logins() -> impl Iterator<Item = (String, Secret)> {
+    (0..CREDENTIALS).filter_map(|number| Some((adopted(number)?.username, ADOPTED + number)))
 }
 
 pub(crate) fn target() -> PutTarget {
@@ -172,6 +167,11 @@ fn adopted(number: u64) -> Option<AdoptedSecret> {
     let place = associated::version(&credential_name(number), 1);
     let sealed = seal(ADOPTED + number, &place);
     (number + 1 < CREDENTIALS).then_some(AdoptedSecret { username, version: 1, sealed })
+}
+
+/// Formats a time for a freeze: in UTC, to the second.
+pub(crate) fn format_freeze_time(at: Time) -> String {
+    at.to_string()[.."2027-01-15T08:00:00".len()].to_owned()
 }
 
 pub(crate) fn parsed<N: std::str::FromStr>(text: &str) -> N

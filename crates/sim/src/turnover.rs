@@ -8,14 +8,10 @@ use model::{
     name::NodeId,
 };
 
-use crate::faults::leader;
-use crate::faults::start_later;
 use crate::member::SimHost;
 use crate::rng::SeededRng;
-use crate::world::World;
+use crate::world::{World, leader, start_later};
 
-/// Spare hosts for nodes that join during a run.
-pub(crate) const SPARE_HOSTS: u64 = 2;
 /// The minimum number of voters left after a removal.
 const MIN_VOTERS: usize = 3;
 /// How often the leader checks for a pending membership change.

@@ -1,4 +1,4 @@
-//! One simulation run: set up, inject faults for a while, then wait for the cluster to settle.
+//! The hosts, network, target and checker that all participants of a run share.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -9,68 +9,35 @@ use std::{
     time::Duration,
 };
 
-use cluster::sim::{SimMembership, SimNetwork, SimNode, TrafficStats, time};
-use model::{
-    State,
-    command::{ApproveGrant, Command, PauseSchedule, RetryRotation, ReviewGrant},
-    name::NodeId,
-    process::{attempt::Job, grant::GrantStage, rotation::RotationStage},
+use cluster::{
+    LogRetention,
+    sim::{SimNetwork, SimNode, TrafficStats, time},
 };
+use model::name::NodeId;
 
-use crate::bootstrap::StartState;
-use crate::calendar;
 use crate::check::Checker;
-use crate::check::Invariant;
-use crate::check::Violation;
-use crate::client::SimClient;
-use crate::consumer::SimConsumer;
-use crate::faults;
-use crate::jobs;
 use crate::member::SharedEnvironment;
 use crate::member::SimHost;
-use crate::member::any_node;
-use crate::remote;
 use crate::remote::Workers;
 use crate::rng::SeededRng;
 use crate::rng::derive;
 use crate::setup;
-use crate::takeover;
 use crate::target::SimTarget;
-use crate::target::TargetCondition;
 use crate::trace::Trace;
-use crate::trace::TraceRecord;
 use crate::trace::lock;
-use crate::turnover;
 
 /// Worlds from this seed on also have windows, freezes, jobs, remote workers and unadopted logins. Those below must go on drawing the
 /// same numbers, because the planted bugs are searched from their seeds.
 pub const EXTENDED_FROM: u64 = 1_000_000_000;
 
-/// Timeouts for forming the cluster, and for settling after the faults.
+/// Timeout for forming the cluster.
 pub(crate) const START_TIMEOUT: Duration = Duration::from_secs(60);
-const SETTLE_TIMEOUT: Duration = Duration::from_secs(1_800);
 /// How often to check whether the cluster has settled.
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// How long faults are injected, in milliseconds.
-const FAULT_PHASE_MS: std::ops::RangeInclusive<u64> = 10_000..=35_000;
-/// Extra time for an extended world, so that it crosses a minute boundary and a window closes.
-const EXTENDED_BY: Duration = Duration::from_secs(55);
-const CLIENTS: u64 = 3;
-const JOB_RUNNERS: u64 = 3;
+/// Spare hosts for nodes that join during a run.
+const SPARE_HOSTS: u64 = 2;
 /// The latency range of a healthy disk.
 const DISK: (Duration, Duration) = (Duration::from_micros(200), Duration::from_millis(2));
-
-/// The result of one simulation run.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct SimReport {
-    pub seed: u64,
-    /// The number of nodes.
-    pub nodes: u64,
-    /// The violated invariant, if any.
-    pub violation: Option<Violation>,
-    pub trace: TraceRecord,
-    pub tally: SimStats,
-}
 
 /// Activity counters of one run.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -108,14 +75,14 @@ pub(crate) struct World {
 }
 
 impl World {
-    fn new(seed: u64, size: u64, beginning: StartState, trace: Trace) -> Self {
+    pub(crate) fn new(seed: u64, size: u64, retention: LogRetention, trace: Trace) -> Self {
         let checker = Checker::new(trace.clone());
         let network = SimNetwork::new(derive(seed, 1));
         let target = SimTarget::new(SeededRng::new(seed, 2), checker.clone(), trace.clone());
-        setup::prepare(&target);
+        prepare_target(&target);
         let workers = Workers::new(SeededRng::new(seed, 6), checker.clone());
         let founders: BTreeSet<NodeId> = (1..=size).map(NodeId).collect();
-        let all: BTreeSet<NodeId> = (1..=size + turnover::SPARE_HOSTS).map(NodeId).collect();
+        let all: BTreeSet<NodeId> = (1..=size + SPARE_HOSTS).map(NodeId).collect();
         let around = SharedEnvironment {
             network: network.clone(),
             target: target.clone(),
@@ -123,10 +90,7 @@ impl World {
             checker: checker.clone(),
             trace: trace.clone(),
         };
-        let members = all
-            .iter()
-            .map(|id| SimHost::new(*id, &all, beginning.retention(), seed, around.clone()))
-            .collect();
+        let members = all.iter().map(|id| SimHost::new(*id, &all, retention, seed, around.clone())).collect();
         Self {
             members,
             network,
@@ -147,6 +111,14 @@ impl World {
     /// Whether faults have ended.
     pub(crate) fn is_quiet(&self) -> bool {
         self.quiet.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn mark_quiet(&self) {
+        self.quiet.store(true, Ordering::Relaxed);
+    }
+
+    pub(crate) fn mark_over(&self) {
+        self.over.store(true, Ordering::Relaxed);
     }
 
     pub(crate) fn is_over(&self) -> bool {
@@ -177,7 +149,7 @@ impl World {
         self.members[place].disk.set_latency(DISK.0, DISK.1);
     }
 
-    fn tally(&self) -> SimStats {
+    pub(crate) fn tally(&self) -> SimStats {
         let TrafficStats { sent, .. } = self.network.traffic();
         SimStats {
             commands: self.checker.commands(),
@@ -190,199 +162,28 @@ impl World {
     }
 }
 
-/// Runs the world of a seed. All lines of its trace are kept when `whole`, the last ones otherwise.
-#[must_use]
-pub fn run(seed: u64, whole: bool) -> SimReport {
-    time::run(seed, async move {
-        let trace = Trace::new(whole);
-        let mut chance = SeededRng::new(seed, 0);
-        let size = if chance.permille(350) { 5 } else { 3 };
-        let beginning = StartState::choose(SeededRng::new(seed, 5));
-        let world = Arc::new(World::new(seed, size, beginning, trace.clone()));
-        if simulate(&world, beginning, seed, &mut chance).await.is_none()
-            && world.checker.violation().is_none()
-        {
-            world.checker.fail(Invariant::Settles, describe_pending_work(&world));
-        }
-        world.over.store(true, Ordering::Relaxed);
-        let (violation, tally) = (world.checker.violation(), world.tally());
-        SimReport { seed, nodes: size, violation, trace: trace.record(), tally }
-    })
+/// Returns a node that believes it is the leader.
+pub(crate) fn leader(world: &World) -> Option<SimNode> {
+    world.members.iter().filter_map(SimHost::node).find(|node| node.progress().is_leader)
 }
 
-/// Returns `None` on a timeout or an invariant violation.
-async fn simulate(
-    world: &Arc<World>,
-    beginning: StartState,
-    seed: u64,
-    chance: &mut SeededRng,
-) -> Option<()> {
-    let mut operator = client(world, seed, 0);
-    beginning.form_cluster(world, &mut operator, chance).await?;
-    // The application is running with the adopted login.
-    world.checker.consumer_switches(&setup::credential_name(0));
-    for number in 1..=CLIENTS {
-        time::spawn(client(world, seed, number).run(Arc::clone(world)));
-    }
-    for (place, name) in setup::CONSUMERS.iter().enumerate() {
-        let consumer = SimConsumer {
-            name: name.parse().expect("the names of a world are valid"),
-            away: Arc::clone(&world.away[place]),
-            chance: SeededRng::new(seed, 40 + place as u64),
-            checker: world.checker.clone(),
-            cursor: None,
-            open: BTreeSet::new(),
-        };
-        time::spawn(consumer.run(Arc::clone(world)));
-    }
-    time::spawn(faults::run(Arc::clone(world), SeededRng::new(seed, 3)));
-    time::spawn(turnover::run(Arc::clone(world), SeededRng::new(seed, 4)));
-    let mut end = time::elapsed() + chance.millis(FAULT_PHASE_MS);
-    if world.is_remote {
-        time::spawn(remote::run(Arc::clone(world), SeededRng::new(seed, 7)));
-    }
-    if seed >= EXTENDED_FROM {
-        end += EXTENDED_BY;
-        time::spawn(calendar::run(Arc::clone(world), client(world, seed, CLIENTS + 1)));
-        time::spawn(takeover::run(Arc::clone(world), client(world, seed, CLIENTS + 2)));
-        for runner in 0..JOB_RUNNERS {
-            time::spawn(jobs::run(Arc::clone(world), runner, SeededRng::new(seed, 60 + runner)));
-        }
-    }
-    while time::elapsed() < end {
-        time::sleep(POLL_INTERVAL).await;
-        if world.checker.violation().is_some() {
-            return None;
-        }
-    }
-    heal_faults(world).await;
-    settle(world, &mut operator, chance).await
-}
-
-fn client(world: &World, seed: u64, number: u64) -> SimClient {
-    SimClient {
-        number,
-        chance: SeededRng::new(seed, 20 + number),
-        checker: world.checker.clone(),
-        trace: world.trace.clone(),
-        asked: 0,
-    }
-}
-
-async fn heal_faults(world: &World) {
-    world.quiet.store(true, Ordering::Relaxed);
-    world.trace.line("peace");
-    world.network.heal();
-    world.target.set_condition(TargetCondition::default());
-    for away in &world.away {
-        away.store(false, Ordering::Relaxed);
-    }
-    for (place, member) in world.members.iter().enumerate() {
-        member.skew.set(0);
-        world.reset_disk_latency(place);
-        // A removed node is still needed to commit its own removal.
-        if world.was_admitted(member.id) && !world.checker.is_gone(member.id) {
+pub(crate) fn start_later(world: &Arc<World>, place: usize, pause: Duration) {
+    let world = Arc::clone(world);
+    time::spawn(async move {
+        time::sleep(pause).await;
+        let member = &world.members[place];
+        // A removed node may be restarted while faults last.
+        if world.was_admitted(member.id) && !(world.checker.is_gone(member.id) && world.is_quiet()) {
             member.start().await;
         }
+    });
+}
+
+/// Sets up the target to accept the administrative user and the logins that will be adopted.
+fn prepare_target(target: &SimTarget) {
+    target.add_user(setup::ADMIN, setup::ADMIN_SECRET);
+    target.set_protected(setup::ADMIN, true);
+    for (user, secret) in setup::adopted_logins() {
+        target.add_user(&user, secret);
     }
-}
-
-/// Acts as an operator who stops the schedules and makes pending decisions, until no work remains.
-async fn settle(world: &World, operator: &mut SimClient, chance: &mut SeededRng) -> Option<()> {
-    let end = time::elapsed() + SETTLE_TIMEOUT;
-    while time::elapsed() < end {
-        if world.checker.violation().is_some() {
-            return None;
-        }
-        let all: Vec<_> = world.members.iter().filter_map(SimHost::node).collect();
-        let state = world.checker.reference();
-        let decisions = operator_decisions(&state);
-        if let Some(command) = decisions.into_iter().next() {
-            match any_node(&world.members, chance) {
-                Some(node) => drop(operator.propose(&node, command).await),
-                None => time::sleep(POLL_INTERVAL).await,
-            }
-            continue;
-        }
-        let same = all.iter().all(|node| node.local_state().digest() == state.digest());
-        if has_no_pending_work(&state) && same && has_membership_converged(world, &all) {
-            let states: Vec<_> = all.iter().map(|node| (node.id(), node.local_state())).collect();
-            world.checker.ended(&states, &world.target.contents());
-            return Some(());
-        }
-        time::sleep(POLL_INTERVAL).await;
-    }
-    None
-}
-
-/// Whether exactly the expected members are running and voting.
-fn has_membership_converged(world: &World, all: &[SimNode]) -> bool {
-    let present = world.expected_members();
-    let voting = world.members.iter().filter(|member| present.contains(&member.id));
-    let settled = SimMembership {
-        voters: vec![present.clone()],
-        members: present.clone(),
-        storages: voting.map(|member| (member.id, member.disk.storage())).collect(),
-    };
-    let running: BTreeSet<NodeId> = all.iter().map(SimNode::id).collect();
-    running == present && faults::leader(world).is_some_and(|leader| leader.membership() == settled)
-}
-
-/// Returns the commands that resolve everything waiting for an operator.
-fn operator_decisions(state: &State) -> Vec<Command> {
-    let running = state.schedules().values().filter(|row| row.paused.is_none());
-    let mut commands: Vec<Command> = running
-        .map(|row| PauseSchedule { name: row.name.clone(), reason: "the end".into(), until: None }.into())
-        .collect();
-    for job in feasible_jobs(state) {
-        match job {
-            Job::Rotation(id) => {
-                let stage = state.rotations().get(&id).map(|row| row.stage);
-                if stage == Some(RotationStage::Quarantined) {
-                    commands.push(RetryRotation { id }.into());
-                }
-            }
-            Job::Grant(id) => match state.grants().get(&id).map(|row| row.stage) {
-                Some(GrantStage::Requested) => commands.push(ApproveGrant { id }.into()),
-                Some(GrantStage::AwaitingReview) => {
-                    commands.push(ReviewGrant { id, note: "seen".into() }.into());
-                }
-                _ => {}
-            },
-        }
-    }
-    commands
-}
-
-/// The open jobs, except a rotation of the administrative user, which the target always refuses.
-fn feasible_jobs(state: &State) -> impl Iterator<Item = Job> {
-    let refused = state.credentials().get(&takeover::admin_credential()).and_then(|row| row.rotation);
-    state.open_jobs().filter(move |job| Some(*job) != refused.map(Job::Rotation))
-}
-
-fn has_no_pending_work(state: &State) -> bool {
-    let caught_up =
-        |consumer: &model::resource::consumer::Consumer| state.outstanding_events(consumer).next().is_none();
-    feasible_jobs(state).next().is_none() && state.consumers().values().all(caught_up)
-}
-
-/// Describes the unfinished work for the report.
-fn describe_pending_work(world: &World) -> String {
-    let state = world.checker.reference();
-    let nodes: Vec<String> = world
-        .members
-        .iter()
-        .map(|member| match member.node() {
-            Some(node) => format!("{} {:?} {:?}", member.id, node.progress(), node.membership()),
-            None => format!("{} is down", member.id),
-        })
-        .collect();
-    let jobs: Vec<String> = state
-        .open_jobs()
-        .map(|job| match job {
-            Job::Rotation(id) => format!("{:?}", state.rotations().get(&id)),
-            Job::Grant(id) => format!("{:?}", state.grants().get(&id)),
-        })
-        .collect();
-    format!("nodes: {nodes:?}; now {}; open: {jobs:?}", state.now())
 }

@@ -17,7 +17,7 @@ use super::{CheckerHistory, Invariant, InvariantResult, ensure};
 use crate::{
     secrets::{Secret, login},
     setup::{ADMIN, ADMIN_SECRET, CONSUMERS},
-    target::{TargetContents, TargetRequest},
+    target_state::{TargetContents, TargetRequest},
 };
 
 /// The login that the required consumer uses for a credential with two users.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use model::{State, audit, name::NodeId};
 
 use super::{CheckerHistory, Invariant, InvariantResult, ensure, target::usable_logins, violated};
-use crate::{secrets::login, setup::ADMIN, target::TargetContents};
+use crate::{secrets::login, setup::ADMIN, target_state::TargetContents};
 
 pub(super) fn check(
     book: &mut CheckerHistory,

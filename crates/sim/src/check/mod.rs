@@ -30,7 +30,7 @@ pub use invariant::Invariant;
 
 use crate::{
     secrets::Secret,
-    target::{TargetContents, TargetRequest},
+    target_state::{TargetContents, TargetRequest},
     trace::{Trace, lock},
 };
 

@@ -9,7 +9,7 @@ use model::{
 use super::{CheckerHistory, Invariant, InvariantResult, ensure, violated, waiting};
 use crate::{
     secrets::{Secret, login, unseal},
-    target::{TargetContents, TargetRequest},
+    target_state::{TargetContents, TargetRequest},
 };
 
 pub(super) fn check(

@@ -17,9 +17,9 @@ use model::{
 
 use super::{CheckerHistory, Invariant, InvariantResult, ensure};
 use crate::{
-    calendar::{WINDOWS, format_freeze_time},
     secrets::login,
-    target::{TargetContents, TargetRequest},
+    setup::{WINDOWS, format_freeze_time},
+    target_state::{TargetContents, TargetRequest},
 };
 
 pub(super) fn check(
