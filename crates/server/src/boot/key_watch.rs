@@ -15,7 +15,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::context::NodeContext;
 
-/// How often the files are checked and a failed announcement is retried.
+/// How often the files are checked and a failed announcement or certificate reissue is retried.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Minimum time between two reads of the state.
 const MIN_PAUSE: Duration = Duration::from_millis(20);
@@ -29,7 +29,7 @@ pub(super) async fn run(
 ) {
     let mut changes = node.cluster.watch();
     let mut checked: Vec<DataKey> = Vec::new();
-    let mut applied: Vec<RootKeyId> = Vec::new();
+    let mut certificates = CertificateReissue::default();
     let mut next_check = Instant::now();
     loop {
         changes.borrow_and_update();
@@ -51,10 +51,7 @@ pub(super) async fn run(
             checked = data_keys;
         }
         let ids: Vec<RootKeyId> = node.keys.root_keys(&state).iter().map(|root| root.id()).collect();
-        if applied != ids {
-            reissue_certificates(&node, &state, &ids);
-            applied = ids;
-        }
+        certificates.update(ids, is_due, || node.apply_root_keys(&state));
         if is_due {
             announce_root_keys(&node, &state).await;
         }
@@ -67,14 +64,37 @@ pub(super) async fn run(
     }
 }
 
-fn reissue_certificates(node: &NodeContext, state: &State, ids: &[RootKeyId]) {
-    match node.apply_root_keys(state) {
-        Ok(()) => tracing::info!(root_keys = ?ids, "certificates are now issued under these root keys"),
-        Err(error) => tracing::error!(
-            error = &error as &dyn Error,
-            root_keys = ?ids,
-            "failed to issue certificates under these root keys: keeping the previous ones"
-        ),
+/// The last attempt to issue this node's certificates under a set of root keys.
+#[derive(Default)]
+struct CertificateReissue {
+    root_keys: Vec<RootKeyId>,
+    has_failed: bool,
+}
+
+impl CertificateReissue {
+    /// Calls `reissue` if the root keys have changed, or if the last attempt failed and a retry is due.
+    fn update<E: Error + 'static>(
+        &mut self,
+        ids: Vec<RootKeyId>,
+        is_retry_due: bool,
+        reissue: impl FnOnce() -> Result<(), E>,
+    ) {
+        let is_new = self.root_keys != ids;
+        let should_retry = self.has_failed && is_retry_due;
+        if !is_new && !should_retry {
+            return;
+        }
+        let result = reissue();
+        match &result {
+            Ok(()) => tracing::info!(root_keys = ?ids, "certificates are now issued under these root keys"),
+            Err(error) if is_new => tracing::error!(
+                error = error as &dyn Error,
+                root_keys = ?ids,
+                "failed to issue certificates under these root keys: keeping the previous ones and retrying"
+            ),
+            Err(error) => tracing::debug!(%error, "failed to issue certificates again; retrying"),
+        }
+        *self = Self { root_keys: ids, has_failed: result.is_err() };
     }
 }
 
@@ -124,4 +144,29 @@ fn can_announce(node: &NodeContext, state: &State) -> bool {
             .is_some_and(|node| node.version.split('+').next() == Some(node::version::RELEASE))
     };
     status.leader.is_some() && status.members.keys().all(is_current)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io;
+
+    use super::*;
+
+    #[test]
+    fn a_failed_reissue_is_retried_when_due_until_it_succeeds() {
+        let id = workers::RootKey::generate().id();
+        let mut certificates = CertificateReissue::default();
+        let mut attempts = |is_retry_due: bool, result: io::Result<()>| {
+            let mut was_called = false;
+            certificates.update(vec![id], is_retry_due, || {
+                was_called = true;
+                result
+            });
+            was_called
+        };
+        assert!(attempts(false, Err(io::Error::other("failed"))), "the keys are new");
+        assert!(!attempts(false, Ok(())), "the retry is not due");
+        assert!(attempts(true, Ok(())));
+        assert!(!attempts(true, Ok(())), "the certificates are current");
+    }
 }

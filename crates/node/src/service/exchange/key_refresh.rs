@@ -13,7 +13,8 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Runs until the node shuts down.
 pub async fn run(context: Arc<ServiceContext>) {
-    let (mut version, mut declared, mut accepted) = (None, DeclaredKeySources::default(), BTreeSet::new());
+    let (mut version, mut declared) = (None, DeclaredKeySources::default());
+    let mut workload_cas = WorkloadCas::default();
     loop {
         let state = context.consensus.local();
         let current = Some((state.identities().digest(), state.sign_ins().digest()));
@@ -32,14 +33,42 @@ pub async fn run(context: Arc<ServiceContext>) {
         let fetched = bundles.iter().filter_map(|cache| Some(cache.cached_keys()?.authorities.clone()));
         let authorities: BTreeSet<String> =
             fetched.chain(declared.authorities.iter().cloned()).filter(|it| !it.is_empty()).collect();
-        if authorities != accepted {
-            if let Err(error) = context.tls.set_external_authorities(&authorities) {
-                tracing::error!(error = &error as &dyn Error, "failed to load the workload CAs");
-            }
-            accepted = authorities;
-        }
+        workload_cas.update(authorities, |it| context.tls.set_external_authorities(it));
         if context.shutdown.run_until_cancelled(tokio::time::sleep(POLL_INTERVAL)).await.is_none() {
             return;
+        }
+    }
+}
+
+#[derive(Default)]
+struct WorkloadCas {
+    accepted: BTreeSet<String>,
+    /// The set that last failed to load, so that its retries are not logged again.
+    failed: Option<BTreeSet<String>>,
+}
+
+impl WorkloadCas {
+    /// Calls `load` unless the client port already accepts exactly `wanted`.
+    fn update<E: Error + 'static>(
+        &mut self,
+        wanted: BTreeSet<String>,
+        load: impl FnOnce(&BTreeSet<String>) -> Result<(), E>,
+    ) {
+        let failed_before = self.failed.take();
+        if wanted == self.accepted {
+            return;
+        }
+        match load(&wanted) {
+            Ok(()) => self.accepted = wanted,
+            Err(error) => {
+                if failed_before.as_ref() != Some(&wanted) {
+                    tracing::error!(
+                        error = &error as &dyn Error,
+                        "failed to load the workload CAs; retrying"
+                    );
+                }
+                self.failed = Some(wanted);
+            }
         }
     }
 }
@@ -67,5 +96,24 @@ impl DeclaredKeySources {
             }
         }
         declared
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io;
+
+    use super::*;
+
+    #[test]
+    fn workload_cas_are_loaded_again_until_that_succeeds() {
+        let (mut cas, mut loads) = (WorkloadCas::default(), 0);
+        for result in [Err(io::Error::other("failed")), Ok(()), Ok(())] {
+            cas.update(BTreeSet::from(["ca".to_owned()]), |_| {
+                loads += 1;
+                result
+            });
+        }
+        assert_eq!(loads, 2);
     }
 }
