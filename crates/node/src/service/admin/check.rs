@@ -164,7 +164,7 @@ pub(super) async fn list_logins(
     let target_check =
         task::build_check(&state, keys, &target, None).map_err(|error| CallError::Keys(error.to_string()))?;
     let found = workers::list_logins(target_check, Arc::clone(&call.context.tools), TIMEOUT).await;
-    let found = found.map_err(|fault| CallError::refused(Code::InvalidRequest, fault.message))?;
+    let found = found.map_err(listing_error)?;
     let managed: BTreeMap<&str, &CredentialName> = state
         .credentials()
         .values()
@@ -176,6 +176,12 @@ pub(super) async fn list_logins(
     let credential = |login: &str| managed.get(login).map(ToString::to_string).unwrap_or_default();
     let logins = found.into_iter().map(|name| v1::ExistingLogin { credential: credential(&name), name });
     Ok(v1::ListLoginsResponse { logins: logins.collect() })
+}
+
+/// A transient fault is not the caller's mistake: the same request may succeed later.
+fn listing_error(fault: Fault) -> CallError {
+    let code = if fault.class.is_transient() { Code::TargetUnready } else { Code::InvalidRequest };
+    CallError::refused(code, fault.message)
 }
 
 /// Records whether the current version logs in, and any problems in its stores, for `revolve status`.
@@ -242,5 +248,16 @@ fn fault_to_wire(fault: &Fault) -> v1::Obstacle {
         weight: IssueWeight::Unanswered.as_str().to_owned(),
         what: fault.message.clone(),
         mend: String::new(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn listing_the_logins_of_an_unreachable_target_is_not_an_invalid_request() {
+        assert_eq!(listing_error(Fault::unreachable("no route to host")).reason(), "target_unready");
+        assert_eq!(listing_error(Fault::permanent("cannot list its users")).reason(), "invalid_request");
     }
 }
