@@ -1,18 +1,16 @@
-//! Assembles a running node from the `node` crate, the HTTP API and the dashboard, and serves them on the client port.
-//! It also creates and restores a node's data directory.
+//! Assembles a running node from the `node` crate, the reconcilers, the HTTP API and the dashboard, and serves its
+//! client port. It also creates and restores a node's data directory.
 
 mod boot;
 #[cfg(any(test, feature = "fuzz"))]
 pub mod fuzz;
 mod grpc;
 mod health;
+pub mod owner;
 pub mod restore;
 
 pub use ::node::{
-    auth::claims,
-    config, evidence,
-    files::{owner, text},
-    join, keys, ledger_file, logs, pki, time_zones, version,
+    auth::claims, config, evidence, files::text, join, keys, ledger_file, logs, pki, time_zones, version,
 };
 pub use boot::{init, node};
 pub use cluster::trace::TARGET as TRACE_TARGET;
