@@ -29,6 +29,8 @@ const MAX_LINE_BYTES: usize = 512;
 const OUTPUT_DRAIN_TIMEOUT: Duration = Duration::from_millis(200);
 const CHECK_RETRY_DELAY: Duration = Duration::from_secs(1);
 
+/// `output` is the end of the program's output. Only formatting reduces it to one short line, because a secret that
+/// was cut can no longer be recognized. Call [`Self::redact`] before formatting.
 #[derive(Debug, thiserror::Error)]
 pub enum HookError {
     #[error("no program was specified")]
@@ -62,7 +64,8 @@ impl HookError {
 }
 
 fn output_suffix(output: &str) -> String {
-    if output.is_empty() { String::new() } else { format!(": {output}") }
+    let line = last_line(output);
+    if line.is_empty() { String::new() } else { format!(": {line}") }
 }
 
 /// Kills a process group on drop. Holds `None` once the program has exited normally.
@@ -102,7 +105,7 @@ pub async fn run(argv: &[String], hook_env: &[(&str, String)], limit: Duration) 
     drop(group);
     // Report whatever was read by then.
     let _ = timeout(OUTPUT_DRAIN_TIMEOUT, reading).await;
-    let output = last_line(&tail.lock().unwrap_or_else(PoisonError::into_inner));
+    let output = whole_lines(&tail.lock().unwrap_or_else(PoisonError::into_inner));
     let program = program.clone();
     match result {
         Ok(Ok(status)) if status.success() => Ok(()),
@@ -170,17 +173,27 @@ async fn capture_tail(mut output: pipe::Receiver, tail: Arc<Mutex<Vec<u8>>>) {
     }
 }
 
-fn last_line(output: &[u8]) -> String {
-    let text = String::from_utf8_lossy(output);
-    let line = text.lines().rev().map(str::trim).find(|line| !line.is_empty()).unwrap_or_default();
-    let end =
-        line.char_indices().map(|(index, c)| index + c.len_utf8()).take_while(|end| *end <= MAX_LINE_BYTES);
-    line[..end.last().unwrap_or_default()].to_owned()
+/// Decodes the captured output. A full buffer may start in the middle of a secret, so its first line is dropped.
+fn whole_lines(tail: &[u8]) -> String {
+    let text = String::from_utf8_lossy(tail);
+    if tail.len() < MAX_OUTPUT_BYTES {
+        return text.into_owned();
+    }
+    match text.split_once('\n') {
+        Some((_, rest)) if !rest.trim().is_empty() => rest.to_owned(),
+        Some(_) | None => "its last line of output is too long to show".to_owned(),
+    }
+}
+
+fn last_line(output: &str) -> &str {
+    let line = output.lines().rev().map(str::trim).find(|line| !line.is_empty()).unwrap_or_default();
+    &line[..line.floor_char_boundary(MAX_LINE_BYTES)]
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::value::tests::value;
 
     async fn sh(script: &str, limit: Duration) -> Result<(), String> {
         let argv = ["sh", "-c", script].map(str::to_owned);
@@ -237,7 +250,34 @@ mod tests {
 
     #[test]
     fn a_long_line_is_cut_between_characters() {
-        assert_eq!(last_line("é".repeat(400).as_bytes()).len(), MAX_LINE_BYTES);
-        assert_eq!(last_line(b"\n \n"), "");
+        assert_eq!(last_line(&"é".repeat(400)).len(), MAX_LINE_BYTES);
+        assert_eq!(last_line("\n \n"), "");
+    }
+
+    /// Returns the redacted message of a hook that prints `output` and fails.
+    async fn redacted_failure(output: &str, secret: &str) -> String {
+        let argv = ["sh", "-c", "printf %s \"$0\"; exit 1", output].map(str::to_owned);
+        let mut error = run(&argv, &[], Duration::from_secs(60)).await.unwrap_err();
+        error.redact(&value(secret));
+        error.to_string()
+    }
+
+    #[tokio::test]
+    async fn shortening_the_output_leaves_no_part_of_a_secret() {
+        let padding = "x".repeat(MAX_LINE_BYTES - 6);
+        let filler = "x".repeat(MAX_OUTPUT_BYTES - 6);
+        for (output, secret, shown) in [
+            (format!("{padding}s3cret-word"), "s3cret-word", format!("{padding}…")),
+            ("bad key: first\nsecond\n".to_owned(), "first\nsecond", "bad key: …".to_owned()),
+            (
+                format!("s3cret-word{filler}"),
+                "s3cret-word",
+                "its last line of output is too long to show".to_owned(),
+            ),
+            (format!("s3cret-word{filler}\nno"), "s3cret-word", "no".to_owned()),
+        ] {
+            let expected = format!("`sh` failed with exit status: 1: {shown}");
+            assert_eq!(redacted_failure(&output, secret).await, expected);
+        }
     }
 }

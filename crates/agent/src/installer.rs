@@ -273,17 +273,18 @@ impl ValueSink for FileInstaller {
         for value in values {
             // `take` follows, repeats the step and reports its error.
             if let Err(error) = self.write_and_signal(value).await {
-                tracing::debug!(credential = value.credential, "{}", value.redact(&error.to_string()));
+                let problem = value.redact(&error.redact(value).to_string());
+                tracing::debug!(credential = value.credential, "{problem}");
             }
         }
         Ok(())
     }
 
     async fn install(&mut self, value: &CredentialValue) -> Result<(), SinkError> {
-        let result = self.install_value(value).await;
+        let result = self.install_value(value).await.map_err(|error| error.redact(value));
         let problem = result.as_ref().err().map(|error| value.redact(&error.to_string()));
         self.record_problem(&value.credential, problem);
-        result.map_err(|error| error.redact(value))
+        result
     }
 
     async fn withdraw(&mut self, credential: &str) -> Result<(), SinkError> {
