@@ -34,7 +34,7 @@ use zeroize::Zeroizing;
 
 /// More output than this fails the call.
 const MAX_STDOUT_BYTES: u64 = 64 << 10;
-/// Error output beyond this is discarded.
+/// Longer error output is not shown, because the cut may fall within a secret, which could then not be redacted.
 const MAX_STDERR_BYTES: u64 = 8 << 10;
 const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
@@ -128,6 +128,13 @@ pub struct VerbProgram<'a> {
     path: PathBuf,
 }
 
+struct FinishedRun {
+    status: ExitStatus,
+    output: Zeroizing<Vec<u8>>,
+    /// `None` if the error output exceeded [`MAX_STDERR_BYTES`].
+    errors: Option<Vec<u8>>,
+}
+
 #[derive(Deserialize)]
 struct FailureReport {
     failed: String,
@@ -195,20 +202,25 @@ impl VerbProgram<'_> {
         sensitive: &[(&str, &dyn SecretInput)],
     ) -> Result<T, Fault> {
         let input = self.build_input(fields, sensitive);
-        let (status, output, errors) = self.run(&input).await?;
+        let FinishedRun { status, output, errors } = self.run(&input).await?;
         if let Ok(failed) = serde_json::from_slice::<FailureReport>(&output) {
             return Err(self.reported_fault(&failed, sensitive));
         }
         let unknown_effect = |message| Err(Fault { effect: Effect::Unknown, ..Fault::retryable(message) });
         if !status.success() {
-            let errors = String::from_utf8_lossy(&errors);
-            let last = errors.lines().rfind(|line| !line.trim().is_empty());
-            let detail = match last {
-                None => "it wrote no error message".to_owned(),
-                Some(_) if T::IS_SECRET => {
-                    "its error output may contain the new value and is not shown".to_owned()
+            let detail = match errors {
+                None => format!("its error output exceeds {} KiB and is not shown", MAX_STDERR_BYTES >> 10),
+                Some(errors) => {
+                    // Redact before selecting a line, because a secret may span several.
+                    let errors = self.redact(&String::from_utf8_lossy(&errors), sensitive);
+                    match errors.lines().rfind(|line| !line.trim().is_empty()) {
+                        None => "it wrote no error message".to_owned(),
+                        Some(_) if T::IS_SECRET => {
+                            "its error output may contain the new value and is not shown".to_owned()
+                        }
+                        Some(last) => last.trim().to_owned(),
+                    }
                 }
-                Some(last) => self.redact(last.trim(), sensitive),
             };
             return unknown_effect(format!("`{}` failed with {status}: {detail}", self.verb));
         }
@@ -247,7 +259,7 @@ impl VerbProgram<'_> {
         Zeroizing::new(serde_json::to_vec(&input).expect("a map of texts can be written as JSON"))
     }
 
-    async fn run(&self, input: &[u8]) -> Result<(ExitStatus, Zeroizing<Vec<u8>>, Vec<u8>), Fault> {
+    async fn run(&self, input: &[u8]) -> Result<FinishedRun, Fault> {
         let mut command = Command::new(&self.path);
         command.env_clear().env("PATH", PATH).env("LANG", "C.UTF-8").current_dir(&self.directory.path);
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).process_group(0);
@@ -270,7 +282,7 @@ impl VerbProgram<'_> {
             read_limited(stdout, MAX_STDOUT_BYTES, &mut output),
             read_limited(stderr, MAX_STDERR_BYTES, &mut errors)
         );
-        errors_read.map_err(lost)?;
+        let errors = errors_read.map_err(lost)?.then_some(errors);
         if !output_read.map_err(lost)? {
             return Err(Fault::response_lost(format!(
                 "`{}` printed more than {} KiB",
@@ -279,7 +291,7 @@ impl VerbProgram<'_> {
             )));
         }
         let status = running.0.wait().await.map_err(lost)?;
-        Ok((status, output, errors))
+        Ok(FinishedRun { status, output, errors })
     }
 
     fn reported_fault(&self, failed: &FailureReport, sensitive: &[(&str, &dyn SecretInput)]) -> Fault {

@@ -88,6 +88,22 @@ async fn a_failure_has_its_class_and_shows_no_secret() {
 }
 
 #[tokio::test]
+async fn shortening_the_error_output_leaves_no_part_of_a_secret() {
+    let long = format!("printf '{}hunter2' >&2; exit 1", "x".repeat((8 << 10) - 6));
+    let folder =
+        programs(&[("install", &long), ("retire", r"printf 'bad key: first\nsecond\n' >&2; exit 1")]);
+    let provider = connect(folder.path(), &[]);
+    let fault = provider.install(&InstallRequest::initial(&login())).await.unwrap_err();
+    assert_eq!(
+        fault.message,
+        "`install` failed with exit status: 1: its error output exceeds 8 KiB and is not shown"
+    );
+    let two_lines = Login::new("app", SecretString::from("first\nsecond"));
+    let fault = provider.retire(&RetireRequest { login: &two_lines, survivor: None }).await.unwrap_err();
+    assert_eq!(fault.message, "`retire` failed with exit status: 1: bad key: …");
+}
+
+#[tokio::test]
 async fn output_is_redacted_and_preflight_finds_missing_programs() {
     let probe = r#"echo '{"answer":"refused","why":"not hunter2 with the-access"}'"#;
     let issue = r#"echo "made s3cret" >&2; exit 1"#;
