@@ -14,6 +14,7 @@ use provider_sdk::{
     Fault, Material,
     http::{OutboundHttpClient, check_url, one_line_excerpt},
     params::AccessError,
+    secret::redact_secrets,
 };
 use reqwest::Method;
 use serde_json::Value;
@@ -21,19 +22,21 @@ use serde_json::Value;
 /// Timeout for one HTTP request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Posts JSON, and returns the status and the start of the response body.
+/// Posts JSON, and returns the status and the start of the response body, without the secrets of `access`.
 async fn post_json(
     http: &OutboundHttpClient,
     url: &str,
     body: &Value,
     headers: &[(&str, String)],
+    access: &Material,
 ) -> Result<String, Fault> {
     let mut request = http.request(Method::POST, url).header("content-type", "application/json");
     for (name, value) in headers {
         request = request.header(*name, value);
     }
     let reply = http.send(request.body(body.to_string())).await?;
-    let text = String::from_utf8_lossy(&reply.body);
+    // Redact before shortening: a secret that was cut can no longer be recognized.
+    let text = redact_secrets(&String::from_utf8_lossy(&reply.body), [access]);
     if reply.status.is_success() {
         return Ok(format!("HTTP {} {}", reply.status.as_u16(), one_line_excerpt(&text))
             .trim_end()

@@ -83,7 +83,7 @@ impl NotifierKind for PagerDuty {
         let mut response = String::new();
         for mut event in build_events(message, settings.severity) {
             event["routing_key"] = key.into();
-            response = post_json(&http, settings.url, &event, &[]).await?;
+            response = post_json(&http, settings.url, &event, &[], access).await?;
         }
         Ok(response)
     }

@@ -51,6 +51,7 @@ impl NotifierKind for Slack {
             access.get("url").trim(),
             &render_body(message),
             &[],
+            access,
         )
         .await
     }

@@ -49,6 +49,7 @@ impl NotifierKind for Teams {
             access.get("url").trim(),
             &render_body(message),
             &[],
+            access,
         )
         .await
     }

@@ -5,6 +5,7 @@ use provider_sdk::{
     Material,
     notify::{NotificationMessage, NotifierKind, NotifierParams, check_access, send},
 };
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use crate::{pagerduty::PagerDuty, slack::Slack, smtp::Smtp, teams::Teams, webhook::WebhookNotifier};
 
@@ -40,4 +41,25 @@ async fn an_unreachable_server_gives_a_fault_without_the_secret_url() {
     let fault = sent.unwrap_err();
     assert_eq!(fault.class, FailureClass::Unreachable);
     assert!(!fault.message.contains("hunter2"), "{fault}");
+}
+
+#[tokio::test]
+async fn shortening_a_response_leaves_no_part_of_the_secret_url() {
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let url = format!("http://{}/hunter2", listener.local_addr().unwrap());
+    // The excerpt of 200 characters ends just before the URL's last one.
+    let padding = "x".repeat(201 - url.len());
+    let body = format!("{padding}{url}");
+    tokio::spawn(async move {
+        let (mut stream, _) = listener.accept().await.unwrap();
+        stream.read_u8().await.unwrap();
+        let response = format!("HTTP/1.1 404 Not Found\r\ncontent-length: {}\r\n\r\n{body}", body.len());
+        stream.write_all(response.as_bytes()).await.unwrap();
+        // Closing with unread input would reset the connection.
+        let _ = tokio::io::copy(&mut stream, &mut tokio::io::sink()).await;
+    });
+    let message = NotificationMessage::test(&"ops".parse().unwrap(), "c".into(), Time(0));
+    let access = material(&[("url", &format!("{url}\n"))]);
+    let sent = send(&Slack, &NotifierParams::new(), &access, &message, Duration::from_secs(60)).await;
+    assert_eq!(sent.unwrap_err().message, format!("HTTP 404: {padding}…"));
 }

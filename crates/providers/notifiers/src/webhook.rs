@@ -98,6 +98,7 @@ impl NotifierKind for WebhookNotifier {
             settings.url,
             &body,
             &headers,
+            access,
         )
         .await
     }
