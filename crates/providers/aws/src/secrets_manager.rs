@@ -219,11 +219,7 @@ impl Store for SecretsManager {
                 self.describe_existing(path).await?
             }
         };
-        if stages.rotated_by_aws {
-            return Err(Fault::rejected(
-                "AWS rotates this secret itself: turn that off (CancelRotateSecret)",
-            ));
-        }
+        stages.check_not_rotated_by_aws()?;
         if stages.has_version(&token) {
             // An earlier attempt wrote this version. Another writer's value under our token must never be promoted.
             return match bundle.has_same_login(&self.read_version(path, &token).await?) {
@@ -257,6 +253,7 @@ impl Store for SecretsManager {
         }
         let (token, stages) =
             (replacement_token(bundle, &stored.revision), self.describe_existing(path).await?);
+        stages.check_not_rotated_by_aws()?;
         if stages.version_with(CURRENT)? != Some(stored.revision.as_str()) {
             return Err(Fault::retryable(
                 "another writer has moved the label: the secret will be read again",
@@ -335,6 +332,16 @@ impl VersionLabels {
         })
     }
 
+    /// Refuses a secret that AWS rotates, because both rotations would move the same labels.
+    fn check_not_rotated_by_aws(&self) -> Result<(), Fault> {
+        if self.rotated_by_aws {
+            return Err(Fault::rejected(
+                "AWS rotates this secret itself: turn that off (CancelRotateSecret)",
+            ));
+        }
+        Ok(())
+    }
+
     fn has_version(&self, version: &str) -> bool {
         self.by_version.contains_key(version)
     }
@@ -395,6 +402,7 @@ fn hash_to_uuid(parts: &[&str]) -> String {
 #[cfg(test)]
 mod tests {
     use provider_sdk::{Login, Material, TargetAddress};
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
     use super::*;
 
@@ -450,5 +458,41 @@ mod tests {
         let text = SecretString::from("not JSON");
         assert_eq!(bundle.to_json_merged(Some(&text)).expose_secret(), json.expose_secret());
         assert!(!format!("{bundle:?}").contains("p\\\"q"));
+    }
+
+    /// Returns a store whose endpoint responds to one request with `body`, and refuses further connections.
+    async fn store_responding_once(body: &'static str) -> SecretsManager {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = format!("http://{}", listener.local_addr().unwrap());
+        tokio::spawn(async move {
+            let (mut stream, _) = listener.accept().await.unwrap();
+            drop(listener);
+            // The request is complete at the end of its flat JSON body.
+            while stream.read_u8().await.unwrap() != b'}' {}
+            let response = format!(
+                "HTTP/1.1 200 OK\r\nconnection: close\r\ncontent-length: {}\r\n\r\n{body}",
+                body.len()
+            );
+            stream.write_all(response.as_bytes()).await.unwrap();
+        });
+        let declared = Declared {
+            name: "aws".parse().unwrap(),
+            kind: DESCRIPTION.name.to_owned(),
+            params: [("region".to_owned(), "eu-west-1".to_owned()), ("endpoint_url".to_owned(), url)].into(),
+            access: None,
+        };
+        SecretsManager::new(parse_settings(&declared).unwrap(), Some(AwsCredentials::new("id", "key"))).await
+    }
+
+    #[tokio::test]
+    async fn a_secret_that_aws_rotates_is_neither_staged_nor_replaced() {
+        let described = r#"{"RotationEnabled": true, "VersionIdsToStages": {"theirs": ["AWSCURRENT"]}}"#;
+        let refusal = Fault::rejected("AWS rotates this secret itself: turn that off (CancelRotateSecret)");
+        let bundle = bundle(1, "db", "p");
+        let store = store_responding_once(described).await;
+        assert_eq!(store.stage("orders", &bundle).await, Err(refusal.clone()));
+        let stored = StoredSecret { data: None, revision: "theirs".to_owned() };
+        let store = store_responding_once(described).await;
+        assert_eq!(store.replace("orders", &stored, &bundle).await, Err(refusal));
     }
 }
