@@ -5,9 +5,9 @@ use std::collections::{BTreeSet, HashSet};
 use maud::{Markup, html};
 use model::State;
 
-use crate::request::PageRequest;
+use crate::{causes::list_matches, request::PageRequest};
 
-/// Returns the owners to show, or `None` for all owners.
+/// Returns the owners to show in lower case, or `None` for all owners. Test an owner with [`is_selected`].
 pub(super) fn selected_owners(request: &PageRequest, state: &State) -> Option<BTreeSet<String>> {
     let (named, is_mine) = (request.param("owner"), !request.param("mine").is_empty());
     let limit = token_owners(request, state);
@@ -24,12 +24,17 @@ pub(super) fn selected_owners(request: &PageRequest, state: &State) -> Option<BT
     owners.retain(|owner| {
         may_see(request, state, owner) && (!is_mine || belongs_to_user(request, state, owner))
     });
-    Some(owners.into_iter().map(str::to_owned).collect())
+    Some(owners.into_iter().map(str::to_lowercase).collect())
 }
 
+/// Whether `owner` is in a result of [`selected_owners`], ignoring case.
+pub(super) fn is_selected(selected: Option<&BTreeSet<String>>, owner: &str) -> bool {
+    selected.is_none_or(|owners| owners.contains(&owner.to_lowercase()))
+}
+
+/// Whether the token's limits include `owner`. Like the check of changes, this ignores case.
 pub(super) fn may_see(request: &PageRequest, state: &State, owner: &str) -> bool {
-    let limit = token_owners(request, state);
-    limit.is_empty() || limit.iter().any(|it| it == owner)
+    list_matches(token_owners(request, state), owner)
 }
 
 /// Returns the owners that the user's token is limited to. Empty if the token has no such limit.

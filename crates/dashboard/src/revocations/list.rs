@@ -58,9 +58,9 @@ fn find_revocations<'a>(
         if rows.len() == MAX_ROWS || scanned == MAX_SCANNED {
             return (rows, last);
         }
-        if owner_filter.is_none_or(|owner_filter| {
-            owners_of(state, &row.subject).iter().any(|it| owner_filter.contains(*it))
-        }) {
+        if owner_filter.is_none()
+            || owners_of(state, &row.subject).iter().any(|it| owners::is_selected(owner_filter, it))
+        {
             rows.push(row);
         }
         last = Some(*id);

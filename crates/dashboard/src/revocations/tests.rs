@@ -141,6 +141,28 @@ async fn owners_see_their_own_revocations() {
     assert_eq!(get(&site.pages, TEXT, &outside).await.status(), StatusCode::FORBIDDEN);
 }
 
+#[tokio::test]
+async fn owners_are_compared_without_case() {
+    let site = RevocationFixture::revoked(0, ReasonCode::KeyCompromise, "leaked");
+    let bearer = BearerToken::generate("limited".parse().unwrap());
+    site.apply(IssueToken {
+        role: Role::Operator,
+        owners: vec!["Team-Orders".to_owned()],
+        ..IssueToken::admin(bearer.name().clone(), "olga".into(), bearer.hash())
+    });
+    let limited = format!("revolve={}", bearer.to_text().expose_secret());
+    for (query, cookie) in [
+        ("", &limited),
+        ("?mine=1", &limited),
+        ("?owner=team-orders", &limited),
+        ("?owner=TEAM-ORDERS", &site.cookie),
+    ] {
+        let page = text(get(&site.pages, &format!("/ui/revocations{query}"), cookie).await).await;
+        assert!(page.contains(PAGE), "{query}");
+    }
+    assert_eq!(get(&site.pages, TEXT, &limited).await.status(), StatusCode::OK);
+}
+
 struct RevocationFixture {
     node: TestNode,
     pages: Router,

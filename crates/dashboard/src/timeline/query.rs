@@ -43,7 +43,7 @@ impl CalendarPeriod {
 pub(super) struct CalendarQuery {
     pub(super) period: CalendarPeriod,
     pub(super) by_owner: bool,
-    /// `None` for all owners.
+    /// In lower case. `None` for all owners.
     pub(super) owners: Option<BTreeSet<String>>,
     /// The start of the selected column, if the page shows a single cell.
     pub(super) selected_column: Option<Time>,
@@ -85,8 +85,7 @@ impl CalendarQuery {
     }
 
     pub(super) fn includes(&self, owner: &str, lane: &str) -> bool {
-        self.owners.as_ref().is_none_or(|all| all.contains(owner))
-            && (self.lane.is_empty() || self.lane == lane)
+        owners::is_selected(self.owners.as_ref(), owner) && (self.lane.is_empty() || self.lane == lane)
     }
 }
 
