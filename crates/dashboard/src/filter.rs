@@ -3,7 +3,11 @@
 use maud::{Markup, html};
 use model::{State, finding::Severity, resource::notification::ResourceSelector};
 
-use crate::{causes::list_matches, owners::belongs_to_user, request::PageRequest};
+use crate::{
+    causes::list_matches,
+    owners::{belongs_to_user, is_mine_checked},
+    request::PageRequest,
+};
 
 const SEVERITIES: [Severity; 3] = [Severity::Critical, Severity::Warning, Severity::Notice];
 const FILTER_PARAMS: [&str; 3] = ["owner", "mine", "severity"];
@@ -22,7 +26,7 @@ pub(super) fn token_limits(request: &PageRequest, state: &State) -> ResourceSele
 /// Returns the selector for the user's filter, restricted to the token's limits.
 pub(super) fn requested_selector(request: &PageRequest, state: &State) -> ResourceSelector {
     let limits = token_limits(request, state);
-    let only_mine = !matches!(request.param("mine"), "" | "0");
+    let only_mine = is_mine_checked(request);
     let token = state.tokens().get(&request.caller.token);
     let names = token.into_iter().flat_map(|it| it.owners.iter().chain(it.groups()));
     let mut owners = match request.param("owner") {
@@ -45,7 +49,7 @@ pub(super) fn matches_severity(request: &PageRequest, severity: Severity) -> boo
 }
 
 pub(super) fn is_set(request: &PageRequest) -> bool {
-    FILTER_PARAMS.iter().any(|field| !request.param(field).is_empty())
+    is_mine_checked(request) || !request.param("owner").is_empty() || !request.param("severity").is_empty()
 }
 
 /// Returns the URL of `path` with the user's filter. `overrides` replaces the parameters of the same name.
@@ -75,7 +79,7 @@ pub(super) fn render_form(request: &PageRequest, path: &str, extra_fields: &Mark
                     @for it in SEVERITIES.map(Severity::as_str) { option selected[request.param("severity") == it] { (it) } }
                 }
             }
-            label { input type="checkbox" name="mine" value="1" checked[request.param("mine") == "1"]; " Mine" }
+            label { input type="checkbox" name="mine" value="1" checked[is_mine_checked(request)]; " Mine" }
             button { "Show" }
             @if is_filtered { a href=(path) { "Show all" } }
         }

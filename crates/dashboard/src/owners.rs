@@ -9,7 +9,7 @@ use crate::{causes::list_matches, request::PageRequest};
 
 /// Returns the owners to show in lower case, or `None` for all owners. Test an owner with [`is_selected`].
 pub(super) fn selected_owners(request: &PageRequest, state: &State) -> Option<BTreeSet<String>> {
-    let (named, is_mine) = (request.param("owner"), !request.param("mine").is_empty());
+    let (named, is_mine) = (request.param("owner"), is_mine_checked(request));
     let limit = token_owners(request, state);
     let mut owners: HashSet<&str> = if !named.is_empty() {
         HashSet::from([named])
@@ -32,6 +32,11 @@ pub(super) fn is_selected(selected: Option<&BTreeSet<String>>, owner: &str) -> b
     selected.is_none_or(|owners| owners.contains(&owner.to_lowercase()))
 }
 
+/// Whether the request selects only the user's own rows.
+pub(super) fn is_mine_checked(request: &PageRequest) -> bool {
+    !matches!(request.param("mine"), "" | "0")
+}
+
 /// Whether the token's limits include `owner`. Like the check of changes, this ignores case.
 pub(super) fn may_see(request: &PageRequest, state: &State, owner: &str) -> bool {
     list_matches(token_owners(request, state), owner)
@@ -50,7 +55,7 @@ pub(super) fn render_form(request: &PageRequest, preserved: &[&str]) -> Markup {
                 input type="hidden" name=(name) value=(request.param(name));
             }
             label { "Owner " input name="owner" value=(request.param("owner")); }
-            label { input type="checkbox" name="mine" value="1" checked[!request.param("mine").is_empty()]; " Mine" }
+            label { input type="checkbox" name="mine" value="1" checked[is_mine_checked(request)]; " Mine" }
             button { "Show" }
         }
     }

@@ -11,7 +11,7 @@ use model::{State, resource::identity::Identity};
 
 use crate::{
     error::PageError,
-    owners::{eq_ignore_case, token_owners, user_owner_names},
+    owners::{eq_ignore_case, is_mine_checked, token_owners, user_owner_names},
     request::PageRequest,
 };
 
@@ -261,10 +261,6 @@ fn contains_ignore_case(text: &str, word: &str) -> bool {
 /// Returns the owners that the user's token is limited to, if it has such a limit.
 fn token_owner_limit(request: &PageRequest, state: &State) -> Option<Vec<String>> {
     Some(token_owners(request, state).to_vec()).filter(|owners| !owners.is_empty())
-}
-
-fn is_mine_checked(request: &PageRequest) -> bool {
-    !matches!(request.param("mine"), "" | "0")
 }
 
 /// Runs `work` on the blocking thread pool.

@@ -129,6 +129,7 @@ async fn owners_see_their_own_revocations() {
         ("?owner=team-other", &site.cookie, false),
         ("?mine=1", &site.cookie, false),
         ("?mine=1", &owner, true),
+        ("?mine=0", &site.cookie, true),
         ("?before=rev-1", &site.cookie, false),
         ("", &inside, true),
         ("", &outside, false),
