@@ -52,12 +52,11 @@ pub(crate) async fn run(context: Arc<NodeContext>) {
                 if let Err(error) = write_last_members(&context).await {
                     return context.fatal.raise(error.to_string());
                 }
-                match initialise(&context, &storages).await {
-                    Ok(()) => return,
-                    Err(error) => {
-                        context.fatal.raise(format!("failed to initialise the cluster: {error}"));
-                    }
+                if let Err(error) = initialise(&context, &storages).await {
+                    context.fatal.raise(format!("failed to initialise the cluster: {error}"));
                 }
+                // After a fatal error the node is stopping, and must not form a cluster on another attempt.
+                return;
             }
             Some(node) if !logged => {
                 tracing::info!(
