@@ -299,11 +299,14 @@ const COMMAND_SUGGESTIONS: [(&[&str], &str); 8] = [
     (&["rotate", "renew"], "revolve schedule trigger NAME --wait"),
     (
         &["get", "show", "describe", "inspect"],
-        "revolve credential get NAME, and the same for every other kind",
+        "revolve credential get NAME, and the same for every kind that `apply` declares",
     ),
-    (&["list", "ls"], "revolve credential list, and the same for every other kind"),
+    (&["list", "ls"], "revolve credential list, and the same for every kind that `apply` declares"),
     (&["create", "add", "declare"], "revolve apply -f FILE"),
-    (&["delete", "remove", "rm"], "revolve credential remove NAME, and the same for every other kind"),
+    (
+        &["delete", "remove", "rm"],
+        "revolve credential remove NAME, and the same for every kind that `apply` declares",
+    ),
     (&["login", "config", "configure"], "revolve context save NAME --addr URL --token-file FILE …"),
     (&["logs", "log", "history"], "revolve audit tail"),
 ];
@@ -327,6 +330,7 @@ pub fn report_clap_error(error: &clap::Error) -> ExitCode {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use clap::CommandFactory as _;
     use client::{Error, Refused};
 
     #[test]
@@ -358,6 +362,19 @@ mod tests {
         ];
         for (failure, code) in cases {
             assert_eq!(failure.exit_kind() as u8, code, "{failure:?}");
+        }
+    }
+
+    #[test]
+    fn the_suggested_verbs_exist_for_every_declared_kind() {
+        let root = crate::command::Cli::command();
+        for verb in ["get", "list", "remove"] {
+            let (_, next) = COMMAND_SUGGESTIONS.iter().find(|(words, _)| words.contains(&verb)).unwrap();
+            assert!(next.ends_with("for every kind that `apply` declares"), "{next}");
+            for kind in api::resource::Kind::ALL {
+                let noun = root.find_subcommand(kind.as_str()).unwrap();
+                assert!(noun.find_subcommand(verb).is_some(), "{} {verb}", kind.as_str());
+            }
         }
     }
 }
