@@ -93,12 +93,19 @@ impl Apply for RemovePolicy {
 
 impl Policy {
     /// Whether this change may allow more than before. The model does not parse Cedar, so only two changes count as
-    /// safe: appending a `forbid`, and adding the cluster's first `permit`.
+    /// safe: appending a `forbid`, and adding the cluster's first `permit`, which restricts actions that the role alone
+    /// decided. `execute` is the exception: it is denied until a `permit` names it.
     fn may_widen(&self, state: &State) -> bool {
         let permits = |text: &str| text.contains("permit");
         let before = state.policies.get(&self.name).map_or("", |old| old.text.trim());
         let added = self.text.trim().strip_prefix(before);
-        added.is_none_or(|added| permits(added) && state.policies.values().any(|row| permits(&row.text)))
+        // A Cedar string can also spell the action with escapes.
+        let may_name_execute = |text: &str| {
+            state.level() >= Level::FOURTH
+                && (text.contains("execute") || text.contains("\\u") || text.contains("\\x"))
+        };
+        let has_permit = state.policies.values().any(|row| permits(&row.text));
+        added.is_none_or(|added| permits(added) && (has_permit || may_name_execute(added)))
     }
 }
 

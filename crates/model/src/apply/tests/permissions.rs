@@ -10,7 +10,8 @@ use super::{
 use crate::{
     caps,
     command::{
-        CloseFinding, Command, IssueLease, PutIdentity, PutLeaseTemplate, PutPolicy, PutTarget, RemovePolicy,
+        CloseFinding, Command, IssueLease, PutIdentity, PutLeaseTemplate, PutPolicy, PutTarget, RaiseLevel,
+        RemovePolicy,
     },
     finding::Kind,
     level::Level,
@@ -168,6 +169,22 @@ fn a_policy_that_may_allow_more_is_found() {
         texts.iter().any(|it| it.ends_with(&format!("before: `{FORBID}`; after: `{laxer}`)"))),
         "{texts:?}"
     );
+}
+
+#[test]
+fn a_first_permit_of_execute_is_found_from_level_4() {
+    for (level, action, findings) in [
+        (Level::THIRD, "execute", 0),
+        (Level::FOURTH, "execute", 1),
+        (Level::FOURTH, r"\u{65}xecute", 1),
+        (Level::FOURTH, "approve", 0),
+    ] {
+        let mut machine = Machine::new();
+        machine.ok(RaiseLevel { to: level });
+        let text = format!(r#"permit (principal, action == Action::"{action}", resource);"#);
+        machine.ok(PutPolicy { name: name("first"), text });
+        assert_eq!(grown(&machine).len(), findings, "{action} at {level:?}");
+    }
 }
 
 /// A template and a grant with every field of `may`.
