@@ -240,7 +240,11 @@ impl Apply for IssueToken {
     fn apply(&self, state: &mut State, actor: &str) -> CommandOutcome {
         check::required_text("principal", &self.principal, Code::TextRequired)?;
         check::optional_text("reason", &self.reason)?;
-        state.prune_exchanged_tokens();
+        // Below level 4 even a refused command prunes, and replaying a log must give the same state.
+        let prunes_before_checks = state.level() < Level::FOURTH;
+        if prunes_before_checks {
+            state.prune_exchanged_tokens();
+        }
         let replaces_worker = self.replaces_worker(state);
         if state.tokens.contains(&self.name) && !replaces_worker {
             return refuse(Code::AlreadyExists, format!("a token named `{}` exists or existed", self.name));
@@ -267,6 +271,9 @@ impl Apply for IssueToken {
         }
         if replaces_worker {
             state.revoke_worker(&self.name, actor, "replaced by a new invitation")?;
+        }
+        if !prunes_before_checks {
+            state.prune_exchanged_tokens();
         }
         let token = Token {
             name: self.name.clone(),

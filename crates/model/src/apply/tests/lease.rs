@@ -8,7 +8,7 @@ use crate::{
     command::{
         EndLeases, IssueLease, IssueToken, LiftRevocation, PutIdentity, PutLeaseTemplate, RaiseLevel,
         RemoveIdentity, RemoveLeaseTemplate, RemoveTarget, RenewLease, RenewToken, RequestGrant, RevealGrant,
-        RevealLease,
+        RevealLease, StampedCommand,
     },
     feed::event::{EventKind, ReasonCode, RevocationSubject},
     level::Level,
@@ -234,6 +234,25 @@ fn leases_and_the_grants_of_people_are_forgotten_apart() {
     assert_eq!(lease(&machine, lapsed).stage, GrantStage::Lapsed);
     assert_eq!(machine.state.grants().len(), 1 + caps::MAX_ENDED_GRANTS);
     assert!(!machine.state.grants().contains(&first));
+}
+
+#[test]
+fn a_refused_token_prunes_expired_ones_only_below_level_4() {
+    for (level, is_kept) in [(Level::THIRD, false), (Level::FOURTH, true)] {
+        let mut machine = Machine::with_target();
+        machine.ok(RaiseLevel { to: level });
+        let expired = format!("{EXCHANGED_TOKEN_PREFIX}1");
+        machine.ok(IssueToken {
+            identity: Some(name("orders")),
+            expires: Some(START.plus(HOUR)),
+            ..super::access::token(&expired, Role::Workload)
+        });
+        // `Machine::send` would assert that a refusal changes nothing, which does not hold at level 3.
+        let command = super::access::token("unbound", Role::Workload).into();
+        let stamped = StampedCommand { at: START.plus(Span::hours(2)), actor: "alice".into(), command };
+        assert_eq!(machine.state.apply(&stamped).unwrap_err().code, Code::IdentityBinding);
+        assert_eq!(machine.state.tokens().get(&name(&expired)).is_some(), is_kept, "{level:?}");
+    }
 }
 
 #[test]
