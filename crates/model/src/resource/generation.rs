@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     State,
-    apply::{Apply, refuse},
+    apply::Apply,
     command::Command,
     level::Level,
     outcome::CommandOutcome,
@@ -56,9 +56,8 @@ impl Apply for IfGeneration {
     }
 
     /// Reached only when the check fails. Otherwise the inner command is applied and audited in place of this one.
-    fn apply(&self, state: &mut State, actor: &str) -> CommandOutcome {
-        self.check(state)?;
-        self.command.apply(state, actor)
+    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
+        Err(state.generation_conflict(&self.resource, self.generation))
     }
 }
 
@@ -71,13 +70,19 @@ impl State {
 
     /// Refuses with [`Code::Conflict`] unless the resource has the `expected` generation.
     pub fn check_generation(&self, resource: &str, expected: u64) -> Result<(), Refusal> {
+        if self.generation_of(resource) == expected {
+            return Ok(());
+        }
+        Err(self.generation_conflict(resource, expected))
+    }
+
+    fn generation_conflict(&self, resource: &str, expected: u64) -> Refusal {
         let message = match (self.generation_of(resource), expected) {
-            (actual, expected) if actual == expected => return Ok(()),
             (0, _) => format!("`{resource}` does not exist, but generation {expected} was expected"),
             (actual, 0) => format!("`{resource}` already exists, at generation {actual}"),
             (actual, _) => format!("`{resource}` is at generation {actual}, but {expected} was expected"),
         };
-        refuse(Code::Conflict, message)
+        Refusal::new(Code::Conflict, message)
     }
 
     /// The resources, as `kind/name`, that were created, changed or removed since the `earlier` state.
