@@ -88,9 +88,22 @@ impl<H: ValueSink> FeedFollower<H> {
                 .await?
             }
         };
+        let installed = installed.map(|installed| installed.version);
+        self.apply_fetch_result(name, pending, fetched, installed, is_revoked).await
+    }
+
+    /// Installs a fetched value. Without one, withdraws the `installed` version if it is revoked.
+    async fn apply_fetch_result(
+        &mut self,
+        name: &str,
+        pending: &mut PendingWork,
+        fetched: FetchResult,
+        installed: Option<u32>,
+        is_revoked: bool,
+    ) -> Result<InstallOutcome, AgentError> {
         match fetched {
             FetchResult::Value(value) => {
-                pending.record_switch(installed.map(|installed| installed.version), value.version);
+                pending.record_switch(installed, value.version);
                 match self.sink.install(&value).await {
                     Ok(()) => Ok(InstallOutcome::InUse),
                     Err(error) => {

@@ -118,19 +118,26 @@ impl Apply for LiftRevocation {
     }
 }
 
+impl CreateRevocation {
+    fn check_fields(&self) -> Result<(), Refusal> {
+        check::required_text("reason", &self.reason, Code::TextRequired)?;
+        check::span_in_range("ackWithin", self.ack_within, Span::seconds(1), caps::ACK_WITHIN_MAX)?;
+        if self.code == ReasonCode::BreakGlassEnded {
+            return refuse(Code::OutOfRange, "`break-glass-ended` is stated by the system alone");
+        }
+        if let RevocationSubject::Credentials(names) = &self.subject {
+            check::max_count("credentials", names.len(), caps::MAX_LIST_ENTRIES)?;
+        }
+        Ok(())
+    }
+}
+
 impl State {
     /// Records and enforces a revocation. With `always`, records it even if nothing is live.
     pub(super) fn revoke(&mut self, actor: &str, command: &CreateRevocation, always: bool) -> CommandOutcome {
-        check::required_text("reason", &command.reason, Code::TextRequired)?;
-        check::span_in_range("ackWithin", command.ack_within, Span::seconds(1), caps::ACK_WITHIN_MAX)?;
-        if command.code == ReasonCode::BreakGlassEnded {
-            return refuse(Code::OutOfRange, "`break-glass-ended` is stated by the system alone");
-        }
+        command.check_fields()?;
         if let RevocationSubject::Grant(id) = command.subject {
             return self.revoke_grant(id, actor, command);
-        }
-        if let RevocationSubject::Credentials(names) = &command.subject {
-            check::max_count("credentials", names.len(), caps::MAX_LIST_ENTRIES)?;
         }
         let mut versions = self.live_versions(&command.subject)?;
         let obsolete = self.obsolete_replacements(command);
@@ -139,12 +146,7 @@ impl State {
         inherited
             .retain(|(name, _)| !self.credentials.get(name).is_some_and(Credential::is_admin_of_own_target));
         let is_hold = command.code == ReasonCode::Hold;
-        let repeats = |row: &&Revocation| {
-            row.subject == command.subject
-                && row.lifted.is_none()
-                && (row.code == ReasonCode::Hold) == is_hold
-        };
-        let existing = self.revocations.values().rev().find(repeats).cloned();
+        let existing = self.revocation_in_force(&command.subject, is_hold).cloned();
         inherited.retain(|(name, _)| versions.contains_key(name) || !self.was_revoked_entirely(name));
         for (name, users) in &inherited {
             versions.entry(name.clone()).or_insert_with(|| self.add_inherited_versions(name, users));
@@ -191,6 +193,13 @@ impl State {
         self.end_leases(leases, &GrantEnd::Revoked);
         self.end_callers(&callers, &GrantEnd::Revoked);
         Ok(CommandEffect::Revoked { id, revisions })
+    }
+
+    /// The newest hold, or the newest final revocation, of `subject` that has not been lifted.
+    fn revocation_in_force(&self, subject: &RevocationSubject, is_hold: bool) -> Option<&Revocation> {
+        self.revocations.values().rev().find(|row| {
+            row.subject == *subject && row.lifted.is_none() && (row.code == ReasonCode::Hold) == is_hold
+        })
     }
 
     /// Refuses to revoke Revolve's own admin login. Revolve needs it to disable other logins, and could not replace it.

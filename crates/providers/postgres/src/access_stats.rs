@@ -12,7 +12,7 @@ use crate::{
     PostgresProvider,
     admin_session::AdminSession,
     catalog::{IS_DATA, TABLE_ACCESS_CTE, UNDERLYING_RELATIONS_CTE, query},
-    counters,
+    counters::{self, StatementCounters},
     label::RoleLabel,
     statement::{MentionCertainty, ParsedStatement, TableMention},
 };
@@ -63,24 +63,9 @@ impl PostgresProvider {
             .run_at_all_servers(|session| async move { counters::read(&session, login, label).await })
             .await?;
         let places: Vec<String> = results.iter().map(|(place, _)| place.clone()).collect();
-        let (mut statements, mut gaps, mut is_measured) = (Vec::new(), BTreeSet::new(), false);
-        let (mut possible_loss, mut has_used_other_database) = (None, false);
-        for (at, (place, counters)) in results.into_iter().enumerate() {
-            match counters {
-                Ok(counters) => {
-                    let prefix = if at == 0 { String::new() } else { format!("{place}: ") };
-                    gaps.extend(counters.gaps.iter().map(|gap| format!("{prefix}{gap}")));
-                    statements.extend(counters.statements);
-                    possible_loss = possible_loss.or(counters.possible_loss);
-                    has_used_other_database |= counters.has_used_other_database;
-                    is_measured |= counters.is_measured;
-                }
-                Err(fault) if at == 0 => return Err(fault),
-                Err(fault) => {
-                    gaps.insert(format!("{place} did not respond: {}", fault.message_without_place(&place)));
-                }
-            }
-        }
+        let StatementCounters { is_measured, statements, gaps, has_used_other_database, possible_loss } =
+            merge_counters(results)?;
+        let mut gaps: BTreeSet<String> = gaps.into_iter().collect();
         if !is_measured {
             return Ok(ObservedUsage::unmeasured(summarize_gaps(gaps)));
         }
@@ -123,6 +108,30 @@ impl PostgresProvider {
         tally.find_indirect_access(&client, &all).await?;
         Ok(tally.into_usage(source))
     }
+}
+
+/// Merges the counters of all servers. A failure of the first server is an error, and that of another is a gap.
+fn merge_counters(
+    results: Vec<(String, Result<StatementCounters, Fault>)>,
+) -> Result<StatementCounters, Fault> {
+    let mut merged = StatementCounters::default();
+    for (at, (place, counters)) in results.into_iter().enumerate() {
+        match counters {
+            Ok(counters) => {
+                let prefix = if at == 0 { String::new() } else { format!("{place}: ") };
+                merged.gaps.extend(counters.gaps.iter().map(|gap| format!("{prefix}{gap}")));
+                merged.statements.extend(counters.statements);
+                merged.possible_loss = merged.possible_loss.or(counters.possible_loss);
+                merged.has_used_other_database |= counters.has_used_other_database;
+                merged.is_measured |= counters.is_measured;
+            }
+            Err(fault) if at == 0 => return Err(fault),
+            Err(fault) => {
+                merged.gaps.push(format!("{place} did not respond: {}", fault.message_without_place(&place)));
+            }
+        }
+    }
+    Ok(merged)
 }
 
 fn ran_elsewhere(request: &ForwardedRequest, database: &str) -> bool {
