@@ -1,6 +1,7 @@
 //! Grants and their state machine: temporary logins for break-glass, envelopes and leases.
 
 pub(super) mod commands;
+mod outcomes;
 
 use serde::{Deserialize, Serialize};
 

@@ -14,6 +14,7 @@ mod gates;
 pub(super) mod inherited;
 mod jobs;
 pub mod manual;
+mod outcomes;
 pub(super) mod overlap;
 pub(super) mod pending_retirement;
 mod revert;

@@ -66,7 +66,7 @@ impl State {
             ..rotation.clone()
         };
         follow_up.progress.retry =
-            follow_up.progress.retry.reset_with_delay(self.now(), super::commands::retire_backoff(1));
+            follow_up.progress.retry.reset_with_delay(self.now(), super::outcomes::retire_backoff(1));
         self.add_history_entry(&mut follow_up, format!("what {} could not end everywhere", rotation.id));
         self.credentials.update(&rotation.credential, |row| row.owed = Some(id));
         self.write_rotation(follow_up);

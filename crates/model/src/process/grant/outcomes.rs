@@ -1,0 +1,137 @@
+//! Applies the outcome of a step at the target to its grant, and schedules the next attempt.
+
+use crate::{
+    State,
+    apply::refuse,
+    caps,
+    feed::event::{EventKind, EventSubject, ReasonCode},
+    level::Level,
+    name::GrantId,
+    outcome::{CommandEffect, CommandOutcome},
+    process::{
+        attempt::{
+            Liveness, ProbeResult, RetryState, STILL_LIVE_PREFIX, StepOutcome, commands::truncate_failure,
+        },
+        grant::{Grant, GrantEnd, GrantEvent, GrantStage},
+    },
+    refusal::Code,
+    resource::schedule::RotationPolicy,
+    time::Span,
+};
+
+impl State {
+    pub(crate) fn finish_grant_step(&mut self, id: GrantId, outcome: &StepOutcome) -> CommandOutcome {
+        let mut grant = self.known_grant(id)?.clone();
+        if let StepOutcome::Prepared { principal, .. } | StepOutcome::Reserved { principal } = outcome
+            && !(1..=caps::USERNAME_BYTES).contains(&principal.len())
+        {
+            let message =
+                format!("a user name of {} bytes is outside 1 to {}", principal.len(), caps::USERNAME_BYTES);
+            return refuse(Code::OutcomeMismatch, message);
+        }
+        let event = match outcome {
+            StepOutcome::Prepared { .. }
+            | StepOutcome::Reserved { .. }
+            | StepOutcome::Issued { .. }
+            | StepOutcome::Done { .. } => GrantEvent::Done,
+            StepOutcome::Failed { failure, .. } => GrantEvent::Failed(failure.class),
+            StepOutcome::Unknown { .. } => GrantEvent::Lost,
+            // A working login does not prove that a renewal took effect, so repeat it.
+            StepOutcome::Probed(ProbeResult { candidate: Liveness::Live, .. }) if grant.lease.is_some() => {
+                GrantEvent::Probed(Liveness::Absent)
+            }
+            StepOutcome::Probed(probed) => GrantEvent::Probed(probed.candidate),
+            StepOutcome::StillLive { .. } => GrantEvent::StillLive,
+            StepOutcome::Seen { .. } | StepOutcome::InUse { .. } => {
+                return refuse(Code::OutcomeMismatch, "a grant has one version alone".to_owned());
+            }
+        };
+        let stage = grant.stage;
+        self.transition_grant(&mut grant, event)?;
+        if grant.lease.is_some() && grant.stage == GrantStage::AwaitingReview {
+            self.transition_grant(&mut grant, GrantEvent::Reviewed)?;
+        }
+        let attempt = grant.progress.attempt.take();
+        grant.progress.retry =
+            self.grant_retry(&grant, stage, outcome).with_uncertain_until(attempt.as_ref(), outcome);
+        if let StepOutcome::Prepared { principal, .. } | StepOutcome::Reserved { principal } = outcome {
+            grant.principal = Some(principal.clone());
+        }
+        grant.sealed = outcome.sealed().cloned().or(grant.sealed);
+        if let (GrantStage::Active, Some(envelope)) = (grant.stage, &mut grant.envelope) {
+            envelope.tried = self.now();
+        }
+        if matches!(outcome, StepOutcome::Failed { .. })
+            && grant.stage == GrantStage::Retire
+            && stage != grant.stage
+        {
+            grant.ended = Some((GrantEnd::ActivationFailed, self.now()));
+            if let StepOutcome::Failed { failure, .. } = outcome {
+                self.add_grant_note(&mut grant, &failure.message);
+            }
+        }
+        if matches!(outcome, StepOutcome::StillLive { .. }) {
+            self.add_still_live_note(&mut grant, outcome);
+        }
+        if let (GrantStage::Remove, StepOutcome::Done { note }) = (stage, outcome) {
+            self.add_grant_note(&mut grant, note);
+        }
+        if matches!(outcome, StepOutcome::Done { .. }) && stage == GrantStage::ProveRefused {
+            self.mark_grant_refused(&mut grant);
+        }
+        self.write_grant(grant);
+        Ok(CommandEffect::Changed)
+    }
+
+    /// Records the first report that an ended login still works. The note raises a finding.
+    fn add_still_live_note(&self, grant: &mut Grant, outcome: &StepOutcome) {
+        if self.level() >= Level::FOURTH
+            && !grant.notes.iter().any(|note| note.starts_with(STILL_LIVE_PREFIX))
+        {
+            self.add_grant_note(grant, &outcome.to_string());
+        }
+    }
+
+    /// Erases the secret and notifies consumers, unless a revocation already did.
+    fn mark_grant_refused(&mut self, grant: &mut Grant) {
+        grant.refused = Some(self.now());
+        grant.sealed = None;
+        if grant.ended_revision.is_none() {
+            let within = RotationPolicy::default().ack_within;
+            let about = EventSubject::Grant(grant.id);
+            let code = match grant.lease {
+                Some(_) => ReasonCode::CessationOfOperation,
+                None => ReasonCode::BreakGlassEnded,
+            };
+            grant.ended_revision = self.append_event(EventKind::GrantEnded, about, code, None, within);
+        }
+    }
+
+    fn grant_retry(&self, grant: &Grant, before: GrantStage, outcome: &StepOutcome) -> RetryState {
+        let (old, now) = (&grant.progress.retry, self.now());
+        match outcome {
+            StepOutcome::Failed { failure, retry_after } if grant.stage == before => {
+                old.after_failure(&truncate_failure(failure), now, *retry_after)
+            }
+            StepOutcome::Failed { failure, .. } => {
+                RetryState { last: Some(truncate_failure(failure)), ..old.reset() }
+            }
+            StepOutcome::StillLive { retry_after, .. } => old.after_inconclusive(now, *retry_after),
+            StepOutcome::Unknown { .. } if grant.stage != before => old.after_inconclusive(now, Span(0)),
+            StepOutcome::Unknown { .. } => old.after_inconclusive(now, old.lost_attempt_backoff()),
+            StepOutcome::Probed(probed) => match probed.candidate {
+                Liveness::Live => old.reset(),
+                Liveness::Unknown => old.after_inconclusive(now, probed.retry_after),
+                Liveness::Refused | Liveness::Absent => {
+                    RetryState { not_before: now.plus(old.lost_attempt_backoff()), ..old.clone() }
+                }
+            },
+            StepOutcome::Prepared { .. }
+            | StepOutcome::Reserved { .. }
+            | StepOutcome::Issued { .. }
+            | StepOutcome::Done { .. }
+            | StepOutcome::Seen { .. }
+            | StepOutcome::InUse { .. } => old.reset(),
+        }
+    }
+}

@@ -1,0 +1,264 @@
+//! Applies the outcome of a step to its rotation: derives the event, records the result and schedules the next attempt.
+
+use crate::{
+    State,
+    apply::{refuse, truncate_str},
+    caps,
+    level::Level,
+    name::RotationId,
+    outcome::{CommandEffect, CommandOutcome},
+    process::{
+        attempt::{FailureClass, Liveness, RetryState, StepFailure, StepOutcome, commands::truncate_failure},
+        rotation::{
+            Rotation, RotationCause, RotationEvent, RotationOrder, RotationStage, commands::unknown_rotation,
+            transition,
+        },
+    },
+    refusal::{Code, Refusal},
+    sealed::Ciphertext,
+    time::Span,
+};
+
+impl State {
+    pub(crate) fn finish_rotation_step(&mut self, id: RotationId, outcome: &StepOutcome) -> CommandOutcome {
+        let Some(mut rotation) = self.rotations.get(&id).cloned() else { return unknown_rotation(id) };
+        if let StepOutcome::Prepared { principal, .. } | StepOutcome::Reserved { principal } = outcome {
+            self.check_candidate(&rotation, principal)?;
+        }
+        if let StepOutcome::Seen { places, .. } = outcome {
+            self.record_place_statuses(&rotation, places);
+        } else if rotation.stage == RotationStage::Sever && matches!(outcome, StepOutcome::Done { .. }) {
+            self.record_place_statuses(&rotation, &[]);
+        }
+        let event = self.prevent_giving_up(&rotation, self.rotation_event_for(&rotation, outcome));
+        let stage = rotation.stage;
+        let Ok((mut next, mut passed)) = transition(stage, event, rotation.order, rotation.passed) else {
+            return refuse(
+                Code::OutcomeMismatch,
+                format!("that cannot happen while {id} is in `{}`", stage.as_str()),
+            );
+        };
+        let attempt = rotation.progress.attempt.take();
+        let awaits_quiet = event == RotationEvent::InUse && matches!(outcome, StepOutcome::Done { .. });
+        if !awaits_quiet {
+            self.record_outcome_in_history(&mut rotation, outcome);
+        }
+        self.apply_outcome(&mut rotation, outcome);
+        if stage == RotationStage::Rollback && rotation.is_reverted() {
+            (next, passed) = (RotationStage::Drain, rotation.passed);
+        }
+        rotation.progress.retry = if event == RotationEvent::AbortRequested {
+            self.add_history_entry(
+                &mut rotation,
+                "it does not get better by itself: the version before is put back".to_owned(),
+            );
+            rotation.progress.retry.after_cancelling(None)
+        } else if awaits_quiet {
+            rotation
+                .progress
+                .retry
+                .reset_with_delay(self.now(), self.quiet_remaining(&rotation).min(caps::WATCH_INTERVAL))
+        } else {
+            self.rotation_retry(&rotation, outcome, next)
+        }
+        .with_uncertain_until(attempt.as_ref(), outcome);
+        if matches!(event, RotationEvent::StillLive { .. } | RotationEvent::PlaceUnreachable) {
+            rotation.refuted = rotation.refuted.saturating_add(1);
+            if self.level() >= Level::THIRD && next == RotationStage::Retire {
+                rotation.progress.retry =
+                    rotation.progress.retry.no_sooner_than(self.now().plus(retire_backoff(rotation.refuted)));
+            }
+        }
+        if event == RotationEvent::Drained {
+            (rotation.is_acknowledged, rotation.used_by) = (false, String::new());
+        }
+        rotation.passed = passed;
+        self.enter_rotation_stage(rotation, next);
+        Ok(CommandEffect::Changed)
+    }
+
+    fn apply_outcome(&mut self, rotation: &mut Rotation, outcome: &StepOutcome) {
+        let stage = rotation.stage;
+        match outcome {
+            StepOutcome::Prepared { principal, sealed } => {
+                self.add_candidate(rotation, principal, Some(sealed.clone()))
+            }
+            StepOutcome::Reserved { principal } => self.add_candidate(rotation, principal, None),
+            StepOutcome::Issued { principal, sealed } => {
+                self.update_versions(rotation, rotation.to, |version| {
+                    version.principal.clone_from(principal);
+                    version.sealed = Some(sealed.clone());
+                })
+            }
+            StepOutcome::Done { .. } => self.apply_stage_effects(rotation, stage),
+            StepOutcome::Seen { places, .. } => {
+                self.raise_inherited_login_findings(rotation, places);
+                self.apply_stage_effects(rotation, stage);
+            }
+            StepOutcome::InUse { by, .. } => {
+                rotation.used_by = truncate_str(by, caps::TEXT_BYTES).to_owned();
+                rotation.last_used = (self.level() >= Level::FOURTH).then_some(self.now());
+            }
+            StepOutcome::Failed { .. }
+            | StepOutcome::Unknown { .. }
+            | StepOutcome::Probed(_)
+            | StepOutcome::StillLive { .. } => {}
+        }
+    }
+
+    /// Adjusts `event` where giving up would lock users out or leave a revoked login working. The step then repeats
+    /// until it succeeds, or the rotation rolls back.
+    fn prevent_giving_up(&self, rotation: &Rotation, event: RotationEvent) -> RotationEvent {
+        let must_finish = match rotation.stage {
+            RotationStage::Retire
+            | RotationStage::Sever
+            | RotationStage::ProveRefused
+            | RotationStage::Rollback => true,
+            // The target may accept only the new value.
+            RotationStage::Verify | RotationStage::Publish => {
+                rotation.from.is_some() || rotation.cause == RotationCause::Revoked
+            }
+            RotationStage::Prepare | RotationStage::Install | RotationStage::Uncertain => {
+                let current = self.credentials.get(&rotation.credential).and_then(|row| row.current);
+                // A rotation that a revocation has reordered keeps its original cause.
+                let is_reordered =
+                    self.level() >= Level::THIRD && rotation.order == RotationOrder::RevokeFirst;
+                (rotation.cause == RotationCause::Revoked || is_reordered) && current.is_none()
+            }
+            RotationStage::Drain
+            | RotationStage::Quarantined
+            | RotationStage::Settled
+            | RotationStage::Aborted => false,
+        };
+        if self.level() < Level::SECOND || !must_finish {
+            return event;
+        }
+        match event {
+            RotationEvent::Failed { class, .. }
+                if !class.is_transient()
+                    && rotation.progress.retry.spent + 1 >= caps::MAX_PERMANENT_FAILURES
+                    && rotation.from.is_some()
+                    && transition(
+                        rotation.stage,
+                        RotationEvent::AbortRequested,
+                        rotation.order,
+                        rotation.passed,
+                    )
+                    .is_ok() =>
+            {
+                RotationEvent::AbortRequested
+            }
+            RotationEvent::Failed { .. } => {
+                RotationEvent::Failed { class: FailureClass::Unreachable, exhausted: false }
+            }
+            RotationEvent::StillLive { .. } => RotationEvent::StillLive { exhausted: false },
+            RotationEvent::Done
+            | RotationEvent::Lost
+            | RotationEvent::Probed(_)
+            | RotationEvent::Drained
+            | RotationEvent::Held
+            | RotationEvent::AbortRequested
+            | RotationEvent::RetryRequested
+            | RotationEvent::Reordered
+            | RotationEvent::PlaceUnreachable
+            | RotationEvent::InUse => event,
+        }
+    }
+
+    fn check_candidate(&self, rotation: &Rotation, principal: &str) -> Result<(), Refusal> {
+        let credential = self.require_credential(&rotation.credential)?;
+        let current = rotation.from.and_then(|from| self.versions.get(&(credential.name.clone(), from)));
+        let wanted = credential.strategy.next_username(current.map(|version| version.principal.as_str()));
+        if rotation.to.is_some() || wanted != principal {
+            let message =
+                format!("the candidate of {} must be one new version for user `{wanted}`", rotation.id);
+            return refuse(Code::OutcomeMismatch, message);
+        }
+        Ok(())
+    }
+
+    fn add_candidate(&mut self, rotation: &mut Rotation, principal: &str, sealed: Option<Ciphertext>) {
+        rotation.to = Some(self.add_version(&rotation.credential, principal, sealed));
+    }
+
+    fn rotation_event_for(&self, rotation: &Rotation, outcome: &StepOutcome) -> RotationEvent {
+        let is_last_attempt = |count: u32| count.saturating_add(1) >= rotation.policy.max_attempts;
+        match outcome {
+            StepOutcome::Done { .. } if rotation.stage == RotationStage::Drain => {
+                if self.quiet_remaining(rotation) > Span(0) {
+                    RotationEvent::InUse
+                } else {
+                    RotationEvent::Drained
+                }
+            }
+            StepOutcome::Seen { .. }
+                if rotation.stage == RotationStage::ProveRefused && self.must_retry_retirement(rotation) =>
+            {
+                RotationEvent::PlaceUnreachable
+            }
+            StepOutcome::Seen { .. } => RotationEvent::Done,
+            StepOutcome::InUse { .. } => RotationEvent::InUse,
+            StepOutcome::Prepared { .. }
+            | StepOutcome::Reserved { .. }
+            | StepOutcome::Issued { .. }
+            | StepOutcome::Done { .. } => RotationEvent::Done,
+            StepOutcome::Failed { failure, .. } => RotationEvent::Failed {
+                class: failure.class,
+                exhausted: is_last_attempt(rotation.progress.retry.spent),
+            },
+            StepOutcome::Unknown { .. } => RotationEvent::Lost,
+            StepOutcome::Probed(probed) => RotationEvent::Probed(probed.candidate),
+            StepOutcome::StillLive { .. } => {
+                RotationEvent::StillLive { exhausted: is_last_attempt(rotation.refuted) }
+            }
+        }
+    }
+
+    fn rotation_retry(&self, rotation: &Rotation, outcome: &StepOutcome, next: RotationStage) -> RetryState {
+        let (old, now) = (&rotation.progress.retry, self.now());
+        match outcome {
+            StepOutcome::Failed { failure, retry_after } => {
+                old.after_failure(&truncate_failure(failure), now, *retry_after)
+            }
+            StepOutcome::StillLive { retry_after, .. } => old.reset_with_delay(now, *retry_after),
+            StepOutcome::InUse { retry_after, .. } => old.reset_with_delay(now, *retry_after),
+            StepOutcome::Unknown { message } => {
+                let is_probed = next == RotationStage::Uncertain && next != rotation.stage;
+                let retry =
+                    old.after_inconclusive(now, if is_probed { Span(0) } else { old.lost_attempt_backoff() });
+                if self.level() < Level::SECOND {
+                    return retry;
+                }
+                let failure = StepFailure { class: FailureClass::Retryable, message: message.clone() };
+                RetryState { last: Some(truncate_failure(&failure)), ..retry }
+            }
+            StepOutcome::Probed(probed) => match probed.candidate {
+                Liveness::Live => old.reset(),
+                Liveness::Unknown => old.after_inconclusive(now, probed.retry_after),
+                Liveness::Refused | Liveness::Absent => {
+                    RetryState { not_before: now.plus(old.lost_attempt_backoff()), ..old.clone() }
+                }
+            },
+            StepOutcome::Prepared { .. }
+            | StepOutcome::Reserved { .. }
+            | StepOutcome::Issued { .. }
+            | StepOutcome::Done { .. }
+            | StepOutcome::Seen { .. } => old.reset(),
+        }
+    }
+
+    /// Adds the outcome to the history. An identical `InUse` outcome is not repeated.
+    fn record_outcome_in_history(&self, rotation: &mut Rotation, outcome: &StepOutcome) {
+        let note = outcome.to_string();
+        let is_repeat = matches!(outcome, StepOutcome::InUse { .. })
+            && rotation.history.last().is_some_and(|last| last.note == truncate_str(&note, caps::TEXT_BYTES));
+        if !is_repeat {
+            self.add_history_entry(rotation, note);
+        }
+    }
+}
+
+/// The delay before retiring an old version again. It backs off because every round writes to the log and the target.
+pub(super) fn retire_backoff(refuted: u32) -> Span {
+    Span(caps::LOST_ATTEMPT_BACKOFF.0 << refuted.min(16)).min(caps::RETIRE_BACKOFF_MAX)
+}
