@@ -1,4 +1,4 @@
-//! Generates the descriptions of the HTTP endpoints, and the rows from which the server builds its operations.
+//! Generates the descriptions of the HTTP endpoints, and the rows from which the `http-api` crate builds its operations.
 
 use std::fmt::Write as _;
 

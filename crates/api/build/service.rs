@@ -1,4 +1,4 @@
-//! Generates the rows from which the server builds its `AdminService` and its permissions.
+//! Generates the rows from which the `node` crate builds its `AdminService` and its permissions.
 
 use std::fmt::Write as _;
 
