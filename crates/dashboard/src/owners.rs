@@ -5,11 +5,11 @@ use std::collections::{BTreeSet, HashSet};
 use maud::{Markup, html};
 use model::State;
 
-use crate::request::PageRequest;
+use crate::{causes::list_matches, request::PageRequest};
 
-/// Returns the owners to show, or `None` for all owners.
+/// Returns the owners to show in lower case, or `None` for all owners. Test an owner with [`is_selected`].
 pub(super) fn selected_owners(request: &PageRequest, state: &State) -> Option<BTreeSet<String>> {
-    let (named, is_mine) = (request.param("owner"), !request.param("mine").is_empty());
+    let (named, is_mine) = (request.param("owner"), is_mine_checked(request));
     let limit = token_owners(request, state);
     let mut owners: HashSet<&str> = if !named.is_empty() {
         HashSet::from([named])
@@ -24,12 +24,22 @@ pub(super) fn selected_owners(request: &PageRequest, state: &State) -> Option<BT
     owners.retain(|owner| {
         may_see(request, state, owner) && (!is_mine || belongs_to_user(request, state, owner))
     });
-    Some(owners.into_iter().map(str::to_owned).collect())
+    Some(owners.into_iter().map(str::to_lowercase).collect())
 }
 
+/// Whether `owner` is in a result of [`selected_owners`], ignoring case.
+pub(super) fn is_selected(selected: Option<&BTreeSet<String>>, owner: &str) -> bool {
+    selected.is_none_or(|owners| owners.contains(&owner.to_lowercase()))
+}
+
+/// Whether the request selects only the user's own rows.
+pub(super) fn is_mine_checked(request: &PageRequest) -> bool {
+    !matches!(request.param("mine"), "" | "0")
+}
+
+/// Whether the token's limits include `owner`. Like the check of changes, this ignores case.
 pub(super) fn may_see(request: &PageRequest, state: &State, owner: &str) -> bool {
-    let limit = token_owners(request, state);
-    limit.is_empty() || limit.iter().any(|it| it == owner)
+    list_matches(token_owners(request, state), owner)
 }
 
 /// Returns the owners that the user's token is limited to. Empty if the token has no such limit.
@@ -45,7 +55,7 @@ pub(super) fn render_form(request: &PageRequest, preserved: &[&str]) -> Markup {
                 input type="hidden" name=(name) value=(request.param(name));
             }
             label { "Owner " input name="owner" value=(request.param("owner")); }
-            label { input type="checkbox" name="mine" value="1" checked[!request.param("mine").is_empty()]; " Mine" }
+            label { input type="checkbox" name="mine" value="1" checked[is_mine_checked(request)]; " Mine" }
             button { "Show" }
         }
     }
