@@ -13,11 +13,11 @@ use harness::{Cluster, Setup, surroundings};
 
 use harness::dev::Dev;
 
-/// Ends a browser that hangs. The scripts give each step its own, much shorter, time limit.
+/// Stops a browser that hangs. The scripts give each step its own, much shorter, time limit.
 const SCRIPT_TIMEOUT: Duration = Duration::from_mins(10);
 
 #[tokio::test(flavor = "multi_thread")]
-async fn people_find_out_why_a_rotation_waits_and_let_it_go_on_while_the_leader_dies() {
+async fn users_diagnose_and_resume_a_waiting_rotation_while_the_leader_is_killed() {
     let dev = Dev::start(&["--nodes", "3"]).await;
     let output = dev.output();
     let word_after = |text: &str| {
@@ -27,41 +27,41 @@ async fn people_find_out_why_a_rotation_waits_and_let_it_go_on_while_the_leader_
     let leader: usize = word_after("leader node-").parse().unwrap();
     let addresses = dev.variable("REVOLVE_ADDR");
     let follower = addresses.split(',').enumerate().find(|(at, _)| at + 1 != leader).unwrap().1;
-    let pictures = Path::new(env!("CARGO_MANIFEST_DIR")).join("../target/pictures");
-    std::fs::create_dir_all(&pictures).unwrap();
-    let mut browsing = browser("browse");
-    browsing
+    let screenshots = Path::new(env!("CARGO_MANIFEST_DIR")).join("../target/pictures");
+    std::fs::create_dir_all(&screenshots).unwrap();
+    let mut command = browser_command("browse");
+    command
         .arg(word_after("`revolve ui` gives another:"))
         .arg(follower)
         .arg(word_after("kill -9 "))
-        .arg(&pictures);
-    let seen = run_to_end(browsing).await;
-    let (said, wrong) = (String::from_utf8_lossy(&seen.stdout), String::from_utf8_lossy(&seen.stderr));
-    assert!(seen.status.success(), "{said}\n{wrong}\n{}", dev.output());
-    assert!(said.contains("read without scripts"), "{said}");
+        .arg(&screenshots);
+    let result = run_script(command).await;
+    let (stdout, stderr) = (String::from_utf8_lossy(&result.stdout), String::from_utf8_lossy(&result.stderr));
+    assert!(result.status.success(), "{stdout}\n{stderr}\n{}", dev.output());
+    assert!(stdout.contains("read without scripts"), "{stdout}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn everybody_can_read_the_pages_of_a_cluster_in_which_nothing_is_declared() {
+async fn pages_of_an_empty_cluster_are_accessible() {
     let cluster = Cluster::start_with(Setup { nodes: 1, ..Setup::default() }).await;
-    let mut browsing = browser("empty");
-    browsing
+    let mut command = browser_command("empty");
+    command
         .arg(format!("http://{}", cluster.client_address(1)))
         .stdin(File::open(cluster.token_file()).unwrap());
-    let seen = run_to_end(browsing).await;
-    let (said, wrong) = (String::from_utf8_lossy(&seen.stdout), String::from_utf8_lossy(&seen.stderr));
-    assert!(seen.status.success() && said.contains("15 pages examined"), "{said}\n{wrong}");
+    let result = run_script(command).await;
+    let (stdout, stderr) = (String::from_utf8_lossy(&result.stdout), String::from_utf8_lossy(&result.stderr));
+    assert!(result.status.success() && stdout.contains("15 pages examined"), "{stdout}\n{stderr}");
 }
 
-/// A script that drives Chromium.
-fn browser(script: &str) -> Command {
-    let mut browsing = Command::new("node");
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("e2e/dashboard");
-    browsing.arg(folder.join(script).with_extension("mjs")).arg(surroundings::browser_modules());
-    browsing
+/// Builds the command for a script that drives Chromium.
+fn browser_command(script: &str) -> Command {
+    let mut command = Command::new("node");
+    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("e2e/dashboard");
+    command.arg(directory.join(script).with_extension("mjs")).arg(surroundings::browser_modules());
+    command
 }
 
-async fn run_to_end(script: Command) -> Output {
+async fn run_script(script: Command) -> Output {
     let output = tokio::process::Command::from(script).kill_on_drop(true).output();
-    tokio::time::timeout(SCRIPT_TIMEOUT, output).await.expect("the browser script hangs").unwrap()
+    tokio::time::timeout(SCRIPT_TIMEOUT, output).await.expect("the browser script timed out").unwrap()
 }

@@ -1,4 +1,4 @@
-//! Database drivers that other people wrote.
+//! Tests with third-party database drivers.
 
 mod own_tests;
 mod usage;

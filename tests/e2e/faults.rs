@@ -1,4 +1,4 @@
-//! Clusters under wrong clocks, failing disks, power cuts and partitions.
+//! Clusters under clock skew, disk failures, power loss and network partitions.
 
 mod clocks;
 mod clocks_together;

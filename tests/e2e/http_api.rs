@@ -1,4 +1,4 @@
-//! The HTTP API as others' programs see it: a fuzzer that reads its OpenAPI document, and a browser.
+//! Tests the HTTP API with third-party clients: a fuzzer that reads its OpenAPI document, and a browser.
 
 use std::{fs::File, path::Path, time::Duration};
 
@@ -10,30 +10,30 @@ use secrecy::{ExposeSecret as _, SecretString};
 use tokio::process::Command;
 
 /// Generated requests per operation, beyond the coverage phase: about 5,000 in all, or 20,000 in a thorough run.
-const REQUESTS: &str = "3";
-const THOROUGH: &str = "250";
-const WITHIN: Duration = Duration::from_secs(900);
+const REQUESTS_PER_OPERATION: &str = "3";
+const THOROUGH_REQUESTS_PER_OPERATION: &str = "250";
+const TIMEOUT: Duration = Duration::from_secs(900);
 
 /// Only a consumer has a stream of signals, so these routes are called with a consumer's token.
-const SIGNALS: &str = "^/v1/signals/";
+const SIGNAL_ROUTES: &str = "^/v1/signals/";
 
 #[test]
-fn no_request_causes_a_server_error_and_nothing_invalid_is_accepted() {
+fn fuzzing_finds_no_server_error_or_accepted_invalid_request() {
     // Generated declarations name arbitrary hosts, which the nodes must not reach.
     PrivateNetwork::make().inside(async || {
         let cluster = Cluster::start().await;
         // Reading the feed blocks, and a node that removes itself stops responding.
-        let excluded = format!("(feed|cluster/remove)$|{SIGNALS}");
+        let excluded = format!("(feed|cluster/remove)$|{SIGNAL_ROUTES}");
         run_schemathesis(&cluster, &cluster.admin_token(), ["--exclude-path-regex", &excluded]).await;
     });
 }
 
 #[test]
-fn no_request_for_a_stream_of_signals_causes_a_server_error_and_nothing_invalid_is_accepted() {
+fn fuzzing_signal_streams_finds_no_server_error_or_accepted_invalid_request() {
     PrivateNetwork::make().inside(async || {
         let cluster = Cluster::start().await;
         let token = declare_consumer(&cluster).await;
-        run_schemathesis(&cluster, &token, ["--include-path-regex", SIGNALS]).await;
+        run_schemathesis(&cluster, &token, ["--include-path-regex", SIGNAL_ROUTES]).await;
     });
 }
 
@@ -43,20 +43,23 @@ async fn run_schemathesis(cluster: &Cluster, token: &SecretString, routes: [&str
     let mut command = Command::new(surroundings::schemathesis());
     command.arg("run").arg(format!("http://{}/openapi.json", cluster.client_address(leader))).args(routes);
     command.arg("--header").arg(format!("Authorization: Bearer {}", token.expose_secret()));
-    command.args(["--max-examples", if is_thorough { THOROUGH } else { REQUESTS }]);
+    command.args([
+        "--max-examples",
+        if is_thorough { THOROUGH_REQUESTS_PER_OPERATION } else { REQUESTS_PER_OPERATION },
+    ]);
     // The schema cannot express every rule, so a request that matches it may still be refused.
     command.args(["--phases", "coverage,fuzzing", "--exclude-checks", "positive_data_acceptance"]);
     command.args(["--seed", "1", "--no-color", "--request-timeout", "60"]);
     let directory = tempfile::tempdir().unwrap();
     let output = command.current_dir(directory.path()).kill_on_drop(true).output();
-    let output = tokio::time::timeout(WITHIN, output).await.expect("schemathesis finishes in time").unwrap();
+    let output = tokio::time::timeout(TIMEOUT, output).await.expect("schemathesis finishes in time").unwrap();
     let stdout = String::from_utf8_lossy(&output.stdout);
     assert!(output.status.success(), "{stdout}{}", String::from_utf8_lossy(&output.stderr));
     assert!(stdout.contains(" passed"), "no request was sent: {stdout}");
     // If a request had revoked the token, all later ones would have been refused and shown nothing.
     let client = cluster.client(token.clone());
     let response =
-        answered("a response", WITHIN, async || client.get_status(v1::GetStatusRequest {}).await).await;
+        answered("a response", TIMEOUT, async || client.get_status(v1::GetStatusRequest {}).await).await;
     let code = response.err().map(|error| refusal_code::<()>(Err(error)));
     assert_ne!(code.as_deref(), Some("unauthenticated"), "{stdout}");
 }
@@ -68,23 +71,22 @@ async fn declare_consumer(cluster: &Cluster) -> SecretString {
         v1::Consumer { name: "page".into(), owner: "team".into(), subscription, ..Default::default() };
     let request = v1::ApplyRequest { resources: vec![consumer.into()], ..Default::default() };
     let admin = cluster.admin();
-    granted("a consumer", WITHIN, async || admin.apply(request.clone()).await).await;
+    granted("a consumer", TIMEOUT, async || admin.apply(request.clone()).await).await;
     cluster.consumer_token("page").await
 }
 
 #[tokio::test]
-async fn a_page_of_another_origin_follows_the_stream_and_reads_neither_secrets_nor_the_dashboard() {
+async fn cross_origin_page_reads_the_stream_but_not_secrets_or_dashboard() {
     let cluster = Cluster::start_with(Setup { nodes: 1, ..Setup::default() }).await;
     let token_file = cluster.folder().join("page.token");
     std::fs::write(&token_file, declare_consumer(&cluster).await.expose_secret()).unwrap();
 
     let tests = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let mut browsing = Command::new("node");
-    browsing.arg(tests.join("e2e/http_api/other_origin.mjs")).arg(surroundings::browser_modules());
-    browsing
-        .arg(format!("http://{}", cluster.client_address(1)))
-        .arg(tests.join("../docs/reference/http.md"));
-    browsing.stdin(File::open(token_file).unwrap()).kill_on_drop(true);
-    let seen = tokio::time::timeout(WITHIN, browsing.output()).await.expect("it ends in time").unwrap();
-    assert!(seen.status.success(), "{}", String::from_utf8_lossy(&seen.stderr));
+    let mut browser = Command::new("node");
+    browser.arg(tests.join("e2e/http_api/other_origin.mjs")).arg(surroundings::browser_modules());
+    browser.arg(format!("http://{}", cluster.client_address(1))).arg(tests.join("../docs/reference/http.md"));
+    browser.stdin(File::open(token_file).unwrap()).kill_on_drop(true);
+    let output =
+        tokio::time::timeout(TIMEOUT, browser.output()).await.expect("the browser script timed out").unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
 }

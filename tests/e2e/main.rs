@@ -2,7 +2,7 @@
 //!
 //! A test belongs to the suite that its top-level module is named after, unless it is in a nested module `suite_NAME`.
 //! `cargo xtask test --list` describes the suites.
-#![expect(clippy::unwrap_used, reason = "in the functions that tests share, as in the tests themselves")]
+#![expect(clippy::unwrap_used, reason = "test helpers may unwrap, like the tests themselves")]
 
 mod aws;
 mod cluster;

@@ -1,8 +1,8 @@
 //! With two users, a rotation never takes a working application down.
 //!
-//! A psycopg pool and a HikariCP pool, fed by agents, and replicas behind a start script, run by `revolve exec`, take
-//! orders from a steady stream of requests. Meanwhile the steps of a seed rotate their login, abort rotations, kill
-//! processes, scale the replicas and switch the database over. No login, query or request may fail.
+//! A psycopg pool and a HikariCP pool, fed by agents, and replicas behind a start script, run by `revolve exec`, take orders from
+//! a steady stream of requests. Meanwhile, steps generated from a seed rotate their login, abort rotations, kill processes, scale
+//! the replicas and switch the database over. No login, query or request may fail.
 
 mod database;
 mod fleet;
@@ -25,7 +25,7 @@ const SEEDS_VARIABLE: &str = "REVOLVE_TEST_SEEDS";
 const SKIP_VARIABLE: &str = "REVOLVE_TEST_SKIP_STEPS";
 
 #[test]
-fn no_login_and_no_query_fails_under_rotations_aborts_crashes_scaling_and_a_switchover() {
+fn no_request_fails_during_rotations_aborts_crashes_scaling_and_switchover() {
     let skipped = std::env::var(SKIP_VARIABLE).unwrap_or_default();
     let skipped: Vec<&str> = skipped.split_terminator(',').collect();
     assert!(skipped.iter().all(|it| plan::KINDS.contains(it)), "`{SKIP_VARIABLE}` takes {:?}", plan::KINDS);
@@ -58,7 +58,7 @@ fn chosen_seeds() -> RangeInclusive<u64> {
     }
 }
 
-/// Runs one seed. The error has the failure and the steps that led to it.
+/// Runs one seed. The error contains the failure and the steps that led to it.
 fn run_seed(seed: u64, skipped: &[&str], java_classes: &Path) -> Result<(), String> {
     let (started, mut journal) = (Instant::now(), Vec::new());
     let run = async {
@@ -69,7 +69,7 @@ fn run_seed(seed: u64, skipped: &[&str], java_classes: &Path) -> Result<(), Stri
         }
         scenario.finish().await
     };
-    // The traffic and the proxies run on the worker thread, so they go on while a step blocks.
+    // The traffic and the proxies run on the worker thread, so they keep running while a step blocks.
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
     let outcome = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| runtime.block_on(run)));
     let (seconds, steps) = (started.elapsed().as_secs(), journal.join("\n"));

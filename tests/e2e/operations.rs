@@ -1,4 +1,4 @@
-//! What the operator's manual describes: its console blocks, `deploy/`, keys, envelopes and remote workers.
+//! Tests what the operator's manual describes: its console blocks, `deploy/`, keys, envelopes and remote workers.
 
 mod deploy;
 mod envelopes;

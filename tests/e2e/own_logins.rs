@@ -1,13 +1,13 @@
-//! Revolve rotates the logins that it uses itself, and goes on working with them.
+//! Revolve rotates the logins that it uses itself, and keeps working with the new passwords.
 
 use harness::{Postgres, mysql::MySql, openbao::Openbao, redis::Redis, surroundings};
 use serde_json::Value;
 
 use harness::stage::SingleNode;
 
-const FIRST: &str = "first-password-of-revolve";
+const INITIAL_PASSWORD: &str = "first-password-of-revolve";
 
-fn credential(node: &SingleNode, name: &str, spec: &str) {
+fn declare_credential(node: &SingleNode, name: &str, spec: &str) {
     node.run(&SingleNode::apply(
         "Identity",
         name,
@@ -21,29 +21,29 @@ fn credential(node: &SingleNode, name: &str, spec: &str) {
     ));
 }
 
-/// Returns the new password once the old one is proven refused.
+/// Rotates a credential, and returns the new password once the target is proven to refuse the old one.
 async fn rotate(node: &SingleNode, name: &str) -> String {
     node.run(&format!("revolve schedule trigger {name}"));
-    settled(node, name).await
+    wait_for_rotated_password(node, name).await
 }
 
-async fn settled(node: &SingleNode, name: &str) -> String {
+async fn wait_for_rotated_password(node: &SingleNode, name: &str) -> String {
     node.until(&format!("revolve rotation list --credential {name} --limit 1 -o json > last; cat last; grep -q '\"stage\": \"settled' last")).await;
     let secret: Value =
         serde_json::from_str(&node.run(&format!("revolve secret get {name} -o json 2>/dev/null"))).unwrap();
     secret["password"].as_str().unwrap().to_owned()
 }
 
-fn declare(node: &SingleNode, provider: &str, port: u16, strategy: &str) {
-    node.run(&format!("echo {FIRST} > first"));
+fn declare_resources(node: &SingleNode, provider: &str, port: u16, strategy: &str) {
+    node.run(&format!("echo {INITIAL_PASSWORD} > first"));
     let params = format!("host: 127.0.0.1, port: '{port}', admin_user: revolve");
     node.run(&SingleNode::apply(
         "Target",
         "db",
         &format!("provider: {provider}, params: {{{params}}}, adminPassword: {{file: first}}"),
     ));
-    credential(node, "app", "target: db, usernames: [app]");
-    credential(
+    declare_credential(node, "app", "target: db, usernames: [app]");
+    declare_credential(
         node,
         "own",
         &format!(
@@ -56,20 +56,24 @@ mod suite_topologies {
     use super::*;
 
     #[tokio::test]
-    async fn the_administrator_of_postgres_rotates_itself_across_a_crash() {
+    async fn postgres_admin_login_rotates_itself_across_a_crash() {
         let postgres = Postgres::start_version(surroundings::other_postgres().last().unwrap()).await;
         let roles = format!(
-            "CREATE ROLE revolve LOGIN CREATEROLE PASSWORD '{FIRST}'; CREATE ROLE app LOGIN; GRANT app TO revolve WITH ADMIN OPTION"
+            "CREATE ROLE revolve LOGIN CREATEROLE PASSWORD '{INITIAL_PASSWORD}'; CREATE ROLE app LOGIN; \
+             GRANT app TO revolve WITH ADMIN OPTION"
         );
         postgres.admin().await.batch_execute(&roles).await.unwrap();
         let node = SingleNode::init();
         let mut child = node.start("REVOLVE_CRASH_AT=install.after").await;
-        declare(&node, "postgres", postgres.port(), "single-user");
+        declare_resources(&node, "postgres", postgres.port(), "single-user");
         node.run("revolve schedule trigger own");
         assert!(!child.wait(harness::stage::WITHIN).await.success());
-        assert!(postgres.try_login("revolve", FIRST).await.is_err(), "the crash came after the change");
+        assert!(
+            postgres.try_login("revolve", INITIAL_PASSWORD).await.is_err(),
+            "the crash came after the change"
+        );
         let _child = node.start("").await;
-        postgres.try_login("revolve", &settled(&node, "own").await).await.unwrap();
+        postgres.try_login("revolve", &wait_for_rotated_password(&node, "own").await).await.unwrap();
         let app = rotate(&node, "app").await;
         postgres.try_login("app", &app).await.unwrap();
 
@@ -104,7 +108,8 @@ mod suite_postgres {
         let postgres = Postgres::start().await;
         let admin = postgres.admin().await;
         let roles = format!(
-            "CREATE ROLE revolve LOGIN CREATEROLE PASSWORD '{FIRST}'; CREATE ROLE app LOGIN; CREATE ROLE billing LOGIN"
+            "CREATE ROLE revolve LOGIN CREATEROLE PASSWORD '{INITIAL_PASSWORD}'; CREATE ROLE app LOGIN; \
+             CREATE ROLE billing LOGIN"
         );
         admin
             .batch_execute(&format!("{roles}; GRANT pg_signal_backend, pg_read_all_stats TO revolve"))
@@ -113,8 +118,8 @@ mod suite_postgres {
         admin.batch_execute("CREATE DATABASE invoices").await.unwrap();
         let node = SingleNode::init();
         let _child = node.start("").await;
-        declare(&node, "postgres", postgres.port(), "single-user");
-        let second = |password_file: &str| {
+        declare_resources(&node, "postgres", postgres.port(), "single-user");
+        let apply_second_target = |password_file: &str| {
             let params = format!("host: 127.0.0.1, port: '{}', admin_user: revolve", postgres.port());
             let spec =
                 format!("provider: postgres, params: {{{params}}}, adminPassword: {{file: {password_file}}}");
@@ -122,17 +127,20 @@ mod suite_postgres {
         };
 
         node.run("revolve token issue op --role operator --out op; echo guessed > other");
-        node.assert_refused(&format!("REVOLVE_TOKEN_FILE=op {}", second("first")), "let an admin");
-        node.run(&second("other"));
+        node.assert_refused(
+            &format!("REVOLVE_TOKEN_FILE=op {}", apply_second_target("first")),
+            "let an admin",
+        );
+        node.run(&apply_second_target("other"));
         node.assert_refused(
             "revolve credential check own >&2",
             "target `second` has the same administrative user, but",
         );
 
-        node.run(&second("first"));
-        credential(&node, "billing", "target: second, usernames: [billing], database: invoices");
+        node.run(&apply_second_target("first"));
+        declare_credential(&node, "billing", "target: second, usernames: [billing], database: invoices");
         rotate(&node, "own").await;
-        assert!(postgres.try_login("revolve", FIRST).await.is_err());
+        assert!(postgres.try_login("revolve", INITIAL_PASSWORD).await.is_err());
         postgres.client("billing", &rotate(&node, "billing").await, "invoices").await.unwrap();
         let secret = node.run("revolve secret get billing -o json 2>/dev/null");
         assert!(secret.contains(r#""dbname": "invoices""#), "{secret}");
@@ -146,18 +154,21 @@ mod suite_redis {
     use super::*;
 
     #[tokio::test]
-    async fn the_administrator_of_redis_rotates_itself() {
-        let redis = Redis::start(FIRST).await;
-        redis.run(&format!("ACL SETUSER revolve on >{FIRST} +@all")).await;
+    async fn redis_admin_login_rotates_itself() {
+        let redis = Redis::start(INITIAL_PASSWORD).await;
+        redis.run(&format!("ACL SETUSER revolve on >{INITIAL_PASSWORD} +@all")).await;
         redis.run("ACL SETUSER app on +ping").await;
         let node = SingleNode::init();
         let _child = node.start("").await;
-        declare(&node, "redis", redis.port(), "overlapping");
+        declare_resources(&node, "redis", redis.port(), "overlapping");
         rotate(&node, "own").await;
-        assert!(redis.open("revolve", FIRST).await.is_err());
-        redis.run(&format!("ACL SETUSER revolve resetpass >{FIRST}")).await;
+        assert!(redis.open("revolve", INITIAL_PASSWORD).await.is_err());
+        redis.run(&format!("ACL SETUSER revolve resetpass >{INITIAL_PASSWORD}")).await;
         rotate(&node, "own").await;
-        assert!(redis.open("revolve", FIRST).await.is_err(), "a password that was set by hand ends too");
+        assert!(
+            redis.open("revolve", INITIAL_PASSWORD).await.is_err(),
+            "a manually set password is revoked too"
+        );
         assert!(redis.open("app", &rotate(&node, "app").await).await.is_ok());
     }
 }
@@ -166,17 +177,25 @@ mod suite_mariadb {
     use super::*;
 
     #[tokio::test]
-    async fn the_administrator_of_mariadb_rotates_itself() {
+    async fn mariadb_admin_login_rotates_itself() {
         let server = MySql::mariadb(&[]).await;
-        server.run(&format!("CREATE OR REPLACE USER revolve IDENTIFIED BY '{FIRST}', app IDENTIFIED BY 'x'; GRANT ALL ON *.* TO revolve")).await;
+        server
+            .run(&format!(
+                "CREATE OR REPLACE USER revolve IDENTIFIED BY '{INITIAL_PASSWORD}', app IDENTIFIED BY 'x'; \
+             GRANT ALL ON *.* TO revolve"
+            ))
+            .await;
         let node = SingleNode::init();
         let _child = node.start("").await;
-        declare(&node, "mysql", server.port(), "single-user");
+        declare_resources(&node, "mysql", server.port(), "single-user");
         rotate(&node, "own").await;
-        assert!(server.open("revolve", FIRST).await.is_err());
-        server.run(&format!("ALTER USER revolve IDENTIFIED BY '{FIRST}'")).await;
+        assert!(server.open("revolve", INITIAL_PASSWORD).await.is_err());
+        server.run(&format!("ALTER USER revolve IDENTIFIED BY '{INITIAL_PASSWORD}'")).await;
         rotate(&node, "own").await;
-        assert!(server.open("revolve", FIRST).await.is_err(), "a password that was set by hand ends too");
+        assert!(
+            server.open("revolve", INITIAL_PASSWORD).await.is_err(),
+            "a manually set password is revoked too"
+        );
         assert!(server.open("app", &rotate(&node, "app").await).await.is_ok());
     }
 }
@@ -186,9 +205,9 @@ mod suite_stores {
 
     #[tokio::test]
     async fn the_secret_id_of_a_store_rotates() {
-        let (bao, redis) = tokio::join!(Openbao::start(), Redis::start(FIRST));
+        let (bao, redis) = tokio::join!(Openbao::start(), Redis::start(INITIAL_PASSWORD));
         redis.run("ACL SETUSER app on +ping").await;
-        let bao_says = async |line: &str| bao.run(&line.split(' ').collect::<Vec<_>>(), "").await;
+        let run_bao = async |line: &str| bao.run(&line.split(' ').collect::<Vec<_>>(), "").await;
         bao.token(
             "store",
             r#"path "secret/*" { capabilities = ["create", "read", "update", "patch", "delete"] }"#,
@@ -199,30 +218,35 @@ mod suite_stores {
         for line in [
             "write sys/auth/approle type=approle",
             "write auth/approle/role/revolve role_id=revolve token_policies=store",
-            &format!("write auth/approle/role/revolve/custom-secret-id secret_id={FIRST}"),
+            &format!("write auth/approle/role/revolve/custom-secret-id secret_id={INITIAL_PASSWORD}"),
         ] {
-            bao_says(line).await.unwrap();
+            run_bao(line).await.unwrap();
         }
         let node = SingleNode::init();
         let _child = node.start("").await;
         let recipe = include_str!("../../examples/http/vault-approle.yaml")
             .replace("https://vault.example.com:8200", &bao.url());
         std::fs::write(node.path("approle.yaml"), recipe).unwrap();
-        node.run(&format!("echo {token} > approle.token; echo {FIRST} > first; echo revolve > role; revolve apply -f approle.yaml"));
+        node.run(&format!(
+            "echo {token} > approle.token; echo {INITIAL_PASSWORD} > first; echo revolve > role; \
+             revolve apply -f approle.yaml"
+        ));
         let access = "access: {role_id: {file: role}, secret_id: {file: first}}";
         node.run(&SingleNode::apply(
             "Store",
             "vault",
             &format!("kind: vault-kv, params: {{url: '{}', auth: approle}}, {access}", bao.url()),
         ));
-        credential(
+        declare_credential(
             &node,
             "own",
             "target: approle, usernames: [revolve], strategy: overlapping, adoptPassword: {file: first}, accessFor: 'store/vault#secret_id'",
         );
         rotate(&node, "own").await;
         assert!(
-            bao_says(&format!("write auth/approle/login role_id=revolve secret_id={FIRST}")).await.is_err()
+            run_bao(&format!("write auth/approle/login role_id=revolve secret_id={INITIAL_PASSWORD}"))
+                .await
+                .is_err()
         );
 
         node.run(&SingleNode::apply(
@@ -233,8 +257,8 @@ mod suite_stores {
                 redis.port()
             ),
         ));
-        credential(&node, "app", "target: db, usernames: [app], stores: [{store: vault, path: app}]");
+        declare_credential(&node, "app", "target: db, usernames: [app], stores: [{store: vault, path: app}]");
         let password = rotate(&node, "app").await;
-        assert_eq!(bao_says("read secret/data/app").await.unwrap()["data"]["data"]["password"], password);
+        assert_eq!(run_bao("read secret/data/app").await.unwrap()["data"]["data"]["password"], password);
     }
 }

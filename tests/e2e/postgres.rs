@@ -1,4 +1,4 @@
-//! Rotations, revocations, grants and leases at a real PostgreSQL server.
+//! Rotations, revocations, grants and leases against a real PostgreSQL server.
 
 mod abort;
 mod break_glass;

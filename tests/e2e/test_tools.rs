@@ -1,4 +1,4 @@
-//! The harness and the simulated disk themselves, on which the other tests rely.
+//! Tests of the harness and the simulated disk, on which the other tests rely.
 
 mod servers;
 mod volatile;

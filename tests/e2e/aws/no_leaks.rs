@@ -1,5 +1,5 @@
-//! No secret is found where none may be: in no log, no data file, no audit record, no output but the one reveal, and
-//! in nothing that PostgreSQL was told.
+//! Secrets do not leak into logs, data files, audit records, statements sent to PostgreSQL, or any output other than the one-time
+//! reveal.
 
 use client::v1;
 use harness::{
@@ -10,47 +10,49 @@ use secrecy::ExposeSecret;
 
 use harness::stage::{CREDENTIAL, GROUP, ROTATOR_PASSWORD, Setup, Stage, TARGET, WITHIN, alternating_users};
 
-/// How many of the canaries were set at PostgreSQL by the test itself: the first ones.
-const OWN: usize = 2;
-const ADOPTED: &str = "adopted-canary-4f1c9b27";
+/// The number of canaries, at the start of the list, that the test itself sets in PostgreSQL.
+const SET_BY_TEST: usize = 2;
+const ADOPTED_PASSWORD: &str = "adopted-canary-4f1c9b27";
 
-/// With all that nodes do in their logs.
-fn loud() -> Setup {
+/// A setup in which the nodes log everything that they do.
+fn verbose_setup() -> Setup {
     Setup { cluster: harness::Setup::default().loud(), ..Setup::default() }
 }
 
 #[tokio::test]
-async fn no_secret_is_found_anywhere_but_in_the_one_reveal() {
+async fn secrets_appear_only_in_the_one_time_reveal() {
     let stage = Stage::bare(Setup { moto: true, ..loud() }).await;
     let mut canaries = vec![
         Canary::new("the admin password of the target", ROTATOR_PASSWORD),
-        Canary::new("the adopted password", ADOPTED),
+        Canary::new("the adopted password", ADOPTED_PASSWORD),
     ];
     adopt(&stage).await;
     for round in 1..=2 {
         stage.rotate().await;
         canaries.push(Canary::new(&format!("the password of round {round}"), stage.secret().await.password));
     }
-    let grant = break_glass(&stage, &mut canaries).await;
-    refusals(&stage).await;
+    let grant = reveal_grant(&stage, &mut canaries).await;
+    send_invalid_requests(&stage).await;
     for name in ["auditor-1", "operator-1"] {
         let role = name.split('-').next().unwrap_or_default();
         let token = stage.cluster.token(name, name, role).await;
         canaries.push(Canary::new(name, token.expose_secret().rsplit('.').next().unwrap_or_default()));
     }
 
-    let mut found = outputs(&stage, &canaries, &grant);
-    found.extend(audit(&stage, &canaries).await);
+    let mut found = search_cli_output(&stage, &canaries, &grant);
+    found.extend(search_audit_log(&stage, &canaries).await);
     found.extend(canary::search(&canaries, stage.cluster.folder()).unwrap());
-    // What this test itself has told PostgreSQL in plain SQL is not looked for there.
+    // Skip the passwords that the test itself sent to PostgreSQL in plain SQL.
     let postgres_log = std::fs::read(stage.postgres.folder().join("postgres.stderr")).unwrap();
-    found.extend(canaries[OWN..].iter().flat_map(|canary| canary.find("PostgreSQL's log", &postgres_log)));
+    found.extend(
+        canaries[SET_BY_TEST..].iter().flat_map(|canary| canary.find("PostgreSQL's log", &postgres_log)),
+    );
     assert!(found.is_empty(), "{found:#?}");
 }
 
 #[tokio::test]
-async fn the_files_of_keys_and_tokens_are_the_only_ones_that_hold_them() {
-    let stage = Stage::bare(loud()).await;
+async fn keys_and_tokens_appear_only_in_their_own_files() {
+    let stage = Stage::bare(verbose_setup()).await;
     let token = stage.cluster.admin_token();
     let root_key = std::fs::read_to_string(stage.cluster.folder().join("root.key")).unwrap();
     let canaries = [
@@ -69,12 +71,12 @@ async fn the_files_of_keys_and_tokens_are_the_only_ones_that_hold_them() {
 }
 
 #[tokio::test]
-async fn the_debug_bundle_holds_no_secret_and_says_what_is_in_it() {
-    let stage = Stage::bare(loud()).await;
+async fn debug_bundle_contains_no_secret_and_matches_its_manifest() {
+    let stage = Stage::bare(verbose_setup()).await;
     let in_url = "swordfish-in-a-url-81c2";
-    let mut canaries = planted(&stage, in_url).await;
-    let grant = break_glass(&stage, &mut canaries).await;
-    refusals(&stage).await;
+    let mut canaries = plant_canaries(&stage, in_url).await;
+    let grant = reveal_grant(&stage, &mut canaries).await;
+    send_invalid_requests(&stage).await;
     let operator = stage.cluster.token("operator-1", "operator-1", "operator").await;
     let secret = |token: &str| token.trim().rsplit('.').next().unwrap_or_default().to_owned();
     canaries.push(Canary::new("a token", secret(operator.expose_secret())));
@@ -84,63 +86,64 @@ async fn the_debug_bundle_holds_no_secret_and_says_what_is_in_it() {
     let bytes = base64::Engine::decode(&base64::engine::general_purpose::STANDARD, root_key.trim()).unwrap();
     canaries.push(Canary::new("the bytes of the root key", bytes));
 
-    let folder = tempfile::tempdir().unwrap();
-    let archive = folder.path().join("bundle.tar.gz");
+    let directory = tempfile::tempdir().unwrap();
+    let archive = directory.path().join("bundle.tar.gz");
     let file = archive.to_str().unwrap();
-    let token_file = folder.path().join("operator");
+    let token_file = directory.path().join("operator");
     std::fs::write(&token_file, operator.expose_secret()).unwrap();
     std::fs::set_permissions(&token_file, std::os::unix::fs::PermissionsExt::from_mode(0o600)).unwrap();
     let denied = stage.cluster.cli_as(&token_file, ["debug", "bundle", "--out", file]);
     assert_eq!(denied.status.code(), Some(4), "{}", String::from_utf8_lossy(&denied.stderr));
-    assert!(!archive.exists(), "nothing is left of what was refused");
+    assert!(!archive.exists(), "a refused request leaves no archive");
     std::fs::remove_file(&token_file).unwrap();
 
-    let made = stage.cluster.cli(["debug", "bundle", "--out", file, "--reason", "the canaries"]);
-    assert!(made.status.success(), "{}", String::from_utf8_lossy(&made.stderr));
+    let created = stage.cluster.cli(["debug", "bundle", "--out", file, "--reason", "the canaries"]);
+    assert!(created.status.success(), "{}", String::from_utf8_lossy(&created.stderr));
     let packed = std::fs::read(&archive).unwrap();
-    let unpacked = run("tar", &["-xzf", file, "-C", folder.path().to_str().unwrap()], folder.path());
+    let unpacked =
+        run_tool("tar", &["-xzf", file, "-C", directory.path().to_str().unwrap()], directory.path());
     assert!(unpacked.contains("ended well"), "{unpacked}");
-    let inside = folder.path().join("revolve-debug");
-    holds_what_it_says(&inside);
-    let mut found = canary::search(&canaries, folder.path()).unwrap();
+    let bundle_dir = directory.path().join("revolve-debug");
+    assert_matches_manifest(&bundle_dir);
+    let mut found = canary::search(&canaries, directory.path()).unwrap();
     found.extend(canaries.iter().flat_map(|canary| canary.find("the archive", &packed)));
     assert!(found.is_empty(), "{found:#?}");
-    let summary = std::fs::read_to_string(inside.join("node-1/summary.json")).unwrap();
+    let summary = std::fs::read_to_string(bundle_dir.join("node-1/summary.json")).unwrap();
     assert!(summary.contains("\"grantsByStage\"") && !summary.contains(&grant), "{summary}");
     let collected = stage.audit("").await.into_iter().filter(|record| record.action == "debug.collect");
     let reasons: Vec<_> = collected.filter(|record| record.refused.is_empty()).map(|it| it.detail).collect();
     assert_eq!(reasons, ["the canaries"; 3], "once for each node");
 }
 
-/// Secrets wherever the stage takes one, and one inside of URLs where people write them.
-async fn planted(stage: &Stage, in_url: &str) -> Vec<Canary> {
+/// Plants a secret in every field of the fixture that takes one, and one in URLs in fields where users might write them.
+async fn plant_canaries(stage: &Stage, in_url: &str) -> Vec<Canary> {
     let url = format!("https://bob:{in_url}@wiki.example/runbook");
     let identity = v1::Identity { purpose: format!("see {url}"), ..harness::stage::identity() };
     let mut credential = harness::stage::credential(&alternating_users());
-    let sql = format!("ALTER ROLE app_a PASSWORD '{ADOPTED}'");
+    let sql = format!("ALTER ROLE app_a PASSWORD '{ADOPTED_PASSWORD}'");
     stage.postgres.admin().await.batch_execute(&sql).await.unwrap();
-    credential.adopt_password = ADOPTED.into();
+    credential.adopt_password = ADOPTED_PASSWORD.into();
     let schedule = harness::stage::schedule(harness::stage::no_overlap());
     let target = stage.target(ROTATOR_PASSWORD);
     stage.apply(vec![identity.into(), target.into(), credential.into(), schedule.into()]).await;
-    let mut elsewhere = stage.target(ROTATOR_PASSWORD);
-    elsewhere.params.insert("host".into(), format!("postgres://bob:{in_url}@db"));
-    let request = v1::ApplyRequest { resources: vec![elsewhere.into()], ..Default::default() };
-    // Whether it is taken or not, it must not be shown.
+    let mut url_target = stage.target(ROTATOR_PASSWORD);
+    url_target.params.insert("host".into(), format!("postgres://bob:{in_url}@db"));
+    let request = v1::ApplyRequest { resources: vec![url_target.into()], ..Default::default() };
+    // The password must not leak, whether or not the request is accepted.
     drop(stage.client.apply(request).await);
     stage.apply(vec![stage.target(ROTATOR_PASSWORD).into()]).await;
     stage.rotate().await;
     vec![
         Canary::new("the admin password of the target", ROTATOR_PASSWORD),
-        Canary::new("the adopted password", ADOPTED),
+        Canary::new("the adopted password", ADOPTED_PASSWORD),
         Canary::new("a password in a URL", in_url),
         Canary::new("the generated password", stage.secret().await.password),
     ]
 }
 
-/// Every node has its files, they are the ones that the manifest lists, and none of them is empty.
-fn holds_what_it_says(inside: &std::path::Path) {
-    let manifest = std::fs::read(inside.join("manifest.json")).unwrap();
+/// Asserts that the bundle has every node's files, that they match the manifest, and that none is empty.
+fn assert_matches_manifest(bundle_dir: &std::path::Path) {
+    let manifest = std::fs::read(bundle_dir.join("manifest.json")).unwrap();
     let manifest: serde_json::Value = serde_json::from_slice(&manifest).unwrap();
     let mut sums = String::new();
     let mut names = Vec::new();
@@ -155,28 +158,28 @@ fn holds_what_it_says(inside: &std::path::Path) {
             assert!(names.contains(&format!("node-{id}/{name}")), "{names:?}");
         }
     }
-    let list = inside.join("sums");
+    let list = bundle_dir.join("sums");
     std::fs::write(&list, sums).unwrap();
-    let checked = run("sha256sum", &["--check", "--quiet", "sums"], inside);
+    let checked = run_tool("sha256sum", &["--check", "--quiet", "sums"], bundle_dir);
     assert!(checked.contains("ended well"), "{checked}");
-    let log = std::fs::read_to_string(inside.join("node-1/log.txt")).unwrap();
+    let log = std::fs::read_to_string(bundle_dir.join("node-1/log.txt")).unwrap();
     assert!(log.lines().count() > 10, "{log}");
 }
 
-/// Runs a program that is not ours; what it says, and that it ended well if it did.
-fn run(program: &str, arguments: &[&str], folder: &std::path::Path) -> String {
-    let output = std::process::Command::new(program).args(arguments).current_dir(folder).output().unwrap();
-    let said = [output.stdout, output.stderr].concat();
+/// Runs an external tool. Returns its output, followed by `ended well` or `failed`.
+fn run_tool(program: &str, arguments: &[&str], directory: &std::path::Path) -> String {
+    let output = std::process::Command::new(program).args(arguments).current_dir(directory).output().unwrap();
+    let text = [output.stdout, output.stderr].concat();
     let end = if output.status.success() { "ended well" } else { "failed" };
-    format!("{}{end}", String::from_utf8_lossy(&said))
+    format!("{}{end}", String::from_utf8_lossy(&text))
 }
 
-/// Declares the credential with the value in use today, and sets that value at the server.
+/// Declares the credential with an existing password, and sets that password on the server.
 async fn adopt(stage: &Stage) {
-    let sql = format!("ALTER ROLE app_a PASSWORD '{ADOPTED}'");
+    let sql = format!("ALTER ROLE app_a PASSWORD '{ADOPTED_PASSWORD}'");
     stage.postgres.admin().await.batch_execute(&sql).await.unwrap();
     let mut credential = harness::stage::credential(&alternating_users());
-    credential.adopt_password = ADOPTED.into();
+    credential.adopt_password = ADOPTED_PASSWORD.into();
     credential.stores = vec![v1::Placement {
         store: "aws".into(),
         path: harness::stage::AWS_PATH.into(),
@@ -190,11 +193,11 @@ async fn adopt(stage: &Stage) {
         harness::stage::schedule(harness::stage::no_overlap()).into(),
     ];
     stage.apply(resources).await;
-    assert_eq!(stage.secret().await.password, ADOPTED);
+    assert_eq!(stage.secret().await.password, ADOPTED_PASSWORD);
 }
 
-/// A grant in force, whose secret the command line has shown to the requester; answers its id.
-async fn break_glass(stage: &Stage, canaries: &mut Vec<Canary>) -> String {
+/// Creates an active grant, reveals its secret to the requester through the CLI, and returns its id.
+async fn reveal_grant(stage: &Stage, canaries: &mut Vec<Canary>) -> String {
     let token = stage.cluster.token("alice", "alice", "operator").await;
     let alice = stage.cluster.client(token.clone());
     let request = v1::RequestGrantRequest {
@@ -215,12 +218,12 @@ async fn break_glass(stage: &Stage, canaries: &mut Vec<Canary>) -> String {
     let token_file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(token_file.path(), token.expose_secret()).unwrap();
     let output = stage.cluster.cli_as(token_file.path(), ["breakglass", "reveal", &id, "-o", "json"]);
-    let answer: serde_json::Value = serde_json::from_slice(&output.stdout)
+    let revealed: serde_json::Value = serde_json::from_slice(&output.stdout)
         .unwrap_or_else(|error| panic!("{error}: {}", String::from_utf8_lossy(&output.stderr)));
-    let password = answer["password"].as_str().expect("the reveal shows the password").to_owned();
+    let password = revealed["password"].as_str().expect("the reveal shows the password").to_owned();
     let login = harness::stage::Login {
         version: 0,
-        username: answer["username"].as_str().unwrap_or_default().to_owned(),
+        username: revealed["username"].as_str().unwrap_or_default().to_owned(),
         password: password.clone(),
     };
     assert!(login.works(&stage.postgres).await);
@@ -228,20 +231,20 @@ async fn break_glass(stage: &Stage, canaries: &mut Vec<Canary>) -> String {
     id
 }
 
-/// Calls that fail in ways that could tempt someone to print what was given.
-async fn refusals(stage: &Stage) {
+/// Sends invalid requests whose error messages could plausibly echo their input.
+async fn send_invalid_requests(stage: &Stage) {
     let mut other = harness::stage::credential(&harness::stage::single_user());
-    other.adopt_password = ADOPTED.into();
+    other.adopt_password = ADOPTED_PASSWORD.into();
     let request = v1::ApplyRequest { resources: vec![other.into()], ..Default::default() };
     stage.client.apply(request).await.expect_err("the strategy of a credential cannot be changed");
-    let mut nowhere = stage.target(ROTATOR_PASSWORD);
-    nowhere.params.insert("no_such_parameter".into(), "x".into());
-    let request = v1::ApplyRequest { resources: vec![nowhere.into()], ..Default::default() };
-    stage.client.apply(request).await.expect_err("an unknown parameter");
+    let mut invalid_target = stage.target(ROTATOR_PASSWORD);
+    invalid_target.params.insert("no_such_parameter".into(), "x".into());
+    let request = v1::ApplyRequest { resources: vec![invalid_target.into()], ..Default::default() };
+    stage.client.apply(request).await.expect_err("an unknown parameter is rejected");
 }
 
-/// Everything that the command line can print of the state, searched.
-fn outputs(stage: &Stage, canaries: &[Canary], grant: &str) -> Vec<Sighting> {
+/// Searches the output of every CLI command that prints state.
+fn search_cli_output(stage: &Stage, canaries: &[Canary], grant: &str) -> Vec<Sighting> {
     let commands: Vec<Vec<&str>> = vec![
         vec!["status"],
         vec!["cluster", "status"],
@@ -276,9 +279,9 @@ fn outputs(stage: &Stage, canaries: &[Canary], grant: &str) -> Vec<Sighting> {
     found
 }
 
-async fn audit(stage: &Stage, canaries: &[Canary]) -> Vec<Sighting> {
+async fn search_audit_log(stage: &Stage, canaries: &[Canary]) -> Vec<Sighting> {
     let records = stage.audit("").await;
-    assert!(records.len() > 20, "there is something to search");
+    assert!(records.len() > 20, "too few audit records to search");
     let texts: Vec<String> = records.iter().map(|record| format!("{record:?}")).collect();
     texts
         .iter()

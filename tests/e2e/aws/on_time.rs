@@ -1,5 +1,5 @@
-//! A schedule written in YAML rotates a real role on time, again and again: the new password logs in, the old one is
-//! refused, its sessions are cut, and the AWS store holds the right stages, as an independent client reads them.
+//! A schedule written in YAML repeatedly rotates a real role on time: the new password logs in, the old one is refused and its
+//! sessions are terminated, and an independent client sees the right staging labels in the AWS store.
 
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
@@ -15,26 +15,26 @@ use harness::stage::{
     alternating_users, single_user, told,
 };
 
-/// Long enough for a rotation, so that instants are not left out; short enough to see several.
+/// Long enough for a rotation to finish, so that no run is skipped, and short enough to observe several.
 const PERIOD_MS: u64 = 4_000;
-/// What the role's password was before Revolve came.
-const ADOPTED: &str = "set-by-hand-long-ago";
+/// The role's password before Revolve manages it.
+const ADOPTED_PASSWORD: &str = "set-by-hand-long-ago";
 
 #[tokio::test]
 async fn a_schedule_in_yaml_rotates_one_role_on_time() {
-    rotates_on_time(&single_user()).await;
+    assert_schedule_rotates(&single_user()).await;
 }
 
 #[tokio::test]
 async fn a_schedule_in_yaml_rotates_two_roles_in_turn_on_time() {
-    rotates_on_time(&alternating_users()).await;
+    assert_schedule_rotates(&alternating_users()).await;
 }
 
-async fn rotates_on_time(strategy: &Strategy) {
+async fn assert_schedule_rotates(strategy: &Strategy) {
     let stage = Stage::bare(Setup { moto: true, ..Setup::default() }).await;
-    let adopted = adopted(&stage, strategy.usernames()[0]).await;
+    let adopted = create_existing_login(&stage, strategy.usernames()[0]).await;
     let session = adopted.session(&stage.postgres).await;
-    let files = Files::write(&stage, strategy);
+    let files = ResourceFiles::write(&stage, strategy);
     let applied = stage.cluster.cli(["apply", "-f", files.yaml.to_str().unwrap()]);
     assert!(applied.status.success(), "{}", String::from_utf8_lossy(&applied.stderr));
 
@@ -42,46 +42,50 @@ async fn rotates_on_time(strategy: &Strategy) {
         let all = stage.rotations().await;
         let stuck = all.iter().find(|rotation| rotation.stage == "quarantined");
         if let Some(stuck) = stuck {
-            panic!("{} does not go through: {}", stuck.id, told(stuck));
+            panic!("{} is quarantined: {}", stuck.id, told(stuck));
         }
         let count = all.iter().filter(|rotation| rotation.stage == "settled").count();
         if count >= 2 { Ok(all) } else { Err(all.iter().map(told).collect::<Vec<_>>()) }
     })
     .await;
-    on_time(&stage, &settled).await;
+    assert_on_time(&stage, &settled).await;
 
-    let rotated = pause(&stage).await;
+    let rotated = pause_schedule(&stage).await;
     let current = stage.secret().await;
-    assert_eq!(current.version, adopted.version + rotated, "each rotation made one version");
+    assert_eq!(current.version, adopted.version + rotated, "each rotation created one version");
     assert!(current.works(&stage.postgres).await);
     assert!(!adopted.works(&stage.postgres).await);
-    assert!(!alive(&session).await, "the session opened with the old password is cut");
+    assert!(!alive(&session).await, "the session opened with the old password is terminated");
     stage.assert_only_expected_roles_and_one_live_password().await;
-    aws_holds(&stage, &current).await;
+    assert_aws_labels(&stage, &current).await;
 }
 
-/// The first instant was the first after the declaration, and every rotation began at or after its own.
-async fn on_time(stage: &Stage, newest_first: &[v1::Rotation]) {
+/// Asserts that the first run was due at the first scheduled time after the declaration, and that no run started early.
+async fn assert_on_time(stage: &Stage, newest_first: &[v1::Rotation]) {
     let declared = stage.audit(&format!("schedule/{CREDENTIAL}")).await;
     let declared = declared.first().expect("the declaration is audited").at_ms;
     let first = newest_first.last().unwrap();
-    assert_eq!(first.due_ms, (declared / PERIOD_MS + 1) * PERIOD_MS, "the first instant after {declared}");
+    assert_eq!(
+        first.due_ms,
+        (declared / PERIOD_MS + 1) * PERIOD_MS,
+        "the first scheduled time after {declared}"
+    );
     for rotation in newest_first {
         assert_eq!((rotation.cause.as_str(), rotation.schedule.as_str()), ("due", CREDENTIAL));
-        assert_eq!(rotation.due_ms % PERIOD_MS, 0, "an instant of the schedule");
+        assert_eq!(rotation.due_ms % PERIOD_MS, 0, "the due time is on the schedule");
         assert!(rotation.started_ms >= rotation.due_ms, "{} was early", rotation.id);
     }
     assert!(
         newest_first.windows(2).all(|pair| pair[0].due_ms > pair[1].due_ms),
-        "one rotation for an instant"
+        "one rotation per scheduled time"
     );
 }
 
-/// Lets nothing more begin, waits until nothing is under way, and says how many rotations there were.
-async fn pause(stage: &Stage) -> u32 {
+/// Pauses the schedule, waits until no rotation is in progress, and returns the number of rotations.
+async fn pause_schedule(stage: &Stage) -> u32 {
     let request = v1::PauseScheduleRequest { name: CREDENTIAL.into(), reason: "seen enough".into() };
     stage.client.pause_schedule(request).await.unwrap();
-    let all = eventually("no rotation under way", WITHIN, async || {
+    let all = eventually("all rotations to settle", WITHIN, async || {
         let all = stage.rotations().await;
         let open = all.iter().find(|rotation| rotation.stage != "settled").map(told);
         open.map_or(Ok(all), Err)
@@ -90,8 +94,8 @@ async fn pause(stage: &Stage) -> u32 {
     u32::try_from(all.len()).unwrap()
 }
 
-/// `AWSCURRENT` is the current version, `AWSPREVIOUS` the one before it, and nothing is pending.
-async fn aws_holds(stage: &Stage, current: &Login) {
+/// Asserts that `AWSCURRENT` is the current version, `AWSPREVIOUS` is the one before it, and nothing is pending.
+async fn assert_aws_labels(stage: &Stage, current: &Login) {
     let secret = stage.moto().secret(AWS_PATH).await;
     let stages = secret["stages"].as_object().unwrap();
     assert_eq!(stages.keys().collect::<Vec<_>>(), ["AWSCURRENT", "AWSPREVIOUS"]);
@@ -111,31 +115,31 @@ async fn aws_holds(stage: &Stage, current: &Login) {
         password: before["password"].as_str().unwrap().into(),
     };
     assert_eq!(before.version, current.version - 1);
-    assert!(!before.works(&stage.postgres).await, "what AWS calls previous is dead at the server");
+    assert!(!before.works(&stage.postgres).await, "the server refuses the `AWSPREVIOUS` version");
 }
 
-/// A role in use before Revolve came, with a password that somebody set.
-async fn adopted(stage: &Stage, role: &str) -> Login {
-    let set = format!("ALTER ROLE {role} PASSWORD '{ADOPTED}'");
+/// Sets a role's password manually, as if the role was in use before Revolve, and returns its login.
+async fn create_existing_login(stage: &Stage, role: &str) -> Login {
+    let set = format!("ALTER ROLE {role} PASSWORD '{ADOPTED_PASSWORD}'");
     stage.postgres.admin().await.batch_execute(&set).await.unwrap();
-    Login { version: 1, username: role.into(), password: ADOPTED.into() }
+    Login { version: 1, username: role.into(), password: ADOPTED_PASSWORD.into() }
 }
 
-/// What an operator writes, with the secrets in files of their own.
-struct Files {
+/// The YAML that an operator writes, with the secrets in separate files.
+struct ResourceFiles {
     yaml: PathBuf,
-    _folder: TempDir,
+    _directory: TempDir,
 }
 
-impl Files {
+impl ResourceFiles {
     fn write(stage: &Stage, strategy: &Strategy) -> Self {
-        let folder = tempfile::tempdir().unwrap();
-        for (name, secret) in [("admin", ROTATOR_PASSWORD), ("adopt", ADOPTED), ("aws", "testing")] {
-            write_secret(&folder.path().join(name), secret);
+        let directory = tempfile::tempdir().unwrap();
+        for (name, secret) in [("admin", ROTATOR_PASSWORD), ("adopt", ADOPTED_PASSWORD), ("aws", "testing")] {
+            write_secret(&directory.path().join(name), secret);
         }
-        let yaml = folder.path().join("orders.yaml");
-        std::fs::write(&yaml, documents(stage, strategy)).unwrap();
-        Self { yaml, _folder: folder }
+        let yaml = directory.path().join("orders.yaml");
+        std::fs::write(&yaml, resources_yaml(stage, strategy)).unwrap();
+        Self { yaml, _directory: directory }
     }
 }
 
@@ -145,7 +149,7 @@ fn write_secret(path: &Path, secret: &str) {
     file.unwrap().write_all(secret.as_bytes()).unwrap();
 }
 
-fn documents(stage: &Stage, strategy: &Strategy) -> String {
+fn resources_yaml(stage: &Stage, strategy: &Strategy) -> String {
     let (host, port) = (stage.postgres.host(), stage.postgres.port());
     let (endpoint, strategy, users) =
         (stage.moto().endpoint(), strategy.as_str(), strategy.usernames().join(", "));

@@ -1,4 +1,4 @@
-//! A PostgreSQL primary and its standby, which can change places.
+//! A PostgreSQL primary and its standby, which can swap roles.
 
 use harness::stage::WITHIN;
 use harness::{Postgres, Proxy, eventually};
@@ -29,7 +29,8 @@ impl Database {
     /// A planned switchover: the primary shuts down cleanly, and returns as the standby of the other server.
     pub async fn switch_over(&mut self) {
         let Self { primary, standby, .. } = self;
-        eventually("the standby to be streaming", WITHIN, async || is_followed(primary).await).await;
+        eventually("the standby to be streaming", WITHIN, async || has_streaming_standby(primary).await)
+            .await;
         let (host, port, user, password) =
             (standby.host(), standby.port(), standby.superuser(), standby.password());
         let source = format!("host={host} port={port} user={user} password={password}");
@@ -39,11 +40,13 @@ impl Database {
         std::fs::write(primary.folder().join("data/standby.signal"), "").unwrap();
         primary.start_again().await;
         std::mem::swap(primary, standby);
-        eventually("the old primary to follow the new one", WITHIN, async || is_followed(primary).await)
-            .await;
+        eventually("the old primary to follow the new one", WITHIN, async || {
+            has_streaming_standby(primary).await
+        })
+        .await;
     }
 
-    /// How many orders a service has written.
+    /// Returns the number of orders that a service has written.
     pub async fn orders_of(&self, service: &str) -> u64 {
         let query = "SELECT count(*) FROM orders WHERE service = $1";
         let row = self.primary.admin().await.query_one(query, &[&service]).await.unwrap();
@@ -62,7 +65,7 @@ pub async fn execute(server: &Postgres, sql: &str) {
     server.admin().await.batch_execute(sql).await.unwrap();
 }
 
-async fn is_followed(primary: &Postgres) -> bool {
+async fn has_streaming_standby(primary: &Postgres) -> bool {
     let query = "SELECT FROM pg_stat_replication WHERE state = 'streaming'";
     !primary.admin().await.query(query, &[]).await.unwrap().is_empty()
 }

@@ -45,7 +45,7 @@ pub struct Launcher {
     database_hosts: String,
 }
 
-/// The path of a file of the services.
+/// Returns the path of a file in the `services` directory.
 pub fn source(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("e2e/no_outage/services").join(name)
 }
@@ -55,7 +55,7 @@ pub fn compile_java() -> TempDir {
     let classes = tempfile::tempdir().unwrap();
     let mut javac = Command::new(surroundings::server("javac"));
     javac.args(["-J-XX:TieredStopAtLevel=1", "-Xlint:all", "-Werror", "-cp"]);
-    javac.arg(tool(JDBC_JARS).join("*")).arg("-d").arg(classes.path()).arg(source("Orders.java"));
+    javac.arg(tool_path(JDBC_JARS).join("*")).arg("-d").arg(classes.path()).arg(source("Orders.java"));
     let output = javac.output().unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     classes
@@ -84,7 +84,7 @@ impl Fleet {
         &mut self.pools.get_mut(&service).unwrap().agent
     }
 
-    /// The invariant: nothing has failed so far, and no process has exited by itself.
+    /// Asserts the invariant: nothing has failed so far, and no process has exited on its own.
     pub fn assert_no_outage(&mut self) {
         let failures = fs::read_to_string(self.launcher.failures()).unwrap();
         assert!(failures.is_empty(), "the application had an outage:\n{failures}");
@@ -117,14 +117,14 @@ impl Launcher {
         self.directory.path().join(format!("{}.token", service.name()))
     }
 
-    /// Returns once it is serving. Like a new pod, it has a new address even if it has an old name.
+    /// Returns once the replica is serving. Like a new pod, it has a new address even if it reuses a name.
     pub async fn start_replica(&self, name: String) -> Replica {
         let (service, port) = (Service::Replicas, port::free());
         let mut command = self.revolve(service, "exec");
         command.args(["--credential", CREDENTIAL, "--consumer", service.name(), "--instance", &name]);
         command.args(["--env", "PGUSER=username", "--env", "PGPASSWORD=password"]);
         command.arg("--check").arg(source("is-ready.sh")).arg("--").arg(source("start.sh"));
-        command.env("PYTHON", tool(PSYCOPG_PYTHON)).env("DATABASE_URL", self.libpq_url());
+        command.env("PYTHON", tool_path(PSYCOPG_PYTHON)).env("DATABASE_URL", self.libpq_url());
         let mut exec = self.spawn(&name, service, port, command);
         wait_until_serving(&mut exec, port).await;
         Replica { name, exec, port }
@@ -172,21 +172,21 @@ impl Launcher {
         command.arg(login_file);
         let mut process = self.spawn(service.name(), service, port, command);
         wait_until_serving(&mut process, port).await;
-        // Only now, because SIGHUP would kill a service that is still starting.
+        // The pid file is written last, because SIGHUP would kill a service that is still starting.
         fs::write(self.pid_file(service), process.pid().to_string()).unwrap();
         Pool { agent, process, port }
     }
 
     fn psycopg_pool(&self) -> Command {
-        let mut command = Command::new(tool(PSYCOPG_PYTHON));
+        let mut command = Command::new(tool_path(PSYCOPG_PYTHON));
         command.arg(source("orders.py")).arg("pool").env("DATABASE_URL", self.libpq_url());
         command
     }
 
     fn jdbc_pool(&self, classes: &Path) -> Command {
-        let class_path = std::env::join_paths([classes, &tool(JDBC_JARS).join("*")]).unwrap();
+        let class_path = std::env::join_paths([classes, &tool_path(JDBC_JARS).join("*")]).unwrap();
         let mut command = Command::new(surroundings::server("java"));
-        // These keep a short-lived JVM from taking the cores and the memory.
+        // These options limit the CPU and memory use of a short-lived JVM.
         command.args(["-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-XX:-UsePerfData", "-Xmx64m"]);
         command.arg("-cp").arg(class_path).arg("Orders");
         let options = "targetServerType=primary&hostRecheckSeconds=0&loginTimeout=0";
@@ -226,7 +226,7 @@ pub fn write_private(path: &Path, text: &str) {
     fs::write(path, text).unwrap();
 }
 
-fn tool(variable: &str) -> PathBuf {
+fn tool_path(variable: &str) -> PathBuf {
     let path = std::env::var_os(variable);
     path.unwrap_or_else(|| panic!("`{variable}` is not set; run `cargo xtask test no-outage`")).into()
 }

@@ -1,4 +1,4 @@
-//! The steps of one run, drawn from a seed.
+//! The steps of one run, generated from a seed.
 
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom as _, SliceRandom as _};
@@ -7,7 +7,7 @@ use rand::{RngExt as _, SeedableRng as _};
 use super::traffic::Service;
 
 const ROTATIONS: usize = 3;
-/// Besides the abort in `drain`, which every run has.
+/// The number of aborts in addition to the one in `drain`, which every run has.
 const EARLY_ABORTS: usize = 3;
 const EARLY_STAGES: [AbortStage; 6] = [
     AbortStage::Prepare,
@@ -31,7 +31,7 @@ pub enum Step {
     AwaitSettled,
     /// Starts a rotation, keeps it in a stage, and aborts it there. A node may crash at a point of the rollback.
     Abort(AbortStage, Option<String>),
-    /// The next node that comes to this crash point dies there.
+    /// The next node that reaches this crash point exits there.
     ArmCrashPoint(String),
     KillLeader,
     KillAgent(Service),
@@ -42,7 +42,7 @@ pub enum Step {
     ScaleUp,
     ScaleDown(usize),
     Switchover,
-    /// Moves the next step to another moment of the rollout.
+    /// Delays the next step to a later point in the rollout.
     DelayMs(u64),
 }
 
@@ -58,7 +58,7 @@ pub enum AbortStage {
     Quarantined,
 }
 
-/// The steps of a seed, without those of the `skipped` kinds. Leaving a kind out does not change the other steps.
+/// Generates the steps of a seed, without those of the `skipped` kinds. Skipping a kind does not change the other steps.
 pub fn draw(seed: u64, skipped: &[&str]) -> Vec<Step> {
     let mut random = StdRng::seed_from_u64(seed);
     let mut episodes: Vec<Vec<Step>> = (0..ROTATIONS).map(|_| rotation(&mut random)).collect();

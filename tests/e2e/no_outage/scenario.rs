@@ -1,4 +1,4 @@
-//! Performs the steps of a plan on a whole deployment, and checks the invariant all the while.
+//! Performs the steps of a plan on a whole deployment, and checks the invariant throughout.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
@@ -17,7 +17,7 @@ use super::traffic::{Service, Traffic, get};
 
 /// The password of `app_a` in schema.sql.
 const ADOPTED_PASSWORD: &str = "from-before-revolve";
-/// A run with fewer orders for a service has not tested much. A usual one has several hundred.
+/// A run with fewer orders for a service has not tested much. A typical run has several hundred.
 const MIN_ORDERS: u64 = 30;
 
 /// The fields are dropped in this order, so that nothing fails because of the teardown.
@@ -163,7 +163,7 @@ impl Scenario {
             AbortStage::Drain if is_held => self.fleet.agent(Service::Psycopg).pause(),
             AbortStage::Drain => self.fleet.agent(Service::Psycopg).resume(),
             AbortStage::Quarantined => {
-                // The next user must be as good as the current one.
+                // The rotation stops if the next user's attributes differ from the current user's.
                 let next = if self.revolve.secret().await.username == "app_a" { "app_b" } else { "app_a" };
                 let limit = if is_held { 50 } else { -1 };
                 execute(&self.database.primary, &format!("ALTER ROLE {next} CONNECTION LIMIT {limit}")).await;
@@ -171,7 +171,7 @@ impl Scenario {
         }
     }
 
-    /// As in a planned switchover, requests wait and the pools reconnect afterwards. So no failure needs an excuse.
+    /// As in a planned switchover, requests wait and the pools reconnect afterwards, so no failure has to be tolerated.
     async fn switch_over(&mut self) {
         let _paused = self.traffic.pause().await;
         for pool in self.fleet.pools.values() {
@@ -185,7 +185,7 @@ impl Scenario {
 
     async fn kill_server(&mut self, choice: usize) {
         let mut replica = self.take_replica(choice).await;
-        // Repeated, because the server may be restarting with a new login just now.
+        // The request is repeated, because the server may be restarting with a new login.
         eventually("`revolve exec` to exit with its server", WITHIN, async || {
             let response = get(replica.port, "/crash").await;
             replica.exec.ended().ok_or(response)
@@ -194,7 +194,7 @@ impl Scenario {
         self.add_replica(replica.name).await;
     }
 
-    /// Takes a replica out of the traffic: a request that the test itself cuts would say nothing about Revolve.
+    /// Removes a replica from the traffic, because a request that the test itself interrupts says nothing about Revolve.
     async fn take_replica(&mut self, choice: usize) -> Replica {
         let replica = self.fleet.replicas.remove(choice % self.fleet.replicas.len());
         self.traffic.pause().await.remove(&replica.port);
@@ -225,7 +225,7 @@ impl Scenario {
 
     async fn await_end(&mut self, stage: &str) {
         self.await_rotation(stage, |rotation| rotation.stage == stage).await;
-        assert!(!self.crash_file.exists(), "no node came to the crash point");
+        assert!(!self.crash_file.exists(), "no node reached the crash point");
         self.await_current_login_everywhere().await;
     }
 
@@ -256,7 +256,7 @@ impl Scenario {
                 return Ok(());
             }
             let has_stopped = ["settled", "aborted", "quarantined"].contains(&rotation.stage.as_str());
-            assert!(!has_stopped, "{} was to be {what}, but {}", rotation.id, told(&rotation));
+            assert!(!has_stopped, "{} should be {what}, but: {}", rotation.id, told(&rotation));
             // Each request costs the nodes processor time, which the other seeds need.
             tokio::time::sleep(Duration::from_millis(100)).await;
             Err(told(&rotation))

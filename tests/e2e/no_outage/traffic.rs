@@ -84,7 +84,7 @@ impl Traffic {
         Arc::clone(&self.shared.backends).write_owned().await
     }
 
-    /// How many orders a service has confirmed.
+    /// Returns the number of orders that a service has confirmed.
     pub fn orders_of(&self, service: Service) -> u64 {
         self.shared.served.lock().unwrap().orders.get(&service).copied().unwrap_or(0)
     }

@@ -9,10 +9,10 @@ use harness::stage::{
 use model::resource::credential::Strategy;
 
 #[tokio::test]
-async fn an_abort_before_any_change_spares_a_login_that_was_never_adopted_and_a_revocation_still_closes_it() {
+async fn early_abort_spares_an_unadopted_login_but_revocation_disables_it() {
     let stage = Stage::bare(Setup::default()).await;
     stage.declare(&alternating_users(), no_overlap()).await;
-    // The second user lacks this role, so the rotation stops at its checks.
+    // The second user lacks this role, so the rotation fails its preflight checks.
     let sql = "ALTER ROLE app_a PASSWORD 'in-use'; CREATE ROLE reports; GRANT reports TO app_a";
     stage.postgres.admin().await.batch_execute(sql).await.unwrap();
     let login = Login { version: 0, username: "app_a".into(), password: "in-use".into() };
@@ -36,11 +36,15 @@ async fn an_abort_does_not_disable_the_administrative_user() {
     stage.reached(&id, "quarantined").await;
     revoke(&stage, "cessation-of-operation", 60_000).await;
     stage.settled(&id).await;
-    stage.postgres.try_login(ROTATOR, ROTATOR_PASSWORD).await.expect("nor does a revocation");
+    stage
+        .postgres
+        .try_login(ROTATOR, ROTATOR_PASSWORD)
+        .await
+        .expect("a revocation does not disable the administrative user");
 }
 
 #[tokio::test]
-async fn a_rotation_that_never_reached_its_server_is_aborted_and_released_without_it() {
+async fn rotation_can_be_aborted_and_released_while_its_server_is_down() {
     let mut stage = Stage::bare(Setup::default()).await;
     stage.declare(&alternating_users(), v1::RotationPolicy { step_timeout_ms: 2_000, ..no_overlap() }).await;
     stage.postgres.stop().await;
@@ -54,7 +58,7 @@ async fn a_rotation_that_never_reached_its_server_is_aborted_and_released_withou
 }
 
 #[tokio::test]
-async fn a_rotation_of_a_user_that_revolve_may_not_change_can_be_aborted() {
+async fn rotation_of_a_user_revolve_cannot_alter_can_be_aborted() {
     let stage = Stage::bare(Setup::default()).await;
     stage
         .postgres

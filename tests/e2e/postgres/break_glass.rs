@@ -1,4 +1,4 @@
-//! Break-glass ends by itself: whatever happens to the leader, and even while the whole cluster is down.
+//! A break-glass grant expires on time, whatever happens to the leader and even while the whole cluster is down.
 
 use client::v1;
 use harness::stage::break_glass::{People, SHORT_GRANT_MS, ended, grant};
@@ -6,8 +6,8 @@ use harness::stage::{GROUP, ROLES, Setup, Stage, WITHIN, alive, alternating_user
 use harness::{eventually, refusal_code};
 
 #[tokio::test]
-async fn a_grant_ends_at_its_expiry_although_the_leader_is_killed() {
-    let mut stage = stage().await;
+async fn grant_expires_although_the_leader_is_killed() {
+    let mut stage = start_fixture().await;
     let people = People::of(&stage).await;
     let (id, login) = people.granted(SHORT_GRANT_MS).await;
     assert!(login.works(&stage.postgres).await);
@@ -25,18 +25,18 @@ async fn a_grant_ends_at_its_expiry_although_the_leader_is_killed() {
 
     let leader = stage.cluster.leader().await;
     stage.cluster.kill_node(leader);
-    let over = ended(&stage, &people.bob, &id).await;
-    assert_eq!(over.end_reason, "expired");
-    assert!(over.refused_ms >= over.expires_ms, "the refusal was proven after the end");
-    assert!(!alive(&session).await, "its session was cut");
+    let expired = ended(&stage, &people.bob, &id).await;
+    assert_eq!(expired.end_reason, "expired");
+    assert!(expired.refused_ms >= expired.expires_ms, "the refusal was proven after the expiry");
+    assert!(!alive(&session).await, "the grant's session was terminated");
     assert!(!login.works(&stage.postgres).await);
     assert_eq!(stage.postgres.roles().await, ROLES, "the temporary role is gone");
 
-    let told = stage.events().await;
-    let ends: Vec<_> = told.iter().filter(|event| event.grant == id).collect();
-    assert_eq!(ends.len(), 1, "its end was published once");
+    let events = stage.events().await;
+    let grant_events: Vec<_> = events.iter().filter(|event| event.grant == id).collect();
+    assert_eq!(grant_events.len(), 1, "the expiry was published once");
     assert_eq!(
-        (ends[0].kind(), ends[0].reason_code.as_str()),
+        (grant_events[0].kind(), grant_events[0].reason_code.as_str()),
         (v1::EventKind::GrantEnded, "break-glass-ended")
     );
 
@@ -48,8 +48,8 @@ async fn a_grant_ends_at_its_expiry_although_the_leader_is_killed() {
 }
 
 #[tokio::test]
-async fn a_grant_is_refused_by_the_target_while_the_whole_cluster_is_down_and_removed_when_it_is_back() {
-    let mut stage = stage().await;
+async fn grant_expires_during_a_cluster_outage_and_is_removed_afterwards() {
+    let mut stage = start_fixture().await;
     let people = People::of(&stage).await;
     let (id, login) = people.granted(SHORT_GRANT_MS).await;
     let session = login.session(&stage.postgres).await;
@@ -59,19 +59,19 @@ async fn a_grant_is_refused_by_the_target_while_the_whole_cluster_is_down_and_re
 
     eventually("the target itself to refuse the login", WITHIN, async || !login.works(&stage.postgres).await)
         .await;
-    assert!(stage.postgres.roles().await.contains(&login.username), "nobody was there to remove the role");
-    assert!(alive(&session).await, "VALID UNTIL refuses logins and cuts no session");
+    assert!(stage.postgres.roles().await.contains(&login.username), "no node was running to remove the role");
+    assert!(alive(&session).await, "VALID UNTIL refuses logins but terminates no session");
 
     for node in 1..=3 {
         stage.cluster.start_node(node);
     }
     stage.cluster.leader().await;
-    let over = ended(&stage, &people.bob, &id).await;
-    assert_eq!(over.end_reason, "expired");
+    let expired = ended(&stage, &people.bob, &id).await;
+    assert_eq!(expired.end_reason, "expired");
     assert!(!alive(&session).await);
     assert_eq!(stage.postgres.roles().await, ROLES);
 }
 
-async fn stage() -> Stage {
+async fn start_fixture() -> Stage {
     Stage::start(Setup::default(), &alternating_users(), v1::RotationPolicy::default()).await
 }

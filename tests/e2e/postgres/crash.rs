@@ -1,6 +1,6 @@
-//! Nodes die at the worst moments: before and after the effect of every step, alone and together with the leader.
-//! The rotation still ends exactly once, a recorded version logs in at every moment, and no password or role is left
-//! that nobody knows of.
+//! Nodes crash at the worst moments: before and after the effect of every step, alone or together with the leader. The rotation
+//! must still complete exactly once, a recorded version must log in at every moment, and no untracked password or role may
+//! remain.
 
 use std::path::PathBuf;
 
@@ -18,29 +18,29 @@ use harness::stage::{
 const STEPS: [&str; 7] = ["prepare", "install", "verify", "publish", "retire", "sever", "prove-refused"];
 
 #[tokio::test]
-async fn with_one_role_a_worker_may_die_before_and_after_every_step() {
-    let mut play = Play::start(&single_user(), false).await;
+async fn single_user_rotation_survives_worker_crashes_around_every_step() {
+    let mut test = CrashTest::start(&single_user(), false).await;
     for step in STEPS {
         for moment in ["before", "after"] {
-            play.crash_at(&format!("{step}.{moment}"), Casualties::Worker).await;
+            test.crash_at(&format!("{step}.{moment}"), CrashedNodes::Worker).await;
         }
     }
-    play.end().await;
+    test.finish().await;
 }
 
 #[tokio::test]
-async fn with_two_roles_worker_and_leader_may_die_before_and_after_every_step() {
-    let mut play = Play::start(&alternating_users(), false).await;
+async fn alternating_rotation_survives_worker_and_leader_crashes_around_every_step() {
+    let mut test = CrashTest::start(&alternating_users(), false).await;
     for step in STEPS {
         for moment in ["before", "after"] {
-            play.crash_at(&format!("{step}.{moment}"), Casualties::WorkerAndLeader).await;
+            test.crash_at(&format!("{step}.{moment}"), CrashedNodes::WorkerAndLeader).await;
         }
     }
-    play.end().await;
+    test.finish().await;
 }
 
 #[tokio::test]
-async fn the_leader_may_die_while_a_step_hangs_at_the_target_and_while_consumers_are_waited_for() {
+async fn rotation_survives_leader_crashes_during_a_hung_step_and_drain() {
     let setup = Setup { proxy: true, ..Setup::default() };
     let mut stage = Stage::start(setup, &alternating_users(), no_overlap()).await;
     let mut versions = vec![stage.secret().await];
@@ -71,84 +71,84 @@ async fn the_leader_may_die_while_a_step_hangs_at_the_target_and_while_consumers
     stage.cluster.start_node(second);
 
     witness.confirm(&stage.postgres, &versions).await;
-    assert_eq!(stage.told_by_feed().await, one_after_another(3));
+    assert_eq!(stage.told_by_feed().await, expected_events(3));
     assert_eq!(stage.rotations().await.len(), 3);
     stage.assert_only_expected_roles_and_one_live_password().await;
     stage.assert_nodes_agree().await;
 }
 
-/// Who dies.
+/// The nodes that crash.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Casualties {
+enum CrashedNodes {
     /// The node that performs the step.
     Worker,
-    /// That node and, if it is another one, the leader: nobody is left who could decide.
+    /// That node and the leader, if it is a different node, which leaves the cluster without a quorum.
     WorkerAndLeader,
 }
 
-/// One cluster that is crashed again and again.
-struct Play {
+/// One cluster that is crashed repeatedly.
+struct CrashTest {
     stage: Stage,
     strategy: Strategy,
-    /// All versions there were, in order.
+    /// Every version so far, in order.
     versions: Vec<Login>,
     consumer: Consumer,
-    /// Tells the nodes at which point one of them is to die.
-    orders: PathBuf,
-    _folder: TempDir,
+    /// The file that names the point at which a node should crash.
+    crash_file: PathBuf,
+    _directory: TempDir,
 }
 
-impl Play {
+impl CrashTest {
     async fn start(strategy: &Strategy, moto: bool) -> Self {
-        let folder = tempfile::tempdir().unwrap();
-        let orders = folder.path().join("die-at");
-        let environment = vec![("REVOLVE_CRASH_FILE".to_owned(), orders.display().to_string())];
+        let directory = tempfile::tempdir().unwrap();
+        let crash_file = directory.path().join("die-at");
+        let environment = vec![("REVOLVE_CRASH_FILE".to_owned(), crash_file.display().to_string())];
         let cluster = harness::Setup { environment, ..harness::Setup::default() };
         let setup = Setup { moto, cluster, ..Setup::default() };
         let stage = Stage::start(setup, strategy, v1::RotationPolicy::default()).await;
         let versions = vec![stage.secret().await];
         let consumer = Consumer::follow(&stage.consumer("billing").await);
-        Self { stage, strategy: strategy.clone(), versions, consumer, orders, _folder: folder }
+        Self { stage, strategy: strategy.clone(), versions, consumer, crash_file, _directory: directory }
     }
 
-    /// One rotation, in which a node dies at `point` and comes back.
-    async fn crash_at(&mut self, point: &str, casualties: Casualties) {
+    /// Runs one rotation, during which a node crashes at `point` and is restarted.
+    async fn crash_at(&mut self, point: &str, crashed_nodes: CrashedNodes) {
         let leader = self.stage.cluster.leader().await;
         let witness = Witness::begin(&self.stage.postgres).await;
-        self.order_death_at(point);
+        self.arm_crash_point(point);
         let id = self.stage.trigger().await;
         let cluster = &mut self.stage.cluster;
-        let mut dead = eventually(format!("a node to die at {point}"), WITHIN, async || {
+        let mut dead = eventually(format!("a node to crash at {point}"), WITHIN, async || {
             let ended = cluster.reap();
             if ended.is_empty() { None } else { Some(ended) }
         })
         .await;
-        if casualties == Casualties::WorkerAndLeader && !dead.contains(&leader) {
+        if crashed_nodes == CrashedNodes::WorkerAndLeader && !dead.contains(&leader) {
             cluster.kill_node(leader);
             dead.push(leader);
         }
         for node in dead {
             cluster.start_node(node);
         }
-        self.settled(&id, point).await;
+        self.wait_until_settled(&id, point).await;
 
         let current = self.stage.secret().await;
         let old = self.versions.last().unwrap().clone();
         assert_eq!(current.version, old.version + 1, "{point}: there is one new version");
-        assert!(!old.works(&self.stage.postgres).await, "{point}: the old version is dead");
+        assert!(!old.works(&self.stage.postgres).await, "{point}: the old version is refused");
         self.versions.push(current.clone());
         witness.confirm(&self.stage.postgres, &[old, current]).await;
         self.stage.assert_only_expected_roles_and_one_live_password().await;
     }
 
-    /// Waits for the end. With two roles, what is published logs in all the time.
-    async fn settled(&self, id: &str, point: &str) {
-        eventually(format!("{id} to settle after a death at {point}"), WITHIN, async || {
+    /// Waits for the rotation to settle. With two roles, the published version must log in throughout.
+    async fn wait_until_settled(&self, id: &str, point: &str) {
+        eventually(format!("{id} to settle after a crash at {point}"), WITHIN, async || {
             if matches!(self.strategy, Strategy::AlternatingUsers { .. }) {
                 let published = self.stage.secret().await;
                 if !published.works(&self.stage.postgres).await {
                     let now = self.stage.secret().await;
-                    assert_ne!(published, now, "{point}: what is published does not log in");
+                    assert_ne!(published, now, "{point}: the published version does not log in");
                 }
             }
             let rotation = self.stage.rotation(id).await;
@@ -158,23 +158,23 @@ impl Play {
         .await;
     }
 
-    /// Whole or not at all: a node may read the file at any moment.
-    fn order_death_at(&self, point: &str) {
-        let draft = self.orders.with_extension("draft");
+    /// Writes the file atomically, because a node may read it at any moment.
+    fn arm_crash_point(&self, point: &str) {
+        let draft = self.crash_file.with_extension("draft");
         std::fs::write(&draft, point).unwrap();
-        std::fs::rename(&draft, &self.orders).unwrap();
+        std::fs::rename(&draft, &self.crash_file).unwrap();
     }
 
-    /// The feed tells of each version once, to everyone, and all nodes hold the same.
-    async fn end(self) {
+    /// Asserts that the feed reported each version once to every reader, and that all nodes have the same state.
+    async fn finish(self) {
         let Self { stage, versions, consumer, .. } = self;
         let count = u32::try_from(versions.len()).unwrap();
-        let expected = one_after_another(count);
+        let expected = expected_events(count);
         assert_eq!(stage.told_by_feed().await, expected);
         eventually("the consumer to have seen the last event", WITHIN, async || {
             let seen = consumer.seen();
             let seen: Vec<_> = seen.iter().map(|event| (event.kind(), event.version)).collect();
-            // It was registered after the first version was published.
+            // The consumer was registered after the first version was published.
             if seen == expected[1..] { Ok(()) } else { Err(seen) }
         })
         .await;
@@ -187,8 +187,8 @@ impl Play {
     }
 }
 
-/// What the feed says of versions that replaced each other: a version is published, then the one before it dies.
-fn one_after_another(versions: u32) -> Vec<(v1::EventKind, u32)> {
+/// Returns the events for successive versions: each version is published, and then its predecessor is revoked.
+fn expected_events(versions: u32) -> Vec<(v1::EventKind, u32)> {
     use v1::EventKind::{CredentialRevoked, CredentialRotated};
     let replaced = (2..=versions).flat_map(|to| [(CredentialRotated, to), (CredentialRevoked, to - 1)]);
     std::iter::once((CredentialRotated, 1)).chain(replaced).collect()
@@ -198,21 +198,21 @@ mod suite_aws {
     use super::*;
 
     #[tokio::test]
-    async fn a_worker_may_die_between_a_store_and_the_target() {
-        let mut play = Play::start(&alternating_users(), true).await;
+    async fn rotation_survives_a_worker_crash_between_store_and_target() {
+        let mut test = CrashTest::start(&alternating_users(), true).await;
         for point in ["install.staged", "publish.staged", "publish.after"] {
-            play.crash_at(point, Casualties::Worker).await;
-            let secret = play.stage.moto().secret(harness::stage::AWS_PATH).await;
+            test.crash_at(point, CrashedNodes::Worker).await;
+            let secret = test.stage.moto().secret(harness::stage::AWS_PATH).await;
             let stages = secret["stages"].as_object().unwrap();
             assert_eq!(stages.keys().collect::<Vec<_>>(), ["AWSCURRENT", "AWSPREVIOUS"], "{point}");
             let bundle: serde_json::Value =
                 serde_json::from_str(stages["AWSCURRENT"]["value"].as_str().unwrap()).unwrap();
-            let current = play.versions.last().unwrap();
+            let current = test.versions.last().unwrap();
             assert_eq!(bundle["version"], current.version, "{point}");
             assert_eq!(bundle["password"], current.password, "{point}");
             let versions = secret["versions"].as_object().unwrap().len();
-            assert_eq!(versions, play.versions.len(), "{point}: the store holds one value for each version");
+            assert_eq!(versions, test.versions.len(), "{point}: the store holds one value for each version");
         }
-        play.end().await;
+        test.finish().await;
     }
 }

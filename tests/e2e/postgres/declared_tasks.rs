@@ -1,4 +1,4 @@
-//! A workload that cannot write its own tasks: it enters the steps that a queue declared for its run, and nothing else.
+//! A workload that may not declare its own tasks can enter only the steps that a queue declared for its run.
 
 use std::{path::PathBuf, process::Output};
 
@@ -15,69 +15,75 @@ const QUEUE: &str = "queue";
 const WRITERS: &str = "writers";
 
 #[tokio::test]
-async fn an_agent_that_asks_outside_its_task_is_refused_and_found() {
-    let scene = Scene::start().await;
-    let (agent, queue) = (scene.proof(AGENT, "1", "a"), scene.proof(QUEUE, "2", "b"));
+async fn request_outside_the_task_is_refused_and_raises_a_finding() {
+    let fixture = TaskFixture::start().await;
+    let (agent, queue) = (fixture.proof(AGENT, "1", "a"), fixture.proof(QUEUE, "2", "b"));
     let read = format!("{TARGET}/{GROUP}");
     let write = format!("{TARGET}/{WRITERS}");
     let steps = format!("--identity {AGENT} --step read={read} --step write={read},{write}");
 
-    let own = scene.run(&agent, &format!("task declare mine {steps}"), "").await;
-    refused(&own, "cannot write its own task");
-    passed(&scene.run(&queue, &format!("task declare ticket-1 {steps}"), "").await);
-    refused(&scene.run(&queue, "task step ticket-1 read", "").await, "no task `ticket-1` of yours");
+    let own = fixture.run(&agent, &format!("task declare mine {steps}"), "").await;
+    assert_refused(&own, "cannot write its own task");
+    assert_success(&fixture.run(&queue, &format!("task declare ticket-1 {steps}"), "").await);
+    assert_refused(&fixture.run(&queue, "task step ticket-1 read", "").await, "no task `ticket-1` of yours");
 
-    let first = scene.run(&agent, "--output json task step ticket-1 read", "").await;
-    let first: Value = serde_json::from_str(&passed(&first)).unwrap();
+    let first = fixture.run(&agent, "--output json task step ticket-1 read", "").await;
+    let first: Value = serde_json::from_str(&assert_success(&first)).unwrap();
     let first = login(first[0]["username"].as_str().unwrap(), first[0]["password"].as_str().unwrap());
-    assert!(first.works(&scene.stage.postgres).await);
-    for (asked, why) in [
+    assert!(first.works(&fixture.stage.postgres).await);
+    for (arguments, message) in [
         (format!("--lease {write} --task ticket-1"), "step `read` of task `ticket-1` has no role"),
         (format!("--lease {write} --task another-name"), "nobody has declared `another-name`"),
     ] {
-        refused(&scene.run(&agent, &format!("exec {asked}"), "true").await, why);
+        assert_refused(&fixture.run(&agent, &format!("exec {arguments}"), "true").await, message);
     }
 
     let both = format!("exec --task ticket-1 --step write --env WRITER={write}.username");
     let script = "echo $WRITER $(env | grep -c '^LEASE_.*_PASSWORD=')";
-    let said = passed(&scene.run(&agent, &both, script).await);
-    assert!(said.starts_with("revolve_") && said.trim().ends_with(" 2"), "{said}");
+    let text = assert_success(&fixture.run(&agent, &both, script).await);
+    assert!(text.starts_with("revolve_") && text.trim().ends_with(" 2"), "{text}");
     eventually("the first step's login to be refused", WITHIN, async || {
-        !first.works(&scene.stage.postgres).await
+        !first.works(&fixture.stage.postgres).await
     })
     .await;
-    refused(&scene.run(&agent, "exec --task ticket-1 --step read", "true").await, "is over");
-    passed(&scene.run(&queue, "task complete ticket-1", "").await);
-    scene.assert_found("step `read` of task `ticket-1` is over").await;
+    assert_refused(&fixture.run(&agent, "exec --task ticket-1 --step read", "true").await, "is over");
+    assert_success(&fixture.run(&queue, "task complete ticket-1", "").await);
+    fixture.assert_finding("step `read` of task `ticket-1` is over").await;
 }
 
 #[tokio::test]
 async fn another_run_of_the_same_pipeline_is_refused() {
-    let scene = Scene::start().await;
+    let fixture = TaskFixture::start().await;
     let read = format!("{TARGET}/{GROUP}");
     let bound = "--claim run_id=7 --claim /kubernetes.io/pod/name=report-a";
     let declare = format!("task declare nightly --identity {AGENT} --step read={read} {bound}");
-    passed(&scene.run(&scene.proof(QUEUE, "1", "queue"), &declare, "").await);
+    assert_success(&fixture.run(&fixture.proof(QUEUE, "1", "queue"), &declare, "").await);
 
     let exec = format!("exec --lease {read} --task nightly --step read");
-    let (other_run, other_pod) = (scene.proof(AGENT, "8", "report-a"), scene.proof(AGENT, "7", "report-b"));
-    refused(&scene.run(&other_run, &exec, "true").await, "bound to `run_id` `7`, and the proof has `8`");
-    refused(&scene.run(&other_pod, "task complete nightly", "").await, "the proof has `report-b`");
-    let said = passed(&scene.run(&scene.proof(AGENT, "7", "report-a"), &exec, "echo $LEASE_USERNAME").await);
-    assert!(said.starts_with("revolve_"), "{said}");
+    let (other_run, other_pod) =
+        (fixture.proof(AGENT, "8", "report-a"), fixture.proof(AGENT, "7", "report-b"));
+    assert_refused(
+        &fixture.run(&other_run, &exec, "true").await,
+        "bound to `run_id` `7`, and the proof has `8`",
+    );
+    assert_refused(&fixture.run(&other_pod, "task complete nightly", "").await, "the proof has `report-b`");
+    let text = assert_success(
+        &fixture.run(&fixture.proof(AGENT, "7", "report-a"), &exec, "echo $LEASE_USERNAME").await,
+    );
+    assert!(text.starts_with("revolve_"), "{text}");
 
-    let listed = scene.stage.client.list_tasks(v1::ListTasksRequest::default()).await.unwrap().tasks;
+    let listed = fixture.stage.client.list_tasks(v1::ListTasksRequest::default()).await.unwrap().tasks;
     assert_eq!((listed[0].declared_by.as_str(), listed[0].step.as_str()), (QUEUE, "read"));
-    scene.assert_found("the proof has `report-b`").await;
+    fixture.assert_finding("the proof has `report-b`").await;
 }
 
-struct Scene {
+struct TaskFixture {
     stage: Stage,
     issuer: Issuer,
 }
 
-impl Scene {
-    /// The agent may read and write, in tasks of the queue.
+impl TaskFixture {
+    /// Sets up an agent that may read and write, but only in tasks that the queue declares.
     async fn start() -> Self {
         let issuer = Issuer::start().await;
         let cluster =
@@ -128,10 +134,10 @@ impl Scene {
         path
     }
 
-    /// Runs `revolve` with nothing but the proof, and `script` as the program of `exec`.
-    async fn run(&self, proof: &std::path::Path, words: &str, script: &str) -> Output {
+    /// Runs `revolve` with the proof as its only credential, and with `script` as the command of `exec`.
+    async fn run(&self, proof: &std::path::Path, arguments: &str, script: &str) -> Output {
         let mut command = tokio::process::Command::new(surroundings::revolve_bin());
-        command.args(words.split(' ')).arg("--proof").arg(proof);
+        command.args(arguments.split(' ')).arg("--proof").arg(proof);
         if !script.is_empty() {
             command.args(["--", "sh", "-c", script]);
         }
@@ -143,7 +149,7 @@ impl Scene {
         command.output().await.unwrap()
     }
 
-    async fn assert_found(&self, text: &str) {
+    async fn assert_finding(&self, text: &str) {
         let request = v1::ListFindingsRequest { kind: "outside-task".into() };
         let found = self.stage.client.list_findings(request).await.unwrap().findings;
         assert_eq!(found.iter().map(|it| it.object.as_str()).collect::<Vec<_>>(), ["identity/agent"]);
@@ -155,12 +161,12 @@ fn login(username: &str, password: &str) -> Login {
     Login { version: 0, username: username.into(), password: password.into() }
 }
 
-fn passed(output: &Output) -> String {
+fn assert_success(output: &Output) -> String {
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     String::from_utf8_lossy(&output.stdout).into_owned()
 }
 
-fn refused(output: &Output, why: &str) {
-    let said = String::from_utf8_lossy(&output.stderr);
-    assert!(!output.status.success() && said.contains(why), "{why}: {said}");
+fn assert_refused(output: &Output, message: &str) {
+    let text = String::from_utf8_lossy(&output.stderr);
+    assert!(!output.status.success() && text.contains(message), "{message}: {text}");
 }

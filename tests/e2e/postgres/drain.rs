@@ -1,4 +1,4 @@
-//! Consumers decide how long an old credential lives beside the new one, within the maximum that its schedule sets.
+//! Consumers determine how long an old version stays valid alongside the new one, up to the maximum that the schedule sets.
 
 use client::v1::EventKind::{CredentialRestored, CredentialRevoked, CredentialRotated};
 use client::{Client, ReceiptStage, v1};
@@ -6,27 +6,30 @@ use harness::eventually;
 
 use harness::stage::{Consumer, Login, Setup, Stage, WITHIN, alive, alternating_users, passages, told};
 
-/// Long enough to look at both versions while they live, short enough to wait for.
+/// Long enough to check both versions during the overlap, and short enough to wait for.
 const SHORT_OVERLAP_MS: u64 = 20_000;
 const HOUR_MS: u64 = 3_600_000;
 
 #[tokio::test]
-async fn a_silent_consumer_keeps_the_old_version_until_the_maximum_and_policy_retire_ends_it() {
-    let (stage, run) = overlapping("retire").await;
+async fn retire_policy_retires_the_old_version_when_the_overlap_expires() {
+    let (stage, run) = start_overlap("retire").await;
     let rotation = stage.settled(&run.id).await;
-    over_only_after_the_maximum(&run, &rotation, "overlap over without billing: retired all the same");
+    assert_overlap_expired(&run, &rotation, "overlap over without billing: retired all the same");
     assert!(!run.old.works(&stage.postgres).await);
-    assert!(!alive(&run.session).await, "a session of the old version is cut");
+    assert!(!alive(&run.session).await, "the old version's session is terminated");
     stage.assert_only_expected_roles_and_one_live_password().await;
-    let owing = stage.status().await.unacknowledged;
-    assert!(owing.iter().any(|consumer| consumer.name == "billing"), "what it owes is forgotten: {owing:?}");
+    let unacknowledged = stage.status().await.unacknowledged;
+    assert!(
+        unacknowledged.iter().any(|consumer| consumer.name == "billing"),
+        "the pending acknowledgement was lost: {unacknowledged:?}"
+    );
 }
 
 #[tokio::test]
-async fn a_silent_consumer_under_policy_hold_leaves_both_versions_until_a_person_decides() {
-    let (stage, run) = overlapping("hold").await;
+async fn hold_policy_keeps_both_versions_until_an_operator_decides() {
+    let (stage, run) = start_overlap("hold").await;
     let held = stage.reached(&run.id, "quarantined").await;
-    over_only_after_the_maximum(&run, &held, "overlap over without billing: held for a decision");
+    assert_overlap_expired(&run, &held, "overlap over without billing: held for a decision");
     let quarantined = stage.status().await.quarantined;
     assert_eq!(quarantined.iter().map(|rotation| &rotation.id).collect::<Vec<_>>(), [&run.id]);
     assert!(run.old.works(&stage.postgres).await && run.new.works(&stage.postgres).await);
@@ -34,7 +37,7 @@ async fn a_silent_consumer_under_policy_hold_leaves_both_versions_until_a_person
 
     let revision = stage.events().await.last().unwrap().revision;
     let billing = Consumer::follow(&run.silent);
-    eventually("the late answer", WITHIN, async || {
+    eventually("the late acknowledgement", WITHIN, async || {
         billing.seen().iter().any(|event| event.revision == revision)
     })
     .await;
@@ -45,13 +48,13 @@ async fn a_silent_consumer_under_policy_hold_leaves_both_versions_until_a_person
 }
 
 #[tokio::test]
-async fn a_silent_consumer_under_policy_abort_brings_the_old_version_back() {
-    let (stage, run) = overlapping("abort").await;
+async fn abort_policy_restores_the_old_version_when_the_overlap_expires() {
+    let (stage, run) = start_overlap("abort").await;
     let rotation = stage.reached(&run.id, "aborted").await;
-    over_only_after_the_maximum(&run, &rotation, "overlap over without billing: rolled back");
+    assert_overlap_expired(&run, &rotation, "overlap over without billing: rolled back");
     assert_eq!(stage.secret().await, run.old);
     assert!(run.old.works(&stage.postgres).await && !run.new.works(&stage.postgres).await);
-    assert!(alive(&run.session).await, "the version that is kept keeps its sessions");
+    assert!(alive(&run.session).await, "the restored version keeps its sessions");
     stage.assert_only_expected_roles_and_one_live_password().await;
     assert_eq!(stage.versions().await, [(1, "active".into()), (2, "destroyed".into())]);
     let expected =
@@ -60,7 +63,7 @@ async fn a_silent_consumer_under_policy_abort_brings_the_old_version_back() {
 }
 
 #[tokio::test]
-async fn when_every_consumer_has_acknowledged_the_old_version_goes_at_once() {
+async fn old_version_is_retired_as_soon_as_every_consumer_acknowledges() {
     let policy = v1::RotationPolicy { overlap_max_ms: HOUR_MS, ..v1::RotationPolicy::default() };
     let stage = Stage::start(Setup::default(), &alternating_users(), policy).await;
     let old = stage.secret().await;
@@ -68,28 +71,31 @@ async fn when_every_consumer_has_acknowledged_the_old_version_goes_at_once() {
     let billing = Consumer::follow(&billing);
     let id = stage.trigger().await;
     let waiting = stage.seen(&id, "waiting for shipping alone", |run| run.waiting_for == ["shipping"]).await;
-    assert!(old.works(&stage.postgres).await, "one of two is not enough");
+    assert!(old.works(&stage.postgres).await, "one acknowledgement of two is not enough");
 
     let shipping = Consumer::follow(&shipping);
     let rotation = stage.settled(&id).await;
     assert_eq!(passages(&rotation, "drain", "every required consumer has moved"), 1, "{}", told(&rotation));
-    assert!(rotation.ended_ms < waiting.drain_until_ms, "the hour is not over");
+    assert!(rotation.ended_ms < waiting.drain_until_ms, "the rotation did not wait for the maximum overlap");
     assert!(!old.works(&stage.postgres).await);
     stage.assert_only_expected_roles_and_one_live_password().await;
-    // Both are told of the end as well, and answer.
-    let is_the_end = |event: &v1::Event| event.kind() == CredentialRevoked && event.version == old.version;
+    // Both consumers also receive the revocation and acknowledge it.
+    let is_revocation = |event: &v1::Event| event.kind() == CredentialRevoked && event.version == old.version;
     for consumer in [&billing, &shipping] {
-        eventually("both to be told", WITHIN, async || consumer.seen().iter().any(is_the_end)).await;
+        eventually("each consumer to receive the revocation", WITHIN, async || {
+            consumer.seen().iter().any(is_revocation)
+        })
+        .await;
     }
-    eventually("nothing owed", WITHIN, async || {
-        let owed = stage.status().await.unacknowledged;
-        if owed.is_empty() { Ok(()) } else { Err(owed) }
+    eventually("all events to be acknowledged", WITHIN, async || {
+        let unacknowledged = stage.status().await.unacknowledged;
+        if unacknowledged.is_empty() { Ok(()) } else { Err(unacknowledged) }
     })
     .await;
 }
 
 #[tokio::test]
-async fn a_consumer_that_only_received_or_failed_does_not_end_the_overlap() {
+async fn received_or_failed_receipt_does_not_end_the_overlap() {
     let policy = v1::RotationPolicy { overlap_max_ms: HOUR_MS, ..v1::RotationPolicy::default() };
     let stage = Stage::start(Setup::default(), &alternating_users(), policy).await;
     let old = stage.secret().await;
@@ -101,11 +107,8 @@ async fn a_consumer_that_only_received_or_failed_does_not_end_the_overlap() {
     while feed.progress().position() < revision {
         feed.next().await.unwrap();
     }
-    for stage_of_receipt in [ReceiptStage::Received, ReceiptStage::Failed] {
-        billing
-            .acknowledge(stage_of_receipt, [revision..=revision], "the pool does not reload")
-            .await
-            .unwrap();
+    for receipt_stage in [ReceiptStage::Received, ReceiptStage::Failed] {
+        billing.acknowledge(receipt_stage, [revision..=revision], "the pool does not reload").await.unwrap();
         let rotation = stage.rotation(&id).await;
         assert_eq!(
             (rotation.stage.as_str(), &rotation.waiting_for[..]),
@@ -119,7 +122,7 @@ async fn a_consumer_that_only_received_or_failed_does_not_end_the_overlap() {
 }
 
 #[tokio::test]
-async fn a_statement_and_later_activity_hold_the_old_login_until_it_has_been_idle() {
+async fn session_activity_keeps_the_old_login_until_it_is_idle() {
     const QUIET_MS: u64 = 8_000;
     let policy =
         v1::RotationPolicy { overlap_max_ms: HOUR_MS, overlap_quiet_ms: QUIET_MS, ..Default::default() };
@@ -136,12 +139,12 @@ async fn a_statement_and_later_activity_hold_the_old_login_until_it_has_been_idl
     stage.seen(&id, "the running statement", |rotation| !rotation.used_by.is_empty()).await;
 
     admin.batch_execute("SELECT pg_advisory_unlock(1)").await.unwrap();
-    let session = statement.await.unwrap().expect("the statement was not cut");
+    let session = statement.await.unwrap().expect("the statement was not interrupted");
     let last_activity = std::time::Instant::now();
     assert!(alive(&session).await);
     let rotation = stage.settled(&id).await;
     assert!(last_activity.elapsed().as_millis() >= QUIET_MS.into(), "{}", told(&rotation));
-    assert!(!alive(&session).await, "an idle session does not hold it");
+    assert!(!alive(&session).await, "an idle session does not delay retirement");
     let history = told(&rotation);
     assert!(history.contains("has been idle since") && !history.contains("nobody was seen"), "{history}");
 }
@@ -155,14 +158,14 @@ struct Overlap {
     new: Login,
     /// Opened with the old version.
     session: tokio_postgres::Client,
-    /// The consumer that says nothing.
+    /// The consumer that never acknowledges.
     silent: Client,
-    /// The consumer that answers; it does so until this is dropped.
-    _answering: Consumer,
+    /// The consumer that acknowledges events, until it is dropped.
+    _responsive: Consumer,
 }
 
-/// A stage where one of two consumers does not answer, seen while both versions live.
-async fn overlapping(policy: &str) -> (Stage, Overlap) {
+/// Starts a rotation in which one of two consumers never acknowledges, and returns while both versions are valid.
+async fn start_overlap(policy: &str) -> (Stage, Overlap) {
     let policy = v1::RotationPolicy {
         overlap_max_ms: SHORT_OVERLAP_MS,
         // The tests query through the old session, which counts as use.
@@ -175,22 +178,22 @@ async fn overlapping(policy: &str) -> (Stage, Overlap) {
     let session = old.session(&stage.postgres).await;
     let silent = stage.consumer("billing").await;
     let shipping = stage.consumer("shipping").await;
-    let answering = Consumer::follow(&shipping);
+    let responsive = Consumer::follow(&shipping);
     let id = stage.trigger().await;
     let waiting = stage.seen(&id, "waiting for billing alone", |run| run.waiting_for == ["billing"]).await;
     let new = stage.secret().await;
     assert_eq!(new.version, old.version + 1);
-    assert!(new.works(&stage.postgres).await, "the new version is published before the old one goes");
+    assert!(new.works(&stage.postgres).await, "the new version is published before the old one is retired");
     (
         stage,
-        Overlap { id, until_ms: waiting.drain_until_ms, old, new, session, silent, _answering: answering },
+        Overlap { id, until_ms: waiting.drain_until_ms, old, new, session, silent, _responsive: responsive },
     )
 }
 
-/// The wait ended for this reason, and not before the maximum.
-fn over_only_after_the_maximum(overlap: &Overlap, rotation: &v1::Rotation, reason: &str) {
-    let passage = rotation.history.iter().find(|passage| passage.stage == "drain");
-    let passage = passage.unwrap_or_else(|| panic!("no drain: {}", told(rotation)));
-    assert!(passage.note.starts_with(reason), "{}", told(rotation));
-    assert!(passage.at_ms >= overlap.until_ms, "the old version died before the maximum");
+/// Asserts that the drain ended for this reason, and not before the maximum overlap.
+fn assert_overlap_expired(overlap: &Overlap, rotation: &v1::Rotation, reason: &str) {
+    let entry = rotation.history.iter().find(|entry| entry.stage == "drain");
+    let entry = entry.unwrap_or_else(|| panic!("no drain: {}", told(rotation)));
+    assert!(entry.note.starts_with(reason), "{}", told(rotation));
+    assert!(entry.at_ms >= overlap.until_ms, "the drain ended before the maximum overlap");
 }

@@ -1,5 +1,5 @@
-//! Every way to follow the feed keeps the same promises: each event once and in order, also when the leader is killed, and nobody
-//! answers for what was not sent to them.
+//! Every feed protocol gives the same guarantees: each event is delivered once and in order, even when the leader is killed, and
+//! a consumer cannot acknowledge an event that was not delivered to it.
 
 use std::collections::BTreeMap;
 
@@ -10,14 +10,14 @@ use serde_json::{Value, json};
 
 use harness::stage::{CREDENTIAL, Consumer, Setup, Stage, WITHIN, alternating_users};
 
-/// Holds that are stated and lifted: two events each.
+/// The number of holds that are placed and lifted. Each produces two events.
 const HOLDS: usize = 6;
 
-/// The revisions that a reader saw, each with the one before it.
-type Seen = Vec<(u64, u64)>;
+/// The events that a reader received, as pairs of the previous revision and the event's own.
+type RevisionPairs = Vec<(u64, u64)>;
 
 #[tokio::test]
-async fn each_door_hands_out_every_event_once_and_in_order_while_the_leader_is_killed() {
+async fn every_protocol_delivers_events_once_in_order_across_leader_failure() {
     let mut stage = Stage::start(Setup::default(), &alternating_users(), v1::RotationPolicy::default()).await;
     let streaming = stage.consumer("streaming").await;
     let mut tokens = BTreeMap::new();
@@ -32,39 +32,39 @@ async fn each_door_hands_out_every_event_once_and_in_order_while_the_leader_is_k
         if hold == HOLDS / 2 {
             stage.cluster.kill_node(leader);
         }
-        state_and_lift(&stage).await;
+        place_and_lift_hold(&stage).await;
     }
-    let (asked, listened) = tokio::join!(
-        ask_until(&stage.cluster, &tokens["asking"], last),
-        listen_until(&stage.cluster, &tokens["listening"], last),
+    let (polled, listened) = tokio::join!(
+        poll_until(&stage.cluster, &tokens["asking"], last),
+        read_sse_until(&stage.cluster, &tokens["listening"], last),
     );
     let streamed = eventually("the stream to be complete", WITHIN, async || {
-        let seen: Seen =
+        let seen: RevisionPairs =
             streaming.seen().iter().map(|event| (event.previous_revision, event.revision)).collect();
         if seen.last().is_some_and(|(_, revision)| *revision == last) { Ok(seen) } else { Err(seen) }
     })
     .await;
-    for (door, seen) in [("stream", &streamed), ("poll", &asked), ("server-sent events", &listened)] {
+    for (protocol, seen) in [("stream", &streamed), ("poll", &polled), ("server-sent events", &listened)] {
         let revisions: Vec<u64> = seen.iter().map(|(_, revision)| *revision).collect();
-        assert_eq!(revisions, (first + 1..=last).collect::<Vec<_>>(), "{door}");
-        assert!(seen.windows(2).all(|pair| pair[1].0 == pair[0].1), "{door}: {seen:?}");
+        assert_eq!(revisions, (first + 1..=last).collect::<Vec<_>>(), "{protocol}");
+        assert!(seen.windows(2).all(|pair| pair[1].0 == pair[0].1), "{protocol}: {seen:?}");
     }
 
     let node = stage.cluster.leader().await;
-    let answer =
+    let body =
         |revision: u64| json!({ "stage": "enforced", "ranges": [{ "first": revision, "last": revision }] });
     let acknowledge = async |revision| {
         let path = "/v1/feed/acknowledgements";
-        http::ask(&stage.cluster, node, path, &tokens["asking"], Some(&answer(revision))).await.unwrap()
+        http::ask(&stage.cluster, node, path, &tokens["asking"], Some(&body(revision))).await.unwrap()
     };
     assert_eq!(acknowledge(last).await.0, 200);
-    state_and_lift(&stage).await;
+    place_and_lift_hold(&stage).await;
     let (status, refused) = acknowledge(last + 1).await;
     assert_eq!((status, &refused["code"]), (409, &json!("never_delivered")));
 }
 
-/// Two events.
-async fn state_and_lift(stage: &Stage) {
+/// Places a hold and lifts it, which produces two events.
+async fn place_and_lift_hold(stage: &Stage) {
     let subject = v1::revocation_subject::Subject::Credential(CREDENTIAL.into());
     let hold = v1::CreateRevocationRequest {
         subject: Some(v1::RevocationSubject { subject: Some(subject) }),
@@ -72,40 +72,40 @@ async fn state_and_lift(stage: &Stage) {
         reason: "drill".into(),
         ack_within_ms: 60_000,
     };
-    // A repeat after a lost answer finds the hold that stands.
+    // A retry after a lost response returns the existing hold.
     let id = stage.asked("a hold", async || stage.client.create_revocation(hold.clone()).await).await.id;
     let lift = v1::LiftRevocationRequest { id, reason: "over".into() };
     stage
-        .asked("the end of a hold", async || match stage.client.lift_revocation(lift.clone()).await {
+        .asked("the hold to be lifted", async || match stage.client.lift_revocation(lift.clone()).await {
             Err(error) if error.refused().is_some_and(|it| it.code == "already_lifted") => Ok(()),
-            answer => answer.map(drop),
+            result => result.map(drop),
         })
         .await;
 }
 
-/// Asks the nodes in turn, each time after what it holds.
-async fn ask_until(cluster: &Cluster, token: &str, last: u64) -> Seen {
-    let (mut seen, mut place) = (Seen::new(), 0);
-    eventually("all events by asking", WITHIN, async || {
+/// Polls the nodes in turn, each time from the last position received, until revision `last`.
+async fn poll_until(cluster: &Cluster, token: &str, last: u64) -> RevisionPairs {
+    let (mut seen, mut position) = (RevisionPairs::new(), 0);
+    eventually("all events by polling", WITHIN, async || {
         for id in cluster.running() {
-            let path = format!("/v1/feed?after={place}&wait=1s&limit=5");
+            let path = format!("/v1/feed?after={position}&wait=1s&limit=5");
             let Ok((200, page)) = http::ask(cluster, id, &path, token, None).await else { continue };
             seen.extend(page["events"].as_array().unwrap().iter().map(revisions));
-            place = page["upTo"].as_u64().unwrap();
+            position = page["upTo"].as_u64().unwrap();
         }
-        if place >= last { Ok(()) } else { Err(place) }
+        if position >= last { Ok(()) } else { Err(position) }
     })
     .await;
     seen
 }
 
-/// Listens to a node until it has sent some, then to the next one.
-async fn listen_until(cluster: &Cluster, token: &str, last: u64) -> Seen {
-    let mut seen = Seen::new();
-    eventually("all events by listening", WITHIN, async || {
+/// Reads a few server-sent events from each node in turn, until revision `last`.
+async fn read_sse_until(cluster: &Cluster, token: &str, last: u64) -> RevisionPairs {
+    let mut seen = RevisionPairs::new();
+    eventually("all server-sent events", WITHIN, async || {
         for id in cluster.running() {
-            let place = seen.last().map_or(0, |(_, revision)| *revision);
-            let Ok(mut lines) = http::lines(cluster, id, &format!("/v1/feed?after={place}"), token).await
+            let position = seen.last().map_or(0, |(_, revision)| *revision);
+            let Ok(mut lines) = http::lines(cluster, id, &format!("/v1/feed?after={position}"), token).await
             else {
                 continue;
             };

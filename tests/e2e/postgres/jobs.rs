@@ -1,4 +1,4 @@
-//! A job keeps its PostgreSQL login through a rotation. One that is killed holds nothing, and a revocation waits for none.
+//! A job keeps its PostgreSQL login through a rotation. A killed job blocks nothing, and a revocation never waits for a job.
 
 use std::{fs, os::unix::fs::PermissionsExt as _, path::PathBuf, process::Output};
 
@@ -14,8 +14,8 @@ use harness::stage::{
 
 const CONSUMER: &str = "batch";
 const HOUR_MS: u64 = 3_600_000;
-/// Logs in, works until it is told to finish, and logs in again. It does not outlive `revolve exec`.
-const IMPORT: &str = r#"
+/// Logs in, waits until the file `finish` exists, and logs in again. It does not outlive `revolve exec`.
+const IMPORT_SCRIPT: &str = r#"
 log_in() {
     PGPASSWORD=$ORDERS_DB_PASSWORD psql -XAtw -h "$ORDERS_DB_HOST" -p "$ORDERS_DB_PORT" -U "$ORDERS_DB_USERNAME" \
         -d postgres -c 'SELECT current_user'
@@ -28,51 +28,51 @@ exit 7
 "#;
 
 #[tokio::test]
-async fn a_job_keeps_its_login_until_it_ends_dies_or_is_revoked() {
-    let story = Story::start().await;
-    a_job_outlives_the_wait_and_the_overlap(&story).await;
-    a_killed_job_is_noticed_and_holds_nothing(&story).await;
-    a_revocation_waits_for_no_job(&story).await;
+async fn job_keeps_its_login_until_it_finishes_crashes_or_is_revoked() {
+    let fixture = JobFixture::start().await;
+    check_job_outlives_wait_and_overlap(&fixture).await;
+    check_killed_job_is_reported_and_blocks_nothing(&fixture).await;
+    check_revocation_does_not_wait_for_jobs(&fixture).await;
 }
 
-async fn a_job_outlives_the_wait_and_the_overlap(story: &Story) {
-    let stage = &story.stage;
+async fn check_job_outlives_wait_and_overlap(fixture: &JobFixture) {
+    let stage = &fixture.stage;
     let old = stage.secret().await;
     let session = old.session(&stage.postgres).await;
-    let mut job = story.exec("import", "1m").await;
+    let mut job = fixture.exec("import", "1m").await;
     let id = stage.trigger().await;
     let waiting = stage.rotation(&id).await;
     assert_eq!((waiting.stage.as_str(), waiting.to_version), ("prepare", 0), "{}", told(&waiting));
-    let shown = text(&stage.cluster.cli(["rotation", "get", &id]));
+    let shown = output_text(&stage.cluster.cli(["rotation", "get", &id]));
     assert!(shown.contains("waitingForJobs") && shown.contains("name: import."), "{shown}");
 
-    story.job(&["start", "export"]);
-    story.set_job_wait(1).await;
+    fixture.job(&["start", "export"]);
+    fixture.set_job_wait(1).await;
     let drain = stage.reached(&id, "drain").await;
     assert_eq!(drain.waiting_for_jobs.len(), 2, "{}", told(&drain));
-    story.job(&["renew", "export"]);
-    let listed = text(&stage.cluster.cli(["job", "list"]));
+    fixture.job(&["renew", "export"]);
+    let listed = output_text(&stage.cluster.cli(["job", "list"]));
     assert_eq!(listed.matches(&id).count(), 2, "{listed}");
-    story.job(&["end", "export"]);
+    fixture.job(&["end", "export"]);
     let waited = stage.cluster.cli(["rotation", "get", &id, "--wait", "--timeout", "1ms"]);
     assert_eq!(waited.status.code(), Some(124));
-    assert!(text(&waited).contains("drain, waiting for job import."), "{}", text(&waited));
+    assert!(output_text(&waited).contains("drain, waiting for job import."), "{}", output_text(&waited));
     let new = stage.secret().await;
     assert!(new != old && new.works(&stage.postgres).await && alive(&session).await);
 
-    fs::write(story.folder.path().join("finish"), "").unwrap();
+    fs::write(fixture.directory.path().join("finish"), "").unwrap();
     assert_eq!(job.wait(WITHIN).await.code(), Some(7), "{}", job.tail());
     assert_eq!(job.stdout(), format!("{0}\n{0}\n", old.username), "one start, and two logins");
     stage.settled(&id).await;
     assert!(!old.works(&stage.postgres).await && !alive(&session).await);
-    assert_eq!(story.findings().await, [""; 0]);
+    assert_eq!(fixture.findings().await, [""; 0]);
 }
 
-async fn a_killed_job_is_noticed_and_holds_nothing(story: &Story) {
-    let stage = &story.stage;
-    story.set_job_wait(HOUR_MS).await;
+async fn check_killed_job_is_reported_and_blocks_nothing(fixture: &JobFixture) {
+    let stage = &fixture.stage;
+    fixture.set_job_wait(HOUR_MS).await;
     let old = stage.secret().await;
-    let mut job = story.exec("doomed", "4s").await;
+    let mut job = fixture.exec("doomed", "4s").await;
     let id = stage.trigger().await;
     stage
         .seen(&id, "a heartbeat", |rotation| {
@@ -82,44 +82,44 @@ async fn a_killed_job_is_noticed_and_holds_nothing(story: &Story) {
     job.kill();
     stage.settled(&id).await;
     assert!(!old.works(&stage.postgres).await);
-    let findings = story.findings().await;
+    let findings = fixture.findings().await;
     assert!(matches!(&findings[..], [only] if only.contains("job `doomed.")), "{findings:?}");
 }
 
-async fn a_revocation_waits_for_no_job(story: &Story) {
-    let stage = &story.stage;
+async fn check_revocation_does_not_wait_for_jobs(fixture: &JobFixture) {
+    let stage = &fixture.stage;
     let old = stage.secret().await;
-    let token = fs::read_to_string(&story.token).unwrap();
+    let token = fs::read_to_string(&fixture.token).unwrap();
     let post = async |path, body| http::ask(&stage.cluster, 1, path, &token, Some(&body)).await.unwrap();
     let (status, started) = post("/v1/jobs", json!({ "name": "report", "credential": CREDENTIAL })).await;
     assert_eq!((status, &started["version"]), (200, &json!(old.version)), "{started}");
-    let mut job = story.exec("revoked", "6s").await;
+    let mut job = fixture.exec("revoked", "6s").await;
     let id = stage.trigger().await;
 
-    let why = ["--reason-code", "key-compromise", "--reason", "it has leaked", "--yes"];
+    let reason_flags = ["--reason-code", "key-compromise", "--reason", "it has leaked", "--yes"];
     let revoked =
-        stage.cluster.cli(["revocation", "create", "credential", CREDENTIAL].into_iter().chain(why));
-    assert!(revoked.status.success(), "{}", text(&revoked));
+        stage.cluster.cli(["revocation", "create", "credential", CREDENTIAL].into_iter().chain(reason_flags));
+    assert!(revoked.status.success(), "{}", output_text(&revoked));
     stage.settled(&id).await;
     assert!(!old.works(&stage.postgres).await && stage.secret().await.works(&stage.postgres).await);
     assert_eq!(job.wait(WITHIN).await.code(), Some(5), "{}", job.tail());
     assert!(job.stderr().contains("the program was stopped"), "{}", job.tail());
     let (_, refused) = post("/v1/jobs/report/renew", json!({ "credential": CREDENTIAL })).await;
     assert_eq!(refused["code"], "no_secret");
-    let (status, answer) = post("/v1/jobs/report/end", json!({ "credential": CREDENTIAL })).await;
-    assert!((200..300).contains(&status), "{answer}");
+    let (status, response) = post("/v1/jobs/report/end", json!({ "credential": CREDENTIAL })).await;
+    assert!((200..300).contains(&status), "{response}");
     let (_, left) = http::ask(&stage.cluster, 1, "/v1/jobs", &token, None).await.unwrap();
     assert_eq!(left["items"], json!([]));
 }
 
-struct Story {
+struct JobFixture {
     stage: Stage,
-    folder: TempDir,
+    directory: TempDir,
     /// The file with the consumer's token.
     token: PathBuf,
 }
 
-impl Story {
+impl JobFixture {
     async fn start() -> Self {
         let setup = Setup { cluster: harness::Setup { nodes: 1, ..Default::default() }, ..Setup::default() };
         let stage = Stage::start(setup, &alternating_users(), no_overlap()).await;
@@ -131,24 +131,24 @@ impl Story {
             ..Default::default()
         };
         stage.apply(vec![consumer.into()]).await;
-        let folder = tempfile::tempdir().unwrap();
-        let token = folder.path().join("batch.token");
+        let directory = tempfile::tempdir().unwrap();
+        let token = directory.path().join("batch.token");
         fs::write(&token, stage.cluster.consumer_token(CONSUMER).await.expose_secret()).unwrap();
         fs::set_permissions(&token, fs::Permissions::from_mode(0o600)).unwrap();
-        Self { stage, folder, token }
+        Self { stage, directory, token }
     }
 
     async fn set_job_wait(&self, job_wait_ms: u64) {
         self.stage.apply(vec![schedule(v1::RotationPolicy { job_wait_ms, ..no_overlap() }).into()]).await;
     }
 
-    /// Returns when the program has logged in.
+    /// Starts a job under `revolve exec`, and returns once it has logged in.
     async fn exec(&self, name: &str, ttl: &str) -> Child {
         let mut command = revolve(["exec", "--job", name, "--ttl", ttl, "--credential", CREDENTIAL]);
-        command.args(["--", "sh", "-ec", IMPORT]).current_dir(self.folder.path());
+        command.args(["--", "sh", "-ec", IMPORT_SCRIPT]).current_dir(self.directory.path());
         command.env("REVOLVE_ADDR", format!("http://{}", self.stage.cluster.client_address(1)));
-        command.env("REVOLVE_TOKEN_FILE", &self.token).env("XDG_CONFIG_HOME", self.folder.path());
-        let mut child = Child::spawn(name, self.folder.path(), command);
+        command.env("REVOLVE_TOKEN_FILE", &self.token).env("XDG_CONFIG_HOME", self.directory.path());
+        let mut child = Child::spawn(name, self.directory.path(), command);
         eventually("the job to log in", WITHIN, async || {
             assert_eq!(child.ended(), None, "{}", child.tail());
             !child.stdout().is_empty()
@@ -157,13 +157,13 @@ impl Story {
         child
     }
 
-    fn job(&self, words: &[&str]) {
-        let words = [&["job"], words, &["--credential", CREDENTIAL]].concat();
-        let output = self.stage.cluster.cli_as(&self.token, words);
-        assert!(output.status.success(), "{}", text(&output));
+    fn job(&self, arguments: &[&str]) {
+        let arguments = [&["job"], arguments, &["--credential", CREDENTIAL]].concat();
+        let output = self.stage.cluster.cli_as(&self.token, arguments);
+        assert!(output.status.success(), "{}", output_text(&output));
     }
 
-    /// The texts of `job-expired`.
+    /// Returns the texts of the `job-expired` findings.
     async fn findings(&self) -> Vec<String> {
         let request = || v1::ListFindingsRequest { kind: "job-expired".into() };
         let found =
@@ -172,6 +172,6 @@ impl Story {
     }
 }
 
-fn text(output: &Output) -> String {
+fn output_text(output: &Output) -> String {
     String::from_utf8_lossy(&[&output.stdout[..], &output.stderr[..]].concat()).into_owned()
 }

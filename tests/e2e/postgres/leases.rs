@@ -1,4 +1,4 @@
-//! A machine has a login for one task: by a token that it has anyway, and no longer than the task.
+//! A workload exchanges a token that it already has for a login, which is valid for one task and no longer.
 
 use std::time::{Duration, Instant};
 
@@ -18,11 +18,11 @@ use provider_sdk::http::OutboundHttpClient;
 use serde_json::{Value, json};
 
 const IDENTITY: &str = "nightly-report";
-/// After the end of its task, a login has to be refused within this time.
-const DEAD_WITHIN: Duration = Duration::from_secs(10);
+/// A login must be refused within this time after its task ends.
+const REVOCATION_DEADLINE: Duration = Duration::from_secs(10);
 
-/// A stage on which the workload may read as members of [`GROUP`] do.
-async fn stage(issuer: &Issuer) -> Stage {
+/// Starts a fixture in which the workload may lease the read privileges of [`GROUP`].
+async fn start_fixture(issuer: &Issuer) -> Stage {
     let cluster = harness::Setup { configuration: LOOPBACK.to_owned(), ..harness::Setup::default() };
     let stage = Stage::bare(Setup { cluster, ..Setup::default() }).await;
     let authentication = v1::Authentication {
@@ -57,8 +57,8 @@ async fn stage(issuer: &Issuer) -> Stage {
     stage
 }
 
-/// Asks a node for a token of the cluster (RFC 8693).
-async fn exchange(stage: &Stage, node: u64, proof: &str) -> (u16, Value) {
+/// Exchanges a proof for a cluster token at a node (RFC 8693).
+async fn exchange_token(stage: &Stage, node: u64, proof: &str) -> (u16, Value) {
     let http = OutboundHttpClient::new(None, WITHIN).unwrap();
     let url = format!("http://{}/oauth/token", stage.cluster.client_address(node));
     let form = format!(
@@ -72,28 +72,29 @@ async fn exchange(stage: &Stage, node: u64, proof: &str) -> (u16, Value) {
 }
 
 #[tokio::test]
-async fn the_token_of_a_pipeline_opens_a_login_that_dies_with_its_task_while_the_leader_is_killed() {
+async fn pipeline_lease_is_revoked_with_its_task_despite_leader_failure() {
     let issuer = Issuer::start().await;
-    let mut stage = stage(&issuer).await;
+    let mut stage = start_fixture(&issuer).await;
     let node = stage.cluster.leader().await;
 
-    let stranger = Issuer::start().await;
-    for (why, proof) in [
+    let unknown_issuer = Issuer::start().await;
+    for (case, proof) in [
         ("another branch", issuer.token(&[("sub", "repo:shop/reports:ref:refs/heads/mine".into())])),
         ("another audience", issuer.token(&[("aud", "sts.example".into())])),
-        ("it has ended", issuer.token(&[("exp", (get_current_timestamp() - 600).into())])),
-        ("another's key", stranger.token(&[("iss", issuer.name().into())])),
-        ("an unknown issuer", stranger.token(&[])),
+        ("an expired token", issuer.token(&[("exp", (get_current_timestamp() - 600).into())])),
+        ("another issuer's key", unknown_issuer.token(&[("iss", issuer.name().into())])),
+        ("an unknown issuer", unknown_issuer.token(&[])),
     ] {
-        let (status, refused) = exchange(&stage, node, &proof).await;
-        assert_eq!((status, refused["error"].as_str()), (400, Some("invalid_request")), "{why}: {refused}");
+        let (status, refused) = exchange_token(&stage, node, &proof).await;
+        assert_eq!((status, refused["error"].as_str()), (400, Some("invalid_request")), "{case}: {refused}");
     }
-    let (status, exchanged) = exchange(&stage, node, &issuer.token(&[])).await;
+    let (status, exchanged) = exchange_token(&stage, node, &issuer.token(&[])).await;
     assert_eq!((status, &exchanged["expires_in"]), (200, &json!(600)), "{exchanged}");
     let token = exchanged["access_token"].as_str().unwrap();
 
-    let wanted = json!({ "target": TARGET, "role": GROUP, "task": "nightly-2031", "ttl": "15m" });
-    let (status, issued) = ask(&stage.cluster, node, "/v1/leases", token, Some(&wanted)).await.unwrap();
+    let lease_request = json!({ "target": TARGET, "role": GROUP, "task": "nightly-2031", "ttl": "15m" });
+    let (status, issued) =
+        ask(&stage.cluster, node, "/v1/leases", token, Some(&lease_request)).await.unwrap();
     assert_eq!(status, 200, "{issued}");
     let text = |name: &str| issued[name].as_str().unwrap().to_owned();
     let login = Login { version: 0, username: text("username"), password: text("password") };
@@ -102,46 +103,49 @@ async fn the_token_of_a_pipeline_opens_a_login_that_dies_with_its_task_while_the
     assert!(session.query_one(&member, &[]).await.unwrap().get::<_, bool>(0));
 
     for (what, body) in [
-        ("another's", json!({ "target": TARGET, "role": GROUP, "task": "t", "identity": "other" })),
+        ("another identity", json!({ "target": TARGET, "role": GROUP, "task": "t", "identity": "other" })),
         ("another role", json!({ "target": TARGET, "role": "postgres", "task": "t" })),
     ] {
         let (status, refused) = ask(&stage.cluster, node, "/v1/leases", token, Some(&body)).await.unwrap();
         assert_eq!(status, 403, "{what}: {refused}");
     }
     let (status, _) = ask(&stage.cluster, node, "/v1/credentials", token, None).await.unwrap();
-    assert_eq!(status, 403, "it reads nothing");
+    assert_eq!(status, 403, "the token cannot list credentials");
 
     stage.cluster.kill_node(node);
-    let left = stage.cluster.leader().await;
-    let over = Instant::now();
+    let new_leader = stage.cluster.leader().await;
+    let task_ended_at = Instant::now();
     let done = json!({ "task": "nightly-2031", "reason": "the report is written" });
-    eventually("the end of the task to be taken", WITHIN, async || {
-        match ask(&stage.cluster, left, "/v1/leases/end", token, Some(&done)).await {
+    eventually("the request to end the task to be accepted", WITHIN, async || {
+        match ask(&stage.cluster, new_leader, "/v1/leases/end", token, Some(&done)).await {
             Ok((204, _)) => Ok(()),
             other => Err(format!("{other:?}")),
         }
     })
     .await;
     eventually("the login to be refused", WITHIN, async || !login.works(&stage.postgres).await).await;
-    assert!(over.elapsed() < DEAD_WITHIN, "it took {:?}", over.elapsed());
-    eventually("its role to go", WITHIN, async || {
+    assert!(task_ended_at.elapsed() < REVOCATION_DEADLINE, "it took {:?}", task_ended_at.elapsed());
+    eventually("the lease's role to be dropped", WITHIN, async || {
         let roles = stage.postgres.roles().await;
         if roles == ROLES { Ok(()) } else { Err(format!("{roles:?}")) }
     })
     .await;
-    assert!(!alive(&session).await, "its session was cut");
+    assert!(!alive(&session).await, "the lease's session was terminated");
 
     let issued: Vec<_> = stage.audit(&format!("identity/{IDENTITY}")).await;
     let issued = issued.iter().filter(|record| record.action == "lease.issue" && record.refused.is_empty());
     assert_eq!(issued.map(|record| record.actor.as_str()).collect::<Vec<_>>(), [IDENTITY]);
-    let ends = stage.events().await;
-    assert_eq!(ends.iter().map(released::Event::kind).collect::<Vec<_>>(), [released::EventKind::GrantEnded]);
+    let events = stage.events().await;
+    assert_eq!(
+        events.iter().map(released::Event::kind).collect::<Vec<_>>(),
+        [released::EventKind::GrantEnded]
+    );
 }
 
 #[tokio::test]
-async fn a_program_runs_with_a_login_of_its_own_for_the_proof_of_its_pipeline() {
+async fn exec_leases_a_login_with_a_pipeline_proof() {
     let issuer = Issuer::start().await;
-    let stage = stage(&issuer).await;
+    let stage = start_fixture(&issuer).await;
     let proof = stage.cluster.folder().join("pipeline.token");
     std::fs::write(&proof, issuer.token(&[]) + "\n").unwrap();
     let addresses: Vec<String> = stage
@@ -160,12 +164,12 @@ async fn a_program_runs_with_a_login_of_its_own_for_the_proof_of_its_pipeline() 
         .output()
         .await
         .unwrap();
-    let said = String::from_utf8(output.stdout).unwrap();
-    assert_eq!(output.status.code(), Some(3), "{said}{}", String::from_utf8_lossy(&output.stderr));
-    let (username, password) = said.trim().split_once(' ').unwrap();
+    let stdout = String::from_utf8(output.stdout).unwrap();
+    assert_eq!(output.status.code(), Some(3), "{stdout}{}", String::from_utf8_lossy(&output.stderr));
+    let (username, password) = stdout.trim().split_once(' ').unwrap();
     let login = Login { version: 0, username: username.into(), password: password.into() };
     eventually("the login to be refused", WITHIN, async || !login.works(&stage.postgres).await).await;
-    eventually("its role to go", WITHIN, async || {
+    eventually("the lease's role to be dropped", WITHIN, async || {
         let roles = stage.postgres.roles().await;
         if roles == ROLES { Ok(()) } else { Err(format!("{roles:?}")) }
     })

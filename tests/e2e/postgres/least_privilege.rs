@@ -1,4 +1,4 @@
-//! Machine identities have no more than their present step needs, each request is decided anew, and what is out of order ends.
+//! Identities have only what their current step needs, every request is authorized again, and non-compliant access is revoked.
 
 use std::time::{Duration, Instant};
 
@@ -15,8 +15,8 @@ use harness::stage::{
 const IDENTITY: &str = "nightly-report";
 /// Another role that may be leased, for the second step.
 const WRITERS: &str = "writers";
-/// What is ended has to be refused within this time.
-const DEAD_WITHIN: Duration = Duration::from_secs(10);
+/// A revoked login must be refused within this time.
+const REVOCATION_DEADLINE: Duration = Duration::from_secs(10);
 
 fn identity(name: &str) -> v1::Identity {
     v1::Identity { name: name.into(), environment: "production".into(), ..harness::stage::identity() }
@@ -33,8 +33,8 @@ fn template(role: &str) -> v1::LeaseTemplate {
     }
 }
 
-/// A stage on which the identity may lease two roles.
-async fn stage() -> Stage {
+/// Starts a fixture in which the identity may lease two roles.
+async fn start_fixture() -> Stage {
     let stage = Stage::bare(Setup::default()).await;
     let create = format!("CREATE ROLE {WRITERS}; GRANT {WRITERS} TO revolve WITH ADMIN OPTION");
     stage.postgres.admin().await.batch_execute(&create).await.unwrap();
@@ -64,7 +64,7 @@ fn login(issued: &v1::IssueLeaseResponse) -> Login {
     Login { version: 0, username: issued.username.clone(), password: issued.password.clone() }
 }
 
-fn wanted(role: &str) -> v1::IssueLeaseRequest {
+fn lease_request(role: &str) -> v1::IssueLeaseRequest {
     v1::IssueLeaseRequest {
         identity: IDENTITY.into(),
         target: TARGET.into(),
@@ -74,15 +74,15 @@ fn wanted(role: &str) -> v1::IssueLeaseRequest {
     }
 }
 
-/// Waits until a login is refused, and says how long it took since `since`.
-async fn dead(stage: &Stage, login: &Login, since: Instant) {
+/// Waits until a login is refused, and asserts that this happened within the deadline, counted from `since`.
+async fn assert_refused_in_time(stage: &Stage, login: &Login, since: Instant) {
     eventually("the login to be refused", WITHIN, async || !login.works(&stage.postgres).await).await;
-    assert!(since.elapsed() < DEAD_WITHIN, "it took {:?}", since.elapsed());
+    assert!(since.elapsed() < REVOCATION_DEADLINE, "it took {:?}", since.elapsed());
 }
 
 #[tokio::test]
-async fn a_workflow_in_segments_has_the_logins_of_its_present_step_alone() {
-    let stage = stage().await;
+async fn workflow_has_only_the_logins_of_its_current_step() {
+    let stage = start_fixture().await;
     let needs = |role: &str| v1::TaskLogin { target: TARGET.into(), role: role.into() };
     let step = |name: &str, role| v1::TaskStep { name: name.into(), logins: vec![needs(role)] };
     let start = v1::StartTaskRequest {
@@ -101,21 +101,25 @@ async fn a_workflow_in_segments_has_the_logins_of_its_present_step_alone() {
     let second = stage.client.enter_step(enter("load")).await.unwrap().logins;
     assert_eq!((second.len(), second[0].role.as_str()), (1, WRITERS));
     assert!(login(&second[0]).works(&stage.postgres).await);
-    dead(&stage, &first, since).await;
-    eventually("its session to be cut", WITHIN, async || !alive(&session).await).await;
-    let early = stage.client.issue_lease(wanted(GROUP)).await.unwrap_err();
-    assert_eq!(early.refused().unwrap().code, "outside_step", "the third step's is refused meanwhile");
+    assert_refused_in_time(&stage, &first, since).await;
+    eventually("the session to be terminated", WITHIN, async || !alive(&session).await).await;
+    let early = stage.client.issue_lease(lease_request(GROUP)).await.unwrap_err();
+    assert_eq!(
+        early.refused().unwrap().code,
+        "outside_step",
+        "the third step's login is refused during the second step"
+    );
 
     let since = Instant::now();
     let done = v1::EndLeasesRequest { task: "nightly".into(), reason: "done".into(), ..Default::default() };
     stage.client.end_leases(done).await.unwrap();
-    dead(&stage, &login(&second[0]), since).await;
+    assert_refused_in_time(&stage, &login(&second[0]), since).await;
 }
 
 #[tokio::test]
-async fn two_equal_requests_differ_when_the_policy_has_changed_between_them() {
-    let stage = stage().await;
-    let lent = login(&stage.client.issue_lease(wanted(GROUP)).await.unwrap());
+async fn policy_change_applies_to_the_next_identical_request() {
+    let stage = start_fixture().await;
+    let leased = login(&stage.client.issue_lease(lease_request(GROUP)).await.unwrap());
     let text = r#"@remedy("ask on a day without a freeze")
         forbid (principal is Identity, action in [Action::"issue", Action::"renew"], resource)
         when { principal.environment == "production" };"#;
@@ -129,41 +133,41 @@ async fn two_equal_requests_differ_when_the_policy_has_changed_between_them() {
     let simulated = stage.client.simulate_policies(simulated).await.unwrap();
     assert_eq!((simulated.judged, simulated.changed.len()), (1, 1));
     assert_eq!(simulated.changed[0].principal, format!("identity {IDENTITY}"));
-    assert!(lent.works(&stage.postgres).await, "it was only tried");
+    assert!(leased.works(&stage.postgres).await, "a simulation revokes nothing");
 
     let since = Instant::now();
     declare(&stage, vec![freeze.into()]).await;
-    let refused = stage.client.issue_lease(wanted(GROUP)).await.unwrap_err();
+    let refused = stage.client.issue_lease(lease_request(GROUP)).await.unwrap_err();
     let refused = refused.refused().unwrap();
     assert_eq!(refused.code, "denied_by_policy");
     assert_eq!(refused.message, "policy `freeze` forbids it: ask on a day without a freeze");
     let records = stage.audit(&format!("identity/{IDENTITY}")).await;
     assert!(records.iter().any(|record| record.detail == refused.message && record.action == "lease.issue"));
-    dead(&stage, &lent, since).await;
+    assert_refused_in_time(&stage, &leased, since).await;
 
     let request = v1::RemoveResourceRequest { kind: v1::ResourceKind::Policy.into(), name: "freeze".into() };
     stage.client.remove_resource(request).await.unwrap();
-    let again = login(&stage.client.issue_lease(wanted(GROUP)).await.unwrap());
+    let again = login(&stage.client.issue_lease(lease_request(GROUP)).await.unwrap());
     assert!(again.works(&stage.postgres).await);
 }
 
 #[tokio::test]
-async fn a_locked_identity_is_refused_everywhere_and_gets_new_logins_later() {
-    let stage = stage().await;
+async fn locked_identity_is_refused_and_gets_new_logins_after_unlock() {
+    let stage = start_fixture().await;
     let own = v1::Credential { identity: IDENTITY.into(), ..credential(&alternating_users()) };
     declare(&stage, vec![own.into(), schedule(no_overlap()).into()]).await;
     stage.rotate().await;
-    let (standing, lent) =
-        (stage.secret().await, login(&stage.client.issue_lease(wanted(GROUP)).await.unwrap()));
+    let (standing, leased) =
+        (stage.secret().await, login(&stage.client.issue_lease(lease_request(GROUP)).await.unwrap()));
     let session = standing.session(&stage.postgres).await;
 
     let since = Instant::now();
     let lock = v1::LockIdentityRequest { name: IDENTITY.into(), reason: "odd calls".into() };
     stage.client.lock_identity(lock).await.unwrap();
-    dead(&stage, &standing, since).await;
-    dead(&stage, &lent, since).await;
-    eventually("its session to be cut", WITHIN, async || !alive(&session).await).await;
-    let refused = stage.client.issue_lease(wanted(GROUP)).await.unwrap_err();
+    assert_refused_in_time(&stage, &standing, since).await;
+    assert_refused_in_time(&stage, &leased, since).await;
+    eventually("the session to be terminated", WITHIN, async || !alive(&session).await).await;
+    let refused = stage.client.issue_lease(lease_request(GROUP)).await.unwrap_err();
     assert_eq!(refused.refused().unwrap().code, "identity_locked");
 
     let unlock = v1::UnlockIdentityRequest { name: IDENTITY.into(), reason: "a test of ours".into() };
@@ -179,19 +183,19 @@ async fn a_locked_identity_is_refused_everywhere_and_gets_new_logins_later() {
 
     let evidence = stage.cluster.cli(["report", "evidence", "--identity", IDENTITY]);
     let text = String::from_utf8(evidence.stdout).unwrap();
-    for said in
+    for message in
         ["lease.issue", "identity.lock", "identity.unlock", "odd calls", "lease-1", "intact:", "team-orders"]
     {
-        assert!(text.contains(said), "`{said}` is not in the evidence: {text}");
+        assert!(text.contains(message), "`{message}` is not in the evidence: {text}");
     }
-    assert!(!text.contains(&fresh.password) && !text.contains(&lent.password));
+    assert!(!text.contains(&fresh.password) && !text.contains(&leased.password));
     let controls = stage.cluster.cli(["report", "controls", "--framework", "owasp-nhi-2025", "-o", "json"]);
     let controls: serde_json::Value = serde_json::from_slice(&controls.stdout).unwrap();
     assert_eq!(controls["frameworks"][0]["controls"][8]["id"], "NHI9:2025", "{controls}");
 }
 
 #[tokio::test]
-async fn people_sign_in_at_their_provider_and_have_the_role_of_their_groups() {
+async fn users_sign_in_with_oidc_and_get_their_groups_role() {
     let provider = Issuer::start().await;
     let setup = ClusterSetup { configuration: LOOPBACK.to_owned(), ..ClusterSetup::default() };
     let stage = Stage::bare(Setup { cluster: setup, ..Setup::default() }).await;
@@ -214,23 +218,23 @@ async fn people_sign_in_at_their_provider_and_have_the_role_of_their_groups() {
         [("aud", json!("revolve-cli")), ("email", json!("ann@corp.example")), ("groups", json!([groups]))]
     };
     provider.signs_in(&claims("guests"));
-    let stranger = run(&["login"]).await;
-    let said = String::from_utf8_lossy(&stranger.stderr).into_owned();
-    assert!(!stranger.status.success() && said.contains("none of the groups"), "{said}");
+    let unauthorized = run(&["login"]).await;
+    let message = String::from_utf8_lossy(&unauthorized.stderr).into_owned();
+    assert!(!unauthorized.status.success() && message.contains("none of the groups"), "{message}");
 
     provider.signs_in(&claims("platform"));
     let signed_in = run(&["login"]).await;
-    let said = String::from_utf8_lossy(&signed_in.stderr).into_owned();
-    assert!(signed_in.status.success() && said.contains("WDJB-MJHT"), "{said}");
+    let message = String::from_utf8_lossy(&signed_in.stderr).into_owned();
+    assert!(signed_in.status.success() && message.contains("WDJB-MJHT"), "{message}");
     let records = run(&["audit", "list", "-o", "json"]).await;
     let records = String::from_utf8(records.stdout).unwrap();
     assert!(records.contains("auditor for ann@corp.example"), "{records}");
     let denied = run(&["token", "issue", "mine", "--role", "admin"]).await;
-    assert_eq!(denied.status.code(), Some(4), "an auditor changes nothing");
+    assert_eq!(denied.status.code(), Some(4), "an auditor cannot make changes");
     sign_in_with_a_browser(&stage.cluster).await;
 }
 
-/// The provider of the story confirms whoever comes.
+/// The test's identity provider authenticates every visitor.
 async fn sign_in_with_a_browser(cluster: &harness::Cluster) {
     let line = |head: &str, name: &str| {
         let mut lines = head.lines().filter_map(|line| line.split_once(": "));
@@ -258,7 +262,7 @@ async fn sign_in_with_a_browser(cluster: &harness::Cluster) {
 }
 
 #[tokio::test]
-async fn a_workload_with_a_certificate_of_another_authority_needs_no_secret_either() {
+async fn workload_authenticates_with_a_certificate_from_an_external_ca() {
     const SPIFFE_ID: &str = "spiffe://corp/reports";
     let setup = ClusterSetup { mutual_tls: true, ..ClusterSetup::default() };
     let stage = Stage::bare(Setup { cluster: setup, ..Setup::default() }).await;
@@ -300,13 +304,13 @@ async fn a_workload_with_a_certificate_of_another_authority_needs_no_secret_eith
             .unwrap()
     };
     let own = issue(SPIFFE_ID, "svid");
-    let said = eventually("the authority to be known", WITHIN, async || {
+    let message = eventually("the CA to be trusted", WITHIN, async || {
         let output = run(own.clone());
         let error = String::from_utf8_lossy(&output.stderr).into_owned();
         if output.status.success() { Ok(String::from_utf8(output.stdout).unwrap()) } else { Err(error) }
     })
     .await;
-    assert!(said.starts_with("revolve_"), "{said}");
+    assert!(message.starts_with("revolve_"), "{message}");
     let other = run(issue("spiffe://corp/another", "other"));
     let error = String::from_utf8_lossy(&other.stderr).into_owned();
     assert!(
@@ -316,34 +320,34 @@ async fn a_workload_with_a_certificate_of_another_authority_needs_no_secret_eith
 }
 
 #[tokio::test]
-async fn changes_by_hand_are_found_and_a_lock_ends_logins_that_were_never_rotated() {
-    let stage = stage().await;
+async fn manual_changes_raise_findings_and_locks_revoke_unrotated_logins() {
+    let stage = start_fixture().await;
     let admin = stage.postgres.admin().await;
     let before = "ALTER ROLE app_a LOGIN PASSWORD 'from-before'; ALTER ROLE app_b LOGIN PASSWORD 'from-before'; \
         CREATE TABLE salaries (amount int)";
     admin.batch_execute(before).await.unwrap();
     let own = v1::Credential { identity: IDENTITY.into(), ..credential(&alternating_users()) };
     declare(&stage, vec![own.into()]).await;
-    let found = async || {
+    let list_findings = async || {
         assert!(stage.cluster.cli(["target", "check", TARGET]).status.success());
         let all = stage.client.list_findings(v1::ListFindingsRequest::default()).await.unwrap().findings;
         all.into_iter().map(|it| (it.severity, it.text)).collect::<Vec<_>>()
     };
-    let of_any_new_cluster = ["`admin` is the only admin token", "there is no backup yet"];
-    // The stage declares two templates for one identity, and either may be committed second.
-    let at_first = found().await;
-    assert!(at_first[0].1.starts_with("admin lets template"), "{at_first:?}");
-    assert_eq!(at_first[1..], of_any_new_cluster.map(|text| ("notice".to_owned(), text.to_owned())));
+    let new_cluster_notices = ["`admin` is the only admin token", "there is no backup yet"];
+    // The fixture declares two templates for one identity, and either may be committed second.
+    let initial = list_findings().await;
+    assert!(initial[0].1.starts_with("admin lets template"), "{initial:?}");
+    assert_eq!(initial[1..], new_cluster_notices.map(|text| ("notice".to_owned(), text.to_owned())));
     admin
         .batch_execute(&format!("GRANT SELECT ON salaries TO {GROUP}; CREATE ROLE backdoor LOGIN"))
         .await
         .unwrap();
-    let findings = found().await;
-    for said in
+    let findings = list_findings().await;
+    for message in
         ["`app_a` at `orders` has gained SELECT on ", "salaries", "`backdoor` at `orders` is a new login"]
     {
         assert!(
-            findings.iter().any(|(severity, text)| severity != "notice" && text.contains(said)),
+            findings.iter().any(|(severity, text)| severity != "notice" && text.contains(message)),
             "{findings:?}"
         );
     }
@@ -358,7 +362,7 @@ async fn changes_by_hand_are_found_and_a_lock_ends_logins_that_were_never_rotate
     let lock = v1::LockIdentityRequest { name: IDENTITY.into(), reason: "odd calls".into() };
     stage.client.lock_identity(lock).await.unwrap();
     for login in &logins {
-        dead(&stage, login, since).await;
+        assert_refused_in_time(&stage, login, since).await;
     }
-    eventually("its session to be cut", WITHIN, async || !alive(&session).await).await;
+    eventually("the session to be terminated", WITHIN, async || !alive(&session).await).await;
 }

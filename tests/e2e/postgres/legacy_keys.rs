@@ -1,4 +1,4 @@
-//! A key that nobody can exchange has an owner, controls that are checked at the real server, and an exit date.
+//! A key that cannot be rotated has an owner, an exit date, and compensating controls that are checked on the real server.
 
 use std::{
     fs,
@@ -15,26 +15,29 @@ const PASSWORD: &str = "compiled-into-the-erp";
 const PRIVILEGES: &str = "privileges: [role app, role orders, SELECT on public.invoices]";
 
 #[tokio::test]
-async fn a_legacy_key_is_watched_at_the_server_and_pages_its_owner_after_its_exit_date() {
-    let (stage, pager) = tokio::join!(stage(), Hook::start());
+async fn legacy_key_is_monitored_and_pages_its_owner_when_overdue() {
+    let (stage, pager) = tokio::join!(start_fixture(), Hook::start());
     let admin = stage.postgres.admin().await;
-    let said = declare(&stage, TARGET, "").unwrap();
-    assert!(said.contains("no schedule rotates it"), "{said}");
-    let said = declare(&stage, TARGET, &exception(Span::days(10))).unwrap();
-    assert!(said.contains("declare `compensatingControls`") && said.contains("nobody is paged"), "{said}");
-    assert_eq!(kinds(&stage).await, ["control-missing", "legacy-key-due"]);
+    let message = declare(&stage, TARGET, "").unwrap();
+    assert!(message.contains("no schedule rotates it"), "{message}");
+    let message = declare(&stage, TARGET, &exception(Span::days(10))).unwrap();
+    assert!(
+        message.contains("declare `compensatingControls`") && message.contains("nobody is paged"),
+        "{message}"
+    );
+    assert_eq!(finding_kinds(&stage).await, ["control-missing", "legacy-key-due"]);
 
     declare_pager(&stage, &pager).await;
-    let within = |network: &str, left: Span| {
-        format!("{}, compensatingControls: {{networks: [{network}], {PRIVILEGES}}}", exception(left))
+    let within = |network: &str, remaining: Span| {
+        format!("{}, compensatingControls: {{networks: [{network}], {PRIVILEGES}}}", exception(remaining))
     };
-    let said = declare(&stage, TARGET, &within("127.0.0.0/8", Span::days(100))).unwrap();
-    assert!(!said.contains("nobody is paged"), "{said}");
+    let message = declare(&stage, TARGET, &within("127.0.0.0/8", Span::days(100))).unwrap();
+    assert!(!message.contains("nobody is paged"), "{message}");
     let login = Login { version: 1, username: "app".into(), password: PASSWORD.into() };
     let _session = login.session(&stage.postgres).await;
     let found = findings(&stage).await;
     assert!(found.is_empty(), "{found:?}");
-    let report = text(&stage, &["report", "controls", "--framework", "owasp-nhi-2025"]);
+    let report = cli_stdout(&stage, &["report", "controls", "--framework", "owasp-nhi-2025"]);
     assert!(report.contains("1 legacy keys, 0 out of order. `orders-db`: owner erp-team; exit "), "{report}");
 
     admin.batch_execute("GRANT DELETE ON invoices TO app").await.unwrap();
@@ -44,41 +47,41 @@ async fn a_legacy_key_is_watched_at_the_server_and_pages_its_owner_after_its_exi
         "{found:?}"
     );
     admin.batch_execute("REVOKE DELETE ON invoices FROM app").await.unwrap();
-    assert_eq!(kinds(&stage).await, ["privilege-grown"]);
+    assert_eq!(finding_kinds(&stage).await, ["privilege-grown"]);
 
-    // On a busy machine the date may have passed before the declaration arrives.
-    eventually("an exit date just ahead", WITHIN, async || {
+    // On a busy host, the date may have passed before the declaration arrives.
+    eventually("an exit date in the near future to be accepted", WITHIN, async || {
         declare(&stage, TARGET, &within("10.2.0.0/16", Span::seconds(2)))
     })
     .await;
     eventually("the exit date to pass", WITHIN, async || {
-        text(&stage, &["finding", "list"]).contains("is past its exit date")
+        cli_stdout(&stage, &["finding", "list"]).contains("is past its exit date")
     })
     .await;
     assert_eq!(
-        kinds(&stage).await,
+        finding_kinds(&stage).await,
         ["control-breached", "legacy-key-overdue", "privilege-grown", "rotation-missing"]
     );
-    paged(&pager, "is used from outside its networks: 127.0.0.1").await;
-    paged(&pager, "is past its exit date").await;
-    let evidence = text(&stage, &["report", "evidence", "--identity", "orders-service"]);
-    for said in ["networks 10.2.0.0/16", "OPEN: legacy-key-overdue, control-breached", "target.watch"] {
-        assert!(evidence.contains(said), "`{said}` is not in the evidence: {evidence}");
+    wait_for_page(&pager, "is used from outside its networks: 127.0.0.1").await;
+    wait_for_page(&pager, "is past its exit date").await;
+    let evidence = cli_stdout(&stage, &["report", "evidence", "--identity", "orders-service"]);
+    for message in ["networks 10.2.0.0/16", "OPEN: legacy-key-overdue, control-breached", "target.watch"] {
+        assert!(evidence.contains(message), "`{message}` is not in the evidence: {evidence}");
     }
 }
 
 #[tokio::test]
-async fn a_control_that_the_target_does_not_show_is_never_taken_for_seen() {
-    let stage = stage().await;
+async fn control_the_target_cannot_report_is_never_treated_as_verified() {
+    let stage = start_fixture().await;
     let with = |control: &str| format!("{}, compensatingControls: {{{control}}}", exception(Span::days(100)));
     let vendor = v1::Target { name: "vendor".into(), provider: "manual".into(), ..Default::default() };
     stage.apply(vec![vendor.into()]).await;
     let refusal = declare(&stage, "vendor", &with("networks: [127.0.0.0/8]")).unwrap_err();
     assert!(refusal.contains("a `manual` target reports no sessions"), "{refusal}");
 
-    let said = declare(&stage, TARGET, &with("unverified: a firewall")).unwrap();
-    assert!(said.contains("Revolve sees none of its controls"), "{said}");
-    let report = text(&stage, &["report", "controls"]);
+    let message = declare(&stage, TARGET, &with("unverified: a firewall")).unwrap();
+    assert!(message.contains("Revolve sees none of its controls"), "{message}");
+    let report = cli_stdout(&stage, &["report", "controls"]);
     assert!(report.contains("unverified: a firewall"), "{report}");
 
     stage.postgres.admin().await.batch_execute("REVOKE pg_read_all_stats FROM revolve").await.unwrap();
@@ -89,8 +92,8 @@ async fn a_control_that_the_target_does_not_show_is_never_taken_for_seen() {
     assert!(found.iter().any(|it| it.text.contains("hidden without pg_read_all_stats")), "{found:?}");
 }
 
-/// One node, and a server at which `app` reads invoices.
-async fn stage() -> Stage {
+/// Starts one node, and a server on which `app` may read invoices.
+async fn start_fixture() -> Stage {
     let cluster = ClusterSetup { nodes: 1, ..ClusterSetup::default() };
     let stage = Stage::bare(Setup { cluster, ..Setup::default() }).await;
     let before = format!(
@@ -101,12 +104,12 @@ async fn stage() -> Stage {
     stage
 }
 
-fn exception(left: Span) -> String {
+fn exception(remaining: Span) -> String {
     let now = Time(SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_millis().try_into().unwrap());
-    format!("rotationException: {{owner: erp-team, reason: compiled in, expires: '{}'}}", now.plus(left))
+    format!("rotationException: {{owner: erp-team, reason: compiled in, expires: '{}'}}", now.plus(remaining))
 }
 
-/// Applies the credential with further fields, and returns the warnings or the refusal.
+/// Applies the credential with additional fields, and returns the warnings or the refusal.
 fn declare(stage: &Stage, target: &str, fields: &str) -> Result<String, String> {
     let file = stage.cluster.folder().join("key.yaml");
     let yaml = format!(
@@ -115,11 +118,11 @@ fn declare(stage: &Stage, target: &str, fields: &str) -> Result<String, String> 
     );
     fs::write(&file, yaml).unwrap();
     let output = stage.cluster.cli(["apply", "-f", file.to_str().unwrap()]);
-    let said = String::from_utf8(output.stderr).unwrap();
-    if output.status.success() { Ok(said) } else { Err(said) }
+    let message = String::from_utf8(output.stderr).unwrap();
+    if output.status.success() { Ok(message) } else { Err(message) }
 }
 
-/// It selects the owner of the exception, who does not own the identity.
+/// Declares a notification that selects the owner of the exception, who does not own the identity.
 async fn declare_pager(stage: &Stage, pager: &Hook) {
     let notification = v1::Notification {
         name: "pager".into(),
@@ -134,29 +137,29 @@ async fn declare_pager(stage: &Stage, pager: &Hook) {
     stage.client.apply_resources(request).await.unwrap();
 }
 
-async fn paged(pager: &Hook, what: &str) {
+async fn wait_for_page(pager: &Hook, what: &str) {
     eventually(format!("a page: {what}"), WITHIN, async || {
         let posted = pager.posted();
-        let has_it =
+        let is_paged =
             posted.iter().any(|it| it["payload"]["summary"].as_str().is_some_and(|it| it.contains(what)));
-        if has_it { Ok(()) } else { Err(format!("{posted:?}")) }
+        if is_paged { Ok(()) } else { Err(format!("{posted:?}")) }
     })
     .await;
 }
 
-/// Has the target sampled, and returns what needs attention, the worst first.
+/// Checks the target, and returns the findings above `notice`, most severe first.
 async fn findings(stage: &Stage) -> Vec<v1::Finding> {
     stage.cluster.cli(["target", "check", TARGET]);
     let all = stage.client.list_findings(v1::ListFindingsRequest::default()).await.unwrap().findings;
     all.into_iter().filter(|it| it.severity != "notice").collect()
 }
 
-async fn kinds(stage: &Stage) -> Vec<String> {
+async fn finding_kinds(stage: &Stage) -> Vec<String> {
     let mut kinds: Vec<String> = findings(stage).await.into_iter().map(|it| it.kind).collect();
     kinds.sort();
     kinds
 }
 
-fn text(stage: &Stage, arguments: &[&str]) -> String {
+fn cli_stdout(stage: &Stage, arguments: &[&str]) -> String {
     String::from_utf8(stage.cluster.cli(arguments.iter().copied()).stdout).unwrap()
 }

@@ -1,5 +1,5 @@
-//! The reply to a change is lost after PostgreSQL has committed it: nobody knows what happened, a probe finds out,
-//! and there is never a second candidate.
+//! The reply to a change is lost after PostgreSQL has committed it. The outcome is unknown until a probe determines it, and a
+//! second candidate is never created.
 
 use harness::proxy::Reply;
 use model::resource::credential::Strategy;
@@ -7,20 +7,20 @@ use model::resource::credential::Strategy;
 use harness::stage::{Setup, Stage, Witness, alternating_users, no_overlap, passages, single_user, told};
 
 #[tokio::test]
-async fn one_role_whose_change_was_not_confirmed_is_probed_and_not_changed_again() {
-    loses_the_reply(&single_user(), "app").await;
+async fn unconfirmed_single_user_change_is_probed_not_repeated() {
+    rotate_with_lost_reply(&single_user(), "app").await;
 }
 
 #[tokio::test]
-async fn the_role_at_rest_whose_change_was_not_confirmed_is_probed_and_not_changed_again() {
-    loses_the_reply(&alternating_users(), "app_b").await;
+async fn unconfirmed_change_of_the_inactive_user_is_probed_not_repeated() {
+    rotate_with_lost_reply(&alternating_users(), "app_b").await;
 }
 
-async fn loses_the_reply(strategy: &Strategy, changed: &str) {
+async fn rotate_with_lost_reply(strategy: &Strategy, changed_role: &str) {
     let setup = Setup { proxy: true, ..Setup::default() };
     let stage = Stage::start(setup, strategy, no_overlap()).await;
     let first = stage.secret().await;
-    let statement = format!("ALTER ROLE \"{changed}\" LOGIN PASSWORD");
+    let statement = format!("ALTER ROLE \"{changed_role}\" LOGIN PASSWORD");
     let before = stage.postgres.logged(&statement);
     let witness = Witness::begin(&stage.postgres).await;
 

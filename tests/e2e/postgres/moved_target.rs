@@ -1,4 +1,4 @@
-//! A target is declared at another address while logins of it still work on the old server.
+//! A target is moved to another address while its logins still work on the old server.
 
 use client::v1;
 use harness::stage::break_glass::{People, ended};
@@ -8,7 +8,7 @@ use harness::stage::{
 };
 use harness::{Postgres, Proxy, eventually};
 
-async fn one_node() -> Stage {
+async fn start_single_node() -> Stage {
     let cluster = harness::Setup { nodes: 1, ..harness::Setup::default() };
     Stage::start(Setup { cluster, ..Setup::default() }, &single_user(), no_overlap()).await
 }
@@ -35,15 +35,15 @@ async fn first_version(stage: &Stage) -> v1::Version {
 }
 
 #[tokio::test]
-async fn a_revocation_and_the_end_of_a_grant_reach_the_old_server() {
-    let stage = one_node().await;
+async fn revocation_and_grant_termination_reach_the_old_server() {
+    let stage = start_single_node().await;
     let people = People::of(&stage).await;
     let ((grant, temporary), leaked) = (people.granted(3_600_000).await, stage.secret().await);
     let sessions = [temporary.session(&stage.postgres).await, leaked.session(&stage.postgres).await];
     let new_server = move_to_new_server(&stage).await;
 
     revoke(&stage, "key-compromise", 60_000).await;
-    eventually("the proof", WITHIN, async || first_version(&stage).await.refused_ms > 0).await;
+    eventually("the refusal to be proven", WITHIN, async || first_version(&stage).await.refused_ms > 0).await;
     assert!(!leaked.works(&stage.postgres).await && !alive(&sessions[1]).await);
     eventually("the replacement", WITHIN, async || stage.credential().await.current_version == 2).await;
     assert!(stage.secret().await.works(&new_server).await);
@@ -54,8 +54,8 @@ async fn a_revocation_and_the_end_of_a_grant_reach_the_old_server() {
 }
 
 #[tokio::test]
-async fn an_old_server_that_is_down_leaves_the_end_unproven_until_it_is_forgotten() {
-    let mut stage = one_node().await;
+async fn retirement_stays_unproven_until_an_unreachable_old_server_is_forgotten() {
+    let mut stage = start_single_node().await;
     let new_server = move_to_new_server(&stage).await;
     stage.postgres.stop().await;
     stage.rotate().await;
@@ -68,13 +68,16 @@ async fn an_old_server_that_is_down_leaves_the_end_unproven_until_it_is_forgotte
     let forgotten =
         stage.cluster.cli(["target", "forget-old-servers", TARGET, "--reason", "shut down", "--yes"]);
     assert!(forgotten.status.success(), "{forgotten:?}");
-    eventually("the end", WITHIN, async || first_version(&stage).await.state == "destroyed").await;
-    assert!(alive(&session).await, "the retries have not cut the sessions of the new version");
+    eventually("the first version to be destroyed", WITHIN, async || {
+        first_version(&stage).await.state == "destroyed"
+    })
+    .await;
+    assert!(alive(&session).await, "the retries did not terminate the new version's sessions");
 }
 
 #[tokio::test]
-async fn a_new_address_of_the_same_server_does_not_harm_the_new_login() {
-    let stage = one_node().await;
+async fn new_address_for_the_same_server_keeps_the_new_login_working() {
+    let stage = start_single_node().await;
     let (old, proxy) = (stage.secret().await, Proxy::start(stage.postgres.address()).await);
     declare_at(&stage, proxy.port()).await;
     stage.rotate().await;

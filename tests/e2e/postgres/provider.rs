@@ -1,5 +1,5 @@
-//! The PostgreSQL provider at a real server: what each step does to roles, sessions and logins, and what it makes of
-//! a lost reply, a missing grant, and a server that does not look at passwords.
+//! Tests the PostgreSQL provider against a real server: what each step does to roles, sessions and logins, and how it handles a
+//! lost reply, a missing privilege, and a server that does not check passwords.
 
 mod admin;
 mod failover;
@@ -29,7 +29,7 @@ use stage::{SOON, Stage, alive, certificate, class, note, perform, seen};
 use workers::task::{GrantContext, OpenedVersion, RotationContext, StepSubject};
 
 #[tokio::test]
-async fn two_roles_in_turn_overlap_until_the_old_one_is_retired_severed_and_proven_refused() {
+async fn alternating_users_overlap_until_the_old_one_is_retired_and_severed() {
     let stage = Stage::new().await;
     let run = stage.alternating();
     let first = stage.introduced(&run, None, 1).await;
@@ -37,49 +37,49 @@ async fn two_roles_in_turn_overlap_until_the_old_one_is_retired_severed_and_prov
     let second = stage.introduced(&run, Some(&first), 2).await;
     assert_eq!((first.login.principal.as_str(), second.login.principal.as_str()), ("app_a", "app_b"));
     let new = stage.session(&second).await;
-    assert!(alive(&old).await && alive(&new).await, "both live during the overlap");
+    assert!(alive(&old).await && alive(&new).await, "both sessions work during the overlap");
 
-    let ending = RotationContext {
+    let retirement = RotationContext {
         candidate: Some(second.clone()),
         current: Some(first.clone()),
         retiring: vec![first.clone()],
         survivor: Some(second.clone()),
         ..run
     };
-    let live = stage.perform(Step::ProveRefused, &ending).await;
+    let live = stage.perform(Step::ProveRefused, &retirement).await;
     assert!(matches!(live, StepOutcome::StillLive { .. }), "{live:?}");
-    note(&stage.perform(Step::Retire, &ending).await);
-    assert!(alive(&old).await, "PostgreSQL keeps sessions when a role is closed");
-    assert_eq!(note(&stage.perform(Step::Sever, &ending).await), "1 session cut");
+    note(&stage.perform(Step::Retire, &retirement).await);
+    assert!(alive(&old).await, "PostgreSQL keeps sessions when a role is disabled");
+    assert_eq!(note(&stage.perform(Step::Sever, &retirement).await), "1 session cut");
     assert!(!alive(&old).await);
-    note(&stage.perform(Step::ProveRefused, &ending).await);
+    note(&stage.perform(Step::ProveRefused, &retirement).await);
     for step in [Step::Install, Step::Verify, Step::Publish, Step::Retire, Step::Sever, Step::ProveRefused] {
-        note(&stage.perform(step, &ending).await);
+        note(&stage.perform(step, &retirement).await);
     }
-    assert!(alive(&new).await, "steps done twice do no harm");
+    assert!(alive(&new).await, "repeating a step is harmless");
 }
 
 #[tokio::test]
-async fn one_role_takes_a_new_password_and_sessions_of_the_old_one_end() {
+async fn single_user_gets_a_new_password_and_old_sessions_are_terminated() {
     let stage = Stage::new().await;
     let run = stage.single();
     let first = stage.introduced(&run, None, 1).await;
     let old = stage.session(&first).await;
     let second = stage.introduced(&run, Some(&first), 2).await;
-    let ending = RotationContext {
+    let retirement = RotationContext {
         candidate: Some(second.clone()),
         current: Some(first.clone()),
         retiring: vec![first.clone()],
         survivor: Some(second.clone()),
         ..run.clone()
     };
-    note(&stage.perform(Step::Retire, &ending).await);
-    assert_eq!(note(&stage.perform(Step::Sever, &ending).await), "1 session cut");
+    note(&stage.perform(Step::Retire, &retirement).await);
+    assert_eq!(note(&stage.perform(Step::Sever, &retirement).await), "1 session cut");
     assert!(!alive(&old).await);
-    note(&stage.perform(Step::ProveRefused, &ending).await);
+    note(&stage.perform(Step::ProveRefused, &retirement).await);
     stage.session(&second).await;
 
-    // A revocation leaves nobody, and the next installation brings the role back.
+    // A revocation leaves no working version, and the next install enables the role again.
     let revoked = RotationContext { retiring: vec![second.clone()], survivor: None, ..run.clone() };
     for step in [Step::Retire, Step::Sever, Step::ProveRefused] {
         note(&stage.perform(step, &revoked).await);
@@ -89,7 +89,7 @@ async fn one_role_takes_a_new_password_and_sessions_of_the_old_one_end() {
 }
 
 #[tokio::test]
-async fn a_lost_reply_is_unknown_and_a_probe_tells() {
+async fn lost_reply_gives_an_unknown_outcome_that_a_probe_resolves() {
     let stage = Stage::new().await;
     let run = stage.single();
     let first = stage.introduced(&run, None, 1).await;
@@ -105,7 +105,7 @@ async fn a_lost_reply_is_unknown_and_a_probe_tells() {
 }
 
 #[tokio::test]
-async fn a_server_that_cannot_be_reached_was_asked_for_nothing() {
+async fn steps_against_an_unreachable_server_fail_as_unreachable() {
     let stage = Stage::new().await;
     let run = stage.single();
     let first = stage.introduced(&run, None, 1).await;
@@ -123,13 +123,13 @@ async fn a_server_that_cannot_be_reached_was_asked_for_nothing() {
 }
 
 #[tokio::test]
-async fn what_the_administrator_lacks_is_named_before_anything_is_changed() {
+async fn missing_privileges_are_reported_before_any_change() {
     let stage = Stage::new().await;
     let run = stage.alternating();
     let candidate = stage.prepared(&run, None, 1).await;
     let install = RotationContext { candidate: Some(candidate), ..run };
     let admin = stage.postgres.admin().await;
-    for (spoil, named, repair) in [
+    for (break_sql, expected_message, repair) in [
         (
             "REVOKE pg_signal_backend FROM revolve",
             "GRANT pg_signal_backend TO",
@@ -156,11 +156,11 @@ async fn what_the_administrator_lacks_is_named_before_anything_is_changed() {
         ),
         ("ALTER ROLE app_b RENAME TO gone", "does not exist", "ALTER ROLE gone RENAME TO app_b"),
     ] {
-        admin.batch_execute(spoil).await.unwrap();
+        admin.batch_execute(break_sql).await.unwrap();
         let outcome = stage.perform(Step::Install, &install).await;
-        let StepOutcome::Failed { failure, .. } = &outcome else { panic!("{spoil}: {outcome:?}") };
-        assert_eq!(failure.class, FailureClass::RejectedByTarget, "{spoil}: {failure:?}");
-        assert!(failure.message.contains(named), "{spoil}: {failure:?}");
+        let StepOutcome::Failed { failure, .. } = &outcome else { panic!("{break_sql}: {outcome:?}") };
+        assert_eq!(failure.class, FailureClass::RejectedByTarget, "{break_sql}: {failure:?}");
+        assert!(failure.message.contains(expected_message), "{break_sql}: {failure:?}");
         admin.batch_execute(repair).await.unwrap();
     }
     note(&stage.perform(Step::Install, &install).await);
@@ -171,7 +171,7 @@ async fn what_the_administrator_lacks_is_named_before_anything_is_changed() {
 }
 
 #[tokio::test]
-async fn a_server_that_does_not_look_at_passwords_proves_nothing() {
+async fn server_that_ignores_passwords_proves_nothing() {
     let stage = Stage::new().await;
     let run = stage.single();
     let first = stage.introduced(&run, None, 1).await;
@@ -183,14 +183,14 @@ async fn a_server_that_does_not_look_at_passwords_proves_nothing() {
         assert_eq!(class(&outcome), FailureClass::Permanent, "{outcome:?}");
         assert!(format!("{outcome:?}").contains("accepts any password"), "{outcome:?}");
     }
-    // Turned away by address: that says nothing of the password.
+    // A rejection based on the client's address says nothing about the password.
     stage.rule("host all app 127.0.0.1/32 reject").await;
     let outcome = stage.perform(Step::ProveRefused, &both).await;
     assert_eq!(class(&outcome), FailureClass::RejectedByTarget, "{outcome:?}");
 }
 
 #[tokio::test]
-async fn a_certificate_is_read_or_the_channel_is_bound_and_nothing_else_is_trusted() {
+async fn tls_requires_a_verified_certificate_or_channel_binding() {
     let stage = Stage::new().await;
     let first = stage.introduced(&stage.single(), None, 1).await;
     let both = RotationContext { candidate: Some(first), ..stage.single() };
@@ -218,53 +218,56 @@ async fn a_certificate_is_read_or_the_channel_is_bound_and_nothing_else_is_trust
     assert_eq!(class(&outcome), FailureClass::RejectedByTarget, "{outcome:?}");
     note(&verified("localhost", "verify", Some(&own)).await);
 
-    // Without SCRAM the channel cannot be bound: whoever answers has shown nothing.
+    // Channel binding needs SCRAM, so without it the server is not authenticated.
     stage.rule("hostssl all app 127.0.0.1/32 password").await;
     let outcome = verified("127.0.0.1", "require", None).await;
     assert_eq!(class(&outcome), FailureClass::Permanent, "{outcome:?}");
 }
 
 #[tokio::test]
-async fn a_password_that_is_accepted_without_a_session_is_not_dead() {
+async fn password_accepted_without_a_session_counts_as_live() {
     let stage = Stage::new().await;
     let run = stage.single();
     let first = stage.introduced(&run, None, 1).await;
     let both = RotationContext { candidate: Some(first.clone()), retiring: vec![first], ..run };
     let admin = stage.postgres.admin().await;
-    for (spoil, repair) in [
+    for (break_sql, repair) in [
         ("ALTER ROLE app CONNECTION LIMIT 0", "ALTER ROLE app CONNECTION LIMIT -1"),
         ("REVOKE CONNECT ON DATABASE postgres FROM PUBLIC", "GRANT CONNECT ON DATABASE postgres TO PUBLIC"),
     ] {
         // The administrator keeps its own right to connect.
         admin.batch_execute("GRANT CONNECT ON DATABASE postgres TO revolve").await.unwrap();
-        admin.batch_execute(spoil).await.unwrap();
+        admin.batch_execute(break_sql).await.unwrap();
         let outcome = stage.perform(Step::ProveRefused, &both).await;
-        assert!(matches!(outcome, StepOutcome::StillLive { .. }), "{spoil}: {outcome:?}");
+        assert!(matches!(outcome, StepOutcome::StillLive { .. }), "{break_sql}: {outcome:?}");
         let verified = stage.perform(Step::Verify, &both).await;
-        assert!(note(&verified).contains("accepted"), "it is proven all the same: {verified:?}");
+        assert!(note(&verified).contains("accepted"), "the password is still verified: {verified:?}");
         admin.batch_execute(repair).await.unwrap();
     }
     note(&stage.perform(Step::Verify, &both).await);
 }
 
 #[tokio::test]
-async fn a_password_that_ends_by_itself_is_renewed_with_the_rotation() {
+async fn rotation_extends_an_expiring_password() {
     let stage = Stage::new().await;
     let run = stage.single();
     let admin = stage.postgres.admin().await;
-    for ends in ["2001-01-01", "2090-01-01"] {
-        admin.batch_execute(&format!("ALTER ROLE app VALID UNTIL '{ends}'")).await.unwrap();
-        let held = stage.prepared(&run, None, 1).await;
-        let run =
-            RotationContext { candidate: Some(held), needed_until: Time(2_500_000_000_000), ..run.clone() };
-        let told = note(&stage.perform(Step::Install, &run).await).to_owned();
-        assert_eq!(told.contains("valid until 2049-"), ends == "2001-01-01", "{told}");
+    for expiry in ["2001-01-01", "2090-01-01"] {
+        admin.batch_execute(&format!("ALTER ROLE app VALID UNTIL '{expiry}'")).await.unwrap();
+        let version = stage.prepared(&run, None, 1).await;
+        let run = RotationContext {
+            candidate: Some(version),
+            needed_until: Time(2_500_000_000_000),
+            ..run.clone()
+        };
+        let message = note(&stage.perform(Step::Install, &run).await).to_owned();
+        assert_eq!(message.contains("valid until 2049-"), expiry == "2001-01-01", "{message}");
         note(&stage.perform(Step::Verify, &run).await);
     }
 }
 
 #[tokio::test]
-async fn a_server_that_is_set_to_md5_or_takes_plain_passwords_alone_is_given_them_so() {
+async fn passwords_are_sent_as_md5_or_plain_text_when_configured() {
     let stage = Stage::new().await;
     let admin = stage.postgres.admin().await;
     let stored = "SELECT left(rolpassword, 3) FROM pg_authid WHERE rolname = 'app'";
@@ -280,28 +283,31 @@ async fn a_server_that_is_set_to_md5_or_takes_plain_passwords_alone_is_given_the
     let mut task = stage.task(Step::Install, StepSubject::Rotation(run));
     task.target.params.insert("password_form".to_owned(), "plain".to_owned());
     note(&perform(&task).await);
-    let said = Canary::new("password", second.login.password());
-    assert!(!canary::search(&[said], stage.postgres.folder()).unwrap().is_empty(), "the server was given it");
+    let password_canary = Canary::new("password", second.login.password());
+    assert!(
+        !canary::search(&[password_canary], stage.postgres.folder()).unwrap().is_empty(),
+        "the server received the plain password"
+    );
     stage.session(&second).await;
 }
 
 #[tokio::test]
-async fn an_open_transaction_does_not_hold_the_end_of_a_login_off() {
+async fn open_transaction_does_not_block_retirement() {
     let stage = Stage::new().await;
     let run = stage.alternating();
     let stolen = stage.introduced(&run, None, 1).await;
-    let thief = stage.session(&stolen).await;
+    let attacker = stage.session(&stolen).await;
     let (name, password) = (&stolen.login.principal, stolen.login.password());
-    thief.batch_execute(&format!("BEGIN; ALTER ROLE {name} PASSWORD '{password}'")).await.unwrap();
-    let ending = RotationContext { retiring: vec![stolen], ..run };
-    let told = note(&stage.perform(Step::Retire, &ending).await).to_owned();
-    assert!(told.contains("1 sessions that kept it locked were terminated"), "{told}");
-    assert!(!alive(&thief).await);
-    note(&stage.perform(Step::ProveRefused, &ending).await);
+    attacker.batch_execute(&format!("BEGIN; ALTER ROLE {name} PASSWORD '{password}'")).await.unwrap();
+    let retirement = RotationContext { retiring: vec![stolen], ..run };
+    let message = note(&stage.perform(Step::Retire, &retirement).await).to_owned();
+    assert!(message.contains("1 sessions that kept it locked were terminated"), "{message}");
+    assert!(!alive(&attacker).await);
+    note(&stage.perform(Step::ProveRefused, &retirement).await);
 }
 
 #[tokio::test]
-async fn the_haste_of_a_step_does_not_pass_to_the_next() {
+async fn short_lock_timeout_does_not_carry_over_to_the_next_step() {
     let stage = Stage::new().await;
     let login = Login::new("revolve_bg_7_test", SecretString::from("of-the-temporary-user"));
     let valid_until = Time(4_000_000_000_000);
@@ -314,14 +320,14 @@ async fn the_haste_of_a_step_does_not_pass_to_the_next() {
         valid_until,
     };
     note(&stage.grant(Step::Install, &grant).await);
-    // It waits half a second for a lock, and its session is used again.
+    // This step waits at most half a second for a lock, and the next step reuses its session.
     note(&stage.grant(Step::Retire, &grant).await);
     let (admin, witness) = (stage.postgres.admin().await, stage.postgres.admin().await);
     admin.batch_execute("BEGIN; LOCK TABLE pg_authid IN SHARE MODE").await.unwrap();
     let unlock = async {
         const WAITING: &str = "SELECT FROM pg_stat_activity \
             WHERE wait_event_type = 'Lock' AND query_start < clock_timestamp() - interval '1 s'";
-        eventually("a step that waits for longer", SOON, async || {
+        eventually("the next step to wait longer for the lock", SOON, async || {
             !witness.query(WAITING, &[]).await.unwrap().is_empty()
         })
         .await;
@@ -332,23 +338,26 @@ async fn the_haste_of_a_step_does_not_pass_to_the_next() {
 }
 
 #[tokio::test]
-async fn a_login_is_dead_when_every_server_of_its_target_refuses_it() {
+async fn login_is_proven_refused_only_when_every_server_refuses_it() {
     let stage = Stage::new().await;
     let run = stage.single();
-    let held = stage.introduced(&run, None, 1).await;
+    let version = stage.introduced(&run, None, 1).await;
     let standby = stage.postgres.follow().await;
-    let session = standby.client("app", held.login.password(), "postgres").await.unwrap();
+    let session = standby.client("app", version.login.password(), "postgres").await.unwrap();
     standby.admin().await.batch_execute("SELECT pg_wal_replay_pause()").await.unwrap();
-    let ending = RotationContext { retiring: vec![held], ..run };
+    let retirement = RotationContext { retiring: vec![version], ..run };
     let both = |step| {
-        let mut task = stage.task(step, StepSubject::Rotation(ending.clone()));
+        let mut task = stage.task(step, StepSubject::Rotation(retirement.clone()));
         let place = standby.address().to_string();
         task.target.params.insert("standbys".to_owned(), place);
         task
     };
     note(&perform(&both(Step::Retire)).await);
     let live = perform(&both(Step::ProveRefused)).await;
-    assert!(matches!(live, StepOutcome::StillLive { .. }), "as long as a server lags behind: {live:?}");
+    assert!(
+        matches!(live, StepOutcome::StillLive { .. }),
+        "the login works on the lagging standby: {live:?}"
+    );
     assert_eq!(note(&perform(&both(Step::Sever)).await), "1 session cut");
     assert!(!alive(&session).await);
     standby.admin().await.batch_execute("SELECT pg_wal_replay_resume()").await.unwrap();
@@ -360,7 +369,7 @@ async fn a_login_is_dead_when_every_server_of_its_target_refuses_it() {
 }
 
 #[tokio::test]
-async fn what_is_made_during_break_glass_goes_on_for_its_role_and_opens_nothing_to_others() {
+async fn break_glass_objects_pass_to_the_role_without_exposing_privileges() {
     let stage = Stage::new().await;
     let admin = stage.postgres.admin().await;
     admin
@@ -395,8 +404,11 @@ async fn what_is_made_during_break_glass_goes_on_for_its_role_and_opens_nothing_
     for step in [Step::Retire, Step::Sever, Step::ProveRefused] {
         note(&stage.grant(step, &grant).await);
     }
-    let told = note(&stage.grant(Step::Remove, &grant).await).to_owned();
-    assert!(told.contains("function public.repair(text)") && told.contains("view public.recent"), "{told}");
+    let message = note(&stage.grant(Step::Remove, &grant).await).to_owned();
+    assert!(
+        message.contains("function public.repair(text)") && message.contains("view public.recent"),
+        "{message}"
+    );
     let owners = "SELECT DISTINCT proowner::regrole::text FROM pg_proc WHERE proname = 'repair' \
         UNION SELECT relowner::regrole::text FROM pg_class WHERE relname = 'recent'";
     let owners = admin.query(owners, &[]).await.unwrap();
@@ -406,11 +418,14 @@ async fn what_is_made_during_break_glass_goes_on_for_its_role_and_opens_nothing_
     let app = stage.postgres.client("app", "app", "postgres").await.unwrap();
     app.batch_execute("SELECT * FROM recent; SELECT repair('SELECT 1')").await.unwrap();
     let joined = "SELECT pg_has_role('revolve', 'orders', 'MEMBER')";
-    assert!(!admin.query_one(joined, &[]).await.unwrap().get::<_, bool>(0), "it was lent for a moment only");
+    assert!(
+        !admin.query_one(joined, &[]).await.unwrap().get::<_, bool>(0),
+        "the membership was only temporary"
+    );
 }
 
 #[tokio::test]
-async fn roles_that_give_too_much_away_are_not_lent() {
+async fn overprivileged_roles_are_refused_for_break_glass() {
     let stage = Stage::new().await;
     let admin = stage.postgres.admin().await;
     for role in ["makers CREATEROLE", "machine IN ROLE pg_execute_server_program", "helpers IN ROLE revolve"]
@@ -435,23 +450,26 @@ async fn roles_that_give_too_much_away_are_not_lent() {
 }
 
 #[tokio::test]
-async fn a_rollback_brings_the_old_password_back_and_spares_its_sessions() {
+async fn rollback_restores_the_old_password_and_keeps_its_sessions() {
     let stage = Stage::new().await;
     for run in [stage.single(), stage.alternating()] {
         let first = stage.introduced(&run, None, 1).await;
         let old = stage.session(&first).await;
         let second = stage.introduced(&run, Some(&first), 2).await;
-        let back = RotationContext { candidate: Some(second), current: Some(first.clone()), ..run };
+        let rollback = RotationContext { candidate: Some(second), current: Some(first.clone()), ..run };
         for _ in 0..2 {
-            note(&stage.perform(Step::Rollback, &back).await);
-            assert_eq!(seen(&stage.perform(Step::Probe, &back).await), (Liveness::Refused, Liveness::Live));
+            note(&stage.perform(Step::Rollback, &rollback).await);
+            assert_eq!(
+                seen(&stage.perform(Step::Probe, &rollback).await),
+                (Liveness::Refused, Liveness::Live)
+            );
         }
         assert!(alive(&old).await);
     }
 }
 
 #[tokio::test]
-async fn a_temporary_user_ends_by_the_servers_clock_and_its_things_stay() {
+async fn temporary_user_expires_on_the_server_and_its_objects_remain() {
     let stage = Stage::new().await;
     let admin = stage.postgres.admin().await;
     admin.batch_execute("CREATE DATABASE elsewhere").await.unwrap();
@@ -492,7 +510,7 @@ async fn a_temporary_user_ends_by_the_servers_clock_and_its_things_stay() {
     let kept = "SELECT count(*) FROM pg_tables WHERE tablename = 'made_here'";
     assert_eq!(admin.query_one(kept, &[]).await.unwrap().get::<_, i64>(0), 1);
 
-    // Nobody ends it: the server itself does.
+    // The server expires the user on its own, without a retire step.
     let clock = "SELECT (extract(epoch FROM clock_timestamp()) * 1000)::bigint + 1500";
     let soon: i64 = admin.query_one(clock, &[]).await.unwrap().get(0);
     grant.valid_until = Time(soon.unsigned_abs());
@@ -512,8 +530,8 @@ async fn no_password_reaches_the_servers_log() {
     let run = stage.single();
     let first = stage.introduced(&run, None, 1).await;
     let second = stage.introduced(&run, Some(&first), 2).await;
-    let canaries = [&first, &second].map(|held| Canary::new("password", held.login.password()));
-    // The log holds every statement.
+    let canaries = [&first, &second].map(|version| Canary::new("password", version.login.password()));
+    // The server logs every statement.
     let found = canary::search(&canaries, stage.postgres.folder()).unwrap();
     assert!(found.is_empty(), "{found:?}");
     let control = [Canary::new("statement", "ALTER ROLE \"app\"")];

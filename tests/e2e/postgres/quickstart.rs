@@ -18,17 +18,17 @@ const QUICKSTART: &str = include_str!("../../../examples/quickstart.yaml");
 async fn the_quickstart_runs_as_written() {
     let postgres = Postgres::start().await;
     let dev = Dev::start(&[]).await;
-    let place = workplace(&postgres);
+    let workdir = create_workdir(&postgres);
     for typed in blocks(README, "quickstart").into_iter().flat_map(commands) {
         let Typed { command, code, output: expected, .. } = typed;
         let output = Command::new("sh")
             .args(["-c", &command])
-            .current_dir(place.path())
+            .current_dir(workdir.path())
             .env(
                 "PATH",
                 format!(
                     "{}:{}",
-                    place.path().join("bin").display(),
+                    workdir.path().join("bin").display(),
                     std::env::var("PATH").unwrap_or_default()
                 ),
             )
@@ -44,22 +44,23 @@ async fn the_quickstart_runs_as_written() {
         let (stdout, stderr) =
             (String::from_utf8(output.stdout).unwrap(), String::from_utf8(output.stderr).unwrap());
         assert_eq!(output.status.code(), Some(code), "`{command}`\n{stdout}\n{stderr}");
-        // Where a block shows an error it is stderr that is shown.
+        // A block that shows an error shows stderr.
         let shown = if code > 2 { stderr } else { stdout };
-        let same = snapbox::Assert::new().try_eq(Some(&command), shown.into_data(), expected.into_data());
-        same.unwrap_or_else(|difference| panic!("`{command}`\n{difference}"));
+        let comparison =
+            snapbox::Assert::new().try_eq(Some(&command), shown.into_data(), expected.into_data());
+        comparison.unwrap_or_else(|difference| panic!("`{command}`\n{difference}"));
     }
 }
 
-/// A folder as a reader of the README has it: the examples, for this PostgreSQL, and `revolve` on the path.
-fn workplace(postgres: &Postgres) -> TempDir {
-    let folder = tempfile::Builder::new().prefix("revolve-reader-").tempdir().unwrap();
-    let path = |name: &str| -> PathBuf { folder.path().join(name) };
+/// Creates a directory like that of a README reader: the examples, adapted to this server, and `revolve` on the path.
+fn create_workdir(postgres: &Postgres) -> TempDir {
+    let directory = tempfile::Builder::new().prefix("revolve-reader-").tempdir().unwrap();
+    let path = |name: &str| -> PathBuf { directory.path().join(name) };
     fs::create_dir(path("examples")).unwrap();
     fs::create_dir(path("bin")).unwrap();
     let quickstart = QUICKSTART.replace("port: 5432", &format!("port: {}", postgres.port()));
     fs::write(path("examples/quickstart.yaml"), quickstart).unwrap();
     std::os::unix::fs::symlink(fs::canonicalize(surroundings::revolve_bin()).unwrap(), path("bin/revolve"))
         .unwrap();
-    folder
+    directory
 }

@@ -1,4 +1,4 @@
-//! What logins did at a real server is shown beside what they may do, and gives a narrower template.
+//! Revolve reports what logins did on a real server next to what they may do, and suggests a narrower template from that.
 
 use api::v1;
 use harness::{eventually, http::get};
@@ -8,19 +8,19 @@ use harness::stage::{GROUP, Login, Setup, Stage, TARGET, WITHIN, identity, no_ov
 
 #[tokio::test]
 async fn a_role_is_narrowed_to_what_its_leases_have_used() {
-    let stage = stage().await;
+    let stage = start_fixture().await;
     let name = identity().name;
     let suggest =
         || stage.cluster.cli(["template", "suggest", "extract", "--min-tasks", "2", "--min-age", "0s"]);
     let text = |bytes: Vec<u8>| String::from_utf8(bytes).unwrap();
 
-    assert_eq!(run(&stage, &["SELECT * FROM shop.orders"]).await, [true]);
-    measured(&stage, 1).await;
+    assert_eq!(run_task(&stage, &["SELECT * FROM shop.orders"]).await, [true]);
+    wait_for_usage(&stage, 1).await;
     let early = suggest();
-    let said = text(early.stderr);
-    assert!(early.status.code() == Some(5) && said.contains("has 1 wholly measured tasks"), "{said}");
-    assert_eq!(run(&stage, &["SELECT * FROM shop.orders"]).await, [true]);
-    let reach = measured(&stage, 2).await;
+    let message = text(early.stderr);
+    assert!(early.status.code() == Some(5) && message.contains("has 1 wholly measured tasks"), "{message}");
+    assert_eq!(run_task(&stage, &["SELECT * FROM shop.orders"]).await, [true]);
+    let reach = wait_for_usage(&stage, 2).await;
     let verdicts = |access: &v1::AccessUsage| -> Vec<String> {
         access.rights.iter().map(|it| format!("{} {} {}", it.object, it.verdict, it.uses)).collect()
     };
@@ -28,16 +28,16 @@ async fn a_role_is_narrowed_to_what_its_leases_have_used() {
     assert_eq!(verdicts(&reach[1]), ["shop.customers used 1", "shop.orders unknown 0"], "{reach:?}");
     assert!(reach[1].gap.contains("rolled back"), "{reach:?}");
 
-    let screen = text(stage.cluster.cli(["identity", "reach", &name, "--window", "1h"]).stdout);
-    assert!(screen.contains("2 of 2 tasks wholly measured by pg_stat_statements"), "{screen}");
+    let report = text(stage.cluster.cli(["identity", "reach", &name, "--window", "1h"]).stdout);
+    assert!(report.contains("2 of 2 tasks wholly measured by pg_stat_statements"), "{report}");
     let token = stage.cluster.admin_token();
-    for (path, code, said) in [
+    for (path, code, message) in [
         (format!("/v1/identities/{name}/reach?window=1h"), 200, "unused"),
         ("/v1/templates/extract/suggestion?minTasks=2&minAge=0s".to_owned(), 200, "read shop.customers"),
         ("/v1/templates/extract/suggestion?minTasks=2".to_owned(), 409, "no_suggestion"),
     ] {
-        let answer = get(&stage.cluster, 1, &path, Some(token.expose_secret())).await;
-        assert!(answer.0 == code && answer.1.contains(said), "{path}: {answer:?}");
+        let response = get(&stage.cluster, 1, &path, Some(token.expose_secret())).await;
+        assert!(response.0 == code && response.1.contains(message), "{path}: {response:?}");
     }
 
     let file = stage.cluster.folder().join("narrower.yaml");
@@ -45,13 +45,13 @@ async fn a_role_is_narrowed_to_what_its_leases_have_used() {
     let applied = stage.cluster.cli(["apply", "-f", file.to_str().unwrap()]);
     assert!(applied.status.success(), "{}", text(applied.stderr));
     assert_eq!(
-        run(&stage, &["SELECT * FROM shop.orders", "SELECT * FROM shop.customers"]).await,
+        run_task(&stage, &["SELECT * FROM shop.orders", "SELECT * FROM shop.customers"]).await,
         [true, false]
     );
 }
 
-/// A server that counts statements, a standing login that has read one table and rolled back, and a template for a role with two.
-async fn stage() -> Stage {
+/// Sets up statement statistics, a standing login that has read one table and rolled back, and a template for a two-table role.
+async fn start_fixture() -> Stage {
     let limits = vec![("watch_every_ms".to_owned(), 1_000)];
     let cluster = harness::Setup { nodes: 1, limits, ..harness::Setup::default() };
     let mut stage = Stage::bare(Setup { cluster, ..Setup::default() }).await;
@@ -93,16 +93,16 @@ async fn stage() -> Stage {
     stage
 }
 
-/// Runs one task, and says which of its statements were allowed.
-async fn run(stage: &Stage, statements: &[&str]) -> Vec<bool> {
-    let wanted = v1::IssueLeaseRequest {
+/// Runs one task, and returns which of its statements were allowed.
+async fn run_task(stage: &Stage, statements: &[&str]) -> Vec<bool> {
+    let request = v1::IssueLeaseRequest {
         identity: identity().name,
         target: TARGET.into(),
         role: GROUP.into(),
         task: "nightly".into(),
         ..Default::default()
     };
-    let issued = stage.client.issue_lease(wanted).await.unwrap();
+    let issued = stage.client.issue_lease(request).await.unwrap();
     let login = Login { version: 0, username: issued.username, password: issued.password };
     let session = login.session(&stage.postgres).await;
     let mut allowed = Vec::new();
@@ -114,8 +114,8 @@ async fn run(stage: &Stage, statements: &[&str]) -> Vec<bool> {
     allowed
 }
 
-/// The template and the credential, once so many tasks and the standing login are measured.
-async fn measured(stage: &Stage, tasks: u64) -> Vec<v1::AccessUsage> {
+/// Waits until `tasks` tasks and the standing login are measured, and returns the usage of the template and the credential.
+async fn wait_for_usage(stage: &Stage, tasks: u64) -> Vec<v1::AccessUsage> {
     eventually("the logins to be measured", WITHIN, async || {
         let request = v1::GetReachRequest { name: identity().name, window_ms: 0 };
         let found = stage.client.get_reach(request).await.map_err(|error| error.to_string())?.accesses;

@@ -1,4 +1,4 @@
-//! A revocation is stated at once, followed up until the last consumer has answered, and survives whoever dies.
+//! A revocation takes effect at once, is tracked until the last consumer acknowledges it, and survives the crash of any node.
 
 use client::v1;
 use harness::eventually;
@@ -6,11 +6,11 @@ use harness::eventually;
 use harness::stage::revocation::{receipt, revoke, seen};
 use harness::stage::{Consumer, Setup, Stage, WITHIN, alternating_users};
 
-/// Long enough for consumers that follow to answer on a busy machine, short enough to wait until another is overdue.
+/// Long enough for connected consumers to acknowledge on a busy host, and short enough to wait for another to become overdue.
 const ACK_WITHIN_MS: u64 = 20_000;
 
 #[tokio::test]
-async fn a_revocation_stays_open_until_the_consumer_that_was_away_has_acknowledged() {
+async fn revocation_stays_open_until_the_offline_consumer_acknowledges() {
     let mut stage = Stage::start(Setup::default(), &alternating_users(), v1::RotationPolicy::default()).await;
     let (api, worker, batch) =
         (stage.consumer("api").await, stage.consumer("worker").await, stage.consumer("batch").await);
@@ -53,8 +53,8 @@ async fn a_revocation_stays_open_until_the_consumer_that_was_away_has_acknowledg
     let repair = stage.rotations().await.remove(0);
     stage.settled(&repair.id).await;
     let current = stage.credential().await.current_version;
-    assert!(current > compromised.version, "a new version was made in place of the compromised one");
-    eventually("all consumers to have seen the same", WITHIN, async || {
+    assert!(current > compromised.version, "a new version replaced the compromised one");
+    eventually("all consumers to receive the same events", WITHIN, async || {
         let seen = [&api, &worker, &batch].map(|consumer| {
             consumer.seen().iter().map(|event| (event.revision, event.version)).collect::<Vec<_>>()
         });

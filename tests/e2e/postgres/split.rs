@@ -1,4 +1,4 @@
-//! A login that two applications share is taken apart, and each has one that works at every moment.
+//! A login that two applications share is split in two, and each application has a working login at every moment.
 
 use std::{fs, process::Command};
 
@@ -10,7 +10,7 @@ use tempfile::TempDir;
 
 use harness::stage::{CREDENTIAL, GROUP, Login, Setup, Stage, WITHIN, no_overlap, single_user};
 
-const SPLIT: [&str; 8] = [
+const SPLIT_ARGS: [&str; 8] = [
     "credential",
     "split",
     CREDENTIAL,
@@ -22,69 +22,71 @@ const SPLIT: [&str; 8] = [
 ];
 
 #[tokio::test]
-async fn consumers_move_one_after_the_other_and_the_shared_login_ends_last() {
-    let mut story = Story::start().await;
-    let shared = story.stage.secret().await;
-    let mut api = story.agent("api", CREDENTIAL);
-    let mut batch = story.agent("batch", CREDENTIAL);
+async fn consumers_move_in_turn_and_the_shared_login_is_revoked_last() {
+    let mut fixture = SplitFixture::start().await;
+    let shared = fixture.stage.secret().await;
+    let mut api = fixture.agent("api", CREDENTIAL);
+    let mut batch = fixture.agent("batch", CREDENTIAL);
     for consumer in ["api", "batch"] {
-        story.logs_in_as(consumer, CREDENTIAL, "app").await;
+        fixture.wait_for_login(consumer, CREDENTIAL, "app").await;
     }
 
-    // The users do not exist: it says what to create, and declares nothing.
-    let checked = story.stage.cluster.cli(SPLIT);
+    // The users do not exist yet, so the command prints what to create and declares nothing.
+    let checked = fixture.stage.cluster.cli(SPLIT_ARGS);
     let plan = String::from_utf8(checked.stdout).unwrap();
     assert_eq!(checked.status.code(), Some(2), "{plan}{}", String::from_utf8_lossy(&checked.stderr));
-    assert_eq!(story.credentials(), [CREDENTIAL]);
+    assert_eq!(fixture.credentials(), [CREDENTIAL]);
     let statements: Vec<&str> = plan.lines().filter_map(|line| Some(line.split_once("; run: ")?.1)).collect();
     assert_eq!(statements.len(), 2, "{plan}");
     let prepare = format!("{}; GRANT {GROUP} TO app_api, nightly", statements.join("; "));
-    story.stage.postgres.admin().await.batch_execute(&prepare).await.unwrap();
+    fixture.stage.postgres.admin().await.batch_execute(&prepare).await.unwrap();
 
-    // The second consumer waits for the first, also across an interrupt.
-    let mut split = story.split("first");
-    says(&split, "1 of 2: waiting for `api` to read `orders-db-api`").await;
+    // The second consumer waits for the first, even if the command is interrupted.
+    let mut split = fixture.split("first");
+    wait_for_stderr(&split, "1 of 2: waiting for `api` to read `orders-db-api`").await;
     split.signal(Signal::SIGINT);
     split.wait(WITHIN).await;
-    assert_eq!(story.credentials(), [CREDENTIAL, "orders-db-api"]);
-    let mut split = story.split("second");
-    says(&split, "1 of 2: waiting for `api` to read").await;
+    assert_eq!(fixture.credentials(), [CREDENTIAL, "orders-db-api"]);
+    let mut split = fixture.split("second");
+    wait_for_stderr(&split, "1 of 2: waiting for `api` to read").await;
     assert!(api.stop(WITHIN).await.success());
-    let _api = story.agent("api", "orders-db-api");
-    let of_api = story.logs_in_as("api", "orders-db-api", "app_api").await;
-    says(&split, "2 of 2: waiting for `batch` to read `orders-db-batch`").await;
+    let _api = fixture.agent("api", "orders-db-api");
+    let api_login = fixture.wait_for_login("api", "orders-db-api", "app_api").await;
+    wait_for_stderr(&split, "2 of 2: waiting for `batch` to read `orders-db-batch`").await;
 
-    // Reading is not moving, and a new leader changes nothing.
-    let leader = story.stage.cluster.leader().await;
-    story.stage.cluster.kill_node(leader);
-    let client = story.stage.cluster.client(fs::read_to_string(story.token("batch")).unwrap().into());
+    // Reading the new login does not count as moving to it, and a leader change has no effect.
+    let leader = fixture.stage.cluster.leader().await;
+    fixture.stage.cluster.kill_node(leader);
+    let client = fixture.stage.cluster.client(fs::read_to_string(fixture.token("batch")).unwrap().into());
     let request = || v1::GetSecretRequest { credential: "orders-db-batch".into() };
-    story.stage.asked("the new login", async || client.get_secret(request()).await).await;
-    says(&split, "2 of 2: waiting for `batch` to acknowledge").await;
-    assert!(shared.works(&story.stage.postgres).await);
+    fixture.stage.asked("the new login", async || client.get_secret(request()).await).await;
+    wait_for_stderr(&split, "2 of 2: waiting for `batch` to acknowledge").await;
+    assert!(shared.works(&fixture.stage.postgres).await);
 
     assert!(batch.stop(WITHIN).await.success());
-    let _batch = story.agent("batch", "orders-db-batch");
-    let of_batch = story.logs_in_as("batch", "orders-db-batch", "nightly").await;
+    let _batch = fixture.agent("batch", "orders-db-batch");
+    let batch_login = fixture.wait_for_login("batch", "orders-db-batch", "nightly").await;
     assert!(split.wait(WITHIN).await.success(), "{}", split.tail());
-    assert!(!shared.works(&story.stage.postgres).await);
-    assert!(of_api.works(&story.stage.postgres).await && of_batch.works(&story.stage.postgres).await);
-    assert_eq!(story.names("schedule"), ["orders-db-api", "orders-db-batch"]);
+    assert!(!shared.works(&fixture.stage.postgres).await);
+    assert!(
+        api_login.works(&fixture.stage.postgres).await && batch_login.works(&fixture.stage.postgres).await
+    );
+    assert_eq!(fixture.names("schedule"), ["orders-db-api", "orders-db-batch"]);
 
-    let mut again = story.split("third");
+    let mut again = fixture.split("third");
     assert!(again.wait(WITHIN).await.success(), "{}", again.tail());
     assert_eq!(again.stdout().matches("  done").count(), 2, "{}", again.stdout());
 }
 
-struct Story {
+struct SplitFixture {
     stage: Stage,
     folder: TempDir,
 }
 
-impl Story {
+impl SplitFixture {
     async fn start() -> Self {
         let stage = Stage::start(Setup::default(), &single_user(), no_overlap()).await;
-        let story = Self { stage, folder: tempfile::tempdir().unwrap() };
+        let fixture = Self { stage, folder: tempfile::tempdir().unwrap() };
         for name in ["api", "batch"] {
             let subscription =
                 v1::Subscription { credentials: vec![CREDENTIAL.into()], ..Default::default() };
@@ -95,13 +97,13 @@ impl Story {
                 required: true,
                 ..Default::default()
             };
-            story.stage.apply(vec![consumer.into()]).await;
-            let token = story.stage.cluster.consumer_token(name).await;
-            fs::write(story.token(name), token.expose_secret()).unwrap();
-            fs::set_permissions(story.token(name), std::os::unix::fs::PermissionsExt::from_mode(0o600))
+            fixture.stage.apply(vec![consumer.into()]).await;
+            let token = fixture.stage.cluster.consumer_token(name).await;
+            fs::write(fixture.token(name), token.expose_secret()).unwrap();
+            fs::set_permissions(fixture.token(name), std::os::unix::fs::PermissionsExt::from_mode(0o600))
                 .unwrap();
         }
-        story
+        fixture
     }
 
     fn token(&self, consumer: &str) -> std::path::PathBuf {
@@ -109,7 +111,7 @@ impl Story {
     }
 
     fn split(&self, name: &str) -> Child {
-        let mut command = self.revolve(SPLIT);
+        let mut command = self.revolve(SPLIT_ARGS);
         command.env("REVOLVE_TOKEN_FILE", self.stage.cluster.token_file());
         Child::spawn(name, self.folder.path(), command)
     }
@@ -122,8 +124,8 @@ impl Story {
         Child::spawn(&format!("{consumer}-{credential}"), self.folder.path(), command)
     }
 
-    /// Waits until the file of a consumer's agent holds a login of this user, which works.
-    async fn logs_in_as(&self, consumer: &str, credential: &str, username: &str) -> Login {
+    /// Waits until the file of a consumer's agent contains a login for this user, and asserts that it works.
+    async fn wait_for_login(&self, consumer: &str, credential: &str, username: &str) -> Login {
         let path = self.folder.path().join(format!("{consumer}.json"));
         let login = eventually(format!("`{consumer}` to have `{credential}`"), WITHIN, async || {
             let text = fs::read_to_string(&path).map_err(|error| error.to_string())?;
@@ -157,9 +159,9 @@ impl Story {
     }
 }
 
-async fn says(split: &Child, words: &str) {
-    eventually(format!("the split to say: {words}"), WITHIN, async || {
-        if split.stderr().contains(words) { Ok(()) } else { Err(split.tail()) }
+async fn wait_for_stderr(split: &Child, expected: &str) {
+    eventually(format!("the split to print: {expected}"), WITHIN, async || {
+        if split.stderr().contains(expected) { Ok(()) } else { Err(split.tail()) }
     })
     .await;
 }

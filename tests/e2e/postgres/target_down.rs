@@ -1,5 +1,5 @@
-//! A target that is away is tried for as long as it takes, and one that says no is left alone until a person has
-//! mended the cause. Neither harms the credential in use.
+//! An unreachable target is retried indefinitely. A target that rejects a change is not retried until an operator has fixed the
+//! cause. Neither affects the credential in use.
 
 use client::v1;
 use harness::eventually;
@@ -10,23 +10,23 @@ use harness::stage::{
 };
 
 #[tokio::test]
-async fn a_target_that_is_down_is_tried_with_growing_waits_across_a_change_of_leader_until_it_is_back() {
+async fn unreachable_target_is_retried_with_backoff_across_a_leader_change() {
     let mut stage = Stage::start(Setup::default(), &single_user(), no_overlap()).await;
     let old = stage.secret().await;
     stage.postgres.stop().await;
     let id = stage.trigger().await;
-    let backing_off = |least: u32| {
+    let backing_off = |min_attempts: u32| {
         move |run: &v1::Rotation| {
-            run.failed_attempts >= least
+            run.failed_attempts >= min_attempts
                 && run.failure_class == "unreachable"
                 && run.history.last().is_some_and(|last| run.not_before_ms > last.at_ms)
         }
     };
     let first = stage.seen(&id, "a failed attempt", backing_off(1)).await;
-    // Two more: each wait is double the one before, more than jitter can hide.
+    // Wait for two more failures. Each doubles the delay, which is more than jitter can hide.
     let before = stage.seen(&id, "more failed attempts", backing_off(first.failed_attempts + 2)).await;
-    let (short, long) = (wait_ms(&first), wait_ms(&before));
-    assert!(long > short, "waits grow: {short} ms, then {long} ms");
+    let (short, long) = (backoff_ms(&first), backoff_ms(&before));
+    assert!(long > short, "the delay should grow: {short} ms, then {long} ms");
     let failing = stage.status().await.failing;
     assert_eq!(failing.iter().map(|rotation| &rotation.id).collect::<Vec<_>>(), [&id]);
 
@@ -34,7 +34,7 @@ async fn a_target_that_is_down_is_tried_with_growing_waits_across_a_change_of_le
     stage.cluster.kill_node(leader);
     assert_ne!(stage.cluster.leader().await, leader);
     let kept = stage.rotation(&id).await;
-    assert!(kept.failed_attempts >= before.failed_attempts, "the counter started over: {}", told(&kept));
+    assert!(kept.failed_attempts >= before.failed_attempts, "the counter was reset: {}", told(&kept));
     stage.seen(&id, "one more failed attempt", backing_off(kept.failed_attempts + 1)).await;
 
     stage.postgres.start_again().await;
@@ -47,31 +47,31 @@ async fn a_target_that_is_down_is_tried_with_growing_waits_across_a_change_of_le
 }
 
 #[tokio::test]
-async fn a_target_that_refuses_is_not_tried_again_and_the_old_version_is_untouched() {
+async fn rejected_change_is_not_retried_and_leaves_the_old_version_untouched() {
     let stage = Stage::start(Setup::default(), &alternating_users(), no_overlap()).await;
-    let spoil = format!("ALTER ROLE {ROTATOR} NOCREATEROLE");
-    stage.postgres.admin().await.batch_execute(&spoil).await.unwrap();
-    let id = refused(&stage, "rejected-by-target", "CREATEROLE").await;
+    let break_sql = format!("ALTER ROLE {ROTATOR} NOCREATEROLE");
+    stage.postgres.admin().await.batch_execute(&break_sql).await.unwrap();
+    let id = trigger_refused_rotation(&stage, "rejected-by-target", "CREATEROLE").await;
 
-    let mend = format!("ALTER ROLE {ROTATOR} CREATEROLE");
-    stage.postgres.admin().await.batch_execute(&mend).await.unwrap();
-    goes_on(&stage, &id).await;
+    let fix_sql = format!("ALTER ROLE {ROTATOR} CREATEROLE");
+    stage.postgres.admin().await.batch_execute(&fix_sql).await.unwrap();
+    retry_and_settle(&stage, &id).await;
 }
 
 #[tokio::test]
-async fn an_administrative_password_that_is_refused_is_not_tried_until_it_is_declared_anew() {
+async fn wrong_admin_password_is_not_retried_until_it_is_updated() {
     let stage = Stage::start(Setup::default(), &single_user(), no_overlap()).await;
     let other = format!("{ROTATOR_PASSWORD}-changed-by-somebody");
-    let spoil = format!("ALTER ROLE {ROTATOR} PASSWORD '{other}'");
-    stage.postgres.admin().await.batch_execute(&spoil).await.unwrap();
-    let id = refused(&stage, "wrong-credential", ROTATOR).await;
+    let break_sql = format!("ALTER ROLE {ROTATOR} PASSWORD '{other}'");
+    stage.postgres.admin().await.batch_execute(&break_sql).await.unwrap();
+    let id = trigger_refused_rotation(&stage, "wrong-credential", ROTATOR).await;
 
     stage.apply(vec![stage.target(&other).into()]).await;
-    goes_on(&stage, &id).await;
+    retry_and_settle(&stage, &id).await;
 }
 
-/// A rotation that the target refuses: it stops at once, shows, names the cause, and has changed nothing.
-async fn refused(stage: &Stage, class: &str, cause: &str) -> String {
+/// Triggers a rotation that the target refuses. Asserts that it stops at once, is reported with its cause, and changes nothing.
+async fn trigger_refused_rotation(stage: &Stage, class: &str, cause: &str) -> String {
     let old = stage.secret().await;
     let session = old.session(&stage.postgres).await;
     let witness = Witness::begin(&stage.postgres).await;
@@ -91,25 +91,26 @@ async fn refused(stage: &Stage, class: &str, cause: &str) -> String {
 
     assert_eq!(stage.secret().await, old);
     assert!(old.works(&stage.postgres).await);
-    assert!(session.simple_query("SELECT 1").await.is_ok(), "its sessions go on");
+    assert!(session.simple_query("SELECT 1").await.is_ok(), "the old version's sessions stay open");
     witness.confirm(&stage.postgres, &[old]).await;
     stage.assert_only_expected_roles_and_one_live_password().await;
     id
 }
 
-/// Once the cause is mended, a person lets the same rotation go on, with the same candidate.
-async fn goes_on(stage: &Stage, id: &str) {
+/// Retries the rotation once the cause is fixed, and asserts that it completes with the same candidate.
+async fn retry_and_settle(stage: &Stage, id: &str) {
     let old = stage.secret().await;
     stage.retry(id).await;
     stage.settled(id).await;
     assert_eq!(stage.versions().await, [(1, "destroyed".into()), (2, "active".into())]);
     assert!(!old.works(&stage.postgres).await);
-    eventually("nothing quarantined", WITHIN, async || stage.status().await.quarantined.is_empty()).await;
+    eventually("the quarantine to be empty", WITHIN, async || stage.status().await.quarantined.is_empty())
+        .await;
     stage.assert_only_expected_roles_and_one_live_password().await;
 }
 
-/// How long a rotation waits after its last failure.
-fn wait_ms(rotation: &v1::Rotation) -> u64 {
+/// Returns how long a rotation waits after its last failure.
+fn backoff_ms(rotation: &v1::Rotation) -> u64 {
     let failed = rotation.history.last().expect("a failed attempt is in the history").at_ms;
     rotation.not_before_ms.saturating_sub(failed)
 }

@@ -1,4 +1,4 @@
-//! What a template may give at a real server, and what happens to leases when it changes.
+//! Tests what a template may grant on a real server, and what happens to leases when it changes.
 
 use api::v1;
 use harness::eventually;
@@ -8,7 +8,7 @@ use harness::stage::{GROUP, Login, ROTATOR_PASSWORD, Setup, Stage, TARGET, WITHI
 const AGENT: &str = "agent";
 
 #[tokio::test]
-async fn an_agent_gets_the_data_that_its_template_names_and_all_data_only_by_an_exception() {
+async fn agent_gets_only_template_data_unless_an_exception_allows_all() {
     let stage = Stage::bare(Setup::default()).await;
     let admin = stage.postgres.admin().await;
     let setup = format!(
@@ -20,30 +20,30 @@ async fn an_agent_gets_the_data_that_its_template_names_and_all_data_only_by_an_
     admin.batch_execute(&setup).await.unwrap();
     let agent = v1::Identity { name: AGENT.into(), autonomy: "autonomous".into(), ..identity() };
     let by_role = v1::LeaseTemplate { name: "by-role".into(), role: GROUP.into(), ..template() };
-    let (target, both) = (stage.target(ROTATOR_PASSWORD), reading(&["shop.orders", "shop.items"]));
+    let (target, both) = (stage.target(ROTATOR_PASSWORD), read_template(&["shop.orders", "shop.items"]));
     let resources = vec![agent.into(), target.into(), by_role.clone().into(), both.into()];
     let request = v1::ApplyRequest { resources, ..Default::default() };
     stage.asked("the declarations", async || stage.client.apply_resources(request.clone()).await).await;
 
-    let refused = declare(&stage, reading(&["pg_catalog.pg_authid"])).await.unwrap_err();
+    let refused = declare(&stage, read_template(&["pg_catalog.pg_authid"])).await.unwrap_err();
     assert!(refused.contains("pg_authid"), "{refused}");
     let wide = lease(&stage, "shop").await.unwrap();
     wide.session(&stage.postgres).await.batch_execute("TABLE shop.items").await.unwrap();
-    declare(&stage, reading(&["shop.orders"])).await.unwrap();
-    eventually("the wider lease to end", WITHIN, async || !wide.works(&stage.postgres).await).await;
+    declare(&stage, read_template(&["shop.orders"])).await.unwrap();
+    eventually("the wider lease to be revoked", WITHIN, async || !wide.works(&stage.postgres).await).await;
     let session = lease(&stage, "shop").await.unwrap().session(&stage.postgres).await;
     session.batch_execute("TABLE shop.orders").await.unwrap();
     session.batch_execute("TABLE shop.items").await.unwrap_err();
 
-    // The role grows at the server, after its template was accepted.
+    // The role gains privileges on the server after its template was accepted.
     lease(&stage, GROUP).await.unwrap();
     admin.batch_execute(&format!("GRANT pg_read_all_data TO {GROUP}")).await.unwrap();
     let refused = lease(&stage, GROUP).await.unwrap_err();
     assert!(refused.contains("reaches all data (pg_read_all_data)"), "{refused}");
     let refused = declare(&stage, v1::LeaseTemplate { at_once: 9, ..by_role.clone() }).await.unwrap_err();
     assert!(refused.contains("`exception`"), "{refused}");
-    let asked = v1::CheckRequest { kind: v1::ResourceKind::Target.into(), name: TARGET.into() };
-    let found = stage.client.check(asked).await.unwrap().obstacles;
+    let check_request = v1::CheckRequest { kind: v1::ResourceKind::Target.into(), name: TARGET.into() };
+    let found = stage.client.check(check_request).await.unwrap().obstacles;
     assert!(found.iter().any(|it| it.weight == "refused" && it.what.contains("`by-role`")), "{found:?}");
 
     let exception =
@@ -57,7 +57,7 @@ fn template() -> v1::LeaseTemplate {
     v1::LeaseTemplate { target: TARGET.into(), max_ttl_ms: 600_000, identities, ..Default::default() }
 }
 
-fn reading(tables: &[&str]) -> v1::LeaseTemplate {
+fn read_template(tables: &[&str]) -> v1::LeaseTemplate {
     let may = v1::Permissions { read: tables.iter().map(|it| (*it).into()).collect(), ..Default::default() };
     v1::LeaseTemplate { name: "shop".into(), may: Some(may), ..template() }
 }
@@ -68,13 +68,13 @@ async fn declare(stage: &Stage, template: v1::LeaseTemplate) -> Result<(), Strin
 }
 
 async fn lease(stage: &Stage, role: &str) -> Result<Login, String> {
-    let wanted = v1::IssueLeaseRequest {
+    let request = v1::IssueLeaseRequest {
         identity: AGENT.into(),
         target: TARGET.into(),
         role: role.into(),
         task: "answer".into(),
         ..Default::default()
     };
-    let issued = stage.client.issue_lease(wanted).await.map_err(|error| error.to_string())?;
+    let issued = stage.client.issue_lease(request).await.map_err(|error| error.to_string())?;
     Ok(Login { version: 0, username: issued.username, password: issued.password })
 }

@@ -1,4 +1,4 @@
-//! A real PostgreSQL role rotates only when its window and the freezes allow it, unless a person or a revocation asks.
+//! A real PostgreSQL role rotates only when its window and the freezes allow it, unless triggered manually or by a revocation.
 
 use harness::{eventually, http::visit};
 use secrecy::ExposeSecret as _;
@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use harness::stage::{CREDENTIAL, Setup, Stage, TARGET, WITHIN, no_overlap, single_user};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_freeze_and_a_window_defer_what_is_due_but_no_trigger_and_no_revocation() {
+async fn freezes_and_windows_defer_scheduled_rotations_but_not_triggers_or_revocations() {
     let cluster = harness::Setup { nodes: 1, ..harness::Setup::default() };
     let stage = Stage::bare(Setup { cluster, ..Setup::default() }).await;
     stage.declare(&single_user(), no_overlap()).await;
@@ -20,7 +20,7 @@ async fn a_freeze_and_a_window_defer_what_is_due_but_no_trigger_and_no_revocatio
     assert!(plan.contains("it moves 1 of 1") && plan.contains("to 2089-12-31 15:00:00 UTC"), "{plan}");
     declare(&stage, "apply", "Freeze", "sale", &spec);
 
-    // Due every second, and missed instants are skipped.
+    // The schedule is due every second, and missed runs are skipped.
     let mut schedule = json!({
         "credential": CREDENTIAL, "timing": {"every": "1s"}, "misfire": "skip", "policy": {"overlapMax": "1ms"},
         "stagger": {"atOnce": 1, "gap": "1d"}, "window": {"cron": "* 2-4 * * *", "timeZone": "Europe/Prague"},
@@ -28,8 +28,8 @@ async fn a_freeze_and_a_window_defer_what_is_due_but_no_trigger_and_no_revocatio
     let plan = declare(&stage, "plan", "Schedule", CREDENTIAL, &schedule);
     assert!(plan.contains("2090-01-01 02:00:00 CET") && plan.contains("by freeze `sale`"), "{plan}");
     declare(&stage, "apply", "Schedule", CREDENTIAL, &schedule);
-    deferred_by(&stage, "freeze `sale`").await;
-    everybody_sees_where_it_moves(&stage).await;
+    wait_for_deferral(&stage, "freeze `sale`").await;
+    assert_deferral_is_reported(&stage).await;
 
     stage.rotate().await;
     let triggered = stage.secret().await;
@@ -40,18 +40,18 @@ async fn a_freeze_and_a_window_defer_what_is_due_but_no_trigger_and_no_revocatio
     let replaced = stage.secret().await;
     assert!(!triggered.works(&stage.postgres).await && replaced.works(&stage.postgres).await);
 
-    // This window is shut for hours, whenever the story runs.
+    // This window stays closed for hours, no matter when the test runs.
     let hour = (stage.status().await.now_ms / 3_600_000 + 12) % 24;
     schedule["window"] = json!({"cron": format!("* {hour} * * *")});
     declare(&stage, "apply", "Schedule", CREDENTIAL, &schedule);
     cli(&stage, &["freeze", "remove", "sale", "--yes"]);
-    deferred_by(&stage, "its window").await;
+    wait_for_deferral(&stage, "its window").await;
     schedule["window"] = json!({"cron": "* * * * *"});
     declare(&stage, "apply", "Schedule", CREDENTIAL, &schedule);
-    deferred_by(&stage, "its stagger").await;
+    wait_for_deferral(&stage, "its stagger").await;
     assert_eq!(stage.rotations().await.len(), 2, "the trigger and the revocation");
 
-    // The pause is extended and then cut short, so that it cannot end before the stagger is gone.
+    // The pause is first long and then shortened, so that it cannot expire before the stagger is removed.
     let pause = |until: u64| {
         let until = model::time::Time(until).to_string();
         stage.cluster.cli(["schedule", "pause", CREDENTIAL, "--reason", "a move", "--until", &until])
@@ -74,9 +74,9 @@ async fn a_freeze_and_a_window_defer_what_is_due_but_no_trigger_and_no_revocatio
     assert!(!replaced.works(&stage.postgres).await);
 }
 
-async fn everybody_sees_where_it_moves(stage: &Stage) {
-    let read = |words: &[&str]| -> Value {
-        serde_json::from_str(&cli(stage, &[words, &["-o", "json"]].concat())).unwrap()
+async fn assert_deferral_is_reported(stage: &Stage) {
+    let read = |arguments: &[&str]| -> Value {
+        serde_json::from_str(&cli(stage, &[arguments, &["-o", "json"]].concat())).unwrap()
     };
     let status = &read(&["schedule", "get", CREDENTIAL])["status"];
     assert_eq!(status["next"], "2090-01-01T01:00:00.000Z");
@@ -93,7 +93,7 @@ async fn everybody_sees_where_it_moves(stage: &Stage) {
     assert!(status.findings.iter().any(|it| it.kind == "schedule-delayed"), "{:?}", status.findings);
 
     let cookie = format!("Cookie: revolve={}\r\n", stage.cluster.admin_token().expose_secret());
-    let page = eventually("the calendar to be worked out", WITHIN, async || {
+    let page = eventually("the calendar to be computed", WITHIN, async || {
         let (code, _, page) = visit(&stage.cluster, 1, "/ui/timeline?span=month", &cookie).await;
         assert_eq!(code, 200);
         if page.contains("being worked out") { Err("it is not ready") } else { Ok(page) }
@@ -104,12 +104,12 @@ async fn everybody_sees_where_it_moves(stage: &Stage) {
     }
 }
 
-/// Waits until the audit log says so.
-async fn deferred_by(stage: &Stage, what: &str) {
+/// Waits until the audit log records a deferral by `what`.
+async fn wait_for_deferral(stage: &Stage, what: &str) {
     eventually(format!("a deferral by {what}"), WITHIN, async || {
         let records = stage.audit(&format!("schedule/{CREDENTIAL}")).await;
-        let is_it = records.iter().any(|it| it.action == "schedule.defer" && it.detail.ends_with(what));
-        if is_it { Ok(()) } else { Err(records) }
+        let is_deferred = records.iter().any(|it| it.action == "schedule.defer" && it.detail.ends_with(what));
+        if is_deferred { Ok(()) } else { Err(records) }
     })
     .await;
 }
@@ -122,13 +122,13 @@ fn declare(stage: &Stage, verb: &str, kind: &str, name: &str, spec: &Value) -> S
     cli(stage, &[verb, "-f", file.to_str().unwrap()])
 }
 
-fn cli(stage: &Stage, words: &[&str]) -> String {
-    let output = stage.cluster.cli(words.iter().copied());
-    let expected = if words[0] == "plan" { 2 } else { 0 };
+fn cli(stage: &Stage, arguments: &[&str]) -> String {
+    let output = stage.cluster.cli(arguments.iter().copied());
+    let expected = if arguments[0] == "plan" { 2 } else { 0 };
     assert_eq!(
         output.status.code(),
         Some(expected),
-        "{words:?}: {}",
+        "{arguments:?}: {}",
         String::from_utf8_lossy(&output.stderr)
     );
     String::from_utf8(output.stdout).unwrap()

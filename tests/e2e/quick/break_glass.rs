@@ -1,4 +1,4 @@
-//! A break-glass grant needs a second person, gives a login of its own, and leaves nothing behind.
+//! A break-glass grant needs a second person's approval, creates a dedicated login, and leaves nothing behind.
 
 use client::v1;
 use harness::stage::break_glass::{People, ended, grant_request};
@@ -8,7 +8,7 @@ use harness::{Setup, refusal_code};
 const HOUR_MS: u64 = 3_600_000;
 
 #[tokio::test]
-async fn a_grant_can_be_denied_ended_and_never_approved_by_its_requester() {
+async fn grant_can_be_denied_or_ended_but_not_self_approved() {
     let stage = DemoStage::with_credential(Setup::default()).await;
     let people = People::of(&stage).await;
     let approve = |id: &str| v1::ApproveGrantRequest { id: id.into() };
@@ -17,12 +17,12 @@ async fn a_grant_can_be_denied_ended_and_never_approved_by_its_requester() {
     assert_eq!(
         refusal_code(people.alice.approve_grant(approve(&denied)).await),
         "permission_denied",
-        "an operator"
+        "an operator cannot approve"
     );
     assert_eq!(
         refusal_code(people.alice_approving.approve_grant(approve(&denied)).await),
         "own_grant",
-        "the same person"
+        "the requester cannot approve"
     );
     people
         .bob
@@ -38,9 +38,9 @@ async fn a_grant_can_be_denied_ended_and_never_approved_by_its_requester() {
         "not_the_requester"
     );
     people.alice.end_grant(v1::EndGrantRequest { id: id.clone(), reason: "done".into() }).await.unwrap();
-    let over = ended(&stage, &people.bob, &id).await;
-    assert_eq!(over.end_reason, "ended by alice");
-    assert!(over.ended_ms < over.expires_ms && over.refused_ms > 0, "{over:?}");
+    let ended_grant = ended(&stage, &people.bob, &id).await;
+    assert_eq!(ended_grant.end_reason, "ended by alice");
+    assert!(ended_grant.ended_ms < ended_grant.expires_ms && ended_grant.refused_ms > 0, "{ended_grant:?}");
     assert!(!session.is_alive().await, "its session was closed");
     assert!(stage.log_in(&login).await.is_none(), "its login is refused");
 

@@ -1,4 +1,4 @@
-//! `revolve exec` manages every process of its program, and does not retry what cannot succeed.
+//! `revolve exec` manages every process of its command, and does not retry what cannot succeed.
 
 use std::{fs, process::Command};
 
@@ -10,7 +10,7 @@ use nix::unistd::Pid;
 use secrecy::ExposeSecret as _;
 use tempfile::TempDir;
 
-/// The start script dies at SIGTERM. Its server holds a lock, as others hold a port, and exits only when the test lets it.
+/// The script dies at SIGTERM. Its server holds a lock, which stands in for a port, and exits only when the test allows it.
 const START_SCRIPT: &str = r#"
 sh -c '
   mkdir lock || { echo "the old server is still running" >>events; exit 1; }
@@ -22,12 +22,12 @@ exit 0
 "#;
 
 #[tokio::test]
-async fn a_server_behind_a_start_script_has_exited_before_the_next_starts_and_before_exec_exits() {
+async fn exec_waits_for_a_wrapped_server_before_restarting_or_exiting() {
     restart_and_stop_a_start_script("/dev/null").await;
 }
 
 #[tokio::test]
-async fn a_server_behind_a_start_script_is_also_stopped_when_the_input_is_a_terminal() {
+async fn wrapped_server_is_stopped_when_stdin_is_a_terminal() {
     restart_and_stop_a_start_script("/dev/ptmx").await;
 }
 
@@ -80,7 +80,7 @@ async fn a_revocation_kills_a_worker_of_a_job_that_ignores_sigterm() {
 }
 
 #[tokio::test]
-async fn the_program_gets_filled_templates_and_the_socket_of_systemd() {
+async fn child_receives_rendered_templates_and_the_systemd_socket() {
     let stage = DemoStage::with_credential(Setup { nodes: 1, ..Setup::default() }).await;
     let mut command = exec_command(&["--env", "LOGIN=v{{version}} {{orders-db.password|json}}"]);
     command.args(["--", "sh", "-c", r#"echo "$LOGIN $NOTIFY_SOCKET""#]).env("NOTIFY_SOCKET", "notify");
@@ -90,7 +90,7 @@ async fn the_program_gets_filled_templates_and_the_socket_of_systemd() {
 }
 
 #[tokio::test]
-async fn an_error_that_retrying_cannot_fix_ends_exec_before_the_program_starts() {
+async fn permanent_error_stops_exec_before_the_child_starts() {
     let stage = DemoStage::with_credential(Setup { nodes: 1, ..Setup::default() }).await;
     let token = stage.consumer_token("orders").await;
     for (arguments, is_consumer, code, message) in [
@@ -111,7 +111,7 @@ async fn an_error_that_retrying_cannot_fix_ends_exec_before_the_program_starts()
         assert_eq!(exec.wait(WITHIN).await.code(), Some(code), "{arguments}");
         assert!(exec.stderr().contains(message) && exec.stdout().is_empty(), "{arguments}");
     }
-    // None of them is left behind as an instance that a rotation would wait for.
+    // The failed runs must not leave an instance that a rotation would wait for.
     let feed = stage.cluster.client(token);
     let _consumer = Consumer::follow(&feed);
     stage.rotate().await;

@@ -1,4 +1,4 @@
-//! `revolve dev` does what the README shows, in that order.
+//! `revolve dev` prints what the README shows, in the same order.
 
 use std::path::Path;
 
@@ -8,17 +8,17 @@ use nix::sys::signal::Signal;
 const README: &str = include_str!("../../../README.md");
 
 #[tokio::test]
-async fn dev_does_what_the_readme_shows_and_ends_cleanly_upon_ctrl_c() {
+async fn dev_output_matches_the_readme_and_ctrl_c_exits_cleanly() {
     let mut dev = Dev::start(&[]).await;
     let output = dev.process.stdout();
-    let seen: Vec<&str> = output.lines().collect();
-    let mut rest = seen.as_slice();
+    let printed: Vec<&str> = output.lines().collect();
+    let mut rest = printed.as_slice();
     for block in blocks(README, "dev") {
         for shown in block.lines() {
-            let place = rest.iter().position(|line| pattern(line) == pattern(shown));
-            let place =
-                place.unwrap_or_else(|| panic!("`{shown}` does not come, or not in that order:\n{output}"));
-            rest = &rest[place + 1..];
+            let position = rest.iter().position(|line| strip_timestamp(line) == strip_timestamp(shown));
+            let position =
+                position.unwrap_or_else(|| panic!("`{shown}` is missing or out of order:\n{output}"));
+            rest = &rest[position + 1..];
         }
     }
     let token_file = dev.variable("REVOLVE_TOKEN_FILE");
@@ -26,15 +26,18 @@ async fn dev_does_what_the_readme_shows_and_ends_cleanly_upon_ctrl_c() {
     dev.process.signal(Signal::SIGINT);
     let status = dev.process.wait(WITHIN).await;
     assert_eq!(status.code(), Some(0), "{}", dev.process.tail());
-    assert!(!Path::new(&token_file).exists(), "the temporary folder is gone");
+    assert!(!Path::new(&token_file).exists(), "the temporary directory is removed");
     assert_eq!(dev.process.stderr(), "", "nothing is printed on standard error");
 }
 
 #[tokio::test]
-async fn dev_with_three_nodes_survives_the_death_of_its_leader() {
+async fn dev_with_three_nodes_survives_a_leader_crash() {
     let mut dev = Dev::start(&["--nodes", "3"]).await;
     let output = dev.process.stdout();
-    let kill = output.lines().find_map(|line| line.split("kill -9 ").nth(1)).expect("it says whom to kill");
+    let kill = output
+        .lines()
+        .find_map(|line| line.split("kill -9 ").nth(1))
+        .expect("the output names the leader's pid");
     let leader = nix::unistd::Pid::from_raw(kill.trim().parse().unwrap());
     nix::sys::signal::kill(leader, Signal::SIGKILL).unwrap();
     eventually("a new leader to be reported", WITHIN, async || {
@@ -54,7 +57,7 @@ async fn dev_with_three_nodes_survives_the_death_of_its_leader() {
             String::from_utf8(output.stderr).unwrap(),
         )
     };
-    // The demo rotates by itself as well: while it does so, nothing can be triggered.
+    // The demo also rotates on a schedule, and a trigger is refused while such a rotation is in progress.
     eventually("a rotation without the old leader", WITHIN, async || {
         let (code, _, stderr) = run(&["schedule", "trigger", "demo", "--wait"]);
         if code == Some(0) { Ok(()) } else { Err(stderr) }
@@ -64,8 +67,8 @@ async fn dev_with_three_nodes_survives_the_death_of_its_leader() {
     assert_eq!(dev.process.wait(WITHIN).await.code(), Some(0), "{}", dev.process.tail());
 }
 
-/// A line without the time at its start, which differs from run to run.
-fn pattern(line: &str) -> &str {
+/// Strips the leading timestamp, which differs from run to run.
+fn strip_timestamp(line: &str) -> &str {
     match line.split_once("  ") {
         Some((time, rest)) if time.split(':').count() == 3 => rest,
         Some(_) | None => line,

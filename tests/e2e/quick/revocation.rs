@@ -9,7 +9,7 @@ use harness::{Setup, eventually, refusal_code};
 const HOUR_MS: u64 = 3_600_000;
 
 #[tokio::test]
-async fn a_revoked_value_is_refused_and_replaced_and_the_last_consumer_is_awaited() {
+async fn revocation_replaces_the_value_and_waits_for_the_last_consumer() {
     let stage = DemoStage::with_credential(Setup::default()).await;
     let _api = Consumer::follow(&stage.consumer("api").await);
     let batch = stage.consumer("batch").await;
@@ -52,12 +52,28 @@ async fn a_forged_acknowledgement_is_refused_and_audited() {
     let revision = status.revocation.unwrap().revisions[0];
     drop(following);
 
-    assert_eq!(refusal(&silent, revision).await, "never_delivered", "an event that was never sent to it");
-    assert_eq!(refusal(&api, revision + 1_000).await, "unknown_revision", "an event that does not exist");
-    assert_eq!(refusal(&stage.client, revision).await, "permission_denied", "somebody who is no consumer");
-    let nobody =
+    assert_eq!(
+        acknowledgement_refusal(&silent, revision).await,
+        "never_delivered",
+        "an event that was never sent to it"
+    );
+    assert_eq!(
+        acknowledgement_refusal(&api, revision + 1_000).await,
+        "unknown_revision",
+        "an event that does not exist"
+    );
+    assert_eq!(
+        acknowledgement_refusal(&stage.client, revision).await,
+        "permission_denied",
+        "a caller that is not a consumer"
+    );
+    let unauthenticated =
         stage.cluster.client("rvlt_api-token.AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA".to_owned().into());
-    assert_eq!(refusal(&nobody, revision).await, "unauthenticated", "somebody with a made-up secret");
+    assert_eq!(
+        acknowledgement_refusal(&unauthenticated, revision).await,
+        "unauthenticated",
+        "a caller with an invalid token"
+    );
 
     let status = seen(&stage, &id, "any", |_| true).await;
     assert!(!receipt(&status, "silent").unwrap().enforced && !status.revocation.unwrap().acked);
@@ -77,13 +93,13 @@ async fn a_forged_acknowledgement_is_refused_and_audited() {
 }
 
 #[tokio::test]
-async fn a_hold_is_published_and_lifted_and_touches_no_target() {
+async fn hold_is_published_and_lifted_without_changing_the_target() {
     let stage = DemoStage::with_credential(Setup::default()).await;
     let held = stage.secret().await;
     let id = revoke(&stage, "hold", HOUR_MS).await;
     let read = || v1::GetSecretRequest { credential: CREDENTIAL.into() };
-    let refused = answered(async || stage.client.get_secret(read()).await).await;
-    assert_eq!(refusal_code(refused), "no_secret", "a held secret is not handed out");
+    let refused = await_response(async || stage.client.get_secret(read()).await).await;
+    assert_eq!(refusal_code(refused), "no_secret", "a held secret cannot be read");
     assert!(stage.log_in(&held).await.is_some());
     let lift = v1::LiftRevocationRequest { id, reason: "false alarm".into() };
     stage.client.lift_revocation(lift.clone()).await.unwrap();
@@ -94,13 +110,13 @@ async fn a_hold_is_published_and_lifted_and_touches_no_target() {
     assert_eq!(kinds[kinds.len() - 2..], [v1::EventKind::CredentialRevoked, v1::EventKind::HoldLifted]);
 }
 
-/// The code with which an acknowledgement of `revision` is refused.
-async fn refusal(client: &Client, revision: u64) -> String {
+/// Returns the code with which an acknowledgement of `revision` is refused.
+async fn acknowledgement_refusal(client: &Client, revision: u64) -> String {
     let acknowledge = async || client.acknowledge(ReceiptStage::Enforced, [revision..=revision], "").await;
-    refusal_code(answered(acknowledge).await)
+    refusal_code(await_response(acknowledge).await)
 }
 
-/// What the cluster answers, yes or no, once it does.
-async fn answered<T>(ask: impl AsyncFn() -> Result<T, client::Error>) -> Result<T, client::Error> {
-    harness::answered("an answer", WITHIN, ask).await
+/// Retries a request until the cluster responds, with either a success or a refusal.
+async fn await_response<T>(request: impl AsyncFn() -> Result<T, client::Error>) -> Result<T, client::Error> {
+    harness::answered("a response", WITHIN, request).await
 }

@@ -7,7 +7,7 @@ use harness::stage::demo::DemoStage;
 use harness::stage::{Consumer, told};
 
 #[tokio::test]
-async fn the_old_value_works_until_the_consumer_has_switched_and_is_then_refused() {
+async fn old_value_works_until_the_consumer_switches_then_is_refused() {
     let stage = DemoStage::with_credential(Setup::default()).await;
     let billing = stage.consumer("billing").await;
     let old = stage.secret().await;
@@ -19,7 +19,10 @@ async fn the_old_value_works_until_the_consumer_has_switched_and_is_then_refused
     let new = stage.secret().await;
     assert_ne!(new.password, old.password);
     assert!(stage.log_in(&new).await.is_some());
-    assert!(stage.log_in(&old).await.is_some() && session.is_alive().await, "both versions work meanwhile");
+    assert!(
+        stage.log_in(&old).await.is_some() && session.is_alive().await,
+        "both versions work during the overlap"
+    );
 
     let _billing = Consumer::follow(&billing);
     stage.settled(&id).await;

@@ -1,5 +1,5 @@
-//! A job of three steps at PostgreSQL and Redis: its logins can do nothing else, its receipt says what they used, and its next run
-//! has less.
+//! A job with three steps on PostgreSQL and Redis. Each login has only its step's privileges, the receipt lists the privileges
+//! that were used, and the next run gets fewer.
 
 use std::process::Output;
 
@@ -24,7 +24,7 @@ const STATEMENTS: [&str; 6] = [
 ];
 
 #[tokio::test]
-async fn a_nightly_job_has_the_rights_of_each_step_gets_a_receipt_and_runs_again_with_less() {
+async fn nightly_job_gets_per_step_privileges_a_receipt_and_narrower_reruns() {
     let job = Job::start().await;
     job.run("night-1", false).await;
 
@@ -44,7 +44,7 @@ async fn a_nightly_job_has_the_rights_of_each_step_gets_a_receipt_and_runs_again
     assert!(narrower.contains("shop.orders"), "{narrower}");
     job.apply(&narrower);
     job.run("night-2", true).await;
-    // A statement that fails is not counted, so the run that tried everything is no basis for a suggestion.
+    // Failed statements are not counted, so the run that tried every statement cannot be used for a suggestion.
     job.admin(&format!("task receipt night-2 --wait --out {receipt}"));
     let reach = job.admin("identity reach nightly");
     assert!(
@@ -53,7 +53,7 @@ async fn a_nightly_job_has_the_rights_of_each_step_gets_a_receipt_and_runs_again
     );
 
     job.declare("night-3");
-    let session = job.enter("night-3", "extract").session(&job.stage.postgres).await;
+    let session = job.enter_step("night-3", "extract").session(&job.stage.postgres).await;
     let refused = session.batch_execute("SELECT * FROM shop.items").await.unwrap_err();
     assert_eq!(refused.code().unwrap().code(), "42501", "{refused:?}");
 }
@@ -108,7 +108,7 @@ impl Job {
     async fn run(&self, task: &str, tries_everything: bool) {
         self.declare(task);
         for (allowed, step) in ["extract", "load"].into_iter().enumerate() {
-            let session = self.enter(task, step).session(&self.stage.postgres).await;
+            let session = self.enter_step(task, step).session(&self.stage.postgres).await;
             for (at, statement) in
                 STATEMENTS.iter().enumerate().filter(|(at, _)| tries_everything || *at == allowed)
             {
@@ -117,13 +117,13 @@ impl Job {
                 assert_eq!(code, (at != allowed).then_some("42501"), "{step}: {statement}: {refusal:?}");
             }
         }
-        let Login { username, password, .. } = self.enter(task, "publish");
+        let Login { username, password, .. } = self.enter_step(task, "publish");
         let mut cache = self.redis.open(&username, &password).await.unwrap();
         assert_eq!(cache.ask("SET report:today 1").await.unwrap(), "OK");
         for command in ["GET report:today", "SET session:1 x", "KEYS *", "FLUSHALL", "ACL LIST"] {
             assert!(cache.ask(command).await.unwrap_err().contains("NOPERM"), "{command}");
         }
-        self.workload(&format!("task complete {task}"));
+        self.run_as_workload(&format!("task complete {task}"));
         eventually("the last login to be refused", WITHIN, async || {
             self.redis.open(&username, &password).await.is_err()
         })
@@ -136,8 +136,8 @@ impl Job {
         self.admin(&format!("task declare {task} --identity nightly {steps}"));
     }
 
-    fn enter(&self, task: &str, step: &str) -> Login {
-        let logins = self.workload(&format!("task step {task} {step} --output json"));
+    fn enter_step(&self, task: &str, step: &str) -> Login {
+        let logins = self.run_as_workload(&format!("task step {task} {step} --output json"));
         let logins: Value = serde_json::from_str(&logins).unwrap();
         let field = |name: &str| logins[0][name].as_str().unwrap().to_owned();
         Login { version: 0, username: field("username"), password: field("password") }
@@ -150,11 +150,11 @@ impl Job {
     }
 
     fn admin(&self, line: &str) -> String {
-        passed(line, self.stage.cluster.cli(line.split(' ')))
+        assert_success(line, self.stage.cluster.cli(line.split(' ')))
     }
 
-    fn workload(&self, line: &str) -> String {
-        passed(line, self.stage.cluster.cli_as(self.path("token").as_ref(), line.split(' ')))
+    fn run_as_workload(&self, line: &str) -> String {
+        assert_success(line, self.stage.cluster.cli_as(self.path("token").as_ref(), line.split(' ')))
     }
 
     fn path(&self, name: &str) -> String {
@@ -162,8 +162,8 @@ impl Job {
     }
 }
 
-fn passed(line: &str, output: Output) -> String {
-    let said = String::from_utf8(output.stdout).unwrap();
-    assert!(output.status.success(), "{line}: {said}{}", String::from_utf8_lossy(&output.stderr));
-    said
+fn assert_success(line: &str, output: Output) -> String {
+    let stdout = String::from_utf8(output.stdout).unwrap();
+    assert!(output.status.success(), "{line}: {stdout}{}", String::from_utf8_lossy(&output.stderr));
+    stdout
 }

@@ -44,7 +44,7 @@ def listen(routes: Routes) -> HTTPServer:
 
     class Handler(BaseHTTPRequestHandler):
         def do_GET(self) -> None:
-            # The head goes first, so that the client can tell a request that was cut from one that was never accepted.
+            # Send the headers first, so that the client can tell an interrupted request from one never accepted.
             self.send_response_only(200)
             self.end_headers()
             self.wfile.write(f"ok {routes[self.path]()}".encode())
@@ -66,7 +66,7 @@ def run_pool(file: Path) -> None:
                 current = login
                 return super().connect(conninfo, user=current["username"], password=current["password"], **options)
 
-    # Connections are not checked before use, so a session that is cut fails a query.
+    # Connections are not checked before use, so a terminated session fails a query.
     pool = ConnectionPool(
         os.environ["DATABASE_URL"], connection_class=Connection, min_size=2, max_lifetime=3, open=True
     )

@@ -11,16 +11,16 @@ use super::stage::{ADMIN_PASSWORD, Stage, alive, class, note};
 async fn no_step_disables_the_administrative_user() {
     let stage = Stage::new().await;
     let session = stage.postgres.client("revolve", ADMIN_PASSWORD, "postgres").await.unwrap();
-    let ending = |login: &Login| RotationContext {
+    let retirement = |login: &Login| RotationContext {
         retiring: vec![OpenedVersion { number: 1, login: login.clone() }],
         ..stage.single()
     };
     let login = Login::new("revolve", SecretString::from(ADMIN_PASSWORD));
-    assert_eq!(class(&stage.perform(Step::Retire, &ending(&login)).await), FailureClass::Permanent);
+    assert_eq!(class(&stage.perform(Step::Retire, &retirement(&login)).await), FailureClass::Permanent);
     let never_installed = Login::new("revolve", SecretString::from("unknown"));
-    let retired = stage.perform(Step::Retire, &ending(&never_installed)).await;
+    let retired = stage.perform(Step::Retire, &retirement(&never_installed)).await;
     assert!(note(&retired).ends_with("it is unchanged"), "{retired:?}");
-    let severed = stage.perform(Step::Sever, &ending(&login)).await;
+    let severed = stage.perform(Step::Sever, &retirement(&login)).await;
     assert!(note(&severed).starts_with("0 sessions cut"), "{severed:?}");
     assert!(stage.provider().accounts().close_user(&login).await.is_err());
     assert!(alive(&session).await);

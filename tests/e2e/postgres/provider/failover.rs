@@ -12,8 +12,8 @@ use workers::task::{GrantContext, OpenedVersion, RotationContext};
 
 use super::stage::{SOON, Stage, alive, class, note};
 
-async fn logs_in(server: &Postgres, held: &OpenedVersion) -> bool {
-    server.try_login(&held.login.principal, held.login.password()).await.is_ok()
+async fn can_log_in(server: &Postgres, version: &OpenedVersion) -> bool {
+    server.try_login(&version.login.principal, version.login.password()).await.is_ok()
 }
 
 fn lease() -> GrantContext {
@@ -28,7 +28,7 @@ fn lease() -> GrantContext {
 }
 
 #[tokio::test]
-async fn every_step_uses_the_new_primary_while_the_old_one_is_down_and_when_it_is_a_standby() {
+async fn steps_use_the_new_primary_after_a_switchover() {
     let mut stage = Stage::new().await;
     let run = stage.alternating();
     let first = stage.introduced(&run, None, 1).await;
@@ -49,21 +49,28 @@ async fn every_step_uses_the_new_primary_while_the_old_one_is_down_and_when_it_i
 
     standby.promote().await;
     let second = stage.introduced(&run, Some(&first), 2).await;
-    assert!(logs_in(&standby, &second).await);
+    assert!(can_log_in(&standby, &second).await);
     let session = standby.client("app_a", first.login.password(), "postgres").await.unwrap();
-    let ending =
+    let retirement =
         RotationContext { retiring: vec![first.clone()], survivor: Some(second.clone()), ..run.clone() };
-    note(&stage.perform(Step::Retire, &ending).await);
-    note(&stage.perform(Step::Sever, &ending).await);
-    assert!(!alive(&session).await && !logs_in(&standby, &first).await);
-    let StepOutcome::Seen { places, .. } = stage.perform(Step::ProveRefused, &ending).await else { panic!() };
-    let found: Vec<_> = places.iter().map(|sight| sight.at.found).collect();
-    assert_eq!(found, [PlaceStatus::NotReached, PlaceStatus::Refused], "the old primary is still owed");
+    note(&stage.perform(Step::Retire, &retirement).await);
+    note(&stage.perform(Step::Sever, &retirement).await);
+    assert!(!alive(&session).await && !can_log_in(&standby, &first).await);
+    let StepOutcome::Seen { places, .. } = stage.perform(Step::ProveRefused, &retirement).await else {
+        panic!()
+    };
+    let found: Vec<_> = places.iter().map(|place| place.at.found).collect();
+    assert_eq!(
+        found,
+        [PlaceStatus::NotReached, PlaceStatus::Refused],
+        "the old primary remains to be checked"
+    );
 
     stage.postgres.rejoin(&standby).await;
-    eventually("the old primary to catch up", SOON, async || !logs_in(&stage.postgres, &first).await).await;
+    eventually("the old primary to catch up", SOON, async || !can_log_in(&stage.postgres, &first).await)
+        .await;
     let third = stage.introduced(&run, Some(&second), 3).await;
-    assert!(logs_in(&stage.postgres, &third).await, "consumers are still sent there");
+    assert!(can_log_in(&stage.postgres, &third).await, "consumers are still sent there");
     let found = stage.check(&run, Some(&third)).await;
     assert!(
         matches!(&found[..], [only] if only.message.contains("consumers are still sent to")),
@@ -75,16 +82,16 @@ async fn every_step_uses_the_new_primary_while_the_old_one_is_down_and_when_it_i
 }
 
 #[tokio::test]
-async fn with_two_primaries_a_rotation_waits_and_a_revocation_acts_at_both() {
+async fn with_two_primaries_rotation_waits_and_revocation_acts_on_both() {
     let mut stage = Stage::new().await;
     let run = stage.alternating();
-    let rival = stage.postgres.follow().await;
-    // `host` is another name of the first server here, which is no split brain.
-    stage.declare("standbys", format!("{},{}", stage.postgres.address(), rival.address()));
+    let other_primary = stage.postgres.follow().await;
+    // Here `host` is another address of the first server, which must not count as a split brain.
+    stage.declare("standbys", format!("{},{}", stage.postgres.address(), other_primary.address()));
     let first = stage.introduced(&run, None, 1).await;
     let second = stage.introduced(&run, Some(&first), 2).await;
 
-    rival.promote().await;
+    other_primary.promote().await;
     let candidate = Some(stage.prepared(&run, Some(&second), 3).await);
     let install = RotationContext { candidate, current: Some(second.clone()), ..run.clone() };
     for waiting in [stage.perform(Step::Install, &install).await, stage.grant(Step::Install, &lease()).await]
@@ -98,8 +105,8 @@ async fn with_two_primaries_a_rotation_waits_and_a_revocation_acts_at_both() {
             .await,
     );
     let replacement = stage.introduced(&run, None, 4).await;
-    for server in [&stage.postgres, &rival] {
-        assert!(!logs_in(server, &second).await && logs_in(server, &replacement).await);
+    for server in [&stage.postgres, &other_primary] {
+        assert!(!can_log_in(server, &second).await && can_log_in(server, &replacement).await);
     }
 }
 
@@ -117,7 +124,7 @@ async fn an_undeclared_primary_is_used_only_if_it_proves_its_host_name() {
     })
     .await;
     stage.declare("ca_file", certificate.display());
-    assert!(logs_in(&standby, &stage.introduced(&run, None, 1).await).await);
+    assert!(can_log_in(&standby, &stage.introduced(&run, None, 1).await).await);
 }
 
 #[tokio::test]
@@ -149,13 +156,13 @@ async fn verification_waits_until_a_standby_has_replayed_the_password() {
         futures::future::join_all(all).await
     };
     let only_declared = [declared];
-    let (outcomes, unhindered) =
+    let (outcomes, unblocked) =
         tokio::join!(verify_all(), stage.perform_with(Step::Verify, &urgent, &only_declared));
     for outcome in outcomes {
         assert_eq!(class(&outcome), FailureClass::Unreachable, "{outcome}");
         assert!(outcome.to_string().contains("to replay the password"), "{outcome}");
     }
-    note(&unhindered);
+    note(&unblocked);
 
     control.batch_execute("SELECT pg_wal_replay_resume()").await.unwrap();
     eventually("every verification to pass", SOON, async || {
@@ -163,7 +170,7 @@ async fn verification_waits_until_a_standby_has_replayed_the_password() {
     })
     .await;
 
-    // A standby that is kept behind on purpose holds nothing up.
+    // An intentionally delayed standby does not block verification.
     for statement in [
         "ALTER SYSTEM SET recovery_min_apply_delay = '1h'",
         "SELECT pg_reload_conf()",

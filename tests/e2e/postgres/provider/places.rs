@@ -1,4 +1,4 @@
-//! Where a login is honoured: the server, those that follow it, and the address that consumers are given.
+//! Tests the places where a login works: the server, its standbys, and the address that consumers are given.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -23,7 +23,7 @@ use workers::task::{OpenedVersion, RotationContext, StepSubject};
 use super::stage::{ADMIN_PASSWORD, Stage, alive, class, note, perform};
 
 #[tokio::test]
-async fn what_a_pooler_refuses_is_not_published() {
+async fn login_refused_by_a_pooler_is_not_published() {
     let mut stage = Stage::new().await;
     let run = stage.alternating();
     let first = stage.introduced(&run, None, 1).await;
@@ -33,52 +33,56 @@ async fn what_a_pooler_refuses_is_not_published() {
 
     let login = (first.login.principal.as_str(), first.login.password());
     let listed = [login];
-    let (listing, asking) =
+    let (list_pooler, query_pooler) =
         tokio::join!(PgBouncer::with_list(&stage.postgres, &listed), PgBouncer::start(&stage.postgres));
-    stage.declare("consumer_port", listing.port());
+    stage.declare("consumer_port", list_pooler.port());
     let refused = stage.perform(Step::Verify, &run).await;
     assert_eq!(class(&refused), FailureClass::RejectedByTarget, "{refused:?}");
     assert!(refused.to_string().contains("where consumers connect"), "{refused}");
 
-    stage.declare("consumer_port", asking.port());
+    stage.declare("consumer_port", query_pooler.port());
     let StepOutcome::Seen { note, places } = stage.perform(Step::Verify, &run).await else { panic!() };
     assert!(note.contains("where consumers connect"), "{note}");
     assert_eq!(places.len(), 1, "{places:?}");
-    // One that nobody reaches from here says nothing of a login.
+    // A consumer address that Revolve cannot reach says nothing about the login.
     stage.declare("consumer_port", port::free());
     assert!(matches!(stage.perform(Step::Verify, &run).await, StepOutcome::Seen { .. }));
 }
 
 #[tokio::test]
-async fn whoever_opens_sessions_with_an_old_login_is_seen() {
+async fn new_sessions_with_an_old_login_are_detected() {
     let stage = Stage::new().await;
     let run = stage.alternating();
     let old = stage.introduced(&run, None, 1).await;
     let _before = stage.session(&old).await;
     let published = Time(u64::try_from(now().as_millis()).unwrap());
     let usage = async || stage.provider().inspector().logins_since(&old.login, published).await.unwrap();
-    assert_eq!(usage().await, LoginActivity::Idle, "what was open before may be about to close");
+    assert_eq!(
+        usage().await,
+        LoginActivity::Idle,
+        "a session opened before publication may be about to close"
+    );
     let session = stage.session(&old).await;
     session.batch_execute("SET application_name = 'shop'").await.unwrap();
     assert_eq!(usage().await, LoginActivity::Active("1 session of shop from 127.0.0.1".into()));
 }
 
 #[tokio::test]
-async fn a_standby_that_nobody_declared_is_named_and_its_sessions_are_cut_where_it_shows_who_it_is() {
+async fn undeclared_standby_is_reported_and_severed_only_once_trusted() {
     let mut stage = Stage::new().await;
-    let held = stage.introduced(&stage.single(), None, 1).await;
+    let version = stage.introduced(&stage.single(), None, 1).await;
     let certificate = stage.speak_tls("127.0.0.1").await;
-    // As from a machine of its own, with the port that both have there.
-    let there = IpAddr::from([127, 0, 0, 2]);
+    // Simulates a separate host that uses the same port as the primary.
+    let standby_ip = IpAddr::from([127, 0, 0, 2]);
     stage.rule("host replication all 127.0.0.2/32 scram-sha-256").await;
-    let way = way_from(there, stage.postgres.address()).await;
-    let standby = stage.postgres.follow_at((there, stage.postgres.port()).into(), way).await;
-    let (name, password) = (&held.login.principal, held.login.password());
+    let forwarder = start_forwarder(standby_ip, stage.postgres.address()).await;
+    let standby = stage.postgres.follow_at((standby_ip, stage.postgres.port()).into(), forwarder).await;
+    let (name, password) = (&version.login.principal, version.login.password());
     let session = standby.client(name, password, "postgres").await.unwrap();
-    let ending = RotationContext { retiring: vec![held.clone()], ..stage.single() };
+    let retirement = RotationContext { retiring: vec![version.clone()], ..stage.single() };
 
-    let told = stage.perform(Step::Sever, &ending).await.to_string();
-    assert!(told.contains("sessions there are not terminated: 127.0.0.2"), "{told}");
+    let message = stage.perform(Step::Sever, &retirement).await.to_string();
+    assert!(message.contains("sessions there are not terminated: 127.0.0.2"), "{message}");
     assert!(alive(&session).await);
     let places = stage.provider().places().await.unwrap();
     let named: Vec<_> = places.iter().map(|place| (place.name.as_str(), place.hindrance.is_some())).collect();
@@ -87,47 +91,47 @@ async fn a_standby_that_nobody_declared_is_named_and_its_sessions_are_cut_where_
     stage.declare("port", stage.postgres.port());
     stage.declare("tls", "verify");
     stage.declare("ca_file", certificate.display());
-    // Its certificate is for another address: whoever answers there is shown nothing.
-    let told = stage.perform(Step::Sever, &ending).await.to_string();
-    assert!(told.contains("not at 127.0.0.2:"), "{told}");
+    // The standby's certificate is for another address, so it receives no credentials.
+    let message = stage.perform(Step::Sever, &retirement).await.to_string();
+    assert!(message.contains("not at 127.0.0.2:"), "{message}");
     assert!(alive(&session).await);
 
     stage.declare("tls", "disable");
     stage.target.params.remove("ca_file");
     stage.declare("standbys", "127.0.0.2");
-    let told = stage.perform(Step::Sever, &ending).await.to_string();
-    assert!(told.contains("1 session cut") && !told.contains("not terminated"), "{told}");
+    let message = stage.perform(Step::Sever, &retirement).await.to_string();
+    assert!(message.contains("1 session cut") && !message.contains("not terminated"), "{message}");
     assert!(!alive(&session).await);
 }
 
-/// A way to a server on which it sees `from` as the address of its client.
-async fn way_from(from: IpAddr, server: SocketAddr) -> SocketAddr {
+/// Starts a TCP forwarder through which the server sees `from` as the client's address.
+async fn start_forwarder(from: IpAddr, server: SocketAddr) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     tokio::spawn(async move {
         while let Ok((mut client, _)) = listener.accept().await {
             let socket = TcpSocket::new_v4().unwrap();
             socket.bind((from, 0).into()).unwrap();
-            let Ok(mut there) = socket.connect(server).await else { continue };
-            tokio::spawn(async move { copy_bidirectional(&mut client, &mut there).await });
+            let Ok(mut upstream) = socket.connect(server).await else { continue };
+            tokio::spawn(async move { copy_bidirectional(&mut client, &mut upstream).await });
         }
     });
     address
 }
 
 #[tokio::test]
-async fn what_would_go_wrong_later_is_found_before_anything_changes() {
+async fn preflight_check_finds_later_problems_without_changing_anything() {
     let stage = Stage::new().await;
     let admin = stage.postgres.admin().await;
-    let held = stage.introduced(&stage.single(), None, 1).await;
+    let version = stage.introduced(&stage.single(), None, 1).await;
     let single = Strategy::SingleUser { username: "app".into() };
     let check = async || {
-        let wanted = Requirements {
-            current: Some(&held.login),
+        let requirements = Requirements {
+            current: Some(&version.login),
             lifetime: Some(Span::days(90)),
             ..Requirements::rotation(&single)
         };
-        let found = stage.provider().check(wanted).await.unwrap();
+        let found = stage.provider().check(requirements).await.unwrap();
         found.into_iter().map(|one| (one.severity, one.message)).collect::<Vec<_>>()
     };
     assert!(check().await.is_empty());
@@ -138,22 +142,22 @@ async fn what_would_go_wrong_later_is_found_before_anything_changes() {
     admin.batch_execute("ALTER ROLE app VALID UNTIL 'tomorrow'").await.unwrap();
     let found = check().await;
     assert!(
-        matches!(&found[..], [(IssueSeverity::Notice, what)] if what.contains("may be before its next rotation")),
+        matches!(&found[..], [(IssueSeverity::Notice, text)] if text.contains("may be before its next rotation")),
         "{found:?}"
     );
     admin.batch_execute("ALTER ROLE app VALID UNTIL 'infinity' REPLICATION").await.unwrap();
     admin.batch_execute("ALTER ROLE revolve SUPERUSER").await.unwrap();
     assert!(check().await.is_empty());
-    assert_eq!(password().await, before, "it was tried, and taken back");
+    assert_eq!(password().await, before, "the trial change was rolled back");
 
-    let _standby = stage.postgres.follow_as(&held.login.principal, held.login.password()).await;
+    let _standby = stage.postgres.follow_as(&version.login.principal, version.login.password()).await;
     let found = check().await;
     assert!(
-        matches!(&found[..], [(IssueSeverity::Refused, what), ..] if what.contains("lock it out")),
+        matches!(&found[..], [(IssueSeverity::Refused, text), ..] if text.contains("lock it out")),
         "{found:?}"
     );
-    let candidate = OpenedVersion { number: 2, ..held.clone() };
-    let run = RotationContext { candidate: Some(candidate), current: Some(held), ..stage.single() };
+    let candidate = OpenedVersion { number: 2, ..version.clone() };
+    let run = RotationContext { candidate: Some(candidate), current: Some(version), ..stage.single() };
     assert_eq!(class(&stage.perform(Step::Install, &run).await), FailureClass::RejectedByTarget);
 }
 

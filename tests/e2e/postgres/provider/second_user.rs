@@ -1,4 +1,4 @@
-//! The second of two alternating users must give the application what the first does, and the SQL in each message makes it so.
+//! The second of two alternating users must have the same privileges as the first, and the SQL in each message fixes the gap.
 
 use harness::{Postgres, surroundings::other_postgres};
 use model::{
@@ -10,7 +10,7 @@ use workers::task::{OpenedVersion, RotationContext};
 
 use super::stage::{Stage, class, note};
 
-/// What an application does that owns its schema.
+/// Statements that an application runs when it owns its schema.
 const MIGRATE: &str = "ALTER TABLE invoices ADD COLUMN extra int; ALTER TABLE invoices DROP COLUMN extra; \
     INSERT INTO invoices DEFAULT VALUES";
 
@@ -18,18 +18,23 @@ impl Stage {
     async fn sql(&self, database: &str, statements: &str) {
         let client =
             self.postgres.client(self.postgres.superuser(), self.postgres.password(), database).await;
-        let done = client.unwrap().batch_execute(statements).await;
-        done.unwrap_or_else(|error| panic!("{statements}: {error:?}"));
+        let result = client.unwrap().batch_execute(statements).await;
+        result.unwrap_or_else(|error| panic!("{statements}: {error:?}"));
     }
 
-    async fn run_as(&self, held: &OpenedVersion, statements: &str) {
-        let client = self.postgres.client(&held.login.principal, held.login.password(), "shop").await;
-        let done = client.unwrap().batch_execute(statements).await;
-        done.unwrap_or_else(|error| panic!("{}: {statements}: {error:?}", held.login.principal));
+    async fn run_as(&self, version: &OpenedVersion, statements: &str) {
+        let client = self.postgres.client(&version.login.principal, version.login.password(), "shop").await;
+        let result = client.unwrap().batch_execute(statements).await;
+        result.unwrap_or_else(|error| panic!("{}: {statements}: {error:?}", version.login.principal));
     }
 
-    /// Asserts that the check and the next install stop for the same reason, and returns it.
-    async fn blocked(&self, run: &RotationContext, current: &OpenedVersion, reason: &str) -> PreflightIssue {
+    /// Asserts that the check and the next install are blocked for the same reason, and returns the issue.
+    async fn assert_blocked(
+        &self,
+        run: &RotationContext,
+        current: &OpenedVersion,
+        reason: &str,
+    ) -> PreflightIssue {
         let found = self.check(run, Some(current)).await;
         let blocking =
             found.iter().find(|it| it.severity > IssueSeverity::Notice && it.message.contains(reason));
@@ -42,7 +47,7 @@ impl Stage {
         blocking
     }
 
-    /// A single role `owner` with its own database and tables, and its rotation once `owner_b` is added.
+    /// Creates a single role `owner` with its own database and tables, and a rotation that adds `owner_b`.
     async fn with_owner(postgres: Postgres) -> (Self, RotationContext, OpenedVersion) {
         let mut stage = Self::at(postgres).await;
         stage.sql("postgres", "CREATE ROLE owner LOGIN CREATEDB CONNECTION LIMIT 20 IN ROLE orders").await;
@@ -64,9 +69,10 @@ impl Stage {
     /// Rotates to the second user and back, with migrations in between.
     async fn migrate_across_rotations(&self, run: &RotationContext, first: OpenedVersion) {
         let second = self.introduced(run, Some(&first), 2).await;
-        let ending = RotationContext { retiring: vec![first], survivor: Some(second.clone()), ..run.clone() };
+        let retirement =
+            RotationContext { retiring: vec![first], survivor: Some(second.clone()), ..run.clone() };
         for step in [Step::Retire, Step::Sever, Step::ProveRefused] {
-            note(&self.perform(step, &ending).await);
+            note(&self.perform(step, &retirement).await);
         }
         self.run_as(&second, &format!("{MIGRATE}; CREATE TABLE later ()")).await;
         assert_eq!(self.check(run, Some(&second)).await, []);
@@ -76,7 +82,7 @@ impl Stage {
 }
 
 #[tokio::test]
-async fn each_loss_blocks_the_rotation_and_its_statement_fixes_it() {
+async fn each_missing_privilege_blocks_rotation_until_its_suggested_fix_runs() {
     let stage = Stage::new().await;
     let run = stage.alternating();
     stage.sql("postgres", "CREATE DATABASE shop").await;
@@ -92,7 +98,7 @@ async fn each_loss_blocks_the_rotation_and_its_statement_fixes_it() {
 
     stage.run_as(&first, "CREATE TABLE invoices (id serial)").await;
     let fix = stage
-        .blocked(&run, &first, "`app_b` cannot use what `app_a` owns: public.invoices")
+        .assert_blocked(&run, &first, "`app_b` cannot use what `app_a` owns: public.invoices")
         .await
         .fix
         .unwrap();
@@ -117,27 +123,29 @@ async fn each_loss_blocks_the_rotation_and_its_statement_fixes_it() {
         ("CREATE TABLE hidden (); GRANT SELECT ON hidden TO app_a", "cannot use 1 tables"),
     ] {
         stage.sql("shop", change).await;
-        stage.sql("shop", &stage.blocked(&run, &first, reason).await.fix.unwrap()).await;
+        stage.sql("shop", &stage.assert_blocked(&run, &first, reason).await.fix.unwrap()).await;
     }
-    stage.sql("shop", &stage.blocked(&run, &first, "public.hidden").await.fix.unwrap()).await;
-    // What only the next user has is not lost now.
+    stage.sql("shop", &stage.assert_blocked(&run, &first, "public.hidden").await.fix.unwrap()).await;
+    // A privilege that only the next user has is not lost in this rotation.
     stage.sql("shop", "ALTER ROLE app_b CREATEDB").await;
     let second = stage.introduced(&run, Some(&first), 2).await;
     stage.run_as(&second, &format!("{MIGRATE}; SELECT id FROM rates; TABLE hidden")).await;
-    stage.blocked(&run, &second, "CREATEDB").await;
+    stage.assert_blocked(&run, &second, "CREATEDB").await;
 }
 
 #[tokio::test]
-async fn a_user_that_pg_hba_keeps_out_of_a_database_in_use_is_not_installed() {
+async fn user_rejected_by_pg_hba_for_a_used_database_is_not_installed() {
     let mut stage = Stage::new().await;
     let run = stage.alternating();
     stage.sql("postgres", "CREATE DATABASE shop").await;
     let first = stage.introduced(&run, None, 1).await;
     let _session = stage.postgres.client("app_a", first.login.password(), "shop").await.unwrap();
     stage.rule("host shop app_a 127.0.0.1/32 scram-sha-256\nhost shop +orders 127.0.0.1/32 reject").await;
-    stage.blocked(&run, &first, "to the database `shop` from Revolve's address, and not `app_b`").await;
+    stage
+        .assert_blocked(&run, &first, "to the database `shop` from Revolve's address, and not `app_b`")
+        .await;
 
-    // Revolve's address is admitted for both, and that of other applications is not.
+    // Both users are admitted from Revolve's address, but not from the addresses of other applications.
     stage
         .rule("host shop +orders 127.0.0.1/32 scram-sha-256\nhost shop app_a 192.0.2.0/24 scram-sha-256")
         .await;
@@ -152,17 +160,17 @@ async fn a_user_that_pg_hba_keeps_out_of_a_database_in_use_is_not_installed() {
     let certificate = stage.speak_tls("127.0.0.1").await;
     stage.declare("ca_file", certificate.display());
     stage.rule("hostnossl shop app_b 127.0.0.0/8 reject").await;
-    stage.blocked(&run, &first, "from 127.0.0.1, and not `app_b`").await;
+    stage.assert_blocked(&run, &first, "from 127.0.0.1, and not `app_b`").await;
 }
 
-async fn the_named_sql_creates_a_second_owner(postgres: Postgres) {
+async fn check_suggested_sql_creates_second_owner(postgres: Postgres) {
     let (stage, run, first) = Stage::with_owner(postgres).await;
-    let missing = stage.blocked(&run, &first, "manage_second_user: true").await;
+    let missing = stage.assert_blocked(&run, &first, "manage_second_user: true").await;
     stage.sql("postgres", &missing.fix.unwrap()).await;
     stage.migrate_across_rotations(&run, first).await;
 }
 
-async fn revolve_creates_and_repairs_a_second_owner(postgres: Postgres) {
+async fn check_revolve_creates_and_repairs_second_owner(postgres: Postgres) {
     let (mut stage, run, first) = Stage::with_owner(postgres).await;
     stage.declare("manage_second_user", true);
     let found = stage.check(&run, Some(&first)).await;
@@ -178,25 +186,25 @@ async fn revolve_creates_and_repairs_a_second_owner(postgres: Postgres) {
     let first = stage.introduced(&single, None, 4).await;
     let drift = "ALTER ROLE owner_b RESET role; ALTER ROLE owner SET work_mem = '7MB'; ALTER ROLE owner SET log_statement = none";
     stage.sql("postgres", drift).await;
-    // Only a superuser may make that setting.
-    stage.sql("postgres", &stage.blocked(&run, &first, "log_statement").await.fix.unwrap()).await;
+    // Only a superuser may change that setting.
+    stage.sql("postgres", &stage.assert_blocked(&run, &first, "log_statement").await.fix.unwrap()).await;
     let second = stage.introduced(&run, Some(&first), 5).await;
     stage.run_as(&second, &format!("{MIGRATE}; SELECT 1 / (current_setting('work_mem') = '7MB')::int")).await;
 
-    // The user in use is never changed.
+    // The user that is currently in use is never changed.
     stage.sql("postgres", "ALTER ROLE owner SET work_mem = '5MB'").await;
     stage.introduced(&run, Some(&second), 6).await;
     stage.run_as(&second, "SELECT 1 / (current_setting('work_mem') = '7MB')::int").await;
 }
 
 #[tokio::test]
-async fn a_single_owner_becomes_two_users_with_the_sql_of_the_message() {
-    the_named_sql_creates_a_second_owner(Postgres::start().await).await;
+async fn suggested_sql_turns_a_single_owner_into_two_users() {
+    check_suggested_sql_creates_second_owner(Postgres::start().await).await;
 }
 
 #[tokio::test]
 async fn a_managed_second_user_is_created_and_repaired() {
-    revolve_creates_and_repairs_a_second_owner(Postgres::start().await).await;
+    check_revolve_creates_and_repairs_second_owner(Postgres::start().await).await;
 }
 
 mod suite_topologies {
@@ -205,8 +213,8 @@ mod suite_topologies {
     #[tokio::test]
     async fn a_second_owner_is_created_at_every_supported_version() {
         for version in other_postgres() {
-            the_named_sql_creates_a_second_owner(Postgres::start_version(&version).await).await;
-            revolve_creates_and_repairs_a_second_owner(Postgres::start_version(&version).await).await;
+            check_suggested_sql_creates_second_owner(Postgres::start_version(&version).await).await;
+            check_revolve_creates_and_repairs_second_owner(Postgres::start_version(&version).await).await;
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Where the PostgreSQL stories play, and how they read an outcome.
+//! The fixture for the PostgreSQL provider tests, and helpers that inspect step outcomes.
 
 use std::{
     os::unix::fs::{MetadataExt, PermissionsExt, chown},
@@ -26,10 +26,13 @@ use workers::{
     task::{GrantContext, OpenedVersion, RotationContext, StepSubject},
 };
 
+#[deprecated(note = "WITHIN=>STEP_TIMEOUT")]
 pub const WITHIN: Duration = Duration::from_secs(60);
+#[deprecated(note = "SOON=>POLL_TIMEOUT")]
 pub const SOON: Duration = Duration::from_secs(60);
 
-/// A server, an administrator without superuser rights, roles to rotate, and a proxy on the way.
+/// A server behind a proxy, with an administrator who is not a superuser and with roles to rotate.
+#[deprecated(note = "Stage=>ProviderFixture")]
 pub struct Stage {
     pub postgres: Postgres,
     pub proxy: Proxy,
@@ -44,6 +47,7 @@ impl Stage {
         Self::at(Postgres::start().await).await
     }
 
+    #[deprecated(note = "at=>with_server")]
     pub async fn at(postgres: Postgres) -> Self {
         let setup = format!(
             "CREATE ROLE revolve LOGIN CREATEROLE PASSWORD '{ADMIN_PASSWORD}'; \
@@ -77,34 +81,38 @@ impl Stage {
         target::connect(&self.target, Some(&access), &NodeSettings::default()).unwrap()
     }
 
+    #[deprecated(note = "declare=>set_param")]
     pub fn declare(&mut self, name: &str, value: impl ToString) {
         self.target.params.insert(name.to_owned(), value.to_string());
     }
 
-    /// What `credential check` finds.
+    /// Returns the issues that `credential check` finds.
     pub async fn check(&self, run: &RotationContext, current: Option<&OpenedVersion>) -> Vec<PreflightIssue> {
-        let current = current.map(|held| &held.login);
+        let current = current.map(|version| &version.login);
         self.provider()
             .check(Requirements { current, ..Requirements::rotation(&run.strategy) })
             .await
             .unwrap()
     }
 
+    #[deprecated(note = "single=>single_user_rotation")]
     pub fn single(&self) -> RotationContext {
         rotation(Strategy::SingleUser { username: "app".into() })
     }
 
+    #[deprecated(note = "alternating=>alternating_rotation")]
     pub fn alternating(&self) -> RotationContext {
         rotation(Strategy::AlternatingUsers { usernames: ["app_a".into(), "app_b".into()] })
     }
 
+    #[deprecated(note = "prepared=>prepare_version")]
     pub async fn prepared(
         &self,
         run: &RotationContext,
         current: Option<&OpenedVersion>,
         number: u32,
     ) -> OpenedVersion {
-        let former_user = current.map(|held| held.login.principal.clone());
+        let former_user = current.map(|version| version.login.principal.clone());
         let prepare =
             RotationContext { next_version: number, former_user, current: current.cloned(), ..run.clone() };
         let prepared = self.perform(Step::Prepare, &prepare).await;
@@ -113,27 +121,30 @@ impl Stage {
         OpenedVersion { number, login: Login::new(principal, password) }
     }
 
+    #[deprecated(note = "introduced=>publish_version")]
     pub async fn introduced(
         &self,
         run: &RotationContext,
         current: Option<&OpenedVersion>,
         number: u32,
     ) -> OpenedVersion {
-        let held = self.prepared(run, current, number).await;
-        let run = RotationContext { candidate: Some(held.clone()), current: current.cloned(), ..run.clone() };
+        let version = self.prepared(run, current, number).await;
+        let run =
+            RotationContext { candidate: Some(version.clone()), current: current.cloned(), ..run.clone() };
         for step in [Step::Install, Step::Verify, Step::Publish] {
             note(&self.perform(step, &run).await);
         }
-        held
+        version
     }
 
-    /// A consumer's session, past the proxy.
-    pub async fn session(&self, held: &OpenedVersion) -> Client {
-        let login = &held.login;
+    /// Opens a consumer's session directly, bypassing the proxy.
+    pub async fn session(&self, version: &OpenedVersion) -> Client {
+        let login = &version.login;
         self.postgres.client(&login.principal, login.password(), "postgres").await.unwrap()
     }
 
-    /// Puts a rule before all others in `pg_hba.conf`, and waits until new sessions are let in by it.
+    /// Inserts a rule at the top of `pg_hba.conf`, and waits until it applies to new sessions.
+    #[deprecated(note = "rule=>prepend_hba_rule")]
     pub async fn rule(&self, rule: &str) {
         let path = self.postgres.folder().join("data/pg_hba.conf");
         let rules = std::fs::read_to_string(&path).unwrap();
@@ -144,10 +155,11 @@ impl Stage {
         let before = loaded().await;
         std::fs::write(&path, format!("{rule}\n{rules}")).unwrap();
         self.postgres.admin().await.batch_execute("SELECT pg_reload_conf()").await.unwrap();
-        eventually("the rule to hold", SOON, async || loaded().await != before).await;
+        eventually("the rule to take effect", SOON, async || loaded().await != before).await;
     }
 
-    /// Makes the server offer TLS as `host`, with a certificate that is its own authority: the file's path.
+    /// Enables TLS on the server with a self-signed certificate for `host`, and returns the certificate's path.
+    #[deprecated(note = "speak_tls=>enable_tls")]
     pub async fn speak_tls(&self, host: &str) -> PathBuf {
         let data = self.postgres.folder().join("data");
         let owner = std::fs::metadata(&data).unwrap();
@@ -169,7 +181,8 @@ impl Stage {
         data.join("server.crt")
     }
 
-    /// Makes the server trust the authority of a client, as soon as a rule asks for certificates.
+    /// Makes the server trust a client's CA. This takes effect once a rule requires client certificates.
+    #[deprecated(note = "trust=>trust_client_ca")]
     pub async fn trust(&self, client: &certificates::Client) {
         std::fs::write(self.postgres.folder().join("data/clients.crt"), &client.authority).unwrap();
         let admin = self.postgres.admin().await;
@@ -192,7 +205,7 @@ impl Stage {
         perform(&self.task(step, StepSubject::Rotation(rotation.clone()))).await
     }
 
-    /// The same with further parameters of the target.
+    /// Performs a step with additional target parameters.
     pub async fn perform_with(
         &self,
         step: Step,
@@ -204,6 +217,7 @@ impl Stage {
         perform(&task).await
     }
 
+    #[deprecated(note = "grant=>perform_grant_step")]
     pub async fn grant(&self, step: Step, grant: &GrantContext) -> StepOutcome {
         perform(&self.task(step, StepSubject::Grant(grant.clone()))).await
     }
@@ -237,30 +251,35 @@ fn rotation(strategy: Strategy) -> RotationContext {
     }
 }
 
-/// A certificate for `host`, its own authority, and its key.
+/// Generates a self-signed certificate for `host`, and returns it with its key.
+#[deprecated(note = "certificate=>self_signed_certificate")]
 pub fn certificate(host: &str) -> (String, String) {
-    let made = rcgen::generate_simple_self_signed([host.to_owned()]).unwrap();
-    (made.cert.pem(), made.signing_key.serialize_pem())
+    let generated = rcgen::generate_simple_self_signed([host.to_owned()]).unwrap();
+    (generated.cert.pem(), generated.signing_key.serialize_pem())
 }
 
+#[deprecated(note = "alive=>is_session_alive")]
 pub async fn alive(client: &Client) -> bool {
     client.simple_query("SELECT 1").await.is_ok()
 }
 
-/// The note of a step that was done.
+/// Returns the note of a successful step, and panics on any other outcome.
+#[deprecated(note = "note=>expect_success")]
 pub fn note(outcome: &StepOutcome) -> &str {
     let (StepOutcome::Done { note } | StepOutcome::Seen { note, .. }) = outcome else {
-        panic!("not done: {outcome:?}")
+        panic!("the step did not succeed: {outcome:?}")
     };
     note
 }
 
+#[deprecated(note = "seen=>probed_liveness")]
 pub fn seen(outcome: &StepOutcome) -> (Liveness, Liveness) {
-    let StepOutcome::Probed(probed) = outcome else { panic!("not probed: {outcome:?}") };
+    let StepOutcome::Probed(probed) = outcome else { panic!("not a probe outcome: {outcome:?}") };
     (probed.candidate, probed.current)
 }
 
+#[deprecated(note = "class=>failure_class")]
 pub fn class(outcome: &StepOutcome) -> FailureClass {
-    let StepOutcome::Failed { failure, .. } = outcome else { panic!("not failed: {outcome:?}") };
+    let StepOutcome::Failed { failure, .. } = outcome else { panic!("the step did not fail: {outcome:?}") };
     failure.class
 }

@@ -17,8 +17,8 @@ use workers::{
 use super::stage::{SOON, Stage, WITHIN, class, note};
 
 /// An `exec` store that keeps the last request that changed it.
-fn store(folder: &Path) -> StorePlacement {
-    let programs = folder.join("files");
+fn store(directory: &Path) -> StorePlacement {
+    let programs = directory.join("files");
     fs::create_dir(&programs).unwrap();
     fs::set_permissions(&programs, fs::Permissions::from_mode(0o755)).unwrap();
     for (verb, file) in [("stage", "staged"), ("promote", "current"), ("restore", "current")] {
@@ -36,29 +36,29 @@ fn store(folder: &Path) -> StorePlacement {
     }
 }
 
-fn follow_store(pooler: &mut PgBouncer, folder: &Path) {
+fn sync_pooler_from_store(pooler: &mut PgBouncer, directory: &Path) {
     let request: serde_json::Value =
-        serde_json::from_slice(&fs::read(folder.join("files/current")).unwrap()).unwrap();
+        serde_json::from_slice(&fs::read(directory.join("files/current")).unwrap()).unwrap();
     let bundle = request.get("current").unwrap_or(&request["bundle"]);
     pooler.set_list(&[(bundle["username"].as_str().unwrap(), bundle["password"].as_str().unwrap())]);
 }
 
 #[tokio::test]
-async fn a_proxy_that_reads_a_store_is_tried_after_publication_and_an_abort_goes_back() {
+async fn store_backed_proxy_is_probed_after_publication_and_follows_rollback() {
     let mut stage = Stage::new().await;
     let first = stage.introduced(&stage.single(), None, 1).await;
     let mut pooler = PgBouncer::with_list(&stage.postgres, &[("app", first.login.password())]).await;
     stage.declare("consumer_port", pooler.port());
     stage.declare("consumer_auth", "store");
-    let folder = tempfile::tempdir().unwrap();
+    let directory = tempfile::tempdir().unwrap();
     let run = RotationContext {
         candidate: Some(stage.prepared(&stage.single(), Some(&first), 2).await),
         current: Some(first.clone()),
-        placements: vec![store(folder.path())],
+        placements: vec![store(directory.path())],
         ..stage.single()
     };
     let perform = async |step, failures| {
-        let node = NodeSettings { exec_folder: Some(folder.path().to_owned()), ..NodeSettings::default() };
+        let node = NodeSettings { exec_folder: Some(directory.path().to_owned()), ..NodeSettings::default() };
         let mut task = stage.task(step, StepSubject::Rotation(run.clone()));
         task.failures = failures;
         workers::perform_step(task, Arc::new(RealTools { node }), WITHIN).await
@@ -68,18 +68,22 @@ async fn a_proxy_that_reads_a_store_is_tried_after_publication_and_an_abort_goes
     assert_eq!(
         class(&perform(Step::Publish, 0).await),
         FailureClass::Retryable,
-        "it has not read the store yet"
+        "the proxy has not read the store yet"
     );
-    assert_eq!(class(&perform(Step::Publish, 100).await), FailureClass::RejectedByTarget, "it never does");
+    assert_eq!(
+        class(&perform(Step::Publish, 100).await),
+        FailureClass::RejectedByTarget,
+        "the proxy never reads the store"
+    );
 
-    follow_store(&mut pooler, folder.path());
+    sync_pooler_from_store(&mut pooler, directory.path());
     eventually("the proxy to accept the new login", SOON, async || {
         matches!(perform(Step::Publish, 1).await, StepOutcome::Done { note } if note.contains("it logs in at"))
     })
     .await;
 
     note(&perform(Step::Rollback, 0).await);
-    follow_store(&mut pooler, folder.path());
+    sync_pooler_from_store(&mut pooler, directory.path());
     eventually("the old login to work through the proxy", SOON, async || {
         let client =
             connect(port::loopback(pooler.port()), "app", first.login.password(), "postgres").await?;

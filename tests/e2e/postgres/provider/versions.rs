@@ -1,4 +1,4 @@
-//! The same at each major version that is supported: what is asked for is enough, and nothing less is.
+//! On every supported major version, the privileges that Revolve requests are both necessary and sufficient.
 
 use harness::{Postgres, surroundings::other_postgres};
 use model::{
@@ -12,11 +12,11 @@ use workers::task::{GrantContext, OpenedVersion, RotationContext};
 
 use super::stage::{Stage, alive, note};
 
-/// From this version on, a role is changed and lent by whoever has ADMIN OPTION on it.
+/// From this version on, altering or granting a role requires ADMIN OPTION on it.
 const ADMIN_OPTION_SINCE: i32 = 160_000;
 
-/// Runs the statements that a refusal names, from the version on where there must be `count` of them.
-async fn grant_what_is_asked_for(stage: &Stage, outcome: &StepOutcome, version: i32, count: usize) {
+/// Runs the `count` statements that a refusal suggests. On versions before 16, expects the step to succeed instead.
+async fn grant_requested_privileges(stage: &Stage, outcome: &StepOutcome, version: i32, count: usize) {
     if version < ADMIN_OPTION_SINCE {
         note(outcome);
         return;
@@ -27,7 +27,7 @@ async fn grant_what_is_asked_for(stage: &Stage, outcome: &StepOutcome, version: 
     stage.postgres.admin().await.batch_execute(statements).await.unwrap();
 }
 
-async fn lend(stage: &Stage, version: i32) {
+async fn check_temporary_user(stage: &Stage, version: i32) {
     let mut grant = GrantContext {
         id: GrantId(7),
         role: "orders".into(),
@@ -41,7 +41,7 @@ async fn lend(stage: &Stage, version: i32) {
     };
     let login = Login::new(principal, stage.key.open(&sealed, &associated::grant(GrantId(7))).unwrap());
     grant.login = Some(login.clone());
-    grant_what_is_asked_for(stage, &stage.grant(Step::Install, &grant).await, version, 1).await;
+    grant_requested_privileges(stage, &stage.grant(Step::Install, &grant).await, version, 1).await;
     note(&stage.grant(Step::Install, &grant).await);
     stage.postgres.admin().await.batch_execute("GRANT CREATE ON SCHEMA public TO orders").await.unwrap();
     let person = stage.session(&OpenedVersion { number: 1, login }).await;
@@ -49,15 +49,15 @@ async fn lend(stage: &Stage, version: i32) {
     for step in [Step::Retire, Step::Sever, Step::ProveRefused] {
         note(&stage.grant(step, &grant).await);
     }
-    let told = note(&stage.grant(Step::Remove, &grant).await).to_owned();
-    assert!(told.contains("`orders` now owns its objects: table public.made"), "{told}");
+    let message = note(&stage.grant(Step::Remove, &grant).await).to_owned();
+    assert!(message.contains("`orders` now owns its objects: table public.made"), "{message}");
 }
 
 mod suite_topologies {
     use super::*;
 
     #[tokio::test]
-    async fn every_supported_version_is_rotated_and_lent_with_the_grants_that_are_asked_for() {
+    async fn rotation_and_grants_work_on_every_version_with_the_requested_privileges() {
         let versions = other_postgres();
         assert_eq!(versions.len(), 3);
         for version in versions {
@@ -71,17 +71,18 @@ mod suite_topologies {
             let run = stage.alternating();
             let candidate = stage.prepared(&run, None, 1).await;
             let install = RotationContext { candidate: Some(candidate), ..run.clone() };
-            grant_what_is_asked_for(&stage, &stage.perform(Step::Install, &install).await, number, 2).await;
+            grant_requested_privileges(&stage, &stage.perform(Step::Install, &install).await, number, 2)
+                .await;
 
             let first = stage.introduced(&run, None, 1).await;
             let session = stage.session(&first).await;
             let second = stage.introduced(&run, Some(&first), 2).await;
-            let ending = RotationContext { retiring: vec![first], survivor: Some(second), ..run };
-            note(&stage.perform(Step::Retire, &ending).await);
-            assert_eq!(note(&stage.perform(Step::Sever, &ending).await), "1 session cut");
+            let retirement = RotationContext { retiring: vec![first], survivor: Some(second), ..run };
+            note(&stage.perform(Step::Retire, &retirement).await);
+            assert_eq!(note(&stage.perform(Step::Sever, &retirement).await), "1 session cut");
             assert!(!alive(&session).await);
-            note(&stage.perform(Step::ProveRefused, &ending).await);
-            lend(&stage, number).await;
+            note(&stage.perform(Step::ProveRefused, &retirement).await);
+            check_temporary_user(&stage, number).await;
         }
     }
 }
