@@ -1,5 +1,5 @@
-//! What `cargo xtask chaos` runs: a cluster under load and faults for as long as wanted, and a verdict.
-#![expect(clippy::print_stdout, clippy::print_stderr, reason = "it talks to its terminal")]
+//! The binary behind `cargo xtask chaos`. It runs a cluster under load and faults for a given time and reports the result.
+#![expect(clippy::print_stdout, clippy::print_stderr, reason = "this binary reports to the terminal")]
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -9,19 +9,19 @@ use clap::Parser;
 use harness::chaos::{self, Plan, Report};
 use harness::network::Wiring;
 
-/// A cluster of three under load and faults, and whether what its clients saw is linearizable.
+/// Runs a three-node cluster under load and faults, and checks that the clients' history is linearizable.
 #[derive(Parser)]
 struct Options {
-    /// How long to go on.
+    /// How long to run.
     #[arg(long)]
     minutes: u64,
-    /// Decides calls and faults; when they strike depends on the machine.
+    /// Determines the requests and faults. Their timing still depends on the host.
     #[arg(long)]
     seed: u64,
-    /// Proxies between the nodes, also where network namespaces are allowed.
+    /// Use proxies between the nodes even if network namespaces are available.
     #[arg(long)]
     proxied: bool,
-    /// Where histories go when something is wrong.
+    /// The directory to which histories are written if the check fails.
     #[arg(long)]
     folder: PathBuf,
 }
@@ -36,16 +36,16 @@ async fn main() -> ExitCode {
     println!("seed {}, {:?}, {} minutes", plan.seed, plan.wiring, options.minutes);
     let report = chaos::run(plan).await;
     println!("{report}");
-    if report.is_good() { ExitCode::SUCCESS } else { tell(&report, &options) }
+    if report.is_good() { ExitCode::SUCCESS } else { report_failure(&report, &options) }
 }
 
-/// Where the histories are, and how to come here again.
-fn tell(report: &Report, options: &Options) -> ExitCode {
+/// Writes the histories, and prints their paths and the command that reproduces the run.
+fn report_failure(report: &Report, options: &Options) -> ExitCode {
     match report.write_findings(&options.folder) {
         Ok(files) => files.iter().for_each(|file| println!("see {}", file.display())),
         Err(error) => eprintln!("error: cannot write the histories: {error}"),
     }
     let proxied = if options.proxied { " --proxied" } else { "" };
-    println!("again: cargo xtask chaos --minutes {} --seed {}{proxied}", options.minutes, options.seed);
+    println!("to reproduce: cargo xtask chaos --minutes {} --seed {}{proxied}", options.minutes, options.seed);
     ExitCode::FAILURE
 }

@@ -1,108 +1,108 @@
-//! Whether what clients of one register saw can be told as a story in which every operation took effect at one
-//! instant between its call and its answer: linearizability, checked by the search of Wing and Gong with Lowe's
-//! memory of what was tried before.
+//! Checks whether the history of one register is linearizable, that is, whether every operation can be assigned an instant
+//! between its request and its response at which it took effect. This uses the search of Wing and Gong with Lowe's memoization
+//! of visited states.
 //!
-//! A register holds a value or nothing. An operation whose outcome nobody knows may take effect at any instant after
-//! its call, or never. Such operations would make the search explode, were they not used lazily: one is only ever
-//! needed directly before an operation that saw its effect, because whatever it did is gone with the next write.
+//! A register holds a value or is empty. An operation with an unknown outcome may take effect at any time after its request, or
+//! never. To keep the search space small, such an operation is applied lazily: it is only needed directly before an operation
+//! that observed its effect, because the next write overwrites that effect.
 //!
 //! See J. Wing and C. Gong, "Testing and verifying concurrent objects" (1993), and G. Lowe, "Testing for
 //! linearizability" (2017).
 
 use std::collections::HashSet;
 
-/// What a register holds.
+/// The value of a register.
 pub type Value = u64;
 
-/// One call of one client, from just before it was sent until its answer was there.
+/// One request by one client, from just before it was sent until its response arrived.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Operation {
-    /// Who called; one client has one call under way at a time.
+    /// The client, which has at most one request in flight.
     pub client: usize,
-    /// The node that was called.
+    /// The node to which the request was sent.
     pub node: u64,
-    /// When it was sent, in nanoseconds of one monotonic clock.
+    /// When the request was sent, in nanoseconds on a shared monotonic clock.
     pub start: u64,
-    /// When its outcome, or that it stays unknown, became known.
+    /// When the client learned the outcome, or that it would remain unknown.
     pub end: u64,
-    /// What it was, and what is known of it.
+    /// The kind of operation and its outcome.
     pub effect: Effect,
 }
 
-/// What an operation was, and what is known of its effect.
+/// The kind of an operation and what is known about its effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Effect {
     /// An acknowledged write.
     Wrote(Value),
-    /// A read, and what it saw.
+    /// A read and the value that it returned.
     Read(Option<Value>),
-    /// An acknowledged removal of what there was.
+    /// An acknowledged removal of an existing value.
     Removed,
     /// A removal that found nothing to remove.
     FoundNothing,
-    /// A write that may take effect at any time from its call on, or never.
+    /// A write that may take effect at any time after its request, or never.
     MayHaveWritten(Value),
-    /// A removal that may take effect at any time from its call on, or never.
+    /// A removal that may take effect at any time after its request, or never.
     MayHaveRemoved,
-    /// A write that was answered with the promise that it has no effect.
+    /// A write whose response guaranteed that it had no effect.
     NotWritten(Value),
-    /// A removal that was answered with the same promise.
+    /// A removal whose response guaranteed that it had no effect.
     NotRemoved,
-    /// A read without an answer.
+    /// A read that received no response.
     NotRead,
 }
 
-/// What the search found.
+/// The result of the search.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// There is such a story.
+    /// A linearization exists.
     Linearizable,
-    /// There is none.
+    /// No linearization exists.
     Violation {
-        /// The longest story that could be begun, in operations.
-        told: usize,
-        /// The operation with the earliest end that it had no place for.
+        /// The number of operations in the longest valid prefix.
+        prefix_len: usize,
+        /// The earliest-ending operation that could not be appended to that prefix.
         stuck: Operation,
     },
-    /// The search was given up: nobody knows.
+    /// The search reached its step limit without a result.
     Unknown,
 }
 
-/// Looks for a story of one register that holds nothing at first; gives up after `steps` distinct beginnings of one.
+/// Searches for a linearization of an initially empty register. Gives up after `steps` distinct prefixes.
 #[must_use]
 pub fn check(history: &[Operation], steps: usize) -> Verdict {
     Search::new(history).run(steps)
 }
 
-/// The operations of a history by what the search does with them; each list by the start of the calls.
+/// The operations of a history, grouped by how the search treats them. Each list is sorted by start time.
 #[derive(Debug, Default)]
 struct Search {
-    /// Those that have taken effect.
+    /// Operations that are known to have taken effect.
     certain: Vec<Operation>,
-    writes: Vec<Possible>,
-    /// Starts of the removals that may take effect. One is as good as the other once both were called.
+    writes: Vec<UncertainWrite>,
+    /// The start times of removals with an unknown outcome. Once started, they are interchangeable.
     removals: Vec<u64>,
 }
 
-/// A write that may take effect.
+/// A write with an unknown outcome.
 #[derive(Debug)]
-struct Possible {
+struct UncertainWrite {
     start: u64,
     value: Value,
-    /// Whether any read saw its value. Those that none saw are interchangeable.
+    /// Whether any read returned its value. Writes that were never observed are interchangeable.
     seen: bool,
 }
 
-/// A beginning of the story: what has been told, and what the register holds then.
+/// A prefix of a linearization: the operations ordered so far, and the resulting value of the register.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-struct Beginning {
-    /// Every certain operation below this index has been told.
+struct Prefix {
+    /// Every certain operation below this index is in the prefix.
     low: usize,
-    /// Those above it that have been told, in order.
+    /// The higher indices that are in the prefix, sorted.
     beyond: Vec<usize>,
-    /// Writes that may take effect, and have, in order.
+    /// The indices of the uncertain writes that have been applied, sorted.
     writes: Vec<usize>,
-    /// How many of the removals that may take effect have.
+    /// The number of uncertain removals that have been applied.
     removals: usize,
     value: Option<Value>,
 }
@@ -131,7 +131,7 @@ impl Search {
                     search.certain.push(*operation);
                 }
                 Effect::MayHaveWritten(value) => {
-                    search.writes.push(Possible { start, value, seen: seen.contains(&value) });
+                    search.writes.push(UncertainWrite { start, value, seen: seen.contains(&value) });
                 }
                 Effect::MayHaveRemoved => search.removals.push(start),
                 Effect::NotWritten(_) | Effect::NotRemoved | Effect::NotRead => {}
@@ -144,40 +144,40 @@ impl Search {
     }
 
     fn run(&self, steps: usize) -> Verdict {
-        let mut tried = HashSet::new();
-        let mut open = vec![Beginning::default()];
-        let mut best = Beginning::default();
-        while let Some(mut beginning) = open.pop() {
-            self.tell_what_changes_nothing(&mut beginning);
-            if beginning.low == self.certain.len() {
+        let mut visited = HashSet::new();
+        let mut pending = vec![Prefix::default()];
+        let mut best = Prefix::default();
+        while let Some(mut prefix) = pending.pop() {
+            self.append_matching_reads(&mut prefix);
+            if prefix.low == self.certain.len() {
                 return Verdict::Linearizable;
             }
-            if !tried.insert(beginning.clone()) {
+            if !visited.insert(prefix.clone()) {
                 continue;
             }
-            if tried.len() > steps {
+            if visited.len() > steps {
                 return Verdict::Unknown;
             }
-            if beginning.told() > best.told() {
-                best.clone_from(&beginning);
+            if prefix.operation_count() > best.operation_count() {
+                best.clone_from(&prefix);
             }
-            self.continue_into(&beginning, &mut open);
+            self.push_extensions(&prefix, &mut pending);
         }
-        let (_, next) = self.next_of(&best);
+        let (_, next) = self.next_candidates(&best);
         let stuck = next.into_iter().map(|index| self.certain[index]).min_by_key(|operation| operation.end);
-        let stuck = stuck.expect("a story that is not complete has a next operation");
-        Verdict::Violation { told: best.told(), stuck }
+        let stuck = stuck.expect("an incomplete prefix should have a next operation");
+        Verdict::Violation { prefix_len: best.operation_count(), stuck }
     }
 
-    /// Operations that saw what the register holds, and leave it, have their place here: none is better.
-    fn tell_what_changes_nothing(&self, beginning: &mut Beginning) {
+    /// Appends the operations that observed the current value without changing it. No later position is better for them.
+    fn append_matching_reads(&self, prefix: &mut Prefix) {
         loop {
-            let (_, next) = self.next_of(beginning);
-            let before = beginning.told();
+            let (_, next) = self.next_candidates(prefix);
+            let before = prefix.operation_count();
             for index in next {
                 let fits = match self.certain[index].effect {
-                    Effect::Read(value) => value == beginning.value,
-                    Effect::FoundNothing => beginning.value.is_none(),
+                    Effect::Read(value) => value == prefix.value,
+                    Effect::FoundNothing => prefix.value.is_none(),
                     Effect::Wrote(_)
                     | Effect::Removed
                     | Effect::MayHaveWritten(_)
@@ -187,56 +187,56 @@ impl Search {
                     | Effect::NotRead => false,
                 };
                 if fits {
-                    beginning.tell(index);
+                    prefix.append(index);
                 }
             }
-            if beginning.told() == before {
+            if prefix.operation_count() == before {
                 return;
             }
         }
     }
 
-    /// The operations that can come next, and the instant by which the story must have come to the first of them:
-    /// those called before any other of the rest had ended.
-    fn next_of(&self, beginning: &Beginning) -> (u64, Vec<usize>) {
-        let (mut by, mut next) = (u64::MAX, Vec::new());
-        let mut beyond = beginning.beyond.iter().peekable();
-        for (index, operation) in self.certain.iter().enumerate().skip(beginning.low) {
-            if operation.start > by {
+    /// Returns the earliest end time among the remaining operations, and the candidates for the next position, which are the
+    /// operations that started by that time.
+    fn next_candidates(&self, prefix: &Prefix) -> (u64, Vec<usize>) {
+        let (mut deadline, mut next) = (u64::MAX, Vec::new());
+        let mut beyond = prefix.beyond.iter().peekable();
+        for (index, operation) in self.certain.iter().enumerate().skip(prefix.low) {
+            if operation.start > deadline {
                 break;
             }
-            if beyond.next_if(|told| **told == index).is_none() {
-                by = by.min(operation.end);
+            if beyond.next_if(|placed| **placed == index).is_none() {
+                deadline = deadline.min(operation.end);
                 next.push(index);
             }
         }
-        next.retain(|index| self.certain[*index].start <= by);
-        (by, next)
+        next.retain(|index| self.certain[*index].start <= deadline);
+        (deadline, next)
     }
 
-    /// Every beginning that is longer by one operation which changes the register, with one of those that may take
-    /// effect before it where it needs one. The one that ended first is tried first.
-    fn continue_into(&self, beginning: &Beginning, open: &mut Vec<Beginning>) {
-        let (by, mut next) = self.next_of(beginning);
+    /// Pushes every prefix that extends this one by an operation that changes the register, preceded by an uncertain operation
+    /// where necessary. The operation that ended first is tried first.
+    fn push_extensions(&self, prefix: &Prefix, pending: &mut Vec<Prefix>) {
+        let (deadline, mut next) = self.next_candidates(prefix);
         next.sort_by_key(|index| std::cmp::Reverse(self.certain[*index].end));
         for index in next {
-            let mut told = beginning.clone();
-            told.tell(index);
-            match (self.certain[index].effect, beginning.value) {
-                (Effect::Wrote(value), _) => open.push(Beginning { value: Some(value), ..told }),
-                (Effect::Removed, Some(_)) => open.push(Beginning { value: None, ..told }),
+            let mut extended = prefix.clone();
+            extended.append(index);
+            match (self.certain[index].effect, prefix.value) {
+                (Effect::Wrote(value), _) => pending.push(Prefix { value: Some(value), ..extended }),
+                (Effect::Removed, Some(_)) => pending.push(Prefix { value: None, ..extended }),
                 (Effect::Removed, None) => {
-                    for write in self.writes_for_removal(beginning, by) {
-                        open.push(told.clone().with_write(write, None));
+                    for write in self.writes_for_removal(prefix, deadline) {
+                        pending.push(extended.clone().with_write(write, None));
                     }
                 }
                 (Effect::Read(Some(value)), _) => {
-                    let write = self.unused(beginning, by).find(|write| self.writes[*write].value == value);
-                    open.extend(write.map(|write| told.with_write(write, Some(value))));
+                    let write = self.unapplied_writes(prefix, deadline).find(|write| self.writes[*write].value == value);
+                    pending.extend(write.map(|write| extended.with_write(write, Some(value))));
                 }
                 (Effect::Read(None) | Effect::FoundNothing, _) => {
-                    if self.removals.get(beginning.removals).is_some_and(|start| *start <= by) {
-                        open.push(Beginning { value: None, removals: beginning.removals + 1, ..told });
+                    if self.removals.get(prefix.removals).is_some_and(|start| *start <= deadline) {
+                        pending.push(Prefix { value: None, removals: prefix.removals + 1, ..extended });
                     }
                 }
                 (
@@ -251,37 +251,37 @@ impl Search {
         }
     }
 
-    /// The writes that may take effect now and have not.
-    fn unused<'a>(&'a self, beginning: &'a Beginning, by: u64) -> impl Iterator<Item = usize> + 'a {
-        let called = self.writes.iter().take_while(move |write| write.start <= by).count();
-        (0..called).filter(|write| beginning.writes.binary_search(write).is_err())
+    /// The uncertain writes that have started by `deadline` and have not been applied yet.
+    fn unapplied_writes<'a>(&'a self, prefix: &'a Prefix, deadline: u64) -> impl Iterator<Item = usize> + 'a {
+        let started = self.writes.iter().take_while(move |write| write.start <= deadline).count();
+        (0..started).filter(|write| prefix.writes.binary_search(write).is_err())
     }
 
-    /// Each write that some read saw might be missed later; of the others one stands for all.
-    fn writes_for_removal(&self, beginning: &Beginning, by: u64) -> Vec<usize> {
+    /// Each observed write is a separate candidate because a later read may need it. One unobserved write represents the rest.
+    fn writes_for_removal(&self, prefix: &Prefix, deadline: u64) -> Vec<usize> {
         let (seen, unseen): (Vec<_>, Vec<_>) =
-            self.unused(beginning, by).partition(|write| self.writes[*write].seen);
-        // The last is tried first.
+            self.unapplied_writes(prefix, deadline).partition(|write| self.writes[*write].seen);
+        // The last candidate is tried first.
         seen.into_iter().chain(unseen.first().copied()).collect()
     }
 }
 
-impl Beginning {
-    fn told(&self) -> usize {
+impl Prefix {
+    fn operation_count(&self) -> usize {
         self.low + self.beyond.len()
     }
 
-    fn tell(&mut self, index: usize) {
-        let place = self.beyond.partition_point(|told| *told < index);
-        self.beyond.insert(place, index);
-        let run = self.beyond.iter().zip(self.low..).take_while(|(told, low)| *told == low).count();
+    fn append(&mut self, index: usize) {
+        let position = self.beyond.partition_point(|placed| *placed < index);
+        self.beyond.insert(position, index);
+        let run = self.beyond.iter().zip(self.low..).take_while(|(placed, low)| *placed == low).count();
         self.beyond.drain(..run);
         self.low += run;
     }
 
     fn with_write(mut self, write: usize, value: Option<Value>) -> Self {
-        let place = self.writes.partition_point(|used| *used < write);
-        self.writes.insert(place, write);
+        let position = self.writes.partition_point(|used| *used < write);
+        self.writes.insert(position, write);
         Self { value, ..self }
     }
 }

@@ -1,10 +1,10 @@
-//! What lies between the nodes of a cluster, and can be cut, one direction at a time.
+//! The network between the nodes of a cluster, in which each direction of a link can be cut separately.
 //!
-//! Network namespaces express every cut: packets from one node to another vanish, whichever side opened the
-//! connection. They take root and iproute2. Proxies work for everyone: each node reaches each other node through a
-//! proxy of that pair, which can keep back the bytes of one direction. What a proxied cut cannot express: the kernels
-//! go on to confirm what the proxy has taken, so nothing is sent twice and no connection times out for want of that;
-//! bytes are late, never lost.
+//! Network namespaces can simulate any partition: packets from one node to another are dropped, whichever side opened the
+//! connection. They require root and iproute2. Proxies need no privileges: each ordered pair of nodes has a proxy that can hold
+//! back the bytes of one direction. Proxies are less realistic because the kernel still acknowledges what the proxy has
+//! received. Nothing is retransmitted, no connection times out for lack of acknowledgements, and bytes are delayed but never
+//! lost.
 
 mod namespaces;
 
@@ -18,36 +18,36 @@ use client::Options;
 use crate::{Proxy, port};
 use namespaces::Namespaces;
 
-/// What lies between the nodes.
+/// How the nodes are connected.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Wiring {
-    /// The loopback, which cannot be cut.
+    /// Directly over the loopback interface, which cannot be cut.
     #[default]
     Direct,
     /// A proxy for every ordered pair of nodes.
     Proxied,
-    /// Each node in a network namespace of its own, with a router between them. Clients then need TLS.
+    /// Each node in its own network namespace, with a router between them. Clients then need TLS.
     Namespaces,
 }
 
 impl Wiring {
-    /// The wiring with the most honest cuts that this process may have.
+    /// The wiring with the most realistic partitions that this process has the privileges for.
     #[must_use]
     pub fn cuttable() -> Self {
-        if Namespaces::allowed() { Self::Namespaces } else { Self::Proxied }
+        if Namespaces::are_available() { Self::Namespaces } else { Self::Proxied }
     }
 }
 
-/// The addresses of the nodes, and the links between them. Dropping it takes them down.
+/// The addresses of the nodes and the links between them. Dropping it removes the links.
 #[derive(Debug)]
 pub struct Network {
-    seats: BTreeMap<u64, Seat>,
+    addresses: BTreeMap<u64, NodeAddresses>,
     links: Links,
 }
 
-/// Where a node listens.
+/// The addresses on which a node listens.
 #[derive(Clone, Copy, Debug)]
-struct Seat {
+struct NodeAddresses {
     client: SocketAddr,
     peer: SocketAddr,
 }
@@ -55,50 +55,50 @@ struct Seat {
 #[derive(Debug)]
 enum Links {
     Direct,
-    /// By who connects, and to whom.
+    /// Keyed by the ids of the connecting node and the accepting node.
     Proxied(BTreeMap<(u64, u64), Proxy>),
     Namespaces(Namespaces),
 }
 
 impl Network {
-    /// Lays the links between nodes 1 to `nodes`; what they need on disk goes into `folder`.
-    pub(crate) async fn lay(wiring: Wiring, nodes: u64, folder: &Path) -> Self {
-        let loopback = || Seat { client: port::loopback(port::free()), peer: port::loopback(port::free()) };
+    /// Creates the links between nodes 1 to `nodes`. Any files that they need are written to `directory`.
+    #[deprecated(note = "lay=>create")]
+    pub(crate) async fn lay(wiring: Wiring, nodes: u64, directory: &Path) -> Self {
+        let loopback = || NodeAddresses { client: port::loopback(port::free()), peer: port::loopback(port::free()) };
         let ids = 1..=nodes;
         match wiring {
-            Wiring::Direct => Self { seats: ids.map(|id| (id, loopback())).collect(), links: Links::Direct },
+            Wiring::Direct => Self { addresses: ids.map(|id| (id, loopback())).collect(), links: Links::Direct },
             Wiring::Proxied => {
-                let seats: BTreeMap<u64, Seat> = ids.map(|id| (id, loopback())).collect();
+                let addresses: BTreeMap<u64, NodeAddresses> = ids.map(|id| (id, loopback())).collect();
                 let mut proxies = BTreeMap::new();
-                for from in seats.keys() {
-                    for (to, seat) in seats.iter().filter(|(to, _)| *to != from) {
-                        proxies.insert((*from, *to), Proxy::start(seat.peer).await);
+                for from in addresses.keys() {
+                    for (to, node_addresses) in addresses.iter().filter(|(to, _)| *to != from) {
+                        proxies.insert((*from, *to), Proxy::start(node_addresses.peer).await);
                     }
                 }
-                Self { seats, links: Links::Proxied(proxies) }
+                Self { addresses, links: Links::Proxied(proxies) }
             }
             Wiring::Namespaces => {
-                let namespaces = Namespaces::make(nodes, folder);
-                let seat = |id| Seat {
+                let namespaces = Namespaces::create(nodes, directory);
+                let node_addresses = |id| NodeAddresses {
                     client: namespaces.address(id, port::free()),
                     peer: namespaces.address(id, port::free()),
                 };
-                Self { seats: ids.map(|id| (id, seat(id))).collect(), links: Links::Namespaces(namespaces) }
+                Self { addresses: ids.map(|id| (id, node_addresses(id))).collect(), links: Links::Namespaces(namespaces) }
             }
         }
     }
 
-    /// From now on nothing that `from` sends arrives at `to`; the other direction goes on.
+    /// Blocks all traffic from `from` to `to`. The other direction is not affected.
     ///
     /// # Panics
     ///
-    /// When the wiring cannot be cut.
+    /// Panics if the wiring cannot be cut.
     pub fn cut(&self, from: u64, to: u64) {
         match &self.links {
             Links::Direct => panic!("the loopback cannot be cut: choose another wiring"),
             Links::Proxied(proxies) => {
-                // One proxy carries what goes out on connections that `from` opened, the other what goes out on
-                // those it accepted.
+                // One proxy carries what `from` sends on connections that it opened, the other on connections that it accepted.
                 let (out, back) = (&proxies[&(from, to)], &proxies[&(to, from)]);
                 out.hold_requests();
                 back.hold_replies();
@@ -107,7 +107,7 @@ impl Network {
         }
     }
 
-    /// Takes every cut back.
+    /// Restores all links.
     pub fn heal(&self) {
         match &self.links {
             Links::Direct => {}
@@ -117,27 +117,28 @@ impl Network {
     }
 
     pub(crate) fn client(&self, id: u64) -> SocketAddr {
-        self.seats[&id].client
+        self.addresses[&id].client
     }
 
     pub(crate) fn peer(&self, id: u64) -> SocketAddr {
-        self.seats[&id].peer
+        self.addresses[&id].peer
     }
 
-    /// The peer addresses as node `id` is told them.
+    /// The peer addresses to configure on node `id`.
     pub(crate) fn peers_of(&self, id: u64) -> BTreeMap<u64, SocketAddr> {
-        let address = |(other, seat): (&u64, &Seat)| match &self.links {
+        let address = |(other, node_addresses): (&u64, &NodeAddresses)| match &self.links {
             Links::Proxied(proxies) if *other != id => (*other, proxies[&(id, *other)].address()),
-            Links::Direct | Links::Proxied(_) | Links::Namespaces(_) => (*other, seat.peer),
+            Links::Direct | Links::Proxied(_) | Links::Namespaces(_) => (*other, node_addresses.peer),
         };
-        self.seats.iter().map(address).collect()
+        self.addresses.iter().map(address).collect()
     }
 
-    /// The command, run where node `id` lives.
+    /// Wraps the command so that it runs in the network of node `id`.
+    #[deprecated(note = "inside=>wrap_command")]
     pub(crate) fn inside(&self, id: u64, command: Command) -> Command {
         match &self.links {
             Links::Direct | Links::Proxied(_) => command,
-            Links::Namespaces(namespaces) => namespaces.inside(id, &command),
+            Links::Namespaces(namespaces) => namespaces.wrap_command(id, &command),
         }
     }
 
@@ -146,15 +147,17 @@ impl Network {
         format!("{scheme}://{}", self.client(id))
     }
 
-    /// Options that trust the certificates of the client ports, where there are any.
+    /// Makes the options trust the certificate of the client ports, if there is one.
+    #[deprecated(note = "trusted=>with_trusted_ca")]
     pub(crate) fn trusted(&self, options: Options) -> Options {
         match self.authority() {
-            Some(file) => options.ca(std::fs::read_to_string(file).expect("the certificate of the cluster")),
+            Some(file) => options.ca(std::fs::read_to_string(file).expect("failed to read the cluster's certificate")),
             None => options,
         }
     }
 
     /// The file with the certificate that clients must trust.
+    #[deprecated(note = "authority=>ca_file")]
     pub(crate) fn authority(&self) -> Option<PathBuf> {
         self.tls().map(|(certificate, _)| certificate)
     }
@@ -177,48 +180,48 @@ mod tests {
 
     use super::*;
 
-    /// Long enough that a byte which is let through by mistake arrives.
-    const A_WHILE: Duration = Duration::from_millis(200);
-    /// How long a byte that is let through may take, on a busy machine.
-    const WITHIN: Duration = Duration::from_secs(60);
+    /// Long enough for a byte that is forwarded by mistake to arrive.
+    const SILENCE_PERIOD: Duration = Duration::from_millis(200);
+    /// The timeout for a forwarded byte, generous enough for a busy host.
+    const TIMEOUT: Duration = Duration::from_secs(60);
 
     #[tokio::test]
-    async fn a_proxied_cut_keeps_back_one_direction_whoever_opened_the_connection() {
-        let folder = tempfile::tempdir().unwrap();
-        let network = Network::lay(Wiring::Proxied, 2, folder.path()).await;
-        let (mut one, mut two) = (connection(&network, 1, 2).await, connection(&network, 2, 1).await);
+    async fn a_proxied_cut_blocks_one_direction_whichever_node_connected() {
+        let directory = tempfile::tempdir().unwrap();
+        let network = Network::lay(Wiring::Proxied, 2, directory.path()).await;
+        let (mut one, mut two) = (connect_nodes(&network, 1, 2).await, connect_nodes(&network, 2, 1).await);
 
         network.cut(1, 2);
-        // Of the first connection, node 1 holds the first end; of the second, the second.
-        is_kept_back(&mut one.0, &mut one.1).await;
-        arrives(&mut one.1, &mut one.0).await;
-        arrives(&mut two.0, &mut two.1).await;
-        is_kept_back(&mut two.1, &mut two.0).await;
+        // Node 1 has the first end of the first connection and the second end of the other.
+        assert_held_back(&mut one.0, &mut one.1).await;
+        assert_delivered(&mut one.1, &mut one.0).await;
+        assert_delivered(&mut two.0, &mut two.1).await;
+        assert_held_back(&mut two.1, &mut two.0).await;
 
         network.heal();
         assert_eq!(
             (one.1.read_u8().await.unwrap(), two.0.read_u8().await.unwrap()),
             (7, 7),
-            "late, not lost"
+            "held bytes should be delayed, not lost"
         );
-        arrives(&mut one.0, &mut one.1).await;
-        arrives(&mut two.1, &mut two.0).await;
+        assert_delivered(&mut one.0, &mut one.1).await;
+        assert_delivered(&mut two.1, &mut two.0).await;
     }
 
-    /// A connection from one node to another: both its ends.
-    async fn connection(network: &Network, from: u64, to: u64) -> (TcpStream, TcpStream) {
+    /// Connects one node to another, and returns both ends.
+    async fn connect_nodes(network: &Network, from: u64, to: u64) -> (TcpStream, TcpStream) {
         let listener = TcpListener::bind(network.peer(to)).await.unwrap();
         let opened = TcpStream::connect(network.peers_of(from)[&to]).await.unwrap();
         (opened, listener.accept().await.unwrap().0)
     }
 
-    async fn arrives(sender: &mut TcpStream, receiver: &mut TcpStream) {
+    async fn assert_delivered(sender: &mut TcpStream, receiver: &mut TcpStream) {
         sender.write_u8(7).await.unwrap();
-        tokio::time::timeout(WITHIN, receiver.read_u8()).await.expect("it arrives").unwrap();
+        tokio::time::timeout(TIMEOUT, receiver.read_u8()).await.expect("the byte should arrive").unwrap();
     }
 
-    async fn is_kept_back(sender: &mut TcpStream, receiver: &mut TcpStream) {
+    async fn assert_held_back(sender: &mut TcpStream, receiver: &mut TcpStream) {
         sender.write_u8(7).await.unwrap();
-        tokio::time::timeout(A_WHILE, receiver.read_u8()).await.expect_err("it does not arrive");
+        tokio::time::timeout(SILENCE_PERIOD, receiver.read_u8()).await.expect_err("the byte should be held back");
     }
 }

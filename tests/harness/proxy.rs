@@ -1,4 +1,4 @@
-//! A TCP proxy inside the test, between a client and a server, that can break the network at a chosen moment.
+//! An in-process TCP proxy that injects network faults between a client and a server at a chosen moment.
 
 mod commit;
 
@@ -14,7 +14,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::task::AbortHandle;
 
-use commit::Commit;
+use commit::CommitDetector;
 
 const BUFFER_BYTES: usize = 16 * 1024;
 
@@ -29,8 +29,8 @@ enum Mode {
 }
 
 impl Mode {
-    /// This direction held as well.
-    fn and_holds(self, other: Self) -> Self {
+    /// Returns the mode that also holds the direction that `other` holds.
+    fn also_holding(self, other: Self) -> Self {
         match self {
             Self::Pass | Self::Refuse => other,
             Self::Blackhole | Self::HoldRequests | Self::HoldReplies if self == other => self,
@@ -38,35 +38,35 @@ impl Mode {
         }
     }
 
-    /// Whether it keeps back what `way` carries.
-    fn holds(self, way: Way) -> bool {
+    /// Whether this mode holds back `traffic`.
+    fn holds(self, traffic: Traffic) -> bool {
         match self {
             Self::Pass | Self::Refuse => false,
             Self::Blackhole => true,
-            Self::HoldRequests => way != Way::Replies,
-            Self::HoldReplies => way != Way::Requests,
+            Self::HoldRequests => traffic != Traffic::Replies,
+            Self::HoldReplies => traffic != Traffic::Requests,
         }
     }
 }
 
-/// What goes one way.
+/// A kind of traffic that the proxy can hold back.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Way {
-    /// A connection being made, which takes packets in both directions.
+enum Traffic {
+    /// Connection setup, which needs packets in both directions.
     Connect,
     Requests,
     Replies,
 }
 
-/// Which part of the server's answer the client never gets to see.
+/// The part of the server's response that the client never receives.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reply {
-    /// PostgreSQL's answer that says the transaction with the request in it has committed: of a single statement
-    /// its own answer, inside a transaction the answer to COMMIT. Answers before it pass, and so does everything
-    /// when the transaction fails or is rolled back. Needs a connection without TLS, and a client that waits for
-    /// the answer to one request before it sends the next.
+    /// The PostgreSQL response that reports the commit of the request's transaction: the statement's own response, or the
+    /// response to COMMIT in an explicit transaction. Earlier responses are forwarded, and so is everything if the transaction
+    /// fails or is rolled back. This requires a connection without TLS, and a client that waits for each response before it
+    /// sends the next request.
     Committed,
-    /// Everything, until the server has sent this many bytes of it.
+    /// The whole response. The connection is cut once the server has sent this many bytes.
     Bytes(usize),
 }
 
@@ -79,15 +79,15 @@ pub struct Proxy {
 }
 
 impl Proxy {
-    /// Starts a proxy before `server`; it passes everything.
+    /// Starts a proxy in front of `server`. It initially forwards everything.
     ///
     /// # Panics
     ///
-    /// When it cannot listen.
+    /// Panics if it cannot bind a port.
     pub async fn start(server: SocketAddr) -> Self {
         let listener =
-            TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.expect("a free port on the loopback");
-        let address = listener.local_addr().expect("a bound socket has an address");
+            TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.expect("failed to bind a loopback port");
+        let address = listener.local_addr().expect("a bound socket should have an address");
         let shared = Arc::new(Shared {
             server,
             mode: watch::Sender::new(Mode::Pass),
@@ -101,7 +101,7 @@ impl Proxy {
         Self { address, shared, acceptor }
     }
 
-    /// Where clients connect.
+    /// The address to which clients connect.
     #[must_use]
     pub fn address(&self) -> SocketAddr {
         self.address
@@ -113,53 +113,53 @@ impl Proxy {
         self.address.port()
     }
 
-    /// Forwards everything again, also what waited in a black hole.
+    /// Resumes forwarding, including the bytes that were held back.
     pub fn pass(&self) {
         self.shared.mode.send_replace(Mode::Pass);
     }
 
-    /// Closes every new connection at once; open ones go on.
+    /// Closes every new connection immediately. Existing connections are not affected.
     pub fn refuse(&self) {
         self.shared.mode.send_replace(Mode::Refuse);
     }
 
-    /// Takes connections and bytes, and moves none of them in either direction, as a network partition does. What
-    /// was sent meanwhile arrives after [`Proxy::pass`].
+    /// Simulates a network partition: accepts connections and bytes, but forwards nothing in either direction. The held bytes
+    /// are delivered after [`Proxy::pass`].
     pub fn blackhole(&self) {
         self.shared.mode.send_replace(Mode::Blackhole);
     }
 
-    /// Moves no more bytes from clients to the server, and makes no new connections, which takes packets both ways;
-    /// bytes from the server go on, unless they are held too. What was sent meanwhile arrives after [`Proxy::pass`].
+    /// Holds back bytes from clients and new connections, which need packets in both directions. Bytes from the server are
+    /// still forwarded unless they are held too. The held bytes are delivered after [`Proxy::pass`].
     pub fn hold_requests(&self) {
-        self.shared.mode.send_modify(|mode| *mode = mode.and_holds(Mode::HoldRequests));
+        self.shared.mode.send_modify(|mode| *mode = mode.also_holding(Mode::HoldRequests));
     }
 
-    /// The other direction of [`Proxy::hold_requests`].
+    /// Like [`Proxy::hold_requests`], for bytes from the server.
     pub fn hold_replies(&self) {
-        self.shared.mode.send_modify(|mode| *mode = mode.and_holds(Mode::HoldReplies));
+        self.shared.mode.send_modify(|mode| *mode = mode.also_holding(Mode::HoldReplies));
     }
 
-    /// Cuts every open connection, on both sides; new ones are treated as before.
+    /// Closes both sides of every open connection. New connections are not affected.
     pub fn cut_all(&self) {
         self.shared.cuts.send_modify(|cuts| *cuts += 1);
     }
 
-    /// Sets a trap, once: the next request from a client with `pattern` in its bytes reaches the server and is
-    /// executed, `reply` never reaches the client, and then both sides are cut. A trap that is set already is
-    /// replaced.
+    /// Sets a one-shot trap, replacing any existing one. The next request that contains `pattern` reaches the server and is
+    /// executed, but `reply` is dropped and both sides of the connection are closed.
     ///
     /// # Panics
     ///
-    /// When `pattern` is empty.
+    /// Panics if `pattern` is empty.
     pub fn lose_reply(&self, pattern: impl AsRef<[u8]>, reply: Reply) {
         let pattern = pattern.as_ref().to_vec();
-        assert!(!pattern.is_empty(), "an empty pattern is in every request");
+        assert!(!pattern.is_empty(), "an empty pattern would match every request");
         *self.shared.trap() = Some(Trap { pattern, reply });
     }
 
-    /// How many replies have been lost so far: how often a trap has cut a connection.
+    /// The number of replies dropped so far, which is how often a trap has cut a connection.
     #[must_use]
+    #[deprecated(note = "lost=>lost_replies")]
     pub fn lost(&self) -> usize {
         self.shared.lost.load(Ordering::SeqCst)
     }
@@ -194,7 +194,7 @@ struct Trap {
 struct Shared {
     server: SocketAddr,
     mode: watch::Sender<Mode>,
-    /// Counts up; every connection ends when it changes.
+    /// A counter that closes every connection when it is incremented.
     cuts: watch::Sender<u64>,
     trap: Mutex<Option<Trap>>,
     lost: AtomicUsize,
@@ -207,11 +207,11 @@ impl Shared {
         self.trap.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Waits until `way` is open.
-    async fn passable(&self, way: Way) {
+    /// Waits until `traffic` is no longer held back.
+    async fn wait_until_forwarding(&self, traffic: Traffic) {
         let mut mode = self.mode.subscribe();
-        // The sender lives in `self`, so the wait can only end well.
-        drop(mode.wait_for(|mode| !mode.holds(way)).await);
+        // `self` owns the sender, so the wait cannot fail.
+        drop(mode.wait_for(|mode| !mode.holds(traffic)).await);
     }
 }
 
@@ -221,60 +221,60 @@ async fn accept(listener: TcpListener, shared: Arc<Shared>) {
         shared.accepted.fetch_add(1, Ordering::SeqCst);
         if *shared.mode.borrow() != Mode::Refuse {
             let cuts = shared.cuts.subscribe();
-            tokio::spawn(carry(client, shared.clone(), cuts));
+            tokio::spawn(serve_connection(client, shared.clone(), cuts));
         }
     }
 }
 
-/// One connection, until either side has closed it or it is cut.
-async fn carry(client: TcpStream, shared: Arc<Shared>, mut cuts: watch::Receiver<u64>) {
+/// Serves one connection until either side closes it or it is cut.
+async fn serve_connection(client: TcpStream, shared: Arc<Shared>, mut cuts: watch::Receiver<u64>) {
     shared.open.fetch_add(1, Ordering::SeqCst);
     tokio::select! {
         _cut = cuts.changed() => {}
-        _ended = converse(client, &shared) => {}
+        _ended = relay(client, &shared) => {}
     }
     shared.open.fetch_sub(1, Ordering::SeqCst);
 }
 
-async fn converse(client: TcpStream, shared: &Shared) -> io::Result<()> {
-    shared.passable(Way::Connect).await;
+async fn relay(client: TcpStream, shared: &Shared) -> io::Result<()> {
+    shared.wait_until_forwarding(Traffic::Connect).await;
     let server = TcpStream::connect(shared.server).await?;
     let (from_client, to_client) = client.into_split();
     let (from_server, to_server) = server.into_split();
-    let sprung = Mutex::new(None);
+    let triggered = Mutex::new(None);
     tokio::try_join!(
-        requests(from_client, to_server, shared, &sprung),
-        replies(from_server, to_client, shared, &sprung)
+        forward_requests(from_client, to_server, shared, &triggered),
+        forward_replies(from_server, to_client, shared, &triggered)
     )?;
     Ok(())
 }
 
-async fn requests(
+async fn forward_requests(
     mut client: OwnedReadHalf,
     mut server: OwnedWriteHalf,
     shared: &Shared,
-    sprung: &Mutex<Option<Loss>>,
+    triggered: &Mutex<Option<ReplyFilter>>,
 ) -> io::Result<()> {
     let mut buffer = vec![0; BUFFER_BYTES];
     let mut earlier = Vec::new();
     loop {
         let count = client.read(&mut buffer).await?;
-        shared.passable(Way::Requests).await;
+        shared.wait_until_forwarding(Traffic::Requests).await;
         if count == 0 {
             return server.shutdown().await;
         }
-        // Before the request goes on, so that its answer cannot slip through.
-        let loss = spring(&mut shared.trap(), &mut earlier, &buffer[..count]);
-        if loss.is_some() {
-            *sprung.lock().unwrap_or_else(PoisonError::into_inner) = loss;
+        // Check the trap before forwarding the request, so that the response cannot slip through.
+        let filter = trigger_trap(&mut shared.trap(), &mut earlier, &buffer[..count]);
+        if filter.is_some() {
+            *triggered.lock().unwrap_or_else(PoisonError::into_inner) = filter;
         }
         server.write_all(&buffer[..count]).await?;
     }
 }
 
-/// Takes the trap when its pattern ends in `sent`. It may have begun in an earlier read: `earlier` keeps what was
-/// sent since the trap was set, as far as a pattern can reach back, and nothing from before.
-fn spring(trap: &mut Option<Trap>, earlier: &mut Vec<u8>, sent: &[u8]) -> Option<Loss> {
+/// Triggers the trap if a match of its pattern ends in `sent`. A match may start in an earlier read, so `earlier` keeps as many
+/// of the bytes sent since the trap was set as a match can span.
+fn trigger_trap(trap: &mut Option<Trap>, earlier: &mut Vec<u8>, sent: &[u8]) -> Option<ReplyFilter> {
     let Some(Trap { pattern, reply }) = trap else {
         earlier.clear();
         return None;
@@ -288,26 +288,26 @@ fn spring(trap: &mut Option<Trap>, earlier: &mut Vec<u8>, sent: &[u8]) -> Option
     *trap = None;
     earlier.clear();
     Some(match reply {
-        Reply::Committed => Loss::Commit(Commit::default()),
-        Reply::Bytes(left) => Loss::Bytes { left },
+        Reply::Committed => ReplyFilter::Commit(CommitDetector::default()),
+        Reply::Bytes(left) => ReplyFilter::Bytes { left },
     })
 }
 
-async fn replies(
+async fn forward_replies(
     mut server: OwnedReadHalf,
     mut client: OwnedWriteHalf,
     shared: &Shared,
-    sprung: &Mutex<Option<Loss>>,
+    triggered: &Mutex<Option<ReplyFilter>>,
 ) -> io::Result<()> {
     let mut buffer = vec![0; BUFFER_BYTES];
     loop {
         let count = server.read(&mut buffer).await?;
-        shared.passable(Way::Replies).await;
+        shared.wait_until_forwarding(Traffic::Replies).await;
         if count == 0 {
             return client.shutdown().await;
         }
-        let verdict = match &mut *sprung.lock().unwrap_or_else(PoisonError::into_inner) {
-            Some(loss) => loss.take(&buffer[..count]),
+        let verdict = match &mut *triggered.lock().unwrap_or_else(PoisonError::into_inner) {
+            Some(filter) => filter.process(&buffer[..count]),
             None => Verdict::Forward(buffer[..count].to_vec()),
         };
         match verdict {
@@ -320,24 +320,24 @@ async fn replies(
     }
 }
 
-/// A sprung trap, deciding over the server's answer as it comes in.
+/// A triggered trap, which filters the server's response as it arrives.
 #[derive(Debug)]
-enum Loss {
-    Commit(Commit),
+enum ReplyFilter {
+    Commit(CommitDetector),
     Bytes { left: usize },
 }
 
-/// What becomes of bytes from the server.
+/// What to do with bytes from the server.
 #[derive(Debug, PartialEq, Eq)]
 enum Verdict {
     Forward(Vec<u8>),
     Cut,
 }
 
-impl Loss {
-    fn take(&mut self, bytes: &[u8]) -> Verdict {
+impl ReplyFilter {
+    fn process(&mut self, bytes: &[u8]) -> Verdict {
         match self {
-            Self::Commit(commit) => commit.take(bytes),
+            Self::Commit(commit) => commit.process(bytes),
             Self::Bytes { left } => {
                 *left = left.saturating_sub(bytes.len());
                 if *left == 0 { Verdict::Cut } else { Verdict::Forward(Vec::new()) }

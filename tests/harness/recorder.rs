@@ -1,8 +1,8 @@
-//! Records what many clients of a cluster saw: writes, removals and linearizable reads of registers through the public
-//! API, at every node, each with its start and end on one monotonic clock.
+//! Records the history of many concurrent clients that write, remove and linearizably read registers through the public API of
+//! every node. The start and end of each operation are measured on one monotonic clock.
 //!
-//! A register is the purpose of an identity. Its clients share it until its history is as long as planned; then it
-//! is checked, and they go on to a fresh one. At the end every register is read once more.
+//! A register is the `purpose` field of an identity. A group of clients shares it until its history has the planned length. The
+//! history is then checked, and the clients move on to a new register. At the end, every register is read again.
 
 mod caller;
 
@@ -22,71 +22,71 @@ use tokio::task::JoinHandle;
 use crate::linear::{self, Effect, Operation, Verdict};
 use caller::Caller;
 
-/// Most clients of one register: with many more the search could take too long.
+/// The maximum number of clients per register. With many more, the search could take too long.
 pub const CLIENTS_MAX: usize = 12;
-/// Beginnings of a story after which a search is given up.
-const STEPS: usize = 2_000_000;
-/// How long a cluster without faults may take for a single call to succeed.
-const ANSWERED_WITHIN: Duration = Duration::from_secs(60);
-/// Registers read at a time at the end.
-const LAST_READS: usize = 64;
+/// The number of prefixes after which the linearizability search gives up.
+const MAX_SEARCH_STEPS: usize = 2_000_000;
+/// The timeout for one request to succeed on a cluster without faults.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
+/// The number of registers that are read concurrently at the end.
+const FINAL_READ_CONCURRENCY: usize = 64;
 
-/// How much is asked of the cluster.
+/// The load to put on the cluster.
 #[derive(Clone, Debug)]
 pub struct Load {
-    /// Decides what is called where.
+    /// Determines which requests are sent to which nodes.
     pub seed: u64,
-    /// Registers in use at a time.
+    /// The number of registers in use at the same time.
     pub registers: usize,
-    /// Clients of each, at most [`CLIENTS_MAX`].
+    /// The number of clients per register, at most [`CLIENTS_MAX`].
     pub clients: usize,
-    /// Calls to one register before its clients go on to the next.
+    /// The number of requests to a register before its clients move on to the next.
     pub calls: usize,
 }
 
-/// How many operations came to what.
+/// The number of operations by outcome.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counts {
-    /// Answered with success, or with what was seen.
+    /// Operations that succeeded or returned what they found.
     pub answered: usize,
-    /// Answered with the promise that there was no effect.
+    /// Operations whose response guaranteed that they had no effect.
     pub refused: usize,
-    /// Sent, and never answered.
+    /// Operations that were sent but received no response.
     pub unknown: usize,
 }
 
-/// A register whose history is not linearizable, or could not be decided.
+/// A register whose history is not linearizable, or for which the search gave up.
 #[derive(Clone, Debug)]
 pub struct Finding {
-    /// The identity.
+    /// The name of the identity.
     pub register: String,
-    /// What the check said.
+    /// The result of the check.
     pub verdict: Verdict,
-    /// Everything that was recorded of it.
+    /// All recorded operations on the register.
     pub history: Vec<Operation>,
 }
 
-/// What was recorded and checked.
+/// The result of a run.
 #[derive(Debug)]
 pub struct Recording {
-    /// How many operations came to what.
+    /// The number of operations by outcome.
     pub counts: Counts,
-    /// Why calls were not answered with success, by the code or the kind of the error.
+    /// The number of failed requests by error code or kind.
     pub reasons: BTreeMap<String, usize>,
-    /// Registers checked.
+    /// The number of registers checked.
     pub registers: usize,
-    /// What is wrong; nothing, when all is well.
+    /// The registers that failed the check.
     pub findings: Vec<Finding>,
 }
 
-/// Clients at work.
+/// A running set of clients.
 #[derive(Debug)]
 pub struct Recorder {
     shared: Arc<Shared>,
-    lanes: Vec<JoinHandle<Vec<Checked>>>,
+    workers: Vec<JoinHandle<Vec<CheckedRegister>>>,
 }
 
-/// What the clients share.
+/// The state that the clients share.
 #[derive(Debug)]
 struct Shared {
     /// Connections to each node.
@@ -100,25 +100,25 @@ struct Shared {
     reasons: Mutex<BTreeMap<String, usize>>,
 }
 
-/// A register that is done with.
+/// A register that is no longer in use and has been checked.
 #[derive(Debug)]
-struct Checked {
+struct CheckedRegister {
     register: String,
     finding: Option<Finding>,
-    /// The write at the end, with nothing else under way, and what may still take effect: the last read must agree.
-    rest: Vec<Operation>,
+    /// The final write, which ran alone, and the operations that may still take effect. The last read must agree with them.
+    final_operations: Vec<Operation>,
 }
 
 impl Recorder {
-    /// Sets clients to work through these connections, several for each node.
+    /// Starts the clients on the given connections, of which there are several per node.
     ///
     /// # Panics
     ///
-    /// When more clients of a register are asked for than can be checked.
+    /// Panics if the load has more clients per register than can be checked.
     #[must_use]
     pub fn start(nodes: BTreeMap<u64, Vec<Client>>, load: Load) -> Self {
         assert!((1..=CLIENTS_MAX).contains(&load.clients), "1 to {CLIENTS_MAX} clients can be checked");
-        let lanes = load.registers;
+        let workers = load.registers;
         let shared = Arc::new(Shared {
             nodes,
             load,
@@ -129,11 +129,11 @@ impl Recorder {
             unknown: AtomicUsize::new(0),
             reasons: Mutex::default(),
         });
-        let lanes = (0..lanes).map(|lane| tokio::spawn(Arc::clone(&shared).work(lane)));
-        Self { lanes: lanes.collect(), shared }
+        let workers = (0..workers).map(|worker| tokio::spawn(Arc::clone(&shared).run_worker(worker)));
+        Self { workers: workers.collect(), shared }
     }
 
-    /// How many operations have come to what so far.
+    /// The number of operations so far, by outcome.
     #[must_use]
     pub fn counts(&self) -> Counts {
         Counts {
@@ -143,23 +143,23 @@ impl Recorder {
         }
     }
 
-    /// Lets the clients come to an end and reads every register a last time. The cluster must be whole again.
+    /// Stops the clients and reads every register once more. All faults must have been healed.
     ///
     /// # Panics
     ///
-    /// When the cluster does not answer, or a client failed.
+    /// Panics if the cluster does not respond or a client failed.
     pub async fn finish(mut self) -> Recording {
         self.shared.stopping.store(true, Ordering::Relaxed);
         let mut checked = Vec::new();
-        for lane in join_all(std::mem::take(&mut self.lanes)).await {
-            checked.extend(lane.expect("a lane does not panic"));
+        for worker in join_all(std::mem::take(&mut self.workers)).await {
+            checked.extend(worker.expect("a worker task panicked"));
         }
         let registers = checked.len();
         let last_reads = stream::iter(checked).enumerate().map(|(index, checked)| {
             let shared = Arc::clone(&self.shared);
             async move { shared.read_last(index, checked).await }
         });
-        let findings = last_reads.buffer_unordered(LAST_READS).filter_map(async |finding| finding);
+        let findings = last_reads.buffer_unordered(FINAL_READ_CONCURRENCY).filter_map(async |finding| finding);
         let findings = findings.collect().await;
         let reasons = std::mem::take(&mut *self.shared.reasons());
         Recording { counts: self.counts(), reasons, registers, findings }
@@ -168,13 +168,13 @@ impl Recorder {
 
 impl Drop for Recorder {
     fn drop(&mut self) {
-        self.lanes.iter().for_each(JoinHandle::abort);
+        self.workers.iter().for_each(JoinHandle::abort);
     }
 }
 
 impl Shared {
     fn now(&self) -> u64 {
-        u64::try_from(self.clock.elapsed().as_nanos()).expect("a run of less than 500 years")
+        u64::try_from(self.clock.elapsed().as_nanos()).expect("the elapsed nanoseconds should fit in a u64")
     }
 
     fn stopping(&self) -> bool {
@@ -185,54 +185,54 @@ impl Shared {
         self.reasons.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// One register after another, until it is enough.
-    async fn work(self: Arc<Self>, lane: usize) -> Vec<Checked> {
+    /// Exercises one register after another until the recorder is stopped.
+    async fn run_worker(self: Arc<Self>, worker: usize) -> Vec<CheckedRegister> {
         let mut done = Vec::new();
         while !self.stopping() {
-            let register = format!("r{lane}-{}", done.len());
-            let seed = self.load.seed ^ (lane as u64) << 40 ^ (done.len() as u64) << 16;
-            done.push(self.use_up(register, seed).await);
+            let register = format!("r{worker}-{}", done.len());
+            let seed = self.load.seed ^ (worker as u64) << 40 ^ (done.len() as u64) << 16;
+            done.push(self.exercise_register(register, seed).await);
         }
         done
     }
 
-    /// All clients of one register, and the check of what they saw.
-    async fn use_up(self: &Arc<Self>, register: String, seed: u64) -> Checked {
+    /// Runs all clients of one register and checks their history.
+    async fn exercise_register(self: &Arc<Self>, register: String, seed: u64) -> CheckedRegister {
         let calls_left = Arc::new(AtomicUsize::new(self.load.calls));
         let clients = (0..self.load.clients).map(|client| {
             let random = StdRng::seed_from_u64(seed ^ client as u64);
             let caller = Caller::new(self, &register, client, random);
-            tokio::spawn(Arc::clone(self).call_on(caller, Arc::clone(&calls_left)))
+            tokio::spawn(Arc::clone(self).run_client(caller, Arc::clone(&calls_left)))
         });
         let (mut callers, mut histories) = (Vec::new(), Vec::new());
-        for ended in join_all(clients).await {
-            let (caller, history) = ended.expect("a client does not panic");
+        for joined in join_all(clients).await {
+            let (caller, history) = joined.expect("a client panicked");
             callers.push(caller);
             histories.push(history);
         }
         let mut history = histories.concat();
         let last = write_last(&mut callers[0], &mut history).await;
-        let search = tokio::task::spawn_blocking(move || (linear::check(&history, STEPS), history));
-        let (verdict, history) = search.await.expect("the search does not panic");
-        let rest = history.iter().filter(|one| **one == last || may_take_effect(one)).copied().collect();
-        Checked { finding: finding(&register, verdict, history), register, rest }
+        let search = tokio::task::spawn_blocking(move || (linear::check(&history, MAX_SEARCH_STEPS), history));
+        let (verdict, history) = search.await.expect("the search panicked");
+        let final_operations = history.iter().filter(|op| **op == last || may_take_effect(op)).copied().collect();
+        CheckedRegister { finding: finding(&register, verdict, history), register, final_operations }
     }
 
-    /// One client, until its register has been called often enough.
-    async fn call_on(
+    /// Runs one client until its register has received the planned number of requests.
+    async fn run_client(
         self: Arc<Self>,
         mut caller: Caller,
         calls_left: Arc<AtomicUsize>,
     ) -> (Caller, Vec<Operation>) {
         let mut history = Vec::new();
-        while !self.stopping() && take_one(&calls_left) {
+        while !self.stopping() && try_decrement(&calls_left) {
             history.push(caller.call().await);
         }
         (caller, history)
     }
 
-    /// What was acknowledged long ago must still be there.
-    async fn read_last(self: Arc<Self>, index: usize, mut checked: Checked) -> Option<Finding> {
+    /// Checks that a write that was acknowledged long ago has not been lost.
+    async fn read_last(self: Arc<Self>, index: usize, mut checked: CheckedRegister) -> Option<Finding> {
         let random = StdRng::seed_from_u64(self.load.seed ^ index as u64);
         let mut caller = Caller::new(&self, &checked.register, 0, random);
         let read = async {
@@ -243,10 +243,10 @@ impl Shared {
                 }
             }
         };
-        let read = tokio::time::timeout(ANSWERED_WITHIN, read).await;
-        checked.rest.push(read.expect("a cluster without faults answers a read"));
-        let verdict = linear::check(&checked.rest, STEPS);
-        checked.finding.or_else(|| finding(&checked.register, verdict, checked.rest))
+        let read = tokio::time::timeout(RESPONSE_TIMEOUT, read).await;
+        checked.final_operations.push(read.expect("a cluster without faults should respond to a read"));
+        let verdict = linear::check(&checked.final_operations, MAX_SEARCH_STEPS);
+        checked.finding.or_else(|| finding(&checked.register, verdict, checked.final_operations))
     }
 
     fn count(&self, effect: Effect) {
@@ -259,7 +259,7 @@ impl Shared {
     }
 }
 
-/// Writes until a write is acknowledged, while nobody else calls.
+/// Retries a write until it is acknowledged. No other client is running at this point.
 async fn write_last(caller: &mut Caller, history: &mut Vec<Operation>) -> Operation {
     let write = async {
         loop {
@@ -270,11 +270,11 @@ async fn write_last(caller: &mut Caller, history: &mut Vec<Operation>) -> Operat
             }
         }
     };
-    let written = tokio::time::timeout(ANSWERED_WITHIN, write).await;
-    written.expect("a cluster whose faults end acknowledges a write")
+    let written = tokio::time::timeout(RESPONSE_TIMEOUT, write).await;
+    written.expect("the cluster should acknowledge a write once its faults end")
 }
 
-fn take_one(left: &AtomicUsize) -> bool {
+fn try_decrement(left: &AtomicUsize) -> bool {
     left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1)).is_ok()
 }
 
@@ -293,7 +293,7 @@ impl fmt::Display for Counts {
     }
 }
 
-/// The verdict, then one operation a line, by start: times in microseconds.
+/// Prints the verdict and then one operation per line, sorted by start time. Times are in microseconds.
 impl fmt::Display for Finding {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "{}: {:?}", self.register, self.verdict)?;

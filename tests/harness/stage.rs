@@ -1,8 +1,8 @@
-//! The usual setup of an end-to-end test: three nodes, a PostgreSQL server with an administrator of limited rights and
-//! roles to rotate, and one credential `orders-db`. [`demo::DemoStage`] is the same without a database server.
+//! The standard fixture of the end-to-end tests: three nodes, a PostgreSQL server with a limited admin role and roles to
+//! rotate, and one credential, `orders-db`. [`demo::DemoStage`] is the equivalent without a database server.
 //!
-//! A test starts a [`Stage`], declares what it needs, acts through `stage.client`, and waits with the methods of
-//! [`Deployment`], which report what they saw if a state does not come. Dropping the stage stops everything.
+//! A test starts a [`Stage`], declares its resources, sends requests through `stage.client`, and waits with the methods of
+//! [`Deployment`], which report the last observed state on a timeout. Dropping the stage stops everything.
 
 pub mod break_glass;
 mod consumer;
@@ -28,57 +28,57 @@ pub use login::{Login, alive};
 pub use single::SingleNode;
 pub use witness::Witness;
 
-/// How long a state may take to come, on a busy machine.
+/// The timeout for reaching an expected state, generous enough for a busy host.
 pub const WITHIN: Duration = Duration::from_secs(120);
 
-/// The one credential of the stage, and the schedule that rotates it.
+/// The name of the stage's only credential, and of the schedule that rotates it.
 pub const CREDENTIAL: &str = "orders-db";
-/// The target on which it is honoured.
+/// The target that accepts the credential.
 pub const TARGET: &str = "orders";
-/// The group role whose members the applications are; break-glass may hand it out.
+/// The group role of the application users. Break-glass grants may request it.
 pub const GROUP: &str = "orders";
-/// The administrative role that Revolve uses, without superuser rights, and its password.
+/// The admin role that Revolve uses. It is not a superuser.
 pub const ROTATOR: &str = "revolve";
 /// The password of [`ROTATOR`].
 pub const ROTATOR_PASSWORD: &str = "the-administrator-of-orders";
-/// Every role there is, before and after any story.
+/// All roles that exist before and after a test.
 pub const ROLES: [&str; 5] = ["app", "app_a", "app_b", GROUP, ROTATOR];
 /// The name of the secret in the AWS store.
 pub const AWS_PATH: &str = "prod/orders-db";
 
-/// A year: the schedule never falls due by itself.
-const SELDOM_MS: u64 = 365 * 24 * 3_600_000;
+/// One year, so that the schedule never becomes due during a test.
+const YEAR_MS: u64 = 365 * 24 * 3_600_000;
 
-/// What a stage has beside three nodes and PostgreSQL.
+/// Optional components in addition to the three nodes and PostgreSQL.
 #[derive(Clone, Debug, Default)]
 pub struct Setup {
-    /// A proxy between the nodes and PostgreSQL, to break the network.
+    /// Whether to put a proxy between the nodes and PostgreSQL, to inject network faults.
     pub proxy: bool,
-    /// Secrets Manager, as a store of the credential.
+    /// Whether to start a mock Secrets Manager as a store for the credential.
     pub moto: bool,
-    /// How the cluster is set up.
+    /// The cluster's configuration.
     pub cluster: crate::Setup,
 }
 
-/// A cluster and a PostgreSQL server, prepared as docs/guides/postgres.md asks.
+/// A cluster and a PostgreSQL server, prepared as described in docs/guides/postgres.md.
 #[derive(Debug)]
 pub struct Stage {
     /// The cluster, which the stage dereferences to.
     pub deployment: Deployment,
     /// The server whose roles are rotated.
     pub postgres: Postgres,
-    /// What stands before the server, if asked for.
+    /// The proxy in front of the server, if enabled.
     pub proxy: Option<Proxy>,
-    /// The Secrets Manager, if asked for.
+    /// The mock Secrets Manager, if enabled.
     pub moto: Option<Moto>,
 }
 
-/// The strategy of one role, `app`.
+/// The strategy that uses the single role `app`.
 pub fn single_user() -> Strategy {
     Strategy::SingleUser { username: "app".into() }
 }
 
-/// The strategy of two roles in turn, `app_a` and `app_b`.
+/// The strategy that alternates between the roles `app_a` and `app_b`.
 pub fn alternating_users() -> Strategy {
     Strategy::AlternatingUsers { usernames: ["app_a".into(), "app_b".into()] }
 }
@@ -98,7 +98,8 @@ impl DerefMut for Stage {
 }
 
 impl Stage {
-    /// A stage on which nothing is declared yet.
+    /// Starts a stage without declaring any resources.
+    #[deprecated(note = "bare=>start_empty")]
     pub async fn bare(setup: Setup) -> Self {
         let (cluster, postgres) = tokio::join!(Cluster::start_with(setup.cluster), Postgres::start());
         let roles = format!(
@@ -113,7 +114,7 @@ impl Stage {
         Self { deployment: Deployment::new(cluster), postgres, proxy, moto }
     }
 
-    /// A stage with the credential declared and its first version in use.
+    /// Starts a stage, declares the credential and activates its first version.
     pub async fn start(setup: Setup, strategy: &Strategy, policy: v1::RotationPolicy) -> Self {
         let stage = Self::bare(setup).await;
         stage.declare(strategy, policy).await;
@@ -121,7 +122,7 @@ impl Stage {
         stage
     }
 
-    /// Declares identity, target, credential and a schedule that fires only when triggered.
+    /// Declares the identity, the target, the credential and a schedule that runs only when triggered.
     pub async fn declare(&self, strategy: &Strategy, policy: v1::RotationPolicy) {
         let mut resources = vec![identity().into(), self.target(ROTATOR_PASSWORD).into()];
         let mut credential = credential(strategy);
@@ -134,7 +135,7 @@ impl Stage {
         self.apply(resources).await;
     }
 
-    /// The target, with the password of its administrative role.
+    /// The target resource, with the given password for its admin role.
     pub fn target(&self, admin_password: &str) -> v1::Target {
         let params = [
             ("host", self.postgres.host().to_owned()),
@@ -152,23 +153,23 @@ impl Stage {
         }
     }
 
-    /// The port at which the nodes find PostgreSQL: the proxy's, where there is one.
+    /// The port on which the nodes connect to PostgreSQL. This is the proxy's port if there is a proxy.
     pub fn target_port(&self) -> u16 {
         self.proxy.as_ref().map_or_else(|| self.postgres.port(), Proxy::port)
     }
 
-    /// The proxy before PostgreSQL.
+    /// The proxy in front of PostgreSQL.
     pub fn proxy(&self) -> &Proxy {
-        self.proxy.as_ref().expect("the stage was set up with a proxy")
+        self.proxy.as_ref().expect("the stage should be set up with a proxy")
     }
 
-    /// The Secrets Manager.
+    /// The mock Secrets Manager.
     pub fn moto(&self) -> &Moto {
-        self.moto.as_ref().expect("the stage was set up with moto")
+        self.moto.as_ref().expect("the stage should be set up with moto")
     }
 }
 
-/// The only identity.
+/// The stage's only identity.
 pub fn identity() -> v1::Identity {
     v1::Identity {
         name: "orders-service".into(),
@@ -181,7 +182,7 @@ pub fn identity() -> v1::Identity {
     }
 }
 
-/// The credential under a strategy, in no store but `builtin`.
+/// The credential resource with the given strategy and only the `builtin` store.
 pub fn credential(strategy: &Strategy) -> v1::Credential {
     v1::Credential {
         name: CREDENTIAL.into(),
@@ -193,10 +194,10 @@ pub fn credential(strategy: &Strategy) -> v1::Credential {
     }
 }
 
-/// A schedule that fires only when triggered.
+/// A schedule that runs only when triggered.
 pub fn schedule(policy: v1::RotationPolicy) -> v1::Schedule {
-    let half_a_year_on = (now_ms() + SELDOM_MS / 2) % SELDOM_MS;
-    let timing = v1::Timing { every_ms: SELDOM_MS, phase_ms: half_a_year_on, ..v1::Timing::default() };
+    let in_half_a_year = (now_ms() + YEAR_MS / 2) % YEAR_MS;
+    let timing = v1::Timing { every_ms: YEAR_MS, phase_ms: in_half_a_year, ..v1::Timing::default() };
     v1::Schedule {
         name: CREDENTIAL.into(),
         credential: CREDENTIAL.into(),
@@ -206,7 +207,7 @@ pub fn schedule(policy: v1::RotationPolicy) -> v1::Schedule {
     }
 }
 
-/// The shortest overlap, for stories without consumers: what comes after it is what they are about.
+/// A policy with the shortest overlap, for tests that have no consumers and check what happens after the overlap.
 pub fn no_overlap() -> v1::RotationPolicy {
     v1::RotationPolicy { overlap_max_ms: 1, ..v1::RotationPolicy::default() }
 }
@@ -223,26 +224,28 @@ pub fn aws_store(moto: &Moto) -> v1::Store {
     }
 }
 
-/// A rotation in words, with its history.
+/// Describes a rotation and its history for failure messages.
+#[deprecated(note = "told=>describe_rotation")]
 pub fn told(rotation: &v1::Rotation) -> String {
-    let passages = rotation.history.iter().map(|passage| format!("\n  {}: {}", passage.stage, passage.note));
+    let history = rotation.history.iter().map(|entry| format!("\n  {}: {}", entry.stage, entry.note));
     format!(
-        "it is in `{}` after {} failed attempts ({}), attempt by {:?}, waiting for {:?}:{}",
+        "the rotation is in `{}` after {} failed attempts ({}), attempt by {:?}, waiting for {:?}:{}",
         rotation.stage,
         rotation.failed_attempts,
         rotation.failure,
         rotation.attempt_node,
         rotation.waiting_for,
-        passages.collect::<String>()
+        history.collect::<String>()
     )
 }
 
-/// How often `stage` is in a rotation's history with a note that begins so.
+/// Counts the entries for `stage` in a rotation's history whose note starts with `note`.
+#[deprecated(note = "passages=>count_history_entries")]
 pub fn passages(rotation: &v1::Rotation, stage: &str, note: &str) -> usize {
-    rotation.history.iter().filter(|passage| passage.stage == stage && passage.note.starts_with(note)).count()
+    rotation.history.iter().filter(|entry| entry.stage == stage && entry.note.starts_with(note)).count()
 }
 
 fn now_ms() -> u64 {
     let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
-    u64::try_from(now.expect("the clock is past 1970").as_millis()).expect("the clock is not far ahead")
+    u64::try_from(now.expect("the time should be after 1970").as_millis()).expect("the time should fit in a u64")
 }

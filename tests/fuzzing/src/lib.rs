@@ -1,45 +1,45 @@
-//! Runs the bodies of the fuzz targets as ordinary tests: many inputs, each a valid one that was changed a little. It
-//! refuses to replace the fuzzer, which is led by coverage and runs for hours (`fuzz/`); it keeps what the fuzzer would
-//! find in its first seconds from coming back. It also says how many random cases any test takes.
+//! Runs the fuzz targets as ordinary tests, on many small mutations of valid inputs. This does not replace the coverage-guided
+//! fuzzer in `fuzz/`, which runs for hours, but it catches regressions that the fuzzer would find in its first seconds. The
+//! crate also sets the number of cases for all randomized tests.
 
 use proptest::prelude::*;
 use proptest::sample::{Index, select};
 use proptest::test_runner::{Config, RngAlgorithm, RngSeed, TestRng, TestRunner};
 
-/// Inputs that every target is given, subject to [`cases`].
+/// The number of inputs for each target, scaled by [`cases`].
 pub const INPUTS: u32 = 5_000;
 
 /// Set by `cargo xtask test --thorough`.
 const THOROUGH: &str = "REVOLVE_TEST_THOROUGH";
-/// How many times as many random cases a thorough run takes.
-const TIMES: u32 = 30;
+/// The factor by which a thorough run multiplies the number of cases.
+const THOROUGH_FACTOR: u32 = 30;
 
-/// Changes of one input.
-const CHANGES: usize = 6;
-/// Bytes put in at once.
-const INSERTED: usize = 12;
-/// An input of which nothing was valid is this long at most.
-const RANDOM_BYTES: usize = 200;
+/// The upper bound on mutations per input.
+const MAX_MUTATIONS: usize = 6;
+/// The upper bound on bytes per insertion.
+const MAX_INSERTED_BYTES: usize = 12;
+/// The upper bound on the length of a completely random input.
+const MAX_RANDOM_BYTES: usize = 200;
 
-/// How many random cases a test takes: `few` in every run, many in a thorough one.
+/// The number of random cases for a test: `few` in a normal run, and a multiple of it in a thorough run.
 #[must_use]
 pub fn cases(few: u32) -> u32 {
-    if std::env::var_os(THOROUGH).is_some() { few * TIMES } else { few }
+    if std::env::var_os(THOROUGH).is_some() { few * THOROUGH_FACTOR } else { few }
 }
 
-/// The settings of a property test with [`cases`] cases. They are the same in every run, so that a change does not fail for
-/// an unrelated bug; only a thorough run draws new ones.
+/// The configuration of a property test with [`cases`] cases. The cases are the same in every run, so that a change does not
+/// fail because of an unrelated bug. Only a thorough run generates new ones.
 #[must_use]
 pub fn property_config(few: u32) -> Config {
     let rng_seed = if std::env::var_os(THOROUGH).is_some() { RngSeed::Random } else { RngSeed::Fixed(1) };
     Config { cases: cases(few), rng_seed, ..Config::default() }
 }
 
-/// Gives `target` inputs that were made of `seeds`, the same ones in every run, and as many as [`cases`] says.
+/// Calls `target` with mutations of `seeds`. The inputs are the same in every run, and [`cases`] sets their number.
 ///
 /// # Panics
 ///
-/// When the target does, with the smallest input for which it was seen.
+/// Panics if the target panics, and reports the smallest failing input.
 pub fn survives(inputs: u32, seeds: Vec<Vec<u8>>, target: impl Fn(&[u8])) {
     for seed in &seeds {
         target(seed);
@@ -55,11 +55,11 @@ pub fn survives(inputs: u32, seeds: Vec<Vec<u8>>, target: impl Fn(&[u8])) {
     }
 }
 
-/// The same for targets that read text.
+/// Like [`survives`], for targets that take text.
 ///
 /// # Panics
 ///
-/// As [`survives`].
+/// See [`survives`].
 pub fn survives_text(inputs: u32, seeds: &[&str], target: impl Fn(&str)) {
     let seeds = seeds.iter().map(|seed| seed.as_bytes().to_vec()).collect();
     survives(inputs, seeds, |input| target(&String::from_utf8_lossy(input)));
@@ -67,72 +67,72 @@ pub fn survives_text(inputs: u32, seeds: &[&str], target: impl Fn(&str)) {
 
 fn input(seeds: Vec<Vec<u8>>) -> impl Strategy<Value = Vec<u8>> {
     let others = seeds.clone();
-    let changed = (select(seeds), select(others), prop::collection::vec(change(), 0..CHANGES)).prop_map(
-        |(mut input, other, changes)| {
-            for change in changes {
-                change.make(&mut input, &other);
+    let mutated = (select(seeds), select(others), prop::collection::vec(mutation(), 0..MAX_MUTATIONS)).prop_map(
+        |(mut input, other, mutations)| {
+            for mutation in mutations {
+                mutation.apply(&mut input, &other);
             }
             input
         },
     );
-    prop_oneof![9 => changed, 1 => prop::collection::vec(any::<u8>(), 0..RANDOM_BYTES)]
+    prop_oneof![9 => mutated, 1 => prop::collection::vec(any::<u8>(), 0..MAX_RANDOM_BYTES)]
 }
 
-/// One change of an input.
+/// One mutation of an input.
 #[derive(Clone, Debug)]
-enum Change {
-    /// One bit is the other.
+enum Mutation {
+    /// Flips one bit.
     Flip(Index, u8),
-    /// One byte is another: one of those that ends of ranges and lengths are made of, or any.
+    /// Replaces one byte with a boundary value or a random one.
     Set(Index, u8),
-    /// Bytes are put in.
+    /// Inserts bytes.
     Insert(Index, Vec<u8>),
-    /// A part is missing.
+    /// Removes a range.
     Remove(Index, Index),
-    /// A part stands there twice.
+    /// Duplicates a range.
     Repeat(Index, Index),
-    /// The rest is that of another input.
+    /// Replaces the tail with the tail of another input.
     Splice(Index, Index),
-    /// It ends early.
-    Cut(Index),
+    /// Truncates the input.
+    Truncate(Index),
 }
 
-fn change() -> impl Strategy<Value = Change> {
+fn mutation() -> impl Strategy<Value = Mutation> {
     let at = any::<Index>;
     let byte = prop_oneof![select(vec![0, 1, 0x7f, 0x80, 0xfe, 0xff]), any::<u8>()];
     prop_oneof![
-        (at(), 0_u8..8).prop_map(|(at, bit)| Change::Flip(at, bit)),
-        (at(), byte).prop_map(|(at, byte)| Change::Set(at, byte)),
-        (at(), prop::collection::vec(any::<u8>(), 1..INSERTED))
-            .prop_map(|(at, bytes)| Change::Insert(at, bytes)),
-        (at(), at()).prop_map(|(from, to)| Change::Remove(from, to)),
-        (at(), at()).prop_map(|(from, to)| Change::Repeat(from, to)),
-        (at(), at()).prop_map(|(here, there)| Change::Splice(here, there)),
-        at().prop_map(Change::Cut),
+        (at(), 0_u8..8).prop_map(|(at, bit)| Mutation::Flip(at, bit)),
+        (at(), byte).prop_map(|(at, byte)| Mutation::Set(at, byte)),
+        (at(), prop::collection::vec(any::<u8>(), 1..MAX_INSERTED_BYTES))
+            .prop_map(|(at, bytes)| Mutation::Insert(at, bytes)),
+        (at(), at()).prop_map(|(from, to)| Mutation::Remove(from, to)),
+        (at(), at()).prop_map(|(from, to)| Mutation::Repeat(from, to)),
+        (at(), at()).prop_map(|(here, there)| Mutation::Splice(here, there)),
+        at().prop_map(Mutation::Truncate),
     ]
 }
 
-impl Change {
-    fn make(self, input: &mut Vec<u8>, other: &[u8]) {
+impl Mutation {
+    fn apply(self, input: &mut Vec<u8>, other: &[u8]) {
         let length = input.len();
-        // An end is a place, too.
-        let place = |at: Index| at.index(length + 1);
-        let range = |one: Index, two: Index| place(one).min(place(two))..place(one).max(place(two));
+        // The end of the input is a valid position too.
+        let position = |at: Index| at.index(length + 1);
+        let range = |one: Index, two: Index| position(one).min(position(two))..position(one).max(position(two));
         match self {
             Self::Flip(..) | Self::Set(..) if length == 0 => {}
             Self::Flip(at, bit) => input[at.index(length)] ^= 1 << bit,
             Self::Set(at, byte) => input[at.index(length)] = byte,
-            Self::Insert(at, bytes) => drop(input.splice(place(at)..place(at), bytes)),
+            Self::Insert(at, bytes) => drop(input.splice(position(at)..position(at), bytes)),
             Self::Remove(from, to) => drop(input.drain(range(from, to))),
             Self::Repeat(from, to) => {
                 let part = input[range(from, to)].to_vec();
-                input.splice(place(to)..place(to), part);
+                input.splice(position(to)..position(to), part);
             }
             Self::Splice(here, there) => {
-                input.truncate(place(here));
+                input.truncate(position(here));
                 input.extend_from_slice(&other[there.index(other.len() + 1)..]);
             }
-            Self::Cut(at) => input.truncate(place(at)),
+            Self::Truncate(at) => input.truncate(position(at)),
         }
     }
 }
@@ -156,7 +156,7 @@ mod tests {
 
     #[test]
     #[should_panic(expected = "minimal failing input")]
-    fn a_target_that_panics_is_shown_with_its_input() {
+    fn a_panic_is_reported_with_the_failing_input() {
         survives_text(5_000, &["abc"], |input| assert!(!input.starts_with("b")));
     }
 }

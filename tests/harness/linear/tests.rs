@@ -13,7 +13,7 @@ fn operation(client: usize, start: u64, end: u64, effect: Effect) -> Operation {
     Operation { client, node: 1, start, end, effect }
 }
 
-/// Of client 0, 1, … each, with start and end.
+/// Checks a history of `(start, end, effect)` entries, each from a different client.
 fn verdict(history: &[(u64, u64, Effect)]) -> Verdict {
     let each = history.iter().enumerate();
     let history: Vec<_> =
@@ -26,7 +26,7 @@ fn is_violation(verdict: Verdict) -> bool {
 }
 
 #[test]
-fn nothing_and_one_after_the_other_are_linearizable() {
+fn empty_and_sequential_histories_are_linearizable() {
     assert_eq!(verdict(&[]), Verdict::Linearizable);
     let history = [
         (0, 1, Effect::Read(None)),
@@ -40,25 +40,25 @@ fn nothing_and_one_after_the_other_are_linearizable() {
 }
 
 #[test]
-fn a_stale_read_is_found_and_named() {
+fn a_stale_read_is_detected_and_identified() {
     let history = [
         (0, 1, Effect::Wrote(1)),
         (2, 3, Effect::Wrote(2)),
         (4, 5, Effect::Read(Some(1))),
         (6, 7, Effect::Read(Some(2))),
     ];
-    let Verdict::Violation { told, stuck } = verdict(&history) else { panic!("{:?}", verdict(&history)) };
-    assert_eq!((told, stuck.effect), (2, Effect::Read(Some(1))));
+    let Verdict::Violation { prefix_len, stuck } = verdict(&history) else { panic!("{:?}", verdict(&history)) };
+    assert_eq!((prefix_len, stuck.effect), (2, Effect::Read(Some(1))));
 }
 
 #[test]
-fn a_lost_write_is_found() {
+fn a_lost_write_is_detected() {
     assert!(is_violation(verdict(&[(0, 1, Effect::Wrote(1)), (2, 3, Effect::Read(None))])));
     assert!(is_violation(verdict(&[(0, 1, Effect::Wrote(1)), (2, 3, Effect::FoundNothing)])));
 }
 
 #[test]
-fn a_value_that_goes_back_is_found_though_the_write_is_still_under_way() {
+fn a_reverted_value_is_detected_during_a_concurrent_write() {
     let history = [
         (0, 1, Effect::Wrote(1)),
         (2, 20, Effect::Wrote(2)),
@@ -69,7 +69,7 @@ fn a_value_that_goes_back_is_found_though_the_write_is_still_under_way() {
 }
 
 #[test]
-fn operations_under_way_together_may_come_in_any_order() {
+fn concurrent_operations_may_take_effect_in_any_order() {
     let history = [
         (0, 10, Effect::Wrote(1)),
         (0, 10, Effect::Wrote(2)),
@@ -77,23 +77,23 @@ fn operations_under_way_together_may_come_in_any_order() {
         (0, 10, Effect::Removed),
     ];
     assert_eq!(verdict(&history), Verdict::Linearizable);
-    // An end and a start at the same instant count as together.
+    // Operations are concurrent if one ends at the instant at which the other starts.
     assert_eq!(verdict(&[(0, 5, Effect::Wrote(1)), (5, 9, Effect::Read(None))]), Verdict::Linearizable);
     assert!(is_violation(verdict(&[(0, 5, Effect::Wrote(1)), (6, 9, Effect::Read(None))])));
 }
 
 #[test]
-fn an_unknown_write_may_come_late_or_never_but_not_early_and_not_twice() {
+fn an_uncertain_write_applies_at_most_once_and_never_early() {
     let unknown = (10, 20, Effect::MayHaveWritten(1));
-    for fine in [
+    for valid in [
         vec![unknown, (30, 31, Effect::Read(None))],
         vec![unknown, (30, 31, Effect::Read(None)), (32, 33, Effect::Read(Some(1)))],
         vec![unknown, (30, 31, Effect::Wrote(2)), (32, 33, Effect::Read(Some(1)))],
         vec![unknown, (30, 31, Effect::Removed), (32, 33, Effect::FoundNothing)],
     ] {
-        assert_eq!(verdict(&fine), Verdict::Linearizable, "{fine:?}");
+        assert_eq!(verdict(&valid), Verdict::Linearizable, "{valid:?}");
     }
-    for wrong in [
+    for invalid in [
         vec![unknown, (0, 9, Effect::Read(Some(1)))],
         vec![
             unknown,
@@ -103,19 +103,19 @@ fn an_unknown_write_may_come_late_or_never_but_not_early_and_not_twice() {
         ],
         vec![unknown, (30, 31, Effect::Removed), (32, 33, Effect::Read(Some(1)))],
     ] {
-        assert!(is_violation(verdict(&wrong)), "{wrong:?}");
+        assert!(is_violation(verdict(&invalid)), "{invalid:?}");
     }
 }
 
 #[test]
-fn a_write_that_was_promised_to_have_no_effect_may_not_be_seen() {
+fn a_rejected_write_must_not_be_observed() {
     assert!(is_violation(verdict(&[(0, 1, Effect::NotWritten(1)), (2, 3, Effect::Read(Some(1)))])));
     let removed = [(0, 1, Effect::Wrote(1)), (2, 3, Effect::NotRemoved), (4, 5, Effect::Read(None))];
     assert!(is_violation(verdict(&removed)));
 }
 
 #[test]
-fn a_search_that_would_take_too_long_is_given_up() {
+fn the_search_stops_at_its_step_limit() {
     let mut history: Vec<_> = (0..12).map(|value| (0, 100, Effect::Wrote(value))).collect();
     history.push((101, 102, Effect::Read(None)));
     let operations: Vec<_> =
@@ -139,7 +139,7 @@ fn many_unknown_operations_do_not_make_the_search_explode() {
     assert_eq!(verdict(&history), Verdict::Linearizable);
 }
 
-/// The register as stateright wants it told.
+/// The register as a sequential specification for stateright.
 #[derive(Clone)]
 struct Register(Option<Value>);
 
@@ -151,151 +151,151 @@ enum Call {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
-enum Answer {
+enum Response {
     Done,
-    Saw(Option<Value>),
-    Nothing,
+    Found(Option<Value>),
+    NotFound,
 }
 
 impl SequentialSpec for Register {
     type Op = Call;
-    type Ret = Answer;
+    type Ret = Response;
 
-    fn invoke(&mut self, call: &Call) -> Answer {
+    fn invoke(&mut self, call: &Call) -> Response {
         match call {
             Call::Write(value) => {
                 self.0 = Some(*value);
-                Answer::Done
+                Response::Done
             }
-            Call::Read => Answer::Saw(self.0),
-            Call::Remove if self.0.take().is_some() => Answer::Done,
-            Call::Remove => Answer::Nothing,
+            Call::Read => Response::Found(self.0),
+            Call::Remove if self.0.take().is_some() => Response::Done,
+            Call::Remove => Response::NotFound,
         }
     }
 }
 
-/// Whether stateright finds a story.
-fn stateright_finds_one(history: &[Operation]) -> bool {
-    // Calls go before answers of the same instant: then they are under way together, as for us.
+/// Whether stateright finds a linearization.
+fn stateright_is_linearizable(history: &[Operation]) -> bool {
+    // Order calls before responses at the same instant, so that they are concurrent, as they are in `check`.
     let mut steps = Vec::new();
     for (index, operation) in history.iter().enumerate() {
-        let (call, answer) = match operation.effect {
-            Effect::Wrote(value) => (Call::Write(value), Some(Answer::Done)),
-            Effect::Read(value) => (Call::Read, Some(Answer::Saw(value))),
-            Effect::Removed => (Call::Remove, Some(Answer::Done)),
-            Effect::FoundNothing => (Call::Remove, Some(Answer::Nothing)),
+        let (call, response) = match operation.effect {
+            Effect::Wrote(value) => (Call::Write(value), Some(Response::Done)),
+            Effect::Read(value) => (Call::Read, Some(Response::Found(value))),
+            Effect::Removed => (Call::Remove, Some(Response::Done)),
+            Effect::FoundNothing => (Call::Remove, Some(Response::NotFound)),
             Effect::MayHaveWritten(value) => (Call::Write(value), None),
             Effect::MayHaveRemoved => (Call::Remove, None),
             Effect::NotWritten(_) | Effect::NotRemoved | Effect::NotRead => continue,
         };
         steps.push((operation.start, 0, index, Some(call), None));
-        steps.extend(answer.map(|answer| (operation.end, 1, index, None, Some(answer))));
+        steps.extend(response.map(|response| (operation.end, 1, index, None, Some(response))));
     }
     steps.sort_by_key(|(at, order, ..)| (*at, *order));
     let mut tester = LinearizabilityTester::new(Register(None));
-    // Every operation is a thread of its own: all order there is comes from the times.
-    for (_, _, thread, call, answer) in steps {
+    // Each operation has its own thread, so only the timestamps impose an order.
+    for (_, _, thread, call, response) in steps {
         if let Some(call) = call {
             tester.on_invoke(thread, call).unwrap();
         }
-        if let Some(answer) = answer {
-            tester.on_return(thread, answer).unwrap();
+        if let Some(response) = response {
+            tester.on_return(thread, response).unwrap();
         }
     }
     tester.is_consistent()
 }
 
-/// One operation to come: who, what, how long before it and in it, and what its client is told.
+/// A planned operation: its client, its call, the delays before and during it, and the response that the client gets.
 #[derive(Clone, Debug)]
-struct Draft {
+struct PlannedOperation {
     client: usize,
     call: Call,
     pause: u64,
     until_effect: u64,
-    until_answer: u64,
-    told: Told,
+    until_response: u64,
+    delivery: Delivery,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
-enum Told {
-    Truth,
-    Lie(Option<Value>),
-    Nothing,
-    /// Nothing, and nothing happened.
-    NothingLost,
+enum Delivery {
+    Correct,
+    WrongValue(Option<Value>),
+    ResponseLost,
+    /// No response is sent, and the operation has no effect.
+    RequestLost,
 }
 
-fn draft() -> impl Strategy<Value = Draft> {
+fn planned_operation() -> impl Strategy<Value = PlannedOperation> {
     let call =
         prop_oneof![3 => (0..3_u64).prop_map(Call::Write), 3 => Just(Call::Read), 2 => Just(Call::Remove)];
-    let told = prop_oneof![
-        8 => Just(Told::Truth),
-        1 => proptest::option::of(0..3_u64).prop_map(Told::Lie),
-        1 => Just(Told::Nothing),
-        1 => Just(Told::NothingLost),
+    let delivery = prop_oneof![
+        8 => Just(Delivery::Correct),
+        1 => proptest::option::of(0..3_u64).prop_map(Delivery::WrongValue),
+        1 => Just(Delivery::ResponseLost),
+        1 => Just(Delivery::RequestLost),
     ];
-    (0..3_usize, call, 0..4_u64, 0..6_u64, 0..6_u64, told).prop_map(
-        |(client, call, pause, until_effect, until_answer, told)| Draft {
+    (0..3_usize, call, 0..4_u64, 0..6_u64, 0..6_u64, delivery).prop_map(
+        |(client, call, pause, until_effect, until_response, delivery)| PlannedOperation {
             client,
             call,
             pause,
             until_effect,
-            until_answer,
-            told,
+            until_response,
+            delivery,
         },
     )
 }
 
-/// Lets the drafts happen on a true register.
-fn happen(drafts: &[Draft]) -> Vec<Operation> {
+/// Executes the planned operations on a correct register.
+fn execute(plans: &[PlannedOperation]) -> Vec<Operation> {
     let mut free = [0_u64; 3];
-    let mut planned: Vec<(u64, u64, u64, &Draft)> = Vec::new();
-    for draft in drafts {
-        let start = free[draft.client] + draft.pause;
-        let effect = start + draft.until_effect;
-        let end = effect + draft.until_answer;
-        free[draft.client] = end + 1;
-        planned.push((effect, start, end, draft));
+    let mut planned: Vec<(u64, u64, u64, &PlannedOperation)> = Vec::new();
+    for plan in plans {
+        let start = free[plan.client] + plan.pause;
+        let effect = start + plan.until_effect;
+        let end = effect + plan.until_response;
+        free[plan.client] = end + 1;
+        planned.push((effect, start, end, plan));
     }
     planned.sort_by_key(|(effect, ..)| *effect);
     let mut register = Register(None);
-    let each = planned.into_iter().map(|(_, start, end, draft)| {
-        let answer =
-            if draft.told == Told::NothingLost { Answer::Done } else { register.invoke(&draft.call) };
-        operation(draft.client, start, end, told(draft, answer))
+    let each = planned.into_iter().map(|(_, start, end, plan)| {
+        let response =
+            if plan.delivery == Delivery::RequestLost { Response::Done } else { register.invoke(&plan.call) };
+        operation(plan.client, start, end, observed_effect(plan, response))
     });
     each.collect()
 }
 
-fn told(draft: &Draft, truth: Answer) -> Effect {
-    let silent = matches!(draft.told, Told::Nothing | Told::NothingLost);
-    match (draft.call, truth) {
-        (Call::Write(value), _) if silent => Effect::MayHaveWritten(value),
-        (Call::Remove, _) if silent => Effect::MayHaveRemoved,
-        (Call::Read, _) if silent => Effect::NotRead,
+fn observed_effect(plan: &PlannedOperation, actual: Response) -> Effect {
+    let no_response = matches!(plan.delivery, Delivery::ResponseLost | Delivery::RequestLost);
+    match (plan.call, actual) {
+        (Call::Write(value), _) if no_response => Effect::MayHaveWritten(value),
+        (Call::Remove, _) if no_response => Effect::MayHaveRemoved,
+        (Call::Read, _) if no_response => Effect::NotRead,
         (Call::Write(value), _) => Effect::Wrote(value),
-        (Call::Read, Answer::Saw(value)) => {
-            Effect::Read(if let Told::Lie(lie) = draft.told { lie } else { value })
+        (Call::Read, Response::Found(value)) => {
+            Effect::Read(if let Delivery::WrongValue(wrong_value) = plan.delivery { wrong_value } else { value })
         }
-        (Call::Remove, Answer::Nothing) => Effect::FoundNothing,
+        (Call::Remove, Response::NotFound) => Effect::FoundNothing,
         (Call::Read | Call::Remove, _) => Effect::Removed,
     }
 }
 
 #[test]
-fn the_verdict_is_that_of_stateright() {
-    let (fine, wrong) = (Cell::new(0), Cell::new(0));
+fn the_verdict_matches_stateright() {
+    let (valid, invalid) = (Cell::new(0), Cell::new(0));
     let mut runner = TestRunner::new(Config { failure_persistence: None, ..property_config(2_000) });
-    let agreed = runner.run(&proptest::collection::vec(draft(), 1..10), |drafts| {
-        let history = happen(&drafts);
-        let expected = stateright_finds_one(&history);
+    let agreed = runner.run(&proptest::collection::vec(planned_operation(), 1..10), |plans| {
+        let history = execute(&plans);
+        let expected = stateright_is_linearizable(&history);
         let verdict = check(&history, STEPS);
         prop_assert_eq!(verdict == Verdict::Linearizable, expected, "{:?}: {:?}", verdict, history);
         prop_assert_ne!(verdict, Verdict::Unknown);
-        let count = if expected { &fine } else { &wrong };
+        let count = if expected { &valid } else { &invalid };
         count.set(count.get() + 1);
         Ok(())
     });
     agreed.unwrap();
-    assert!(fine.get() > 200 && wrong.get() > 100, "{} fine, {} wrong", fine.get(), wrong.get());
+    assert!(valid.get() > 200 && invalid.get() > 100, "{} valid, {} invalid", valid.get(), invalid.get());
 }

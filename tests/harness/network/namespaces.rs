@@ -1,5 +1,5 @@
-//! Network namespaces: one for each node, joined by a router in another. What is to vanish on the way from one node to
-//! another is dropped by a routing rule of the router, silently, as on a broken line.
+//! One network namespace per node, connected by a router in another namespace. To cut a link, a routing rule on the router
+//! silently drops the packets from one node to another.
 
 use std::fs;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -10,15 +10,15 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 use nix::unistd::geteuid;
 
-/// 198.18.0.0/15 is set aside for tests of networks (RFC 2544); each cluster takes 16 addresses of it.
+/// 198.18.0.0/15 is reserved for network testing (RFC 2544). Each cluster uses a block of 16 addresses.
 const RANGE: u32 = 0xC612_0000;
-const SIZE: u32 = 16;
-const BLOCKS: u32 = (1 << 17) / SIZE;
-/// The last parts of the addresses of the router and of this process.
+const BLOCK_SIZE: u32 = 16;
+const BLOCKS: u32 = (1 << 17) / BLOCK_SIZE;
+/// The offsets of the router's address and of this process's address within a block.
 const ROUTER: u32 = 13;
 const OUTSIDE: u32 = 14;
 
-static MADE: AtomicU32 = AtomicU32::new(0);
+static NETWORKS_CREATED: AtomicU32 = AtomicU32::new(0);
 
 /// The namespaces of one cluster. Dropping it removes them.
 #[derive(Debug)]
@@ -26,32 +26,32 @@ pub(super) struct Namespaces {
     name: String,
     first: u32,
     nodes: u64,
-    folder: PathBuf,
+    directory: PathBuf,
     cuts: Mutex<Vec<(u64, u64)>>,
 }
 
 impl Namespaces {
-    /// Whether this process may make network namespaces, found out by making one.
-    pub(super) fn allowed() -> bool {
+    /// Checks whether this process may create network namespaces by creating one.
+    pub(super) fn are_available() -> bool {
         let name = format!("rv{}try", std::process::id());
-        let made = geteuid().is_root() && ran(&["netns", "add", &name]).is_ok_and(|error| error.is_empty());
-        made && ran(&["netns", "del", &name]).is_ok_and(|error| error.is_empty())
+        let created = geteuid().is_root() && try_ip(&["netns", "add", &name]).is_ok_and(|error| error.is_empty());
+        created && try_ip(&["netns", "del", &name]).is_ok_and(|error| error.is_empty())
     }
 
-    /// Makes and joins them.
-    pub(super) fn make(nodes: u64, folder: &Path) -> Self {
-        let made = MADE.fetch_add(1, Ordering::Relaxed);
-        let block = (std::process::id().wrapping_mul(31).wrapping_add(made)) % BLOCKS;
-        assert!(nodes < u64::from(ROUTER), "at most {} nodes fit", ROUTER - 1);
+    /// Creates and connects the namespaces.
+    pub(super) fn create(nodes: u64, directory: &Path) -> Self {
+        let sequence = NETWORKS_CREATED.fetch_add(1, Ordering::Relaxed);
+        let block = (std::process::id().wrapping_mul(31).wrapping_add(sequence)) % BLOCKS;
+        assert!(nodes < u64::from(ROUTER), "at most {} nodes are supported", ROUTER - 1);
         let network = Self {
-            name: format!("rv{}x{made}", std::process::id()),
-            first: RANGE + block * SIZE,
+            name: format!("rv{}x{sequence}", std::process::id()),
+            first: RANGE + block * BLOCK_SIZE,
             nodes,
-            folder: folder.to_path_buf(),
+            directory: directory.to_path_buf(),
             cuts: Mutex::default(),
         };
-        network.join_outside();
-        (1..=nodes).for_each(|id| network.join_node(id));
+        network.connect_host();
+        (1..=nodes).for_each(|id| network.connect_node(id));
         network.write_certificate();
         network
     }
@@ -60,9 +60,9 @@ impl Namespaces {
         (self.node(id), port).into()
     }
 
-    pub(super) fn inside(&self, id: u64, command: &Command) -> Command {
+    pub(super) fn wrap_command(&self, id: u64, command: &Command) -> Command {
         let mut inside = Command::new("ip");
-        // It becomes the program, so the process id stays the one that is waited for and killed.
+        // `ip` execs the binary, so the child's process id remains valid for waiting and killing.
         inside
             .args(["netns", "exec", &self.namespace(id)])
             .arg(command.get_program())
@@ -77,7 +77,7 @@ impl Namespaces {
     }
 
     pub(super) fn cut(&self, from: u64, to: u64) {
-        let mut cuts = self.cuts.lock().expect("no panic while it is held");
+        let mut cuts = self.cuts.lock().expect("the lock should not be poisoned");
         if !cuts.contains(&(from, to)) {
             self.rule("add", from, to);
             cuts.push((from, to));
@@ -85,12 +85,12 @@ impl Namespaces {
     }
 
     pub(super) fn heal(&self) {
-        let cuts = std::mem::take(&mut *self.cuts.lock().expect("no panic while it is held"));
+        let cuts = std::mem::take(&mut *self.cuts.lock().expect("the lock should not be poisoned"));
         cuts.into_iter().for_each(|(from, to)| self.rule("del", from, to));
     }
 
     pub(super) fn tls(&self) -> (PathBuf, PathBuf) {
-        (self.folder.join("client-port.pem"), self.folder.join("client-port.key"))
+        (self.directory.join("client-port.pem"), self.directory.join("client-port.key"))
     }
 
     fn rule(&self, verb: &str, from: u64, to: u64) {
@@ -98,9 +98,9 @@ impl Namespaces {
         self.in_router(&["rule", verb, "pref", "100", "from", &from, "to", &to, "blackhole"]);
     }
 
-    fn join_outside(&self) {
-        let (router, outside) = (self.at(ROUTER).to_string(), self.at(OUTSIDE).to_string());
-        let (name, block) = (self.router(), format!("{}/28", self.at(0)));
+    fn connect_host(&self) {
+        let (router, outside) = (self.address_at(ROUTER).to_string(), self.address_at(OUTSIDE).to_string());
+        let (name, block) = (self.router(), format!("{}/28", self.address_at(0)));
         ip(&["netns", "add", &name]);
         ip(&["link", "add", &self.name, "type", "veth", "peer", "name", "outside", "netns", &name]);
         ip(&["address", "add", &outside, "dev", &self.name]);
@@ -112,9 +112,9 @@ impl Namespaces {
         ip(&["netns", "exec", &name, "sh", "-c", "echo 1 > /proc/sys/net/ipv4/ip_forward"]);
     }
 
-    fn join_node(&self, id: u64) {
+    fn connect_node(&self, id: u64) {
         let (inside, link) = (self.namespace(id), format!("node-{id}"));
-        let (address, router) = (self.node(id).to_string(), self.at(ROUTER).to_string());
+        let (address, router) = (self.node(id).to_string(), self.address_at(ROUTER).to_string());
         ip(&["netns", "add", &inside]);
         self.in_router(&["link", "add", &link, "type", "veth", "peer", "name", "out", "netns", &inside]);
         self.in_router(&["address", "add", &router, "dev", &link]);
@@ -126,17 +126,17 @@ impl Namespaces {
         ip(&["-n", &inside, "route", "add", "default", "via", &router, "dev", "out", "onlink"]);
     }
 
-    /// One certificate for all client ports: they are not on the loopback, so they must have one.
+    /// Writes one certificate for all client ports, which need TLS because they are not on the loopback interface.
     fn write_certificate(&self) {
         let names: Vec<String> = (1..=self.nodes).map(|id| self.node(id).to_string()).collect();
-        let made = rcgen::generate_simple_self_signed(names).expect("addresses are names of a certificate");
+        let generated = rcgen::generate_simple_self_signed(names).expect("IP addresses should be valid certificate names");
         let (certificate, key) = self.tls();
-        fs::write(certificate, made.cert.pem()).expect("a folder of ours");
-        fs::write(key, made.signing_key.serialize_pem()).expect("a folder of ours");
+        fs::write(certificate, generated.cert.pem()).expect("failed to write the TLS files");
+        fs::write(key, generated.signing_key.serialize_pem()).expect("failed to write the TLS files");
     }
 
-    fn in_router(&self, words: &[&str]) {
-        ip(&[&["-n", &self.router()], words].concat());
+    fn in_router(&self, args: &[&str]) {
+        ip(&[&["-n", &self.router()], args].concat());
     }
 
     fn router(&self) -> String {
@@ -148,11 +148,11 @@ impl Namespaces {
     }
 
     fn node(&self, id: u64) -> Ipv4Addr {
-        self.at(u32::try_from(id).expect("a small number of nodes"))
+        self.address_at(u32::try_from(id).expect("the node id should fit in a u32"))
     }
 
-    fn at(&self, place: u32) -> Ipv4Addr {
-        Ipv4Addr::from_bits(self.first + place)
+    fn address_at(&self, offset: u32) -> Ipv4Addr {
+        Ipv4Addr::from_bits(self.first + offset)
     }
 }
 
@@ -160,9 +160,9 @@ impl Drop for Namespaces {
     #[expect(clippy::print_stderr, reason = "the test harness captures it and shows it with the failure")]
     fn drop(&mut self) {
         let nodes = (1..=self.nodes).map(|id| self.namespace(id));
-        // The links go with the namespaces at their ends.
+        // Deleting a namespace also deletes its links.
         for name in nodes.chain([self.router()]) {
-            match ran(&["netns", "del", &name]) {
+            match try_ip(&["netns", "del", &name]) {
                 Ok(error) if error.is_empty() => {}
                 outcome => eprintln!("cannot remove the namespace `{name}`: {outcome:?}"),
             }
@@ -170,14 +170,14 @@ impl Drop for Namespaces {
     }
 }
 
-fn ip(words: &[&str]) {
-    let error = ran(words).expect("iproute2 is installed");
-    assert!(error.is_empty(), "`ip {}`: {error}", words.join(" "));
+fn ip(args: &[&str]) {
+    let error = try_ip(args).expect("iproute2 should be installed");
+    assert!(error.is_empty(), "`ip {}`: {error}", args.join(" "));
 }
 
-/// What the command had to say against it; empty when it has done it.
-fn ran(words: &[&str]) -> std::io::Result<String> {
-    let output = Command::new("ip").args(words).output()?;
-    let said = String::from_utf8_lossy(&output.stderr).trim().to_owned();
-    Ok(if output.status.success() { String::new() } else { format!("{}: {said}", output.status) })
+/// Runs `ip` and returns its error message, or an empty string if it succeeded.
+fn try_ip(args: &[&str]) -> std::io::Result<String> {
+    let output = Command::new("ip").args(args).output()?;
+    let stderr = String::from_utf8_lossy(&output.stderr).trim().to_owned();
+    Ok(if output.status.success() { String::new() } else { format!("{}: {stderr}", output.status) })
 }

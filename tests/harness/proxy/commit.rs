@@ -1,7 +1,7 @@
-//! Recognises, in what a PostgreSQL server sends, the answer that says a transaction has committed.
+//! Detects the response in which a PostgreSQL server reports that a transaction has committed.
 //!
-//! Messages: PostgreSQL documentation, "Message Formats". A transaction outside of BEGIN commits before
-//! ReadyForQuery, and with the extended protocol after CommandComplete: only both together are the proof.
+//! See "Message Formats" in the PostgreSQL documentation. An implicit transaction commits before ReadyForQuery, and with the
+//! extended protocol after CommandComplete, so only both messages together prove a commit.
 
 use super::Verdict;
 
@@ -10,21 +10,21 @@ const ERROR_RESPONSE: u8 = b'E';
 const READY_FOR_QUERY: u8 = b'Z';
 /// ReadyForQuery's status outside of a transaction block.
 const IDLE: u8 = b'I';
-/// A message's type byte and its length, which counts itself.
+/// The size of a message's type byte and length field. The length includes the field itself.
 const HEADER_BYTES: usize = 5;
 
-/// Starts at a message boundary, as every answer to a new request does.
+/// The parser state. It must start at a message boundary, as every response to a new request does.
 #[derive(Debug, Default)]
-pub(super) struct Commit {
-    /// The beginning of a message whose end has not come yet.
+pub(super) struct CommitDetector {
+    /// The bytes of an incomplete message.
     partial: Vec<u8>,
     /// Messages held back since CommandComplete.
     held: Vec<u8>,
 }
 
-impl Commit {
-    /// Takes in more bytes; forwards whole messages, and cuts in place of the answer that says "committed".
-    pub(super) fn take(&mut self, bytes: &[u8]) -> Verdict {
+impl CommitDetector {
+    /// Consumes more bytes. Forwards complete messages, but cuts the connection instead of forwarding the commit response.
+    pub(super) fn process(&mut self, bytes: &[u8]) -> Verdict {
         self.partial.extend_from_slice(bytes);
         let mut forward = Vec::new();
         while let Some(length) = message_length(&self.partial) {
@@ -49,7 +49,7 @@ impl Commit {
     }
 }
 
-/// The length of the first message, once all of it is there.
+/// The length of the first message, if it is complete.
 fn message_length(bytes: &[u8]) -> Option<usize> {
     let length = bytes.get(1..HEADER_BYTES)?.try_into().ok().map(u32::from_be_bytes)?;
     let whole = usize::try_from(length).ok()?.checked_add(1)?;
@@ -78,39 +78,39 @@ mod tests {
     }
 
     #[test]
-    fn a_prepared_statement_is_cut_at_its_execution_and_not_at_its_preparation() {
-        let mut commit = Commit::default();
-        assert_eq!(commit.take(&prepared()), Verdict::Forward(prepared()));
+    fn a_prepared_statement_is_cut_at_execution_not_preparation() {
+        let mut detector = CommitDetector::default();
+        assert_eq!(detector.process(&prepared()), Verdict::Forward(prepared()));
         let executed = [message(b'2', b""), complete("ALTER ROLE"), ready(IDLE)].concat();
-        assert_eq!(commit.take(&executed), Verdict::Cut);
+        assert_eq!(detector.process(&executed), Verdict::Cut);
     }
 
     #[test]
-    fn inside_a_transaction_the_answer_to_commit_is_lost() {
-        let mut commit = Commit::default();
+    fn inside_a_transaction_the_commit_response_is_dropped() {
+        let mut detector = CommitDetector::default();
         let inside = [complete("ALTER ROLE"), ready(b'T')].concat();
-        assert_eq!(commit.take(&inside), Verdict::Forward(inside.clone()));
-        assert_eq!(commit.take(&[complete("COMMIT"), ready(IDLE)].concat()), Verdict::Cut);
+        assert_eq!(detector.process(&inside), Verdict::Forward(inside.clone()));
+        assert_eq!(detector.process(&[complete("COMMIT"), ready(IDLE)].concat()), Verdict::Cut);
     }
 
     #[test]
     fn a_failure_and_a_rollback_reach_the_client() {
         let failed = [message(ERROR_RESPONSE, b"no"), ready(IDLE)].concat();
-        assert_eq!(Commit::default().take(&failed), Verdict::Forward(failed.clone()));
+        assert_eq!(CommitDetector::default().process(&failed), Verdict::Forward(failed.clone()));
         let rolled_back = [complete("ROLLBACK"), ready(IDLE)].concat();
-        assert_eq!(Commit::default().take(&rolled_back), Verdict::Forward(rolled_back.clone()));
+        assert_eq!(CommitDetector::default().process(&rolled_back), Verdict::Forward(rolled_back.clone()));
         let second_failed = [complete("ALTER ROLE"), failed].concat();
-        assert_eq!(Commit::default().take(&second_failed), Verdict::Forward(second_failed.clone()));
+        assert_eq!(CommitDetector::default().process(&second_failed), Verdict::Forward(second_failed.clone()));
     }
 
     #[test]
-    fn bytes_may_come_one_at_a_time() {
-        let mut commit = Commit::default();
-        let answer = [prepared(), complete("ALTER ROLE"), ready(IDLE)].concat();
+    fn bytes_may_arrive_one_at_a_time() {
+        let mut detector = CommitDetector::default();
+        let response = [prepared(), complete("ALTER ROLE"), ready(IDLE)].concat();
         let mut forwarded = Vec::new();
         let mut cuts = 0;
-        for byte in answer {
-            match commit.take(&[byte]) {
+        for byte in response {
+            match detector.process(&[byte]) {
                 Verdict::Forward(bytes) => forwarded.extend(bytes),
                 Verdict::Cut => cuts += 1,
             }

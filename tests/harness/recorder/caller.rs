@@ -12,15 +12,15 @@ use tokio::time::Instant;
 use super::Shared;
 use crate::linear::{Effect, Operation, Value};
 
-/// A node that did not answer is left alone for about this long, so that most calls go where they may succeed.
-const AVOIDED: std::ops::Range<u64> = 200..1_500;
-/// Of 100 calls, so many are writes, and so many removals; the rest reads.
-const WRITES: u32 = 20;
-const REMOVALS: u32 = 5;
-/// Room for the values of one client.
-const VALUES_EACH: Value = 1 << 32;
+/// How long a node is avoided after a failed request, in milliseconds, so that most requests have a chance to succeed.
+const AVOID_MS: std::ops::Range<u64> = 200..1_500;
+/// The percentages of writes and removals. The remaining requests are reads.
+const WRITE_PERCENT: u32 = 20;
+const REMOVAL_PERCENT: u32 = 5;
+/// The size of each client's range of values.
+const VALUES_PER_CLIENT: Value = 1 << 32;
 
-/// One client of one register: one call at a time, each to a node drawn at random.
+/// A client of one register. It sends one request at a time, each to a random node.
 pub(super) struct Caller {
     shared: Arc<Shared>,
     register: String,
@@ -32,16 +32,16 @@ pub(super) struct Caller {
 
 impl Caller {
     pub(super) fn new(shared: &Arc<Shared>, register: &str, client: usize, random: StdRng) -> Self {
-        let next_value = client as Value * VALUES_EACH;
+        let next_value = client as Value * VALUES_PER_CLIENT;
         let (shared, register) = (Arc::clone(shared), register.to_owned());
         Self { shared, register, client, random, next_value, avoided: BTreeMap::new() }
     }
 
-    /// Any call.
+    /// Performs a random operation.
     pub(super) async fn call(&mut self) -> Operation {
         match self.random.random_range(0..100) {
-            draw if draw < WRITES => self.write().await,
-            draw if draw < WRITES + REMOVALS => self.remove().await,
+            draw if draw < WRITE_PERCENT => self.write().await,
+            draw if draw < WRITE_PERCENT + REMOVAL_PERCENT => self.remove().await,
             _ => self.read().await,
         }
     }
@@ -66,7 +66,7 @@ impl Caller {
         let request = v1::GetResourceRequest { kind: KIND, name: self.register.clone() };
         self.timed(|client| async move {
             match client.get_resource(request).await {
-                Ok(answer) => (Effect::Read(Some(value(answer))), None),
+                Ok(response) => (Effect::Read(Some(value(response))), None),
                 Err(error) if is_unknown_identity(&error) => (Effect::Read(None), None),
                 Err(error) => (Effect::NotRead, Some(error)),
             }
@@ -91,7 +91,7 @@ impl Caller {
     where
         F: Future<Output = (Effect, Option<Error>)>,
     {
-        let node = self.choose().await;
+        let node = self.choose_node().await;
         let connections = &self.shared.nodes[&node];
         let connection = connections[self.random.random_range(0..connections.len())].clone();
         let start = self.shared.now();
@@ -100,14 +100,14 @@ impl Caller {
         self.shared.count(effect);
         if let Some(error) = error {
             *self.shared.reasons().entry(reason(&error)).or_default() += 1;
-            let pause = Duration::from_millis(self.random.random_range(AVOIDED));
+            let pause = Duration::from_millis(self.random.random_range(AVOID_MS));
             self.avoided.insert(node, Instant::now() + pause);
         }
         Operation { client: self.client, node, start, end, effect }
     }
 
-    /// A node that is not avoided; when all are, the one that is free first.
-    async fn choose(&mut self) -> u64 {
+    /// Picks a node that is not being avoided. If all are, waits for the first to become available.
+    async fn choose_node(&mut self) -> u64 {
         let now = Instant::now();
         self.avoided.retain(|_, until| *until > now);
         let nodes = self.shared.nodes.keys();
@@ -116,7 +116,7 @@ impl Caller {
             return free[self.random.random_range(0..free.len())];
         }
         let (node, until) =
-            self.avoided.iter().min_by_key(|(_, until)| **until).expect("a cluster has nodes");
+            self.avoided.iter().min_by_key(|(_, until)| **until).expect("the cluster should have nodes");
         let node = *node;
         tokio::time::sleep_until(*until).await;
         node
@@ -138,12 +138,12 @@ fn identity(name: &str, value: Value) -> v1::Resource {
     v1::Resource { kind: Some(v1::resource::Kind::Identity(identity)) }
 }
 
-fn value(answer: v1::GetResourceResponse) -> Value {
-    match answer.resource.and_then(|resource| resource.kind) {
+fn value(response: v1::GetResourceResponse) -> Value {
+    match response.resource.and_then(|resource| resource.kind) {
         Some(v1::resource::Kind::Identity(identity)) => {
-            identity.purpose.parse().expect("a purpose that was written here")
+            identity.purpose.parse().expect("the purpose should be a value written by the recorder")
         }
-        other => panic!("asked for an identity, got {other:?}"),
+        other => panic!("expected an identity, got {other:?}"),
     }
 }
 
@@ -151,7 +151,7 @@ fn is_unknown_identity(error: &Error) -> bool {
     matches!(error, Error::Refused(refused) if refused.code == "unknown_identity")
 }
 
-/// What the client says of its errors, taken at its word.
+/// Whether the client library guarantees that the failed request had no effect.
 fn had_no_effect(error: &Error) -> bool {
     match error {
         Error::Refused(_)

@@ -9,18 +9,19 @@ use crate::{eventually, granted};
 /// For tests that wait until a grant expires.
 pub const SHORT_GRANT_MS: u64 = 25_000;
 
-/// Who takes part.
+/// Clients for the users who take part in a grant.
 pub struct People {
-    /// Asks.
+    /// Requests grants.
     pub alice: Client,
-    /// The same person with another token, which could approve others.
+    /// The same user with a second token, which may approve other users' requests.
     pub alice_approving: Client,
-    /// Decides and reviews.
+    /// Approves, denies and reviews grants.
     pub bob: Client,
 }
 
 impl People {
-    /// Those who take part on this stage.
+    /// Creates the users' tokens and clients.
+    #[deprecated(note = "of=>create")]
     pub async fn of(stage: &Deployment) -> Self {
         let client = async |name: &str, principal: &str, role: &str| {
             let token: SecretString = stage.cluster.token(name, principal, role).await;
@@ -35,17 +36,18 @@ impl People {
 
     /// Requests a grant for `duration_ms`, and returns its id.
     pub async fn request(&self, duration_ms: u64) -> String {
-        asked("a grant", async || self.alice.request_grant(grant_request(duration_ms)).await).await.id
+        send_with_retry("a grant", async || self.alice.request_grant(grant_request(duration_ms)).await).await.id
     }
 
-    /// A grant in force, and the login it gives.
+    /// Requests and approves a grant, waits until it is active, and returns its id and login.
+    #[deprecated(note = "granted=>activate_grant")]
     pub async fn granted(&self, duration_ms: u64) -> (String, Login) {
         let id = self.request(duration_ms).await;
         let approve = || v1::ApproveGrantRequest { id: id.clone() };
-        asked("an approval", async || match self.bob.approve_grant(approve()).await {
-            // The first try was carried out, and its answer lost.
+        send_with_retry("an approval", async || match self.bob.approve_grant(approve()).await {
+            // The first attempt succeeded, but its response was lost.
             Err(error) if error.refused().is_some_and(|it| it.code == "wrong_stage") => Ok(()),
-            answer => answer.map(drop),
+            response => response.map(drop),
         })
         .await;
         eventually("the grant to be active", WITHIN, async || {
@@ -54,7 +56,7 @@ impl People {
         })
         .await;
         let reveal = || v1::RevealGrantRequest { id: id.clone() };
-        let secret = asked("the secret", async || self.alice.reveal_grant(reveal()).await).await;
+        let secret = send_with_retry("the secret", async || self.alice.reveal_grant(reveal()).await).await;
         (id, Login { version: 0, username: secret.username, password: secret.password })
     }
 }
@@ -70,24 +72,25 @@ pub fn grant_request(duration_ms: u64) -> v1::RequestGrantRequest {
     }
 }
 
-/// The grant as it stands.
+/// Fetches a grant.
 pub async fn grant(client: &Client, id: &str) -> Result<v1::Grant, client::Error> {
-    let answer = client.get_grant(v1::GetGrantRequest { id: id.into() }).await?;
-    Ok(answer.grant.expect("the answer holds the grant"))
+    let response = client.get_grant(v1::GetGrantRequest { id: id.into() }).await?;
+    Ok(response.grant.expect("the response should contain the grant"))
 }
 
-/// Asks until the cluster answers.
+/// Retries a request until the cluster responds.
 ///
 /// # Panics
 ///
-/// At once when it refuses.
-async fn asked<T>(what: &str, ask: impl AsyncFn() -> Result<T, client::Error>) -> T {
-    granted(what, WITHIN, ask).await
+/// Panics immediately if the cluster refuses the request.
+async fn send_with_retry<T>(what: &str, send: impl AsyncFn() -> Result<T, client::Error>) -> T {
+    granted(what, WITHIN, send).await
 }
 
-/// The grant, once its end is proven and it waits for a review.
+/// Waits until the grant is verified to have ended and is awaiting review, and returns it.
+#[deprecated(note = "ended=>wait_for_grant_end")]
 pub async fn ended(stage: &Deployment, client: &Client, id: &str) -> v1::Grant {
-    eventually("the grant to be over", WITHIN, async || {
+    eventually("the grant to await review", WITHIN, async || {
         let grant = stage.asked("the grant", async || grant(client, id).await).await;
         if grant.stage == "awaiting-review" { Ok(grant) } else { Err(format!("{grant:?}")) }
     })

@@ -1,4 +1,4 @@
-//! Parties that follow the feed.
+//! Consumers that follow the event feed.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -8,20 +8,20 @@ use tokio::task::JoinHandle;
 
 use super::{CREDENTIAL, Deployment};
 
-/// A consumer that follows the feed and says of every event that it is enforced. Dropping it silences it.
+/// A consumer that follows the feed and acknowledges every event as enforced. It stops when dropped.
 #[derive(Debug)]
 pub struct Consumer {
-    seen: Arc<Mutex<Vec<v1::Event>>>,
+    received: Arc<Mutex<Vec<v1::Event>>>,
     task: JoinHandle<()>,
 }
 
 impl Deployment {
-    /// Registers a required consumer of the credential, and returns a client with its token. It says nothing yet.
+    /// Registers a required consumer of the credential, and returns a client with its token. Nothing is acknowledged yet.
     pub async fn consumer(&self, name: &str) -> Client {
         self.cluster.client(self.consumer_token(name).await)
     }
 
-    /// The same for one that speaks no gRPC: returns its token.
+    /// Registers a required consumer that does not use gRPC, and returns its token.
     pub async fn consumer_token(&self, name: &str) -> SecretString {
         let subscription =
             v1::Subscription { credentials: vec![CREDENTIAL.into()], ..v1::Subscription::default() };
@@ -40,20 +40,21 @@ impl Deployment {
 impl Consumer {
     /// Follows the feed from its beginning with the client of a registered consumer.
     pub fn follow(client: &Client) -> Self {
-        let seen = Arc::new(Mutex::new(Vec::new()));
+        let received = Arc::new(Mutex::new(Vec::new()));
         let feed = client.subscribe(SubscribeOptions::default());
-        let task = tokio::spawn(follow(feed, Arc::clone(&seen)));
-        Self { seen, task }
+        let task = tokio::spawn(follow(feed, Arc::clone(&received)));
+        Self { received, task }
     }
 
-    /// The events seen so far, in the order they came.
+    /// The events received so far, in order of arrival.
     ///
     /// # Panics
     ///
-    /// When it has stopped following.
+    /// Panics if the consumer has stopped following the feed.
+    #[deprecated(note = "seen=>received_events")]
     pub fn seen(&self) -> Vec<v1::Event> {
-        assert!(!self.task.is_finished(), "the consumer follows no more");
-        self.seen.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        assert!(!self.task.is_finished(), "the consumer has stopped following the feed");
+        self.received.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 }
 
@@ -63,22 +64,22 @@ impl Drop for Consumer {
     }
 }
 
-async fn follow(mut feed: Subscriber, seen: Arc<Mutex<Vec<v1::Event>>>) {
+async fn follow(mut feed: Subscriber, received: Arc<Mutex<Vec<v1::Event>>>) {
     loop {
-        let update = feed.next().await.expect("the feed can be followed");
+        let update = feed.next().await.expect("failed to read the feed");
         if let Update::Event(event) = update {
-            acknowledge(&feed, event.revision).await.expect("what was delivered may be acknowledged");
-            seen.lock().unwrap_or_else(PoisonError::into_inner).push(event);
+            acknowledge(&feed, event.revision).await.expect("failed to acknowledge a delivered event");
+            received.lock().unwrap_or_else(PoisonError::into_inner).push(event);
         }
     }
 }
 
-/// Repeated while the cluster cannot tell whether it has taken it in: a repeat changes nothing.
+/// Retries while the outcome is unknown, which is safe because acknowledgements are idempotent.
 async fn acknowledge(feed: &Subscriber, revision: u64) -> Result<(), Error> {
     loop {
         match feed.acknowledge(ReceiptStage::Enforced, [revision..=revision]).await {
             Err(error) if error.is_transient() => tokio::task::yield_now().await,
-            answer => return answer.map(drop),
+            response => return response.map(drop),
         }
     }
 }

@@ -1,5 +1,5 @@
-//! A stage without PostgreSQL: a cluster, the demo service, and any number of credentials on it, each with a schedule
-//! of the same name. A rotation takes a moment, so that many schedules can be watched.
+//! A stage without PostgreSQL: a cluster, the demo service, and any number of credentials, each with a schedule of the same
+//! name. Rotations are fast, so a test can observe many schedules.
 
 use std::{
     ops::{Deref, DerefMut},
@@ -43,9 +43,9 @@ impl DerefMut for DemoStage {
 }
 
 impl DemoStage {
-    /// A stage on which nothing is declared yet.
+    /// Starts a stage without declaring any resources.
     pub async fn start(mut setup: crate::Setup) -> Self {
-        // Several clusters may run at once: what their nodes do in detail is for other stories to search.
+        // Several clusters may run at once, so keep the logs short. Other tests search the detailed logs.
         setup.environment.push(("REVOLVE_LOG".into(), "info,openraft=warn".into()));
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let admin = Login::new(ADMIN, SecretString::from(ADMIN_PASSWORD));
@@ -54,8 +54,8 @@ impl DemoStage {
         Self { deployment: Deployment::new(cluster), service }
     }
 
-    /// Three nodes with [`CREDENTIAL`] declared and its first version in use. It rotates only when triggered, and then
-    /// waits for its consumers.
+    /// Starts three nodes, declares [`CREDENTIAL`] and activates its first version. The credential rotates only when triggered,
+    /// and each rotation waits for the consumers.
     pub async fn with_credential(setup: crate::Setup) -> Self {
         let stage = Self::start(setup).await;
         let schedule = schedule(v1::RotationPolicy::default());
@@ -110,32 +110,33 @@ impl DemoStage {
         rotations.reverse();
         for rotation in &rotations {
             assert_ne!(rotation.stage, "quarantined", "{}", told(rotation));
-            assert!(rotation.started_ms >= rotation.due_ms, "early: {}", told(rotation));
+            assert!(rotation.started_ms >= rotation.due_ms, "the rotation started early: {}", told(rotation));
         }
         rotations
     }
 
-    /// Every instant of a schedule so far and what came of it, as the audit log has it, oldest first. None is early.
+    /// Reads all runs of a schedule and their outcomes from the audit log, oldest first. Asserts that none was early.
+    #[deprecated(note = "due=>due_runs")]
     pub async fn due(&self, schedule: &str) -> Vec<Due> {
         let object = format!("schedule/{schedule}");
         let records = eventually("the audit log", WITHIN, async || {
             let mut stream =
-                self.client.watch_audit(v1::WatchAuditRequest::default()).await.map_err(told_of)?;
+                self.client.watch_audit(v1::WatchAuditRequest::default()).await.map_err(error_text)?;
             let mut records = Vec::new();
-            while let Some(message) = stream.message().await.map_err(told_of)? {
+            while let Some(message) = stream.message().await.map_err(error_text)? {
                 records.extend(message.record);
             }
             Ok::<_, String>(records)
         })
         .await;
-        let of_schedule =
+        let schedule_records =
             records.iter().filter(|record| record.action == "schedule.due" && record.object == object);
-        let due: Vec<Due> = of_schedule.map(Due::of).collect();
-        assert!(due.iter().all(|due| due.seen_ms >= due.at_ms), "early: {due:?}");
+        let due: Vec<Due> = schedule_records.map(Due::of).collect();
+        assert!(due.iter().all(|due| due.seen_ms >= due.at_ms), "a run was early: {due:?}");
         due
     }
 
-    /// The schedule as it stands.
+    /// Fetches a schedule.
     pub async fn schedule(&self, name: &str) -> v1::Schedule {
         let kind = v1::ResourceKind::Schedule.into();
         let request = || v1::GetResourceRequest { kind, name: name.into() };
@@ -147,7 +148,7 @@ impl DemoStage {
         }
     }
 
-    /// Lets no schedule start anything more.
+    /// Pauses the named schedules.
     pub async fn pause(&self, names: &[String]) {
         for name in names {
             let request = || v1::PauseScheduleRequest { name: name.clone(), reason: "seen enough".into() };
@@ -187,55 +188,56 @@ impl DemoSession {
     }
 }
 
-/// An instant of a schedule, and what came of it.
+/// A time at which a schedule was due, and the outcome.
 #[derive(Clone, Debug)]
 pub struct Due {
-    /// The instant.
+    /// The scheduled time.
     pub at_ms: u64,
-    /// When the cluster acted on it, by its own time.
+    /// When the cluster processed the run, in cluster time.
     pub seen_ms: u64,
-    /// Such as `rot-3 started`.
+    /// The outcome, such as `rot-3 started`.
     pub effect: String,
 }
 
 impl Due {
-    /// What a record of a schedule that fell due says.
+    /// Parses a `schedule.due` audit record.
     ///
     /// # Panics
     ///
-    /// When it says anything else.
+    /// Panics if the record has a different format.
+    #[deprecated(note = "of=>from_audit_record")]
     pub fn of(record: &v1::AuditRecord) -> Self {
-        let told = record.detail.strip_prefix("due ").and_then(|rest| rest.split_once(": "));
-        let (at, effect) = told.unwrap_or_else(|| panic!("{record:?}"));
+        let parts = record.detail.strip_prefix("due ").and_then(|rest| rest.split_once(": "));
+        let (at, effect) = parts.unwrap_or_else(|| panic!("{record:?}"));
         let at = chrono::DateTime::parse_from_rfc3339(at).unwrap().timestamp_millis();
         Self { at_ms: at.try_into().unwrap(), seen_ms: record.at_ms, effect: effect.to_owned() }
     }
 
-    /// Whether it has started a rotation. It has not where the one before was still under way.
+    /// Whether this run started a rotation. It does not if the previous rotation was still in progress.
     pub fn has_started(&self) -> bool {
         self.effect.ends_with(" started")
     }
 }
 
-fn told_of(error: impl std::fmt::Display) -> String {
+fn error_text(error: impl std::fmt::Display) -> String {
     error.to_string()
 }
 
-/// The timing of an interval since the epoch.
+/// A fixed interval that is aligned to the Unix epoch.
 pub fn every(period_ms: u64) -> v1::Timing {
     v1::Timing { every_ms: period_ms, ..v1::Timing::default() }
 }
 
-/// Every instant of an interval from the first to the last has had its one effect, and at least `least` of them are a
+/// Asserts that each interval from the first to the last has exactly one run, and that at least `least` runs started a
 /// rotation.
 pub fn assert_none_missed_none_doubled(due: &[Due], period_ms: u64, least: usize) {
     let mut steps = due.windows(2).map(|pair| pair[1].at_ms.wrapping_sub(pair[0].at_ms));
-    assert!(steps.all(|step| step == period_ms), "missed or doubled: {due:#?}");
+    assert!(steps.all(|step| step == period_ms), "a run was missed or duplicated: {due:#?}");
     let started = due.iter().filter(|due| due.has_started()).count();
-    assert!(started >= least, "{started} of {due:#?}");
+    assert!(started >= least, "only {started} runs started a rotation: {due:#?}");
 }
 
-/// The time by the clock of this process, which is right.
+/// The current time of the test process, whose clock is never skewed.
 pub fn now_ms() -> u64 {
     u64::try_from(SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_millis()).unwrap()
 }

@@ -1,4 +1,4 @@
-//! A cluster and an admin's client, with the calls that do not depend on the kind of target.
+//! A cluster and an admin client, with the operations that do not depend on the kind of target.
 
 use client::{Client, Error, SubscribeOptions, Update, v1};
 
@@ -8,7 +8,7 @@ use crate::{Cluster, eventually, granted};
 /// A running cluster on which the credential [`CREDENTIAL`] is, or will be, declared.
 #[derive(Debug)]
 pub struct Deployment {
-    /// A client of all nodes, as admin.
+    /// An admin client for all nodes.
     pub client: Client,
     /// The nodes.
     pub cluster: Cluster,
@@ -23,36 +23,36 @@ impl Deployment {
     /// Declares resources.
     pub async fn apply(&self, resources: Vec<v1::Resource>) {
         let request = v1::ApplyRequest { resources, ..Default::default() };
-        self.client.apply(request).await.unwrap_or_else(|error| panic!("not declared: {error:?}"));
+        self.client.apply(request).await.unwrap_or_else(|error| panic!("failed to apply the resources: {error:?}"));
     }
 
     /// Starts a rotation, and returns its id.
     pub async fn trigger(&self) -> String {
         let request = || v1::TriggerScheduleRequest { name: CREDENTIAL.into() };
-        let mut is_repeat = false;
+        let mut is_retry = false;
         self.asked("a rotation to be started", async || match self.client.trigger_schedule(request()).await {
-            // The first try was carried out, and its answer lost.
-            Err(error) if is_repeat && error.refused().is_some_and(|it| it.code == "rotation_in_flight") => {
+            // The first attempt succeeded, but its response was lost.
+            Err(error) if is_retry && error.refused().is_some_and(|it| it.code == "rotation_in_flight") => {
                 Ok(self.rotations().await.remove(0).id)
             }
-            answer => {
-                is_repeat = true;
-                answer.map(|started| started.rotation)
+            response => {
+                is_retry = true;
+                response.map(|started| started.rotation)
             }
         })
         .await
     }
 
-    /// Lets a rotation go on that was quarantined.
+    /// Resumes a quarantined rotation.
     pub async fn retry(&self, id: &str) {
         let request = || v1::RetryRotationRequest { id: id.into() };
-        let mut is_repeat = false;
-        self.asked("a rotation to go on", async || match self.client.retry_rotation(request()).await {
-            // The first try was carried out, and its answer lost.
-            Err(error) if is_repeat && error.refused().is_some_and(|it| it.code == "wrong_stage") => Ok(()),
-            answer => {
-                is_repeat = true;
-                answer.map(drop)
+        let mut is_retry = false;
+        self.asked("a rotation to resume", async || match self.client.retry_rotation(request()).await {
+            // The first attempt succeeded, but its response was lost.
+            Err(error) if is_retry && error.refused().is_some_and(|it| it.code == "wrong_stage") => Ok(()),
+            response => {
+                is_retry = true;
+                response.map(drop)
             }
         })
         .await;
@@ -64,11 +64,11 @@ impl Deployment {
         self.settled(&id).await
     }
 
-    /// A rotation as it stands.
+    /// Fetches a rotation.
     pub async fn rotation(&self, id: &str) -> v1::Rotation {
         let request = || v1::GetRotationRequest { id: id.into() };
-        let answer = self.asked("a rotation", async || self.client.get_rotation(request()).await).await;
-        answer.rotation.expect("the answer holds the rotation")
+        let response = self.asked("a rotation", async || self.client.get_rotation(request()).await).await;
+        response.rotation.expect("the response should contain the rotation")
     }
 
     /// All rotations of the credential, newest first.
@@ -77,37 +77,40 @@ impl Deployment {
         self.asked("the rotations", async || self.client.list_rotations(request()).await).await.rotations
     }
 
-    /// The rotation, once it has settled.
+    /// Waits until the rotation has settled, and returns it.
     ///
     /// # Panics
     ///
-    /// At once when it ends or stops in another way, with its history.
+    /// Panics immediately, with the rotation's history, if it is aborted or quarantined.
+    #[deprecated(note = "settled=>wait_until_settled")]
     pub async fn settled(&self, id: &str) -> v1::Rotation {
         self.reached(id, "settled").await
     }
 
-    /// The rotation, once it is in `stage`.
+    /// Waits until the rotation is in `stage`, and returns it.
     ///
     /// # Panics
     ///
-    /// At once when it ends or is quarantined in place of that, with its history.
+    /// Panics immediately, with the rotation's history, if it finishes or is quarantined first.
+    #[deprecated(note = "reached=>wait_for_rotation_stage")]
     pub async fn reached(&self, id: &str, stage: &str) -> v1::Rotation {
         self.seen(id, stage, |rotation| rotation.stage == stage).await
     }
 
-    /// The rotation, once it is as `awaited`.
+    /// Waits until the rotation satisfies `condition`, and returns it.
     ///
     /// # Panics
     ///
-    /// At once when it ends or is quarantined before that, with its history.
-    pub async fn seen(&self, id: &str, what: &str, awaited: impl Fn(&v1::Rotation) -> bool) -> v1::Rotation {
-        eventually(format!("{id} to be seen: {what}"), WITHIN, async || {
+    /// Panics immediately, with the rotation's history, if it finishes or is quarantined first.
+    #[deprecated(note = "seen=>wait_for_rotation_state")]
+    pub async fn seen(&self, id: &str, what: &str, condition: impl Fn(&v1::Rotation) -> bool) -> v1::Rotation {
+        eventually(format!("{id} to reach the expected state: {what}"), WITHIN, async || {
             let rotation = self.rotation(id).await;
-            if awaited(&rotation) {
+            if condition(&rotation) {
                 return Ok(rotation);
             }
             let stuck = ["settled", "aborted", "quarantined"].contains(&rotation.stage.as_str());
-            assert!(!stuck, "{id} was to be seen: {what}; {}", told(&rotation));
+            assert!(!stuck, "{id} stopped before the expected state: {what}; {}", told(&rotation));
             Err(told(&rotation))
         })
         .await
@@ -117,8 +120,8 @@ impl Deployment {
     pub async fn credential(&self) -> v1::Credential {
         let kind = v1::ResourceKind::Credential.into();
         let request = || v1::GetResourceRequest { kind, name: CREDENTIAL.into() };
-        let answer = self.asked("the credential", async || self.client.get_resource(request()).await).await;
-        match answer.resource.and_then(|resource| resource.kind) {
+        let response = self.asked("the credential", async || self.client.get_resource(request()).await).await;
+        match response.resource.and_then(|resource| resource.kind) {
             Some(v1::resource::Kind::Credential(credential)) => credential,
             other => panic!("not a credential: {other:?}"),
         }
@@ -137,27 +140,28 @@ impl Deployment {
         Login { version: secret.version, username: secret.username, password: secret.password }
     }
 
-    /// What needs attention.
+    /// The status report, which lists what needs attention.
     pub async fn status(&self) -> v1::GetStatusResponse {
         self.asked("the status", async || self.client.get_status(v1::GetStatusRequest {}).await).await
     }
 
-    /// Every event there is, in order.
+    /// All events of the feed, in order.
     pub async fn events(&self) -> Vec<v1::Event> {
         let last = self.status().await.revision;
         let options = SubscribeOptions { all: true, ..SubscribeOptions::default() };
         let mut feed = self.client.subscribe(options);
         let mut events = Vec::new();
         while feed.progress().position() < last {
-            let next = tokio::time::timeout(WITHIN, feed.next()).await.expect("the feed goes on");
-            if let Update::Event(event) = next.expect("the feed can be read") {
+            let next = tokio::time::timeout(WITHIN, feed.next()).await.expect("timed out reading the feed");
+            if let Update::Event(event) = next.expect("failed to read the feed") {
                 events.push(event);
             }
         }
         events
     }
 
-    /// The kinds of all events and the versions they speak of, after the check that no revision is missing.
+    /// Returns the kind and credential version of every event, after asserting that no revision is missing.
+    #[deprecated(note = "told_by_feed=>event_kinds_and_versions")]
     pub async fn told_by_feed(&self) -> Vec<(v1::EventKind, u32)> {
         let events = self.events().await;
         let revisions: Vec<u64> = events.iter().map(|event| event.revision).collect();
@@ -165,12 +169,12 @@ impl Deployment {
         events.iter().map(|event| (event.kind(), event.version)).collect()
     }
 
-    /// The audit records whose object is `object`, such as `rotation/rot-3`; all of them when it is empty.
+    /// The audit records for `object`, such as `rotation/rot-3`, or all records if `object` is empty.
     pub async fn audit(&self, object: &str) -> Vec<v1::AuditRecord> {
         self.asked("the audit log", async || {
             let mut stream = self.client.watch_audit(v1::WatchAuditRequest::default()).await?;
             let mut records = Vec::new();
-            // A stream that breaks is read again from its beginning.
+            // If the stream fails, the retry reads it again from the start.
             while let Ok(message) = stream.message().await {
                 let Some(message) = message else { return Ok(records) };
                 records.extend(message.record);
@@ -183,38 +187,39 @@ impl Deployment {
         .collect()
     }
 
-    /// Waits until all nodes that run have applied the same entries, and checks that their states are equal.
+    /// Waits until all running nodes have applied the same entries, and asserts that their states are equal.
     ///
     /// # Panics
     ///
-    /// When they are not.
+    /// Panics if the states differ.
     pub async fn assert_nodes_agree(&self) {
         let clients: Vec<Client> =
             self.cluster.running().into_iter().map(|id| self.cluster.client_of(id)).collect();
-        let digests = eventually("all nodes at one entry", WITHIN, async || {
-            let mut seen = Vec::new();
+        let digests = eventually("all nodes to apply the same entries", WITHIN, async || {
+            let mut states = Vec::new();
             for client in &clients {
                 let node = client.get_cluster(v1::GetClusterRequest {}).await;
                 let node = node.map_err(|error| error.to_string())?;
-                seen.push((node.applied, node.digest));
+                states.push((node.applied, node.digest));
             }
-            let (applied, _) = seen[0];
-            if seen.iter().all(|(other, _)| *other == applied) { Ok(seen) } else { Err(format!("{seen:?}")) }
+            let (applied, _) = states[0];
+            if states.iter().all(|(other, _)| *other == applied) { Ok(states) } else { Err(format!("{states:?}")) }
         })
         .await;
         assert!(digests.iter().all(|node| *node == digests[0]), "states differ: {digests:?}");
     }
 
-    /// Asks until the cluster answers: between two leaders, and while a connection breaks, it may not.
+    /// Retries a request until the cluster responds, which it may not during an election or a connection failure.
     ///
     /// # Panics
     ///
-    /// At once when the cluster refuses.
-    pub async fn asked<T>(&self, what: &str, ask: impl AsyncFnMut() -> Result<T, Error>) -> T {
-        granted(what, WITHIN, ask).await
+    /// Panics immediately if the cluster refuses the request.
+    #[deprecated(note = "asked=>call_with_retry")]
+    pub async fn asked<T>(&self, what: &str, send: impl AsyncFnMut() -> Result<T, Error>) -> T {
+        granted(what, WITHIN, send).await
     }
 
-    /// Kills the leader with SIGKILL, and returns its id once another node leads.
+    /// Kills the leader with SIGKILL, and returns its id once another node has been elected.
     pub async fn kill_leader(&mut self) -> u64 {
         let leader = self.cluster.leader().await;
         self.cluster.kill_node(leader);

@@ -1,4 +1,4 @@
-//! Someone who signs tokens, for workloads and for people.
+//! A mock OIDC issuer that signs tokens for workloads and users.
 
 use crate::Receiver;
 use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
@@ -6,18 +6,18 @@ use jsonwebtoken::{Algorithm, EncodingKey, Header, encode, get_current_timestamp
 use rcgen::{KeyPair, PKCS_ED25519};
 use serde_json::{Value, json};
 
-/// For whom its tokens are unless told otherwise, and whose they are.
+/// The default audience and subject of the issuer's tokens.
 pub const AUDIENCE: &str = "revolve";
 pub const SUBJECT: &str = "repo:shop/reports:ref:refs/heads/main";
-/// Lets the nodes ask it.
+/// Node configuration that allows requests to the issuer on the loopback interface.
 pub const LOOPBACK: &str = "[webhooks]\nallow = [\"127.0.0.0/8\"]\n";
 
-/// Who signs tokens of workloads, as pipelines and Kubernetes do.
+/// Signs workload tokens, as CI systems and Kubernetes do.
 pub struct Issuer {
     keys: KeyPair,
     server: Receiver,
-    /// What it answers.
-    said: Value,
+    /// The JSON body of the server's responses.
+    response: Value,
 }
 
 impl Issuer {
@@ -26,32 +26,33 @@ impl Issuer {
         let server = Receiver::start("").await;
         let x = BASE64_URL_SAFE_NO_PAD.encode(keys.public_key_raw());
         let key = json!({ "kty": "OKP", "crv": "Ed25519", "alg": "EdDSA", "kid": "one", "x": x });
-        // It says the same at every path.
-        let said = json!({ "jwks_uri": server.url(), "keys": [key] });
-        server.answer_with(200, &said.to_string());
-        Self { keys, server, said }
+        // The server returns the same body for every path.
+        let response = json!({ "jwks_uri": server.url(), "keys": [key] });
+        server.answer_with(200, &response.to_string());
+        Self { keys, server, response }
     }
 
-    /// Lets a person sign in from now on, whose ID token has these claims: whoever asks gets it at once.
+    /// Enables user sign-in. From now on, every request immediately receives an ID token with these claims.
+    #[deprecated(note = "signs_in=>enable_sign_in")]
     pub fn signs_in(&self, claims: &[(&str, Value)]) {
         let url = self.server.url();
-        let more = json!({
+        let sign_in_fields = json!({
             "device_authorization_endpoint": url, "authorization_endpoint": url, "token_endpoint": url, "device_code": "d", "user_code": "WDJB-MJHT",
             "verification_uri": url, "interval": 1, "id_token": self.token(claims),
         });
-        let mut said = self.said.clone();
-        for (name, value) in more.as_object().into_iter().flatten() {
-            said[name] = value.clone();
+        let mut response = self.response.clone();
+        for (name, value) in sign_in_fields.as_object().into_iter().flatten() {
+            response[name] = value.clone();
         }
-        self.server.answer_with(200, &said.to_string());
+        self.server.answer_with(200, &response.to_string());
     }
 
-    /// As the claim `iss` has it.
+    /// The value of the `iss` claim.
     pub fn name(&self) -> String {
         self.server.url().replace("/hook", "")
     }
 
-    /// The token of the workload, with other claims.
+    /// Signs a workload token, with `changes` overriding the default claims.
     pub fn token(&self, changes: &[(&str, Value)]) -> String {
         let mut claims = json!({
             "iss": self.name(),

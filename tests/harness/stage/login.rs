@@ -1,9 +1,9 @@
-//! One version as a person at the server sees it: a user, a password, and whether they let one in.
+//! The username and password of a credential version, and checks of whether PostgreSQL accepts them.
 
 use crate::Postgres;
 use tokio_postgres::{Client, error::SqlState};
 
-/// User and password of one version.
+/// The username and password of one version.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Login {
     /// The version.
@@ -21,27 +21,28 @@ impl std::fmt::Debug for Login {
 }
 
 impl Login {
-    /// Whether the server lets it in; anything but a yes and a no is a failure of the test.
+    /// Whether the server accepts the login. Any error other than an authentication failure fails the test.
     pub async fn works(&self, postgres: &Postgres) -> bool {
         match postgres.try_login(&self.username, &self.password).await {
             Ok(()) => true,
             Err(error) => {
-                let no = [SqlState::INVALID_PASSWORD, SqlState::INVALID_AUTHORIZATION_SPECIFICATION];
-                let refused = error.code().is_some_and(|code| no.contains(code));
-                assert!(refused, "{self:?} is neither let in nor refused: {error:?}");
+                let refusal_codes = [SqlState::INVALID_PASSWORD, SqlState::INVALID_AUTHORIZATION_SPECIFICATION];
+                let refused = error.code().is_some_and(|code| refusal_codes.contains(code));
+                assert!(refused, "{self:?} was neither accepted nor refused: {error:?}");
                 false
             }
         }
     }
 
-    /// A session opened with it.
+    /// Opens a session with this login.
     pub async fn session(&self, postgres: &Postgres) -> Client {
         let opened = postgres.client(&self.username, &self.password, "postgres").await;
-        opened.unwrap_or_else(|error| panic!("{self:?} is not let in: {error:?}"))
+        opened.unwrap_or_else(|error| panic!("{self:?} failed to log in: {error:?}"))
     }
 }
 
-/// Whether a session still answers.
+/// Whether a session still responds to queries.
+#[deprecated(note = "alive=>is_session_alive")]
 pub async fn alive(session: &Client) -> bool {
     session.simple_query("SELECT 1").await.is_ok()
 }

@@ -1,4 +1,4 @@
-//! Revoking the credential, and following the revocation.
+//! Revokes the stage's credential and tracks the progress of the revocation.
 
 use client::v1;
 
@@ -17,22 +17,23 @@ pub async fn revoke(stage: &Deployment, code: &str, ack_within_ms: u64) -> Strin
     stage.client.create_revocation(request).await.unwrap().id
 }
 
-/// The status of a revocation, once it is as `awaited`.
+/// Waits until the status of a revocation satisfies `condition`, and returns it.
+#[deprecated(note = "seen=>wait_for_revocation_state")]
 pub async fn seen(
     stage: &Deployment,
     id: &str,
     what: &str,
-    awaited: impl Fn(&v1::GetRevocationResponse) -> bool,
+    condition: impl Fn(&v1::GetRevocationResponse) -> bool,
 ) -> v1::GetRevocationResponse {
-    eventually(format!("{id} to be seen: {what}"), WITHIN, async || {
-        let answer = stage.client.get_revocation(v1::GetRevocationRequest { id: id.into() }).await;
-        let answer = answer.map_err(|error| error.to_string())?;
-        if awaited(&answer) { Ok(answer) } else { Err(format!("{answer:?}")) }
+    eventually(format!("{id} to reach the expected state: {what}"), WITHIN, async || {
+        let response = stage.client.get_revocation(v1::GetRevocationRequest { id: id.into() }).await;
+        let response = response.map_err(|error| error.to_string())?;
+        if condition(&response) { Ok(response) } else { Err(format!("{response:?}")) }
     })
     .await
 }
 
-/// What a consumer has received and enforced.
+/// The receipt that shows what a consumer has received and enforced.
 pub fn receipt<'a>(status: &'a v1::GetRevocationResponse, consumer: &str) -> Option<&'a v1::ReceiptStanding> {
     status.receipts.iter().find(|row| row.consumer == consumer)
 }

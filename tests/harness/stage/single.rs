@@ -1,4 +1,4 @@
-//! One node with mutual TLS, as `revolve cluster init` makes it, and a shell beside it.
+//! A single node with mutual TLS, as created by `revolve cluster init`, and a shell for running commands against it.
 
 use std::{fs, os::unix::fs::symlink, path::PathBuf, process::Command};
 
@@ -8,16 +8,16 @@ use tempfile::TempDir;
 use super::WITHIN;
 
 pub struct SingleNode {
-    folder: TempDir,
+    directory: TempDir,
     port: u16,
 }
 
 impl SingleNode {
     pub fn init() -> Self {
-        let (folder, port) = (tempfile::tempdir().unwrap(), port::free_range(2));
-        symlink(fs::canonicalize(surroundings::revolve_bin()).unwrap(), folder.path().join("revolve"))
+        let (directory, port) = (tempfile::tempdir().unwrap(), port::free_range(2));
+        symlink(fs::canonicalize(surroundings::revolve_bin()).unwrap(), directory.path().join("revolve"))
             .unwrap();
-        let node = Self { folder, port };
+        let node = Self { directory, port };
         node.run(&format!(
             "revolve cluster init --dir . --listen-client 127.0.0.1:{port} --listen-peer 127.0.0.1:{}",
             port + 1
@@ -25,7 +25,7 @@ impl SingleNode {
         node
     }
 
-    /// Starts the node with further variables, and waits until it takes calls.
+    /// Starts the node with additional environment variables, and waits until it accepts requests.
     pub async fn start(&self, variables: &str) -> Child {
         let child = self.spawn("node", &format!("env {variables} revolve server --config node-1.toml"));
         self.until("revolve token list").await;
@@ -33,14 +33,15 @@ impl SingleNode {
     }
 
     pub fn path(&self, name: &str) -> PathBuf {
-        self.folder.path().join(name)
+        self.directory.path().join(name)
     }
 
     pub fn spawn(&self, name: &str, line: &str) -> Child {
-        Child::spawn(name, self.folder.path(), self.shell(&format!("exec {line}")))
+        Child::spawn(name, self.directory.path(), self.shell(&format!("exec {line}")))
     }
 
-    /// Both outputs of a script, as an error when it fails.
+    /// Runs a script and returns its stdout followed by its stderr, as an error if the script fails.
+    #[deprecated(note = "attempt=>try_run")]
     pub fn attempt(&self, script: &str) -> Result<String, String> {
         let output = self.shell(script).output().unwrap();
         let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
@@ -56,11 +57,12 @@ impl SingleNode {
         assert!(text.contains(reason), "{script}\n{text}");
     }
 
+    #[deprecated(note = "until=>run_until_success")]
     pub async fn until(&self, script: &str) -> String {
         eventually(script.to_owned(), WITHIN, async || self.attempt(script)).await
     }
 
-    /// The script that declares a resource.
+    /// Returns a script that declares a resource.
     pub fn apply(kind: &str, name: &str, spec: &str) -> String {
         format!(
             "revolve apply -f - <<'END'\n{{apiVersion: revolve/v1, kind: {kind}, metadata: {{name: {name}}}, spec: {{{spec}}}}}\nEND"
@@ -68,10 +70,10 @@ impl SingleNode {
     }
 
     fn shell(&self, script: &str) -> Command {
-        let folder = self.folder.path();
+        let directory = self.directory.path();
         let mut shell = Command::new("sh");
-        shell.args(["-ec", &format!("umask 077; {script}")]).current_dir(folder).env_clear();
-        shell.env("PATH", format!("{}:/usr/bin:/bin", folder.display()));
+        shell.args(["-ec", &format!("umask 077; {script}")]).current_dir(directory).env_clear();
+        shell.env("PATH", format!("{}:/usr/bin:/bin", directory.display()));
         shell.env("REVOLVE_ADDR", format!("https://127.0.0.1:{}", self.port));
         shell.envs([
             ("REVOLVE_TOKEN_FILE", "admin.token"),

@@ -1,4 +1,4 @@
-//! Somebody who looks at the server all the time: which passwords there are, and that one of them is always in use.
+//! Polls PostgreSQL to record which passwords exist and to check that at least one is valid at all times.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -10,56 +10,59 @@ use tokio_postgres::Client;
 
 use super::{Login, ROLES, Stage};
 
-/// Between two looks.
-const PAUSE: Duration = Duration::from_millis(5);
-/// The role with which a verifier is tried out; it is gone before anybody looks at the roles.
-const STAND_IN: &str = "stand_in";
+/// The delay between two polls.
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
+/// A temporary role for testing a verifier. It is dropped before any test lists the roles.
+const TEMPORARY_ROLE: &str = "stand_in";
 
 /// The verifiers of the application roles that may log in, by role.
 type Verifiers = BTreeSet<(String, String)>;
 
-/// Looks at the application roles all the time.
+/// Continuously polls the application roles.
 #[derive(Debug)]
+#[deprecated(note = "Witness=>PasswordMonitor")]
 pub struct Witness {
-    end: oneshot::Sender<()>,
+    stop: oneshot::Sender<()>,
     task: JoinHandle<Verifiers>,
 }
 
 impl Witness {
-    /// Begins to look.
+    /// Starts polling.
+    #[deprecated(note = "begin=>start")]
     pub async fn begin(postgres: &Postgres) -> Self {
-        let (end, ended) = oneshot::channel();
-        let task = tokio::spawn(watch(postgres.admin().await, ended));
-        Self { end, task }
+        let (stop, stopped) = oneshot::channel();
+        let task = tokio::spawn(poll_verifiers(postgres.admin().await, stopped));
+        Self { stop, task }
     }
 
-    /// Stops looking, and checks what was seen against all versions there were: at every look some role could log
-    /// in, and every password at any look was that of a version.
+    /// Stops polling, and asserts that some role could log in at every poll and that every observed password belongs to one of
+    /// `versions`.
     ///
     /// # Panics
     ///
-    /// When it was not so.
+    /// Panics if either condition was violated.
+    #[deprecated(note = "confirm=>stop_and_verify")]
     pub async fn confirm(self, postgres: &Postgres, versions: &[Login]) {
-        drop(self.end);
-        let seen = self.task.await.unwrap_or_else(|error| panic!("the witness: {error}"));
+        drop(self.stop);
+        let observed = self.task.await.unwrap_or_else(|error| panic!("the password monitor failed: {error}"));
         let admin = postgres.admin().await;
-        for (role, verifier) in seen {
+        for (role, verifier) in observed {
             let mut known = false;
             for login in versions.iter().filter(|login| login.username == role) {
-                known |= is_of(postgres, &admin, &verifier, &login.password).await;
+                known |= verifier_matches(postgres, &admin, &verifier, &login.password).await;
             }
-            assert!(known, "`{role}` had a password that is of none of {versions:?}");
+            assert!(known, "`{role}` had a password that matches none of {versions:?}");
         }
     }
 }
 
-async fn watch(admin: Client, mut ended: oneshot::Receiver<()>) -> Verifiers {
+async fn poll_verifiers(admin: Client, mut stopped: oneshot::Receiver<()>) -> Verifiers {
     let mut all = Verifiers::new();
-    while let Err(oneshot::error::TryRecvError::Empty) = ended.try_recv() {
-        let seen = verifiers(&admin).await;
-        assert!(!seen.is_empty(), "at this moment no version logs in");
-        all.extend(seen);
-        tokio::time::sleep(PAUSE).await;
+    while let Err(oneshot::error::TryRecvError::Empty) = stopped.try_recv() {
+        let observed = verifiers(&admin).await;
+        assert!(!observed.is_empty(), "no version can log in at this moment");
+        all.extend(observed);
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     all
 }
@@ -67,33 +70,33 @@ async fn watch(admin: Client, mut ended: oneshot::Receiver<()>) -> Verifiers {
 async fn verifiers(admin: &Client) -> Verifiers {
     let query = "SELECT rolname::text, rolpassword FROM pg_authid \
         WHERE rolcanlogin AND rolpassword IS NOT NULL AND rolname LIKE 'app%'";
-    let rows = admin.query(query, &[]).await.expect("the superuser may read the verifiers");
+    let rows = admin.query(query, &[]).await.expect("the superuser should be able to read the verifiers");
     rows.iter().map(|row| (row.get(0), row.get(1))).collect()
 }
 
-/// Whether a verifier is that of a password: a SCRAM verifier is not bound to its role, so another may carry it.
-async fn is_of(postgres: &Postgres, admin: &Client, verifier: &str, password: &str) -> bool {
-    let create = format!("CREATE ROLE {STAND_IN} LOGIN PASSWORD '{verifier}'");
-    admin.batch_execute(&create).await.expect("a verifier is taken as a password");
-    let login = Login { version: 0, username: STAND_IN.into(), password: password.into() };
+/// Whether a verifier matches a password. A SCRAM verifier is not bound to its role, so it can be tested on another role.
+async fn verifier_matches(postgres: &Postgres, admin: &Client, verifier: &str, password: &str) -> bool {
+    let create = format!("CREATE ROLE {TEMPORARY_ROLE} LOGIN PASSWORD '{verifier}'");
+    admin.batch_execute(&create).await.expect("a verifier should be accepted as a password");
+    let login = Login { version: 0, username: TEMPORARY_ROLE.into(), password: password.into() };
     let works = login.works(postgres).await;
-    admin.batch_execute(&format!("DROP ROLE {STAND_IN}")).await.expect("a role that owns nothing can go");
+    admin.batch_execute(&format!("DROP ROLE {TEMPORARY_ROLE}")).await.expect("failed to drop the temporary role");
     works
 }
 
 impl Stage {
-    /// Checks that the server is as it should be between rotations: no role that was not there before, the current
-    /// version logs in, and no other application role has a password or may log in with one.
+    /// Asserts the expected server state between rotations: no role was added, the current version can log in, and no other
+    /// application role can log in with a password.
     ///
     /// # Panics
     ///
-    /// When it is not so.
+    /// Panics if the server is in any other state.
     pub async fn assert_only_expected_roles_and_one_live_password(&self) {
         assert_eq!(self.postgres.roles().await, ROLES);
         let current = self.secret().await;
-        assert!(current.works(&self.postgres).await, "{current:?} is current and does not log in");
-        let seen = verifiers(&self.postgres.admin().await).await;
-        let roles: Vec<&str> = seen.iter().map(|(role, _)| role.as_str()).collect();
+        assert!(current.works(&self.postgres).await, "{current:?} is current but cannot log in");
+        let observed = verifiers(&self.postgres.admin().await).await;
+        let roles: Vec<&str> = observed.iter().map(|(role, _)| role.as_str()).collect();
         assert_eq!(roles, [current.username.as_str()], "roles with a live password");
     }
 }

@@ -1,4 +1,4 @@
-//! The cut: which of the things that were not durable a disk happens to have written.
+//! Simulates a power cut by choosing which unsynced changes reached the disk.
 
 use std::collections::BTreeSet;
 
@@ -7,26 +7,26 @@ use rand::{RngExt as _, SeedableRng as _};
 
 use crate::disk::{Change, Disk, File, Image};
 
-/// What a page cache writes at once.
+/// The unit in which the page cache writes.
 const PAGE_BYTES: usize = 4096;
-/// What a disk writes at once; a page may be torn between two of these.
+/// The unit that a disk writes atomically. A page may be torn at a sector boundary.
 const SECTOR_BYTES: usize = 512;
 
-/// What becomes of that which was not made durable.
+/// What happens to unsynced changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fate {
-    /// All of it is lost.
+    /// All changes are lost.
     Lost,
-    /// It was written in order, up to some moment.
+    /// The changes were written in order, up to a random point.
     Ordered,
-    /// Every page and every change of a name for itself: kept, kept as it was at an earlier moment, lost, or torn.
+    /// Each page and each directory change is independently kept, kept in an earlier state, lost or torn.
     Scattered,
-    /// All of it was written: the same as when the program alone was killed.
+    /// All changes were written, as if only the process had been killed.
     Kept,
 }
 
 impl Fate {
-    /// The fate that belongs to a seed. Scattered pages are what finds most.
+    /// Derives a fate from a seed. Scattered pages find the most bugs, so they are the most likely.
     #[must_use]
     pub fn drawn(seed: u64) -> Self {
         match StdRng::seed_from_u64(seed).random_range(0..10) {
@@ -39,7 +39,7 @@ impl Fate {
 }
 
 impl Disk {
-    /// What the disk holds after a power cut. The same disk, fate and seed give the same image.
+    /// The contents of the disk after a power cut. The same disk, fate and seed produce the same image.
     #[must_use]
     pub fn cut(mut self, fate: Fate, seed: u64) -> Image {
         let mut random = StdRng::seed_from_u64(seed);
@@ -51,25 +51,25 @@ impl Disk {
         let survives = |at: u64, random: &mut StdRng| {
             if fate == Fate::Scattered { random.random_bool(0.5) } else { at < moment }
         };
-        for naming in std::mem::take(&mut self.namings) {
-            if survives(naming.at, &mut random) {
-                self.settle(naming);
+        for name_change in std::mem::take(&mut self.unsynced_name_changes) {
+            if survives(name_change.at, &mut random) {
+                self.make_durable(name_change);
             }
         }
         self.image(
             |(durable, _)| durable,
-            |file| if fate == Fate::Scattered { scattered(file, &mut random) } else { file.as_of(moment) },
+            |file| if fate == Fate::Scattered { scattered_content(file, &mut random) } else { file.as_of(moment) },
         )
     }
 }
 
-fn scattered(file: &File, random: &mut StdRng) -> Vec<u8> {
+fn scattered_content(file: &File, random: &mut StdRng) -> Vec<u8> {
     let changes: Vec<&Change> = file.changes.iter().map(|(_, change)| change).collect();
     let mut content = file.durable.clone();
-    content.resize(length_after(file, drawn(changes.len(), random)), 0);
-    for page in touched(&changes, file.durable.len()) {
-        let first = drawn(changes.len(), random);
-        let second = if random.random_bool(0.25) { drawn(changes.len(), random) } else { first };
+    content.resize(length_after(file, random_change_count(changes.len(), random)), 0);
+    for page in touched_pages(&changes, file.durable.len()) {
+        let first = random_change_count(changes.len(), random);
+        let second = if random.random_bool(0.25) { random_change_count(changes.len(), random) } else { first };
         let (first, second) = (page_after(file, page, first), page_after(file, page, second));
         for (sector, start) in
             (page * PAGE_BYTES..).step_by(SECTOR_BYTES).take(PAGE_BYTES / SECTOR_BYTES).enumerate()
@@ -85,8 +85,8 @@ fn scattered(file: &File, random: &mut StdRng) -> Vec<u8> {
     content
 }
 
-/// How many of so many changes there were when something was written: often none or all of them.
-fn drawn(changes: usize, random: &mut StdRng) -> usize {
+/// Picks how many of the changes had been made when data was written out, with a bias towards none or all.
+fn random_change_count(changes: usize, random: &mut StdRng) -> usize {
     match random.random_range(0..4) {
         0 => 0,
         1 | 2 => changes,
@@ -102,7 +102,7 @@ fn length_after(file: &File, changes: usize) -> usize {
 }
 
 /// The pages that any change has touched.
-fn touched(changes: &[&Change], durable: usize) -> BTreeSet<usize> {
+fn touched_pages(changes: &[&Change], durable: usize) -> BTreeSet<usize> {
     let pages = |start: usize, end: usize| start / PAGE_BYTES..end.div_ceil(PAGE_BYTES);
     let mut length = durable;
     let mut touched = BTreeSet::new();
@@ -121,13 +121,13 @@ fn touched(changes: &[&Change], durable: usize) -> BTreeSet<usize> {
     touched
 }
 
-/// A page of the file after so many changes; beyond the end of the file it is zero.
+/// A page of the file after the first `changes` changes. Bytes beyond the end of the file are zero.
 fn page_after(file: &File, page: usize, changes: usize) -> [u8; PAGE_BYTES] {
     let start = page * PAGE_BYTES;
     let mut content = [0; PAGE_BYTES];
     if let Some(durable) = file.durable.get(start..) {
-        let held = durable.len().min(PAGE_BYTES);
-        content[..held].copy_from_slice(&durable[..held]);
+        let available = durable.len().min(PAGE_BYTES);
+        content[..available].copy_from_slice(&durable[..available]);
     }
     for (_, change) in file.changes.iter().take(changes) {
         match change {
@@ -138,8 +138,8 @@ fn page_after(file: &File, page: usize, changes: usize) -> [u8; PAGE_BYTES] {
                 }
             }
             Change::Resize(length) => {
-                if let Some(gone) = content.get_mut(length.saturating_sub(start)..) {
-                    gone.fill(0);
+                if let Some(truncated) = content.get_mut(length.saturating_sub(start)..) {
+                    truncated.fill(0);
                 }
             }
         }
@@ -155,15 +155,15 @@ mod tests {
     use crate::journal::Record;
 
     #[test]
-    fn scattered_pages_are_each_of_some_moment_and_torn_between_sectors() {
+    fn scattered_pages_hold_past_contents_and_tear_at_sector_boundaries() {
         let mut kinds = BTreeSet::new();
         for seed in 0..40 {
-            let left = done_pages().cut(Fate::Scattered, seed);
-            let content = left.file("pages").unwrap();
+            let image = disk_with_overwritten_pages().cut(Fate::Scattered, seed);
+            let content = image.file("pages").unwrap();
             assert!([4 * 4096, 6 * 4096].contains(&content.len()));
             for page in content.chunks(4096) {
                 for sector in page.chunks(512) {
-                    assert!(sector.iter().all(|byte| *byte == sector[0]), "a sector is not torn");
+                    assert!(sector.iter().all(|byte| *byte == sector[0]), "a sector must not be torn");
                 }
                 let sectors: Vec<u8> = page.chunks(512).map(|sector| sector[0]).collect();
                 assert!(sectors.iter().all(|byte| b"\x000ab".contains(byte)), "{sectors:?}");
@@ -173,7 +173,7 @@ mod tests {
                 });
             }
         }
-        assert_eq!(kinds, b"\x000ab?".iter().copied().collect(), "lost, old, earlier, last and torn");
+        assert_eq!(kinds, b"\x000ab?".iter().copied().collect(), "expected lost, durable, intermediate, latest and torn pages");
     }
 
     #[test]
@@ -184,7 +184,7 @@ mod tests {
             Record::Open { inode: 2, created: false, path: Path::new("/disk") },
             Record::Sync { inode: 2, covered: 1 },
             Record::Write { inode: 1, offset: 0, data: b"before" },
-            // Written by another thread while the call was under way.
+            // Written by another thread while the sync was in progress.
             Record::Write { inode: 1, offset: 6, data: b" during" },
             Record::Sync { inode: 1, covered: 4 },
         ];
@@ -193,8 +193,8 @@ mod tests {
         assert_eq!(disk.cut(Fate::Lost, 0).file("file").unwrap(), b"before");
     }
 
-    /// Four durable pages of `0`, then `a` and then `b` written over all of them and two more.
-    fn done_pages() -> Disk {
+    /// A file with four durable pages of `0`, overwritten with six unsynced pages of `a` and then of `b`.
+    fn disk_with_overwritten_pages() -> Disk {
         let path = Path::new("/disk/pages");
         let records = [
             Record::Open { inode: 1, created: true, path },

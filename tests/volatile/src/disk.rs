@@ -1,4 +1,4 @@
-//! A disk with what is durable on it and what is not yet.
+//! A model of a disk that tracks durable and unsynced state separately.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -8,26 +8,26 @@ use std::path::{Path, PathBuf};
 
 use crate::journal::Record;
 
-/// What lies under a folder, by path within it: the bytes of a file, or nothing for a folder.
+/// The contents of a directory by relative path: the bytes of each file, or `None` for a subdirectory.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Image(BTreeMap<PathBuf, Option<Vec<u8>>>);
 
 impl Image {
-    /// What lies under `folder` now.
+    /// Reads the current contents of `directory`.
     ///
     /// # Errors
     ///
-    /// When it cannot be read.
-    pub fn read(folder: &Path) -> io::Result<Self> {
+    /// Fails if the directory cannot be read.
+    pub fn read(directory: &Path) -> io::Result<Self> {
         let mut found = BTreeMap::new();
-        let mut folders = vec![PathBuf::new()];
-        while let Some(inner) = folders.pop() {
-            for entry in fs::read_dir(folder.join(&inner))? {
+        let mut directories = vec![PathBuf::new()];
+        while let Some(inner) = directories.pop() {
+            for entry in fs::read_dir(directory.join(&inner))? {
                 let entry = entry?;
                 let path = inner.join(entry.file_name());
                 if entry.file_type()?.is_dir() {
                     found.insert(path.clone(), None);
-                    folders.push(path);
+                    directories.push(path);
                 } else {
                     found.insert(path, Some(fs::read(entry.path())?));
                 }
@@ -36,25 +36,25 @@ impl Image {
         Ok(Self(found))
     }
 
-    /// Makes `folder` hold exactly this.
+    /// Replaces the contents of `directory` with this image.
     ///
     /// # Errors
     ///
-    /// When it cannot be written.
-    pub fn write(&self, folder: &Path) -> io::Result<()> {
-        fs::remove_dir_all(folder)?;
-        fs::create_dir(folder)?;
-        // A folder stands before what is in it.
+    /// Fails if the directory cannot be written.
+    pub fn write(&self, directory: &Path) -> io::Result<()> {
+        fs::remove_dir_all(directory)?;
+        fs::create_dir(directory)?;
+        // A directory sorts before its contents.
         for (path, content) in &self.0 {
             match content {
-                Some(bytes) => fs::write(folder.join(path), bytes)?,
-                None => fs::create_dir(folder.join(path))?,
+                Some(bytes) => fs::write(directory.join(path), bytes)?,
+                None => fs::create_dir(directory.join(path))?,
             }
         }
         Ok(())
     }
 
-    /// The paths that are not the same in both.
+    /// The paths that differ between the two images.
     #[must_use]
     pub fn differences(&self, other: &Self) -> Vec<PathBuf> {
         let mine = self.0.iter().filter(|(path, content)| other.0.get(*path) != Some(content));
@@ -69,10 +69,10 @@ impl Image {
     }
 }
 
-/// A file or a folder, by its place in [`Disk::nodes`]. It stays when its last name goes: it may still be open.
+/// The index of a file or directory in [`Disk::nodes`]. A node outlives its last name because it may still be open.
 pub(crate) type NodeId = usize;
 
-/// The names in a folder.
+/// The entries of a directory.
 pub(crate) type Names = BTreeMap<OsString, NodeId>;
 
 const ROOT: NodeId = 0;
@@ -80,10 +80,10 @@ const ROOT: NodeId = 0;
 #[derive(Debug)]
 pub(crate) enum Node {
     File(File),
-    Folder { durable: Names, current: Names },
+    Directory { durable: Names, current: Names },
 }
 
-/// A file: what is durable, and what has changed since, by the number of the record.
+/// A file's durable content and its later changes, each with its record number.
 #[derive(Debug, Default)]
 pub(crate) struct File {
     pub(crate) durable: Vec<u8>,
@@ -125,139 +125,139 @@ impl File {
     }
 }
 
-/// A change of names that happens as a whole or not at all: each folder and name, and what it stands for then.
+/// An atomic change to directory entries: for each directory and name, the node that it now refers to, if any.
 #[derive(Debug)]
-pub(crate) struct Naming {
+pub(crate) struct NameChange {
     pub(crate) at: u64,
     pub(crate) entries: Vec<(NodeId, OsString, Option<NodeId>)>,
 }
 
-/// The disk of a program that ran under the layer.
+/// The disk of a process that ran under the layer.
 #[derive(Debug)]
 pub struct Disk {
-    folder: PathBuf,
+    directory: PathBuf,
     pub(crate) nodes: Vec<Node>,
     inodes: BTreeMap<u64, NodeId>,
-    /// The changes of names that are not durable.
-    pub(crate) namings: Vec<Naming>,
+    /// The changes to directory entries that are not durable yet.
+    pub(crate) unsynced_name_changes: Vec<NameChange>,
     /// How many records were replayed.
     pub(crate) records: u64,
 }
 
 impl Disk {
-    /// A disk on which everything in `image` is durable and lies under `folder`.
+    /// Creates a disk on which `directory` durably contains `image`.
     #[must_use]
-    pub fn new(folder: &Path, image: Image) -> Self {
-        let root = Node::Folder { durable: Names::new(), current: Names::new() };
+    pub fn new(directory: &Path, image: Image) -> Self {
+        let root = Node::Directory { durable: Names::new(), current: Names::new() };
         let mut disk = Self {
-            folder: folder.to_path_buf(),
+            directory: directory.to_path_buf(),
             nodes: vec![root],
             inodes: BTreeMap::new(),
-            namings: Vec::new(),
+            unsynced_name_changes: Vec::new(),
             records: 0,
         };
         for (path, content) in image.0 {
             let node = disk.add(match content {
                 Some(durable) => Node::File(File { durable, changes: Vec::new() }),
-                None => Node::Folder { durable: Names::new(), current: Names::new() },
+                None => Node::Directory { durable: Names::new(), current: Names::new() },
             });
-            let (parent, name) = disk.place(&folder.join(path));
-            let (durable, current) = disk.folder(parent);
+            let (parent, name) = disk.parent_and_name(&directory.join(path));
+            let (durable, current) = disk.entries_mut(parent);
             durable.insert(name.clone(), node);
             current.insert(name, node);
         }
         disk
     }
 
-    /// Replays a journal that begins where this disk stands.
+    /// Replays a journal that starts from the current state of this disk.
     ///
     /// # Panics
     ///
-    /// When it cannot be what happened to this disk: then the layer has missed a call.
+    /// Panics if the journal is inconsistent with this disk, which means that the layer missed a call.
     pub fn replay(&mut self, journal: &[u8]) {
         for record in Record::all(journal) {
-            self.take(record);
+            self.apply_record(record);
             self.records += 1;
         }
     }
 
-    /// What a reader of the folder sees: everything that was done.
+    /// The contents that a reader of the directory sees, including all unsynced changes.
     #[must_use]
     pub fn current(&self) -> Image {
         self.image(|names| names.1, |file| file.as_of(self.records))
     }
 
-    fn take(&mut self, record: Record<'_>) {
+    fn apply_record(&mut self, record: Record<'_>) {
         let at = self.records;
         match record {
             Record::Open { inode, created, path } => {
                 if created {
                     let node = self.add(Node::File(File::default()));
-                    let (parent, name) = self.place(path);
-                    self.rename(vec![(parent, name, Some(node))]);
+                    let (parent, name) = self.parent_and_name(path);
+                    self.change_entries(vec![(parent, name, Some(node))]);
                 }
-                let node = self.find(path).unwrap_or_else(|| panic!("{path:?} was opened and is not known"));
+                let node = self.find(path).unwrap_or_else(|| panic!("{path:?} was opened but is unknown"));
                 self.inodes.insert(inode, node);
             }
             Record::Write { inode, offset, data } => {
-                let offset = usize::try_from(offset).expect("a file fits into memory");
+                let offset = usize::try_from(offset).expect("the file should fit in memory");
                 self.file(inode).changes.push((at, Change::Write { offset, data: data.to_vec() }));
             }
             Record::Resize { inode, length } => {
-                let length = usize::try_from(length).expect("a file fits into memory");
+                let length = usize::try_from(length).expect("the file should fit in memory");
                 self.file(inode).changes.push((at, Change::Resize(length)));
             }
             Record::Sync { inode, covered } => self.sync(inode, covered),
             Record::Rename { from, to } => {
-                let node = self.find(from).unwrap_or_else(|| panic!("{from:?} was renamed and is not known"));
-                let ((old, old_name), (new, new_name)) = (self.place(from), self.place(to));
-                self.rename(vec![(old, old_name, None), (new, new_name, Some(node))]);
+                let node = self.find(from).unwrap_or_else(|| panic!("{from:?} was renamed but is unknown"));
+                let ((old, old_name), (new, new_name)) = (self.parent_and_name(from), self.parent_and_name(to));
+                self.change_entries(vec![(old, old_name, None), (new, new_name, Some(node))]);
             }
             Record::Unlink { path } => {
-                let (parent, name) = self.place(path);
-                self.rename(vec![(parent, name, None)]);
+                let (parent, name) = self.parent_and_name(path);
+                self.change_entries(vec![(parent, name, None)]);
             }
             Record::MakeFolder { path } => {
-                let node = self.add(Node::Folder { durable: Names::new(), current: Names::new() });
-                let (parent, name) = self.place(path);
-                self.rename(vec![(parent, name, Some(node))]);
+                let node = self.add(Node::Directory { durable: Names::new(), current: Names::new() });
+                let (parent, name) = self.parent_and_name(path);
+                self.change_entries(vec![(parent, name, Some(node))]);
             }
         }
     }
 
     fn sync(&mut self, inode: u64, covered: u64) {
-        let node = *self.inodes.get(&inode).expect("what is synced was opened");
+        let node = *self.inodes.get(&inode).expect("a synced inode should have been opened");
         if let Node::File(file) = &mut self.nodes[node] {
             return file.sync(covered);
         }
-        // What was done earlier to a name in another folder must not overtake what is made durable with this one.
-        let mut folders = vec![node];
+        // Earlier name changes in another directory must stay ordered before those that this sync makes durable.
+        let mut directories = vec![node];
         let mut durable = Vec::new();
-        for index in (0..self.namings.len()).rev() {
-            let naming = &self.namings[index];
-            let touched = naming.entries.iter().any(|(folder, _, _)| folders.contains(folder));
-            if naming.at < covered && touched {
-                folders.extend(naming.entries.iter().map(|(folder, _, _)| *folder));
-                durable.push(self.namings.remove(index));
+        for index in (0..self.unsynced_name_changes.len()).rev() {
+            let name_change = &self.unsynced_name_changes[index];
+            let touched = name_change.entries.iter().any(|(directory, _, _)| directories.contains(directory));
+            if name_change.at < covered && touched {
+                directories.extend(name_change.entries.iter().map(|(directory, _, _)| *directory));
+                durable.push(self.unsynced_name_changes.remove(index));
             }
         }
-        for naming in durable.into_iter().rev() {
-            self.settle(naming);
+        for name_change in durable.into_iter().rev() {
+            self.make_durable(name_change);
         }
     }
 
-    /// Makes a change of names durable.
-    pub(crate) fn settle(&mut self, naming: Naming) {
-        for (folder, name, node) in naming.entries {
-            put(self.folder(folder).0, name, node);
+    /// Makes a change to directory entries durable.
+    pub(crate) fn make_durable(&mut self, name_change: NameChange) {
+        for (directory, name, node) in name_change.entries {
+            set_entry(self.entries_mut(directory).0, name, node);
         }
     }
 
-    fn rename(&mut self, entries: Vec<(NodeId, OsString, Option<NodeId>)>) {
-        for (folder, name, node) in &entries {
-            put(self.folder(*folder).1, name.clone(), *node);
+    fn change_entries(&mut self, entries: Vec<(NodeId, OsString, Option<NodeId>)>) {
+        for (directory, name, node) in &entries {
+            set_entry(self.entries_mut(*directory).1, name.clone(), *node);
         }
-        self.namings.push(Naming { at: self.records, entries });
+        self.unsynced_name_changes.push(NameChange { at: self.records, entries });
     }
 
     fn add(&mut self, node: Node) -> NodeId {
@@ -266,56 +266,56 @@ impl Disk {
     }
 
     fn file(&mut self, inode: u64) -> &mut File {
-        let node = *self.inodes.get(&inode).expect("what is written was opened");
+        let node = *self.inodes.get(&inode).expect("a written inode should have been opened");
         match &mut self.nodes[node] {
             Node::File(file) => file,
-            Node::Folder { .. } => panic!("a folder is not written to"),
+            Node::Directory { .. } => panic!("cannot write to a directory"),
         }
     }
 
-    /// The names in a folder: the durable ones and those of now.
-    fn folder(&mut self, node: NodeId) -> (&mut Names, &mut Names) {
+    /// The durable and the current entries of a directory.
+    fn entries_mut(&mut self, node: NodeId) -> (&mut Names, &mut Names) {
         match &mut self.nodes[node] {
-            Node::Folder { durable, current } => (durable, current),
-            Node::File(_) => panic!("a file holds no names"),
+            Node::Directory { durable, current } => (durable, current),
+            Node::File(_) => panic!("expected a directory, found a file"),
         }
     }
 
-    /// What has this path now.
+    /// The node that currently has this path.
     fn find(&self, path: &Path) -> Option<NodeId> {
-        let inner = path.strip_prefix(&self.folder).expect("the layer records one folder");
+        let inner = path.strip_prefix(&self.directory).expect("the path should be in the watched directory");
         inner.iter().try_fold(ROOT, |node, name| match &self.nodes[node] {
-            Node::Folder { current, .. } => current.get(name).copied(),
+            Node::Directory { current, .. } => current.get(name).copied(),
             Node::File(_) => None,
         })
     }
 
-    /// The folder a path lies in, and its name there.
-    fn place(&self, path: &Path) -> (NodeId, OsString) {
+    /// The parent directory of a path, and the file name within it.
+    fn parent_and_name(&self, path: &Path) -> (NodeId, OsString) {
         let parent = path.parent().and_then(|parent| self.find(parent));
-        let parent = parent.unwrap_or_else(|| panic!("the folder of {path:?} is not known"));
-        (parent, path.file_name().expect("the folder itself stays").to_os_string())
+        let parent = parent.unwrap_or_else(|| panic!("the parent directory of {path:?} is unknown"));
+        (parent, path.file_name().expect("the path should have a file name").to_os_string())
     }
 
-    /// Everything that can be reached by the chosen names, with the chosen contents.
+    /// Builds an image of everything that is reachable through the selected entries, with the selected file contents.
     pub(crate) fn image(
         &self,
         names: impl for<'a> Fn((&'a Names, &'a Names)) -> &'a Names,
         mut content: impl FnMut(&File) -> Vec<u8>,
     ) -> Image {
         let mut found = BTreeMap::new();
-        let mut folders = vec![(PathBuf::new(), ROOT)];
-        while let Some((path, folder)) = folders.pop() {
-            let Node::Folder { durable, current } = &self.nodes[folder] else { continue };
+        let mut directories = vec![(PathBuf::new(), ROOT)];
+        while let Some((path, directory)) = directories.pop() {
+            let Node::Directory { durable, current } = &self.nodes[directory] else { continue };
             for (name, node) in names((durable, current)) {
                 let path = path.join(name);
                 match &self.nodes[*node] {
                     Node::File(file) => {
                         found.insert(path, Some(content(file)));
                     }
-                    Node::Folder { .. } => {
+                    Node::Directory { .. } => {
                         found.insert(path.clone(), None);
-                        folders.push((path, *node));
+                        directories.push((path, *node));
                     }
                 }
             }
@@ -324,7 +324,7 @@ impl Disk {
     }
 }
 
-fn put(names: &mut Names, name: OsString, node: Option<NodeId>) {
+fn set_entry(names: &mut Names, name: OsString, node: Option<NodeId>) {
     match node {
         Some(node) => names.insert(name, node),
         None => names.remove(&name),

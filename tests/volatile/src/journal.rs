@@ -1,8 +1,8 @@
-//! The journal: what a program did to its folder, in the order in which the kernel saw it.
+//! The journal of a process's changes to its directory, in the order in which the kernel saw them.
 //!
-//! A record is a 32-bit little-endian length and so many bytes: one byte that says what it is, its numbers in little
-//! endian, and last its path or data. Each record is appended by one call, so that only the last one can be cut short
-//! when the program is killed.
+//! A record is a 32-bit little-endian length followed by that many bytes: a type byte, the little-endian numbers, and finally
+//! the path or data. Each record is appended with a single call, so only the last one can be truncated when the process is
+//! killed.
 
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;
@@ -16,54 +16,54 @@ const RENAME: u8 = 5;
 const UNLINK: u8 = 6;
 const MAKE_FOLDER: u8 = 7;
 
-/// One thing that was done. Paths are absolute.
+/// One file system operation. Paths are absolute.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Record<'a> {
-    /// A file or folder was opened; from here on its inode stands for it.
+    /// A file or directory was opened. Later records refer to it by its inode.
     Open {
         /// Its inode.
         inode: u64,
         /// Whether it did not exist before.
         created: bool,
-        /// Where it is.
+        /// Its path.
         path: &'a Path,
     },
     /// Bytes were written to a file.
     Write {
         /// Its inode.
         inode: u64,
-        /// Where the bytes begin.
+        /// The offset of the first byte.
         offset: u64,
         /// The bytes.
         data: &'a [u8],
     },
-    /// A file was given a length.
+    /// A file was resized.
     Resize {
         /// Its inode.
         inode: u64,
         /// The length in bytes.
         length: u64,
     },
-    /// `fsync` or `fdatasync` of a file or folder has succeeded.
+    /// `fsync` or `fdatasync` succeeded on a file or directory.
     Sync {
         /// Its inode.
         inode: u64,
-        /// How many records there were when the call began: those are covered, later ones are not.
+        /// The number of records when the call began. The sync covers only those records.
         covered: u64,
     },
-    /// A name was changed; what had the new name before has none.
+    /// A file or directory was renamed, replacing any previous entry at the new path.
     Rename {
         /// The old path.
         from: &'a Path,
         /// The new path.
         to: &'a Path,
     },
-    /// A file, or an empty folder, has lost its name.
+    /// A file or an empty directory was removed.
     Unlink {
         /// Its path.
         path: &'a Path,
     },
-    /// A folder was made.
+    /// A directory was created.
     MakeFolder {
         /// Its path.
         path: &'a Path,
@@ -75,7 +75,7 @@ impl<'a> Record<'a> {
     ///
     /// # Panics
     ///
-    /// When it does not fit into 4 GiB.
+    /// Panics if the record does not fit in 4 GiB.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let mut body = Vec::new();
@@ -95,7 +95,7 @@ impl<'a> Record<'a> {
             Record::Unlink { path } => put(UNLINK, &[], bytes(path)),
             Record::MakeFolder { path } => put(MAKE_FOLDER, &[], bytes(path)),
         }
-        let length = u32::try_from(body.len()).expect("a write is far smaller than 4 GiB");
+        let length = u32::try_from(body.len()).expect("a record should be smaller than 4 GiB");
         [&length.to_le_bytes()[..], &body].concat()
     }
 
@@ -124,18 +124,18 @@ impl<'a> Record<'a> {
         })
     }
 
-    /// The records of a journal; one that was cut short at the end was never complete and is left out.
+    /// Decodes the records of a journal. A truncated record at the end is ignored.
     ///
     /// # Panics
     ///
-    /// When a complete record is not one of ours.
+    /// Panics if a complete record is invalid.
     pub fn all(journal: &'a [u8]) -> impl Iterator<Item = Self> {
         let mut rest = journal;
         std::iter::from_fn(move || {
             let (length, after) = rest.split_first_chunk::<4>()?;
             let (body, after) = after.split_at_checked(u32::from_le_bytes(*length) as usize)?;
             rest = after;
-            Some(Self::decode(body).unwrap_or_else(|| panic!("not a record of the layer: {body:?}")))
+            Some(Self::decode(body).unwrap_or_else(|| panic!("invalid journal record: {body:?}")))
         })
     }
 }
@@ -165,18 +165,18 @@ mod tests {
     }
 
     #[test]
-    fn records_come_back_in_order() {
+    fn records_round_trip_in_order() {
         let journal: Vec<u8> = one_of_each().iter().flat_map(Record::encode).collect();
         assert_eq!(Record::all(&journal).collect::<Vec<_>>(), one_of_each());
     }
 
     #[test]
-    fn a_record_cut_short_is_left_out() {
+    fn a_truncated_record_is_ignored() {
         let whole: Vec<u8> = one_of_each().iter().flat_map(Record::encode).collect();
         let last = one_of_each().last().unwrap().encode().len();
         for missing in 1..=last {
-            let cut = &whole[..whole.len() - missing];
-            assert_eq!(Record::all(cut).count(), one_of_each().len() - 1, "{missing}");
+            let truncated = &whole[..whole.len() - missing];
+            assert_eq!(Record::all(truncated).count(), one_of_each().len() - 1, "{missing}");
         }
     }
 }

@@ -1,6 +1,6 @@
-//! What a disk would hold after a power cut: a program under `volatile-layer` keeps a journal of what it does to a
-//! folder, and [`Disk`] replays it, keeping apart what was made durable from what was not. It refuses to guess: a
-//! journal that contradicts the folder is an error of the layer, and ends the test.
+//! Simulates the contents of a disk after a power cut. A process that runs under `volatile-layer` journals its changes to a
+//! directory, and [`Disk`] replays the journal, tracking which changes are durable. A journal that contradicts the directory
+//! indicates a bug in the layer and fails the test.
 
 mod cut;
 mod disk;
@@ -10,9 +10,9 @@ pub mod orders;
 pub use cut::Fate;
 pub use disk::{Disk, Image};
 
-/// The folder that is watched, absolute and without symbolic links.
+/// Names the watched directory, as an absolute path without symbolic links.
 pub const FOLDER_VARIABLE: &str = "VOLATILE_FOLDER";
-/// The file that the journal is appended to; it lies outside of the folder.
+/// Names the journal file, which must be outside the watched directory.
 pub const JOURNAL_VARIABLE: &str = "VOLATILE_JOURNAL";
-/// The file with the [`orders::Orders`] for what the disk is to do to the program; it lies outside of the folder.
+/// Names the file with the [`orders::Orders`] that inject disk faults. It must be outside the watched directory.
 pub const ORDERS_VARIABLE: &str = "VOLATILE_ORDERS";

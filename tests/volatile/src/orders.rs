@@ -1,9 +1,9 @@
-//! What a disk is ordered to do to a program that uses it: to fail, to stall, to run out of room. The orders stand in a
-//! file that the program's layer reads at every call, so that a test changes them while the program runs.
+//! Disk faults to inject into a process: errors, stalls and lack of space. These orders are stored in a file that the layer
+//! reads on every call, so a test can change them while the process runs.
 
 use std::fmt;
 
-/// Calls that an order is about.
+/// The system calls that an order applies to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Call {
     /// `fsync` and `fdatasync`.
@@ -14,60 +14,60 @@ pub enum Call {
     Allocate,
 }
 
-/// What becomes of a call.
+/// The fault to inject into a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fate {
-    /// It fails with `EIO`, and nothing is done.
+    /// The call fails with `EIO` and has no effect.
     Fails,
-    /// It does not come back as long as the order stands.
+    /// The call blocks for as long as the order is in effect.
     Stalls,
-    /// A signal comes first: it fails with `EINTR`, and is let through when it is tried again.
+    /// The call fails with `EINTR`, as if interrupted by a signal, and succeeds when it is retried.
     IsInterrupted,
 }
 
-/// One order.
+/// One fault injection rule.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Order {
-    /// Which calls.
+    /// The calls that are affected.
     pub call: Call,
-    /// What becomes of them.
+    /// The fault to inject.
     pub fate: Fate,
-    /// Files whose path below the folder begins with this; it has no spaces.
+    /// The prefix of the affected paths, relative to the watched directory. It must not contain spaces.
     pub below: String,
 }
 
-/// How much room there is from now on.
+/// A limit on the free space.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Room {
-    /// Tells an order from the one before: the bytes count from when a new number is seen.
+    /// Distinguishes this limit from the previous one. The accounting restarts when the layer sees a new number.
     pub number: u64,
-    /// Files may grow by so much, and by what is removed meanwhile.
+    /// How much the files may grow, in addition to any space that is freed in the meantime.
     pub bytes: u64,
 }
 
-/// All orders that stand. None by default: the disk does what it should.
+/// All orders in effect. By default there are none, and the disk works normally.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Orders {
-    /// What fails or stalls.
+    /// The calls that fail or stall.
     pub orders: Vec<Order>,
-    /// The room, when it is bounded.
+    /// The limit on the free space, if any.
     pub room: Option<Room>,
 }
 
 impl Orders {
-    /// Reads what `Display` wrote. What is not understood is an error of the test.
+    /// Parses the output of `Display`. Invalid input indicates a bug in the test.
     ///
     /// # Errors
-    /// The first line that is not understood.
+    /// Returns the first invalid line.
     pub fn parse(text: &str) -> Result<Self, String> {
-        let mut read = Self::default();
+        let mut parsed = Self::default();
         for line in text.lines() {
-            let unknown = || format!("not an order: `{line}`");
+            let unknown = || format!("invalid order: `{line}`");
             match *line.split(' ').collect::<Vec<_>>() {
                 ["room", number, bytes] => {
                     let number = number.parse().map_err(|_| unknown())?;
                     let bytes = bytes.parse().map_err(|_| unknown())?;
-                    read.room = Some(Room { number, bytes });
+                    parsed.room = Some(Room { number, bytes });
                 }
                 [call, fate, below] => {
                     let call = match call {
@@ -82,19 +82,19 @@ impl Orders {
                         "is-interrupted" => Fate::IsInterrupted,
                         _ => return Err(unknown()),
                     };
-                    read.orders.push(Order { call, fate, below: below.into() });
+                    parsed.orders.push(Order { call, fate, below: below.into() });
                 }
                 _ => return Err(unknown()),
             }
         }
-        Ok(read)
+        Ok(parsed)
     }
 
-    /// What becomes of a call to a file with this path below the folder.
+    /// The fault to inject into a call on `path`, which is relative to the watched directory.
     #[must_use]
     pub fn fate(&self, call: Call, path: &str) -> Option<Fate> {
-        let meant = |order: &&Order| order.call == call && path.starts_with(&order.below);
-        self.orders.iter().find(meant).map(|order| order.fate)
+        let applies = |order: &&Order| order.call == call && path.starts_with(&order.below);
+        self.orders.iter().find(applies).map(|order| order.fate)
     }
 }
 
@@ -122,7 +122,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn orders_are_read_back() {
+    fn orders_round_trip_and_match_by_path_prefix() {
         let order = |call, fate, below: &str| Order { call, fate, below: below.into() };
         let orders = Orders {
             orders: vec![

@@ -1,4 +1,4 @@
-//! The functions of libc itself, which those of this library stand in front of.
+//! The original libc functions that this library intercepts.
 
 use std::ffi::{CStr, c_char, c_int, c_uint, c_void};
 use std::sync::OnceLock;
@@ -6,15 +6,15 @@ use std::sync::OnceLock;
 use libc::{iovec, mode_t, off64_t, size_t, ssize_t};
 
 macro_rules! real {
-    ($($name:ident($($argument:ident: $type:ty),*) -> $answer:ty;)*) => {$(
-        /// The function of libc with this name.
-        pub(crate) unsafe fn $name($($argument: $type),*) -> $answer {
+    ($($name:ident($($argument:ident: $type:ty),*) -> $output:ty;)*) => {$(
+        /// Calls the libc function of the same name.
+        pub(crate) unsafe fn $name($($argument: $type),*) -> $output {
             static ADDRESS: OnceLock<usize> = OnceLock::new();
             let name = concat!(stringify!($name), "\0");
-            let address = *ADDRESS.get_or_init(|| next(name));
+            let address = *ADDRESS.get_or_init(|| next_symbol(name));
             // SAFETY: libc defines the name with this signature.
-            let function: unsafe extern "C" fn($($type),*) -> $answer = unsafe { std::mem::transmute(address) };
-            // SAFETY: the caller of the function that stands in front has to keep to the same conditions.
+            let function: unsafe extern "C" fn($($type),*) -> $output = unsafe { std::mem::transmute(address) };
+            // SAFETY: the caller of the intercepting function upholds the same contract.
             unsafe { function($($argument),*) }
         }
     )*};
@@ -24,7 +24,7 @@ real! {
     copy_file_range(from: c_int, from_offset: *mut off64_t, to: c_int, to_offset: *mut off64_t, length: size_t, flags: c_uint) -> ssize_t;
     fallocate64(fd: c_int, mode: c_int, offset: off64_t, length: off64_t) -> c_int;
     fdatasync(fd: c_int) -> c_int;
-    fstatvfs64(fd: c_int, found: *mut libc::statvfs64) -> c_int;
+    fstatvfs64(fd: c_int, stats: *mut libc::statvfs64) -> c_int;
     fsync(fd: c_int) -> c_int;
     ftruncate64(fd: c_int, length: off64_t) -> c_int;
     mkdir(path: *const c_char, mode: mode_t) -> c_int;
@@ -34,20 +34,20 @@ real! {
     rename(from: *const c_char, to: *const c_char) -> c_int;
     rmdir(path: *const c_char) -> c_int;
     sendfile64(to: c_int, from: c_int, offset: *mut off64_t, length: size_t) -> ssize_t;
-    statvfs64(path: *const c_char, found: *mut libc::statvfs64) -> c_int;
+    statvfs64(path: *const c_char, stats: *mut libc::statvfs64) -> c_int;
     unlink(path: *const c_char) -> c_int;
     unlinkat(folder: c_int, path: *const c_char, flags: c_int) -> c_int;
     write(fd: c_int, data: *const c_void, length: size_t) -> ssize_t;
     writev(fd: c_int, parts: *const iovec, count: c_int) -> ssize_t;
 }
 
-/// The address that `name` has in the libraries after this one.
-fn next(name: &str) -> usize {
-    let name = CStr::from_bytes_with_nul(name.as_bytes()).expect("the macro ends the name with a zero");
-    // SAFETY: the name ends with a zero.
+/// Looks up `name` in the libraries that were loaded after this one.
+fn next_symbol(name: &str) -> usize {
+    let name = CStr::from_bytes_with_nul(name.as_bytes()).expect("the macro should NUL-terminate the name");
+    // SAFETY: the name is NUL-terminated.
     let address = unsafe { libc::dlsym(libc::RTLD_NEXT, name.as_ptr()) };
     if address.is_null() {
-        crate::watch::give_up(c"the C library lacks a function that is watched");
+        crate::watch::abort_with(c"the C library lacks an intercepted function");
     }
     address as usize
 }
