@@ -1,4 +1,4 @@
-//! Asking a cluster that may be between two leaders: nobody answers then, and who asks again does no harm.
+//! Retries requests to a cluster that may be electing a leader. It does not respond during that time, and retrying is harmless.
 
 use std::fmt::Display;
 use std::time::Duration;
@@ -7,42 +7,44 @@ use client::Error;
 
 use crate::eventually;
 
-/// Asks until the cluster answers, be it that it refuses.
+/// Retries `request` until the cluster responds. A refusal counts as a response.
 ///
 /// # Panics
 ///
-/// When it has not answered `within` this time.
+/// If the cluster does not respond before `within` has passed.
+#[deprecated(note = "answered=>retry_until_response")]
 pub async fn answered<T>(
     what: impl Display,
     within: Duration,
-    mut ask: impl AsyncFnMut() -> Result<T, Error>,
+    mut request: impl AsyncFnMut() -> Result<T, Error>,
 ) -> Result<T, Error> {
-    eventually(what, within, async || match ask().await {
+    eventually(what, within, async || match request().await {
         Err(error) if error.is_transient() => Err(error.to_string()),
-        answer => Ok(answer),
+        response => Ok(response),
     })
     .await
 }
 
-/// The same where it must not refuse.
+/// Like [`answered`], for a request that must succeed.
 ///
 /// # Panics
 ///
-/// At once when it refuses; when it has not answered `within` this time.
+/// If the cluster refuses the request, or does not respond before `within` has passed.
+#[deprecated(note = "granted=>retry_expecting_success")]
 pub async fn granted<T>(
     what: impl Display,
     within: Duration,
-    ask: impl AsyncFnMut() -> Result<T, Error>,
+    request: impl AsyncFnMut() -> Result<T, Error>,
 ) -> T {
-    let answer = answered(&what, within, ask).await;
-    answer.unwrap_or_else(|error| panic!("{what}: {error:?}"))
+    let response = answered(&what, within, request).await;
+    response.unwrap_or_else(|error| panic!("{what}: {error:?}"))
 }
 
 /// The code with which a call was refused.
 ///
 /// # Panics
 ///
-/// When the call succeeded, or failed for another reason.
+/// If the call succeeded, or failed for another reason.
 pub fn refusal_code<T: std::fmt::Debug>(result: Result<T, client::Error>) -> String {
     let error = result.expect_err("the call must be refused");
     error.refused().unwrap_or_else(|| panic!("not refused: {error:?}")).code.clone()

@@ -1,4 +1,4 @@
-"""One request to AWS, read as JSON from standard input, answered as JSON on standard output."""
+"""Sends one request to AWS. Reads it as JSON from standard input and prints the response as JSON."""
 
 import json
 import sys
@@ -19,7 +19,7 @@ def describe(client, name):
     }
     on_stage = {}
     for stage in sorted({stage for stages in stages_of.values() for stage in stages}):
-        # Always with the stage: without one the emulator answers with a version that is no longer current.
+        # Always pass the stage. Without one, the emulator returns a version that is no longer current.
         version, secret = value(client, SecretId=name, VersionStage=stage)
         assert version is None or stage in stages_of[version], (stage, version, stages_of)
         on_stage[stage] = {"version": version, "value": secret}

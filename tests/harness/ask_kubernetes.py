@@ -1,4 +1,4 @@
-"""Asks a Kubernetes API server one thing as the context `admin`: JSON on standard input, the answer or null on standard output."""
+"""Sends one request, read as JSON from standard input, to Kubernetes in the context `admin`. Prints the response or null."""
 
 import json
 import ssl

@@ -1,5 +1,5 @@
-//! Disks that do what a test orders: every node runs under a layer that makes calls to its data folder fail, stall or
-//! find no room, from one call to the next.
+//! Disk fault injection. Every node runs with a preloaded library that makes calls on its data directory fail, stall or run out
+//! of space. A test can change the faults between any two calls.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -10,43 +10,46 @@ use volatile::orders::{Call, Fate, Order, Orders, Room};
 
 use crate::{Cluster, surroundings};
 
-/// Orders that fail or stall calls to files whose path below the data folder begins with `below`.
+/// Returns rules that fail or stall calls on files whose path within the data directory starts with `below`.
 #[must_use]
+#[deprecated(note = "hinder=>fault_rules")]
 pub fn hinder(call: Call, fate: Fate, below: &str) -> Orders {
     Orders { orders: vec![Order { call, fate, below: below.into() }], room: None }
 }
 
-/// Orders that leave room for so many bytes from now on.
+/// Returns rules that let the node write only `bytes` more bytes.
 #[must_use]
+#[deprecated(note = "leave=>limit_free_space")]
 pub fn leave(bytes: u64) -> Orders {
     static NUMBER: AtomicU64 = AtomicU64::new(1);
     let room = Room { number: NUMBER.fetch_add(1, Ordering::Relaxed), bytes };
     Orders { orders: Vec::new(), room: Some(room) }
 }
 
-/// Gives orders to the disk of a node of a cluster that was set up with bad disks; the default are none.
+/// Sets the fault rules of a node's disk. The cluster must be set up with `bad_disks`. The default rules inject no faults.
 ///
 /// # Panics
 ///
-/// When they cannot be written.
+/// If the rules cannot be written.
+#[deprecated(note = "order=>set_disk_rules")]
 pub fn order(cluster: &Cluster, id: u64, orders: &Orders) {
-    let path = orders_of(cluster.folder(), id);
-    let draft = path.with_extension("draft");
-    // Whole or not at all: the node may read them at any moment.
-    fs::write(&draft, orders.to_string()).expect("a folder of ours");
-    fs::rename(draft, path).expect("a folder of ours");
+    let path = rules_path(cluster.folder(), id);
+    let temporary = path.with_extension("draft");
+    // Replace the file atomically, because the node may read it at any moment.
+    fs::write(&temporary, orders.to_string()).expect("the test directory is writable");
+    fs::rename(temporary, path).expect("the test directory is writable");
 }
 
-/// Puts a node's command under the layer.
+/// Makes a node's command preload the fault injection library.
 pub(crate) fn command(command: &mut Command, cluster: &Path, id: u64) {
-    // The layer compares with what the kernel says, which knows no symbolic links.
-    let cluster = fs::canonicalize(cluster).expect("a folder of ours");
+    // The library compares this path with paths from the kernel, in which symbolic links are resolved.
+    let cluster = fs::canonicalize(cluster).expect("the test directory is writable");
     command
         .env("LD_PRELOAD", surroundings::volatile_layer())
         .env(volatile::FOLDER_VARIABLE, cluster.join(format!("node-{id}")))
-        .env(volatile::ORDERS_VARIABLE, orders_of(&cluster, id));
+        .env(volatile::ORDERS_VARIABLE, rules_path(&cluster, id));
 }
 
-fn orders_of(cluster: &Path, id: u64) -> PathBuf {
+fn rules_path(cluster: &Path, id: u64) -> PathBuf {
     cluster.join(format!("node-{id}.orders"))
 }

@@ -1,4 +1,4 @@
-//! Canaries: secrets with a known value, searched for wherever a secret must not be.
+//! Canaries are secrets with a known value. Tests search for them wherever a secret must not appear.
 
 use std::fmt;
 use std::io::{self, ErrorKind};
@@ -9,11 +9,11 @@ use base64::alphabet::{Alphabet, STANDARD, URL_SAFE};
 use base64::engine::general_purpose::{GeneralPurpose, NO_PAD};
 use memchr::memmem;
 
-/// Shorter secrets turn up by chance.
-const SHORTEST: usize = 8;
+/// Shorter secrets would match by chance.
+const MIN_SECRET_BYTES: usize = 8;
 
-/// A secret and every form in which it is searched for: raw, hexadecimal, and base64 at any position inside a
-/// longer encoded value. Its `Debug` shows the name alone.
+/// A secret and every encoding in which it is searched for: raw, hexadecimal, and base64 at any position inside a longer encoded
+/// value. Its `Debug` output shows only the name.
 #[derive(Clone)]
 pub struct Canary {
     name: String,
@@ -25,11 +25,11 @@ pub struct Canary {
 pub struct Sighting {
     /// The canary's name.
     pub canary: String,
-    /// How the secret was written.
+    /// The encoding in which the secret was found.
     pub form: &'static str,
     /// The file, or the name given to the text.
     pub place: String,
-    /// The byte at which it begins; `None` when the file's path itself holds it.
+    /// The byte offset of the match, or `None` if the secret is in the file's path.
     pub offset: Option<usize>,
 }
 
@@ -38,11 +38,11 @@ impl Canary {
     ///
     /// # Panics
     ///
-    /// When `secret` has fewer than 8 bytes.
+    /// If `secret` has fewer than 8 bytes.
     #[must_use]
     pub fn new(name: &str, secret: impl AsRef<[u8]>) -> Self {
         let secret = secret.as_ref();
-        assert!(secret.len() >= SHORTEST, "the canary `{name}` has fewer than {SHORTEST} bytes");
+        assert!(secret.len() >= MIN_SECRET_BYTES, "the canary `{name}` has fewer than {MIN_SECRET_BYTES} bytes");
         let hex: String = secret.iter().map(|byte| format!("{byte:02x}")).collect();
         let mut forms = vec![("raw", secret.to_vec()), ("hex", hex.clone().into_bytes())];
         forms.push(("upper-case hex", hex.to_uppercase().into_bytes()));
@@ -50,7 +50,7 @@ impl Canary {
             forms.push(("base64", base64_inside(&STANDARD, secret, shift)));
             forms.push(("url-safe base64", base64_inside(&URL_SAFE, secret, shift)));
         }
-        // The alphabets differ in two characters only: most forms come out the same in both.
+        // The alphabets differ in only two characters, so most encodings are identical in both.
         let mut unique: Vec<(&'static str, Vec<u8>)> = Vec::new();
         for form in forms {
             if unique.iter().all(|(_, known)| *known != form.1) {
@@ -60,14 +60,14 @@ impl Canary {
         Self { name: name.to_string(), forms: unique }
     }
 
-    /// Every form of this canary in `bytes`, its first occurrence each; `place` goes into the report.
+    /// Finds the first occurrence of each encoding of this canary in `bytes`. `place` is included in the report.
     #[must_use]
     pub fn find(&self, place: &str, bytes: impl AsRef<[u8]>) -> Vec<Sighting> {
-        let sighted = self.forms.iter().filter_map(|(form, pattern)| {
+        let matches = self.forms.iter().filter_map(|(form, pattern)| {
             let offset = memmem::find(bytes.as_ref(), pattern)?;
             Some(Sighting { canary: self.name.clone(), form, place: place.to_string(), offset: Some(offset) })
         });
-        sighted.collect()
+        matches.collect()
     }
 }
 
@@ -77,15 +77,15 @@ impl fmt::Debug for Canary {
     }
 }
 
-/// Searches every file under `folder`, paths included, for all of `canaries`. Symbolic links are not followed; a
-/// file that is removed meanwhile is passed over, so that running servers can be searched.
+/// Searches every file under `folder`, including its path, for all of `canaries`. Symbolic links are not followed. Files that are
+/// removed during the search are skipped, so that the directories of running servers can be searched.
 ///
 /// # Errors
 ///
-/// A file or folder that is there and cannot be read.
+/// If a file or directory exists but cannot be read.
 pub fn search(canaries: &[Canary], folder: &Path) -> io::Result<Vec<Sighting>> {
     let mut sightings = Vec::new();
-    for entry in gone_is_empty(std::fs::read_dir(folder).and_then(Iterator::collect::<io::Result<Vec<_>>>))? {
+    for entry in default_if_not_found(std::fs::read_dir(folder).and_then(Iterator::collect::<io::Result<Vec<_>>>))? {
         let path = entry.path();
         let kind = match entry.file_type() {
             Err(error) if error.kind() == ErrorKind::NotFound => continue,
@@ -94,12 +94,12 @@ pub fn search(canaries: &[Canary], folder: &Path) -> io::Result<Vec<Sighting>> {
         if kind.is_dir() {
             sightings.extend(search(canaries, &path)?);
         } else if kind.is_file() {
-            let bytes = gone_is_empty(std::fs::read(&path))?;
+            let bytes = default_if_not_found(std::fs::read(&path))?;
             let place = path.display().to_string();
             let name = entry.file_name().to_string_lossy().into_owned();
             for canary in canaries {
-                let named = canary.find(&place, &name);
-                sightings.extend(named.into_iter().map(|sighting| Sighting { offset: None, ..sighting }));
+                let in_name = canary.find(&place, &name);
+                sightings.extend(in_name.into_iter().map(|sighting| Sighting { offset: None, ..sighting }));
                 sightings.extend(canary.find(&place, &bytes));
             }
         }
@@ -107,14 +107,14 @@ pub fn search(canaries: &[Canary], folder: &Path) -> io::Result<Vec<Sighting>> {
     Ok(sightings)
 }
 
-fn gone_is_empty<T: Default>(read: io::Result<T>) -> io::Result<T> {
+fn default_if_not_found<T: Default>(read: io::Result<T>) -> io::Result<T> {
     match read {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(T::default()),
         read => read,
     }
 }
 
-/// The characters that encode `secret`, and nothing beside it, when `shift` bytes of its group of three precede it.
+/// Returns the base64 characters that depend only on `secret`, when it starts `shift` bytes into a three-byte group.
 fn base64_inside(alphabet: &Alphabet, secret: &[u8], shift: usize) -> Vec<u8> {
     let mut bytes = vec![0; shift];
     bytes.extend_from_slice(secret);

@@ -1,5 +1,5 @@
-//! Certificates as an attacker, or a test, would make them: of the cluster's own authorities, whose root key lies in its
-//! folder, or of others; and connections that show them.
+//! Issues test certificates and opens connections that present them. They are signed either by the cluster's own CAs, whose root
+//! key is in the cluster's directory, or by unrelated CAs, as an attacker's would be.
 
 use std::{
     fs,
@@ -23,16 +23,17 @@ use tokio::{
 use tokio_rustls::{TlsConnector, client::TlsStream};
 use workers::RootKey;
 
-/// Longest time for the other side to make up its mind.
-const WITHIN: Duration = Duration::from_secs(60);
+/// How long the server may take to accept or reject a connection.
+const TIMEOUT: Duration = Duration::from_secs(60);
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
-/// The beginning of HTTP/2: the client's preface, and a SETTINGS frame without settings.
-const HELLO: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
+/// The start of an HTTP/2 connection: the client preface and an empty SETTINGS frame.
+const HTTP2_PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
 
-/// The certificate that [`write_own`] writes.
+/// The file name of the certificate that [`write_own`] writes.
+#[deprecated(note = "OWN=>SERVER_CERTIFICATE_FILE")]
 pub const OWN: &str = "server.pem";
 
-/// Both authorities of a cluster, or of an impostor.
+/// The peer CA and the client CA of a cluster, or of an impostor.
 #[derive(Debug)]
 pub struct Authorities {
     peer: Authority,
@@ -40,32 +41,34 @@ pub struct Authorities {
 }
 
 impl Authorities {
-    /// Those of the cluster in `folder`.
+    /// Derives the CAs of the cluster in `folder`.
     ///
     /// # Panics
     ///
-    /// When it has no root key.
+    /// If it has no root key.
     #[must_use]
     pub fn of(folder: &Path) -> Self {
-        Self::under(&RootKey::read_from(&folder.join("root.key")).expect("the root key of the cluster"))
+        Self::from_root_key(&RootKey::read_from(&folder.join("root.key")).expect("the root key of the cluster"))
     }
 
-    /// Those of someone who has made up a root key.
+    /// Derives CAs from a random root key, so that no cluster trusts them.
     #[must_use]
+    #[deprecated(note = "false_ones=>untrusted")]
     pub fn false_ones() -> Self {
-        Self::under(&RootKey::generate())
+        Self::from_root_key(&RootKey::generate())
     }
 
-    fn under(root: &RootKey) -> Self {
-        let derive = |purpose, kind| Authority::derive(&root.derive(purpose), kind).expect("an authority");
+    fn from_root_key(root: &RootKey) -> Self {
+        let derive = |purpose, kind| Authority::derive(&root.derive(purpose), kind).expect("a valid CA");
         Self {
             peer: derive("peer-tls", AuthorityKind::Peer),
             client: derive("client-tls", AuthorityKind::Client),
         }
     }
 
-    /// The authority of a port.
+    /// Returns the CA for the peer port or the client port.
     #[must_use]
+    #[deprecated(note = "at=>authority")]
     pub const fn at(&self, kind: AuthorityKind) -> &Authority {
         match kind {
             AuthorityKind::Peer => &self.peer,
@@ -73,23 +76,23 @@ impl Authorities {
         }
     }
 
-    /// A certificate of a node, as it would issue itself.
+    /// Issues the certificate that a node would issue to itself.
     #[must_use]
     pub fn node(&self, id: u64) -> CertificateWithKey {
         self.issue(AuthorityKind::Peer, &format!("node-{id}.peer.revolve"), now)
     }
 
-    /// A certificate of a client.
+    /// Issues a client certificate.
     #[must_use]
     pub fn client(&self, name: &str) -> CertificateWithKey {
         self.issue(AuthorityKind::Client, name, now)
     }
 
-    /// The same, issued at another time; each is good for a day.
+    /// Issues a certificate at the time that `at` returns. It is valid for one day.
     ///
     /// # Panics
     ///
-    /// When it cannot be made.
+    /// If it cannot be created.
     #[must_use]
     pub fn issue(
         &self,
@@ -107,29 +110,30 @@ impl Authorities {
         self.at(kind).issue(&leaf, &CertificateClock::new(at)).expect("a certificate")
     }
 
-    /// Writes `ca.pem`, and a client's certificate as `NAME.pem` and `NAME.key`, into a folder.
+    /// Writes `ca.pem`, and a client's certificate as `NAME.pem` and `NAME.key`, into a directory.
     ///
     /// # Panics
     ///
-    /// When they cannot be written.
+    /// If they cannot be written.
     pub fn write_client(&self, name: &str, folder: &Path) {
         let own = self.client(name);
         let key = folder.join(format!("{name}.key"));
-        fs::write(folder.join("ca.pem"), self.client.pem()).expect("a file of ours");
-        fs::write(folder.join(format!("{name}.pem")), &own.pem).expect("a file of ours");
-        fs::write(&key, own.key_pem.as_bytes()).expect("a file of ours");
-        fs::set_permissions(&key, fs::Permissions::from_mode(0o600)).expect("a file of ours");
+        fs::write(folder.join("ca.pem"), self.client.pem()).expect("the test file is accessible");
+        fs::write(folder.join(format!("{name}.pem")), &own.pem).expect("the test file is accessible");
+        fs::write(&key, own.key_pem.as_bytes()).expect("the test file is accessible");
+        fs::set_permissions(&key, fs::Permissions::from_mode(0o600)).expect("the test file is accessible");
     }
 
-    /// Opens a connection that shows `own` to a port, where `name` must answer, and waits until it is clear whether it is
-    /// taken: what the server's certificate says, or why not.
+    /// Connects to the server `name`, presents the certificate `own`, and waits until the connection is accepted or rejected.
+    /// Returns the contents of the server's certificate.
     ///
     /// # Errors
-    /// Why it was not taken, by either side.
+    /// The reason why either side rejected the connection.
     ///
     /// # Panics
     ///
-    /// When nothing is heard for long.
+    /// If the server does not respond in time.
+    #[deprecated(note = "call=>handshake")]
     pub async fn call(
         &self,
         kind: AuthorityKind,
@@ -137,24 +141,25 @@ impl Authorities {
         name: &str,
         own: &CertificateWithKey,
     ) -> Result<CertificateInfo, String> {
-        tokio::time::timeout(WITHIN, self.try_call(kind, address, name, own))
+        tokio::time::timeout(TIMEOUT, self.try_handshake(kind, address, name, own))
             .await
-            .expect("the connection is taken or refused")
+            .expect("the connection is accepted or rejected")
     }
 
-    /// Opens a connection as [`Authorities::call`] does, and keeps it open, saying nothing, until the other side ends it.
+    /// Opens a connection as [`Authorities::call`] does, and keeps it open and idle until the server closes it.
     ///
     /// # Panics
     ///
-    /// When it is not taken.
+    /// If the connection is rejected.
+    #[deprecated(note = "hold=>hold_connection")]
     pub async fn hold(&self, kind: AuthorityKind, address: SocketAddr, name: &str, own: &CertificateWithKey) {
-        let mut stream = self.open(kind, address, name, own).await.expect("the connection is taken");
-        let mut heard = [0; 1_024];
-        // An error is an end as well.
-        while stream.read(&mut heard).await.is_ok_and(|bytes| bytes > 0) {}
+        let mut stream = self.open(kind, address, name, own).await.expect("the connection is accepted");
+        let mut buffer = [0; 1_024];
+        // An error also means that the connection is closed.
+        while stream.read(&mut buffer).await.is_ok_and(|bytes| bytes > 0) {}
     }
 
-    async fn try_call(
+    async fn try_handshake(
         &self,
         kind: AuthorityKind,
         address: SocketAddr,
@@ -174,38 +179,39 @@ impl Authorities {
         name: &str,
         own: &CertificateWithKey,
     ) -> Result<TlsStream<TcpStream>, String> {
-        let told = |error: std::io::Error| error.to_string();
-        let own = CertificateResolver::new(own.to_certified_key().expect("a pair")).expect("a certificate");
+        let describe = |error: std::io::Error| error.to_string();
+        let own = CertificateResolver::new(own.to_certified_key().expect("a matching key")).expect("a certificate");
         let trust = TrustStore::new(std::slice::from_ref(self.at(kind)), RevocationList::default())
-            .expect("an authority");
+            .expect("a valid CA");
         let config = client_config(own, trust, &CertificateClock::new(now), &[&TLS13], &["h2"])
             .expect("a configuration");
         let name = ServerName::try_from(name.to_owned()).expect("a name");
-        let stream = TcpStream::connect(address).await.map_err(told)?;
-        let mut stream = TlsConnector::from(Arc::new(config)).connect(name, stream).await.map_err(told)?;
-        stream.write_all(HELLO).await.map_err(told)?;
-        stream.flush().await.map_err(told)?;
-        // Only now the server says what it thinks of the certificate.
-        stream.read_u8().await.map_err(told)?;
+        let stream = TcpStream::connect(address).await.map_err(describe)?;
+        let mut stream = TlsConnector::from(Arc::new(config)).connect(name, stream).await.map_err(describe)?;
+        stream.write_all(HTTP2_PREFACE).await.map_err(describe)?;
+        stream.flush().await.map_err(describe)?;
+        // The first read shows whether the server accepted the certificate.
+        stream.read_u8().await.map_err(describe)?;
         Ok(stream)
     }
 }
 
-/// Writes a certificate for servers on the loopback, which is its own authority, and its key into a folder; says where they are.
+/// Writes a self-signed server certificate for the loopback address and its key to a directory. Returns their paths.
 ///
 /// # Panics
 ///
-/// When they cannot be written.
+/// If they cannot be written.
 #[must_use]
+#[deprecated(note = "write_own=>write_self_signed")]
 pub fn write_own(folder: &Path) -> [PathBuf; 2] {
-    let made = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).expect("it is an address");
+    let generated = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).expect("the address is valid");
     let (certificate, key) = (folder.join(OWN), folder.join("server.key"));
-    fs::write(&certificate, made.cert.pem()).expect("a file of ours");
-    fs::write(&key, made.signing_key.serialize_pem()).expect("a file of ours");
+    fs::write(&certificate, generated.cert.pem()).expect("the test file is accessible");
+    fs::write(&key, generated.signing_key.serialize_pem()).expect("the test file is accessible");
     [certificate, key]
 }
 
-/// A certificate for clients, as PEM.
+/// A client certificate with its key and CA, in PEM format.
 #[derive(Debug)]
 pub struct Client {
     pub authority: String,
@@ -214,26 +220,27 @@ pub struct Client {
 }
 
 impl Client {
-    /// A certificate that names somebody, of an authority of its own.
+    /// Issues a certificate with the common name `name` from a new CA.
     ///
     /// # Panics
     ///
-    /// When it cannot be made.
+    /// If it cannot be created.
     #[must_use]
     pub fn named(name: &str) -> Self {
-        let pair = || rcgen::KeyPair::generate().expect("a pair of keys");
+        let key_pair = || rcgen::KeyPair::generate().expect("a key pair");
         let mut authority = rcgen::CertificateParams::default();
         authority.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
-        let issuer = rcgen::CertifiedIssuer::self_signed(authority, pair()).expect("an authority");
+        let issuer = rcgen::CertifiedIssuer::self_signed(authority, key_pair()).expect("a valid CA");
         let mut params = rcgen::CertificateParams::default();
         params.distinguished_name.push(rcgen::DnType::CommonName, name);
-        let own = pair();
+        let own = key_pair();
         let certificate = params.signed_by(&own, &issuer).expect("a certificate");
         Self { authority: issuer.pem(), certificate: certificate.pem(), key: own.serialize_pem() }
     }
 
-    /// The secrets of a target that is opened by it and a password.
+    /// Returns the secrets for a target that requires both this certificate and a password.
     #[must_use]
+    #[deprecated(note = "access=>admin_secrets")]
     pub fn access(&self, password: &str) -> Material {
         let secrets =
             [("password", password), ("client_certificate", &self.certificate), ("client_key", &self.key)];
@@ -241,40 +248,41 @@ impl Client {
     }
 }
 
-/// Speaks plain text to a port, and gives what it answers.
+/// Sends plaintext to a port and returns the response.
 ///
 /// # Panics
 ///
-/// When nobody listens, or the connection stays open.
+/// If nothing listens on the port, or the connection stays open.
+#[deprecated(note = "speak_plainly=>send_plaintext")]
 pub async fn speak_plainly(address: SocketAddr) -> Vec<u8> {
-    let mut stream = TcpStream::connect(address).await.expect("a port that is listened on");
-    stream.write_all(HELLO).await.expect("a connection");
-    let mut answer = Vec::new();
-    // A reset is an end as well.
-    let read = tokio::time::timeout(WITHIN, stream.read_to_end(&mut answer)).await;
+    let mut stream = TcpStream::connect(address).await.expect("the server is listening");
+    stream.write_all(HTTP2_PREFACE).await.expect("a connection");
+    let mut response = Vec::new();
+    // A reset also counts as a closed connection.
+    let read = tokio::time::timeout(TIMEOUT, stream.read_to_end(&mut response)).await;
     drop(read.expect("the connection is closed"));
-    answer
+    response
 }
 
-/// The time by the clock of this machine.
+/// Returns the system time since the Unix epoch.
 #[must_use]
 pub fn now() -> Duration {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
 }
 
-/// What opens connections to the peer port of `node` with a certificate of one's choice.
+/// Returns a connector for the peer port of `node` that presents the certificate `own`.
 ///
 /// # Panics
 ///
-/// When the certificate cannot be used.
+/// If the certificate cannot be used.
 #[must_use]
 pub fn connector(authorities: &Authorities, node: u64, own: &CertificateWithKey) -> tls::TrackedTlsConnector {
-    let own = CertificateResolver::new(own.to_certified_key().expect("a pair")).expect("a certificate");
+    let own = CertificateResolver::new(own.to_certified_key().expect("a matching key")).expect("a certificate");
     let trust =
         TrustStore::new(std::slice::from_ref(authorities.at(AuthorityKind::Peer)), RevocationList::default())
-            .expect("an authority");
+            .expect("a valid CA");
     let config =
         client_config(own, trust, &CertificateClock::new(now), &[&TLS13], &["h2"]).expect("a configuration");
     let name = ServerName::try_from(format!("node-{node}.peer.revolve")).expect("a name");
-    tls::TrackedTlsConnector::new(Arc::new(config), name, ConnectionTracker::default(), WITHIN)
+    tls::TrackedTlsConnector::new(Arc::new(config), name, ConnectionTracker::default(), TIMEOUT)
 }

@@ -1,5 +1,5 @@
-//! A cluster under load and faults, and whether it kept its promises: no acknowledged write is lost, no linearizable
-//! read is stale.
+//! Runs a cluster under load while injecting faults, and checks its guarantees: no acknowledged write is lost, and no
+//! linearizable read is stale.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -17,45 +17,45 @@ use crate::network::Wiring;
 use crate::recorder::{Load, Recorder, Recording};
 use crate::{Cluster, Setup, eventually};
 
-/// How long the clients of one connection wait for an answer. The longest wait lets a node say itself that it has no
-/// leader, which is a promise that the call had no effect; the others go elsewhere sooner, and see what they left.
-const PATIENCE: [Duration; 4] = [
+/// The request timeout of each connection. The longest lets a node report that it has no leader, which guarantees that the call
+/// had no effect. Clients with shorter timeouts switch nodes sooner and observe the effects of the calls they abandoned.
+const CLIENT_TIMEOUTS: [Duration; 4] = [
     Duration::from_millis(1_500),
     Duration::from_millis(2_000),
     Duration::from_millis(2_500),
     Duration::from_millis(7_500),
 ];
-/// Answers by which progress is judged, and how long so many may take after a fault, on a busy machine.
-const PROGRESS: usize = 200;
-const PROGRESS_WITHIN: Duration = Duration::from_secs(120);
-/// What the nodes log.
-const LOG: &str = "info";
+/// Progress is measured in batches of this many responses. The timeout for a batch allows for a fault on a busy host.
+const PROGRESS_BATCH: usize = 200;
+const PROGRESS_TIMEOUT: Duration = Duration::from_secs(120);
+/// The log filter of the nodes.
+const LOG_FILTER: &str = "info";
 
-/// What a run is to be.
+/// The parameters of a run.
 #[derive(Clone, Debug)]
 pub struct Plan {
-    /// Decides calls and faults.
+    /// The seed that determines the calls and faults.
     pub seed: u64,
-    /// What lies between the nodes.
+    /// How the nodes are connected.
     pub wiring: Wiring,
-    /// Operations that must have been answered before it ends.
+    /// How many operations must complete before the run ends.
     pub operations: usize,
-    /// How long it goes on at least.
+    /// The minimum duration of the run.
     pub lasts: Duration,
     /// How long a fault lasts, in milliseconds.
     pub fault_ms: RangeInclusive<u64>,
-    /// Operations answered between two faults.
+    /// How many operations complete between two faults.
     pub between_faults: usize,
-    /// Registers in use at a time.
+    /// How many registers are in use at a time.
     pub registers: usize,
-    /// Clients of each.
+    /// The number of clients per register.
     pub clients: usize,
-    /// Calls to one register.
+    /// The number of calls per register.
     pub calls: usize,
 }
 
 impl Plan {
-    /// The plan that is part of the ordinary tests.
+    /// The plan that the regular test suite runs.
     #[must_use]
     pub fn short(seed: u64) -> Self {
         Self {
@@ -78,12 +78,12 @@ impl Plan {
     }
 }
 
-/// What came of a run.
+/// The result of a run.
 #[derive(Debug)]
 pub struct Report {
     /// The seed of its plan.
     pub seed: u64,
-    /// What lay between the nodes.
+    /// How the nodes were connected.
     pub wiring: Wiring,
     /// How long it took.
     pub took: Duration,
@@ -91,7 +91,7 @@ pub struct Report {
     pub faults: BTreeMap<Fault, usize>,
     /// What the nemesis did, and when.
     pub log: Vec<String>,
-    /// Nodes whose process ended by itself, though no fault called for it.
+    /// The nodes that exited although no fault stopped them.
     pub ended: Vec<u64>,
     /// What the clients saw.
     pub recording: Recording,
@@ -101,9 +101,9 @@ pub struct Report {
 ///
 /// # Panics
 ///
-/// When the cluster does not come to work again after a fault.
+/// If the cluster does not recover from a fault.
 pub async fn run(plan: Plan) -> Report {
-    let environment = vec![("REVOLVE_LOG".to_owned(), LOG.to_owned())];
+    let environment = vec![("REVOLVE_LOG".to_owned(), LOG_FILTER.to_owned())];
     let setup = Setup { wiring: plan.wiring, timing: QUICK, environment, ..Setup::default() };
     let mut cluster = Cluster::start_with(setup).await;
     let started = Instant::now();
@@ -113,11 +113,11 @@ pub async fn run(plan: Plan) -> Report {
     let mut nemesis = Nemesis::new(plan.seed, plan.fault_ms);
     let mut ended = Vec::new();
     loop {
-        at_work(&recorder, plan.between_faults).await;
+        wait_for_operations(&recorder, plan.between_faults).await;
         nemesis.note(format!("  {}", recorder.counts()));
-        let struck_by_all = nemesis.injected().len() == Fault::ALL.len();
+        let all_faults_injected = nemesis.injected().len() == Fault::ALL.len();
         let enough = recorder.counts().answered >= plan.operations && started.elapsed() >= plan.lasts;
-        if struck_by_all && enough {
+        if all_faults_injected && enough {
             break;
         }
         nemesis.strike(&mut cluster).await;
@@ -142,16 +142,16 @@ pub async fn run(plan: Plan) -> Report {
 fn connections(cluster: &Cluster, id: u64) -> Vec<Client> {
     let connection = |timeout| {
         let options = Options { timeout, ..cluster.options_of(id) };
-        Client::connect(options).expect("an address of ours")
+        Client::connect(options).expect("the address is valid")
     };
-    PATIENCE.into_iter().map(connection).collect()
+    CLIENT_TIMEOUTS.into_iter().map(connection).collect()
 }
 
-/// Waits until this many more operations have been answered.
-async fn at_work(recorder: &Recorder, operations: usize) {
+/// Waits until this many more operations have completed.
+async fn wait_for_operations(recorder: &Recorder, operations: usize) {
     let before = recorder.counts().answered;
-    for more in (0..=operations).step_by(PROGRESS) {
-        eventually(format!("{PROGRESS} more answers"), PROGRESS_WITHIN, async || {
+    for more in (0..=operations).step_by(PROGRESS_BATCH) {
+        eventually(format!("{PROGRESS_BATCH} more responses"), PROGRESS_TIMEOUT, async || {
             let now = recorder.counts();
             if now.answered >= before + more { Ok(()) } else { Err(now) }
         })
@@ -160,13 +160,14 @@ async fn at_work(recorder: &Recorder, operations: usize) {
 }
 
 impl Report {
-    /// Whether every promise was kept, for certain.
+    /// Whether the run showed conclusively that every guarantee held.
     #[must_use]
+    #[deprecated(note = "is_good=>passed")]
     pub fn is_good(&self) -> bool {
         self.recording.findings.is_empty() && self.ended.is_empty()
     }
 
-    /// In one word.
+    /// Summarizes the result of the linearizability check.
     #[must_use]
     pub fn verdict(&self) -> &'static str {
         let findings = &self.recording.findings;
@@ -179,10 +180,10 @@ impl Report {
         }
     }
 
-    /// Writes what the nemesis did and the history of each register that was found wrong into `folder`.
+    /// Writes the fault log, and the history of each register that failed the check, to `folder`.
     ///
     /// # Errors
-    /// When a file cannot be written.
+    /// If a file cannot be written.
     pub fn write_findings(&self, folder: &Path) -> std::io::Result<Vec<PathBuf>> {
         fs::create_dir_all(folder)?;
         let mut written = vec![folder.join("faults.txt")];

@@ -1,4 +1,4 @@
-//! A cluster of real `revolve server` processes on loopback, each with its own data folder and log.
+//! A cluster of real `revolve server` processes on loopback, each with its own data directory and log.
 
 use std::{
     collections::BTreeMap,
@@ -27,52 +27,52 @@ use crate::{
     power, surroundings,
 };
 
-/// How long a cluster may take to elect a leader and answer, on a busy machine.
+/// How long a cluster may take to elect a leader and respond on a busy host.
+#[deprecated(note = "FORMED_WITHIN=>CLUSTER_READY_TIMEOUT")]
 pub const FORMED_WITHIN: Duration = Duration::from_secs(120);
-/// For a machine that is busy with other tests: no leader and no node is given up early.
+/// Long Raft timeouts, so that no leader or node is considered dead on a host that is busy with other tests.
 pub const PATIENT: &str = "[timing]\nheartbeat_ms = 150\nelection_min_ms = 1000\nelection_max_ms = 2000\n";
-/// For stories of short faults, which are to be noticed while they last.
+/// Short Raft timeouts, for tests whose faults are brief and must be detected while they last.
 pub const QUICK: &str = "[timing]\nheartbeat_ms = 100\nelection_min_ms = 500\nelection_max_ms = 1000\n";
-/// How long a client waits for one answer: a busy machine is slow, and what was not answered is of unknown outcome.
-const ANSWERED_WITHIN: Duration = Duration::from_secs(30);
-/// How a command ends that nobody has answered, or not to the end.
-const UNANSWERED: i32 = 3;
-/// Before a command that was not answered is typed again.
-const PAUSE: Duration = Duration::from_millis(100);
-/// What the nodes log.
-const LOG: &str = "info,openraft=warn,server=debug,node=debug,http_api=debug,dashboard=debug,cluster=debug,workers=debug,provider=debug";
-/// What they log where leaks are looked for: each step of Raft too, of which there are very many.
-const LOUD: &str = "debug,h2=warn,hyper=warn,tower=warn";
+/// The request timeout. It is generous because a busy host is slow, and a request that times out has an unknown outcome.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
+/// The exit code of a command that received no response, or an incomplete one.
+const EXIT_NO_RESPONSE: i32 = 3;
+/// The delay before such a command is retried.
+const RETRY_DELAY: Duration = Duration::from_millis(100);
+/// The default log filter of the nodes.
+const LOG_FILTER: &str = "info,openraft=warn,server=debug,node=debug,http_api=debug,dashboard=debug,cluster=debug,workers=debug,provider=debug";
+/// The log filter for tests that search for leaks. It includes every Raft step, which is very verbose.
+const VERBOSE_LOG_FILTER: &str = "debug,h2=warn,hyper=warn,tower=warn";
 
 /// How a cluster is set up.
 #[derive(Clone, Debug)]
 pub struct Setup {
-    /// How many nodes.
+    /// The number of nodes.
     pub nodes: u64,
     /// Environment of every node's process, such as crash points.
     pub environment: Vec<(String, String)>,
-    /// What lies between the nodes.
+    /// How the nodes are connected.
     pub wiring: Wiring,
-    /// How soon nodes give each other up: [`PATIENT`] or [`QUICK`].
+    /// The Raft timeouts: [`PATIENT`] or [`QUICK`].
     pub timing: &'static str,
-    /// Whether the nodes' disks lose on a power cut what was not made durable, see [`crate::power::Power`].
+    /// Whether the nodes' disks lose unsynced writes on a power cut. See [`crate::power::Power`].
     pub volatile: bool,
-    /// Whether the nodes' disks take orders, see [`crate::bad_disk`].
+    /// Whether disk faults can be injected. See [`crate::bad_disk`].
     pub bad_disks: bool,
     /// Whether the nodes' wall clocks can be set, see [`crate::false_clock`].
     pub false_clocks: bool,
-    /// How far such clocks are ahead when a node is started.
+    /// How far those clocks are ahead when a node starts.
     pub clocks_ahead: Duration,
-    /// Whether each node has a file of its own with the root key, see [`Cluster::root_key_file`].
+    /// Whether each node has its own root key file. See [`Cluster::root_key_file`].
     pub own_root_keys: bool,
-    /// What stands under `[limits]` in every node's configuration beside the shortest interval of a schedule.
+    /// The entries of `[limits]` in every node's configuration, in addition to the minimum schedule interval.
     pub limits: Vec<(String, u64)>,
-    /// Whether clients and nodes show each other certificates on the client port; else it speaks plain text, or what the
-    /// wiring wants.
+    /// Whether the client port uses mutual TLS. Otherwise it uses plaintext, or whatever the wiring requires.
     pub mutual_tls: bool,
-    /// What clients check the nodes against, PEM; the cluster's own authority where none is given.
+    /// The CA, in PEM format, with which clients verify the nodes. Defaults to the cluster's own CA.
     pub ca: Option<String>,
-    /// What stands at the end of every node's configuration.
+    /// Text to append to every node's configuration.
     pub configuration: String,
 }
 
@@ -97,10 +97,11 @@ impl Default for Setup {
 }
 
 impl Setup {
-    /// The same, with all that nodes do in their logs, so that a leak would show.
+    /// Enables verbose logging on the nodes, so that a leaked secret would show up.
     #[must_use]
+    #[deprecated(note = "loud=>with_verbose_logs")]
     pub fn loud(mut self) -> Self {
-        self.environment.push(("REVOLVE_LOG".to_owned(), LOUD.to_owned()));
+        self.environment.push(("REVOLVE_LOG".to_owned(), VERBOSE_LOG_FILTER.to_owned()));
         self
     }
 }
@@ -108,7 +109,7 @@ impl Setup {
 /// A cluster of real processes. Dropping it kills them and removes what they stored.
 #[derive(Debug)]
 pub struct Cluster {
-    // Dropped first: the processes end before their network and their folders go.
+    // Declared first, so that the process exits before its directory is removed.
     nodes: BTreeMap<u64, Option<Child>>,
     network: Network,
     folder: TempDir,
@@ -116,27 +117,27 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Starts three nodes and returns once they have a leader and each of them answers.
+    /// Starts three nodes and returns once they have a leader and each of them responds.
     pub async fn start() -> Self {
         Self::start_with(Setup::default()).await
     }
 
-    /// Starts a cluster and returns once it has a leader and each node answers and is of use.
+    /// Starts a cluster and returns once it has a leader and every node is ready.
     ///
     /// # Panics
     ///
-    /// When it does not form.
+    /// If the cluster does not form.
     pub async fn start_with(setup: Setup) -> Self {
         let folder =
-            tempfile::Builder::new().prefix("revolve-cluster-").tempdir().expect("a temporary folder");
-        let made = revolve(["server", "init", "--nodes", "1", "--dir"]).arg(folder.path()).output();
-        let made = made.expect("`revolve` can be run");
-        assert!(made.status.success(), "{}", String::from_utf8_lossy(&made.stderr));
+            tempfile::Builder::new().prefix("revolve-cluster-").tempdir().expect("a temporary directory");
+        let init = revolve(["server", "init", "--nodes", "1", "--dir"]).arg(folder.path()).output();
+        let init = init.expect("`revolve` can be run");
+        assert!(init.status.success(), "{}", String::from_utf8_lossy(&init.stderr));
         let network = Network::lay(setup.wiring, setup.nodes, folder.path()).await;
         let ids = 1..=setup.nodes;
         for id in ids.clone() {
             let text = configuration_text(id, &network, &setup);
-            fs::write(configuration(folder.path(), id), text).expect("a folder of ours");
+            fs::write(configuration_path(folder.path(), id), text).expect("the test directory is writable");
             if setup.own_root_keys {
                 fs::copy(folder.path().join("root.key"), folder.path().join(root_key_file(id, &setup)))
                     .expect("the root key of the cluster");
@@ -145,7 +146,7 @@ impl Cluster {
         if setup.mutual_tls {
             let authorities = Authorities::of(folder.path());
             let admin = authorities.client("admin");
-            let write = |name, text: &str| private(&folder.path().join(name), text);
+            let write = |name, text: &str| write_private(&folder.path().join(name), text);
             let own = authorities.at(AuthorityKind::Client).pem();
             write("ca.pem", setup.ca.as_deref().unwrap_or(own));
             write("admin.pem", &admin.pem);
@@ -162,25 +163,25 @@ impl Cluster {
         cluster
     }
 
-    /// Waits until a node says that it is of use: that it takes part and knows a leader. The others may have one before.
+    /// Waits until a node reports that it is ready: it participates and knows a leader. Other nodes may know the leader earlier.
     pub async fn ready(&self, id: u64) {
         let client = self.client_of(id);
-        eventually(format!("node {id} is of use"), FORMED_WITHIN, async || {
-            let answer = client.get_cluster(v1::GetClusterRequest {}).await;
-            let unready = answer.map_err(|error| format!("{error:?}"))?.unready;
+        eventually(format!("node {id} to be ready"), FORMED_WITHIN, async || {
+            let response = client.get_cluster(v1::GetClusterRequest {}).await;
+            let unready = response.map_err(|error| format!("{error:?}"))?.unready;
             if unready.is_empty() { Ok(()) } else { Err(unready.join("; ")) }
         })
         .await;
     }
 
-    /// Starts a node that is not running, from what its folder holds.
+    /// Starts a stopped node from its data directory.
     ///
     /// # Panics
     ///
-    /// When it is running.
+    /// If it is running.
     pub fn start_node(&mut self, id: u64) {
         let mut command = revolve(["server", "--config"]);
-        command.arg(configuration(self.folder.path(), id)).env("REVOLVE_LOG", LOG).env("RUST_BACKTRACE", "1");
+        command.arg(configuration_path(self.folder.path(), id)).env("REVOLVE_LOG", LOG_FILTER).env("RUST_BACKTRACE", "1");
         command.envs(self.setup.environment.iter().cloned());
         if self.setup.volatile {
             power::watch(&mut command, self.folder.path(), id);
@@ -193,15 +194,15 @@ impl Cluster {
         }
         let command = self.network.inside(id, command);
         let node = self.nodes.get_mut(&id).expect("a node of this cluster");
-        assert!(node.is_none(), "node {id} is running");
+        assert!(node.is_none(), "node {id} is already running");
         *node = Some(Child::spawn(&format!("node-{id}"), self.folder.path(), command));
     }
 
-    /// `kill -9` of one node.
+    /// Kills a node with SIGKILL.
     ///
     /// # Panics
     ///
-    /// When there is no such node.
+    /// If there is no such node.
     pub fn kill_node(&mut self, id: u64) {
         let node = self.nodes.get_mut(&id).expect("a node of this cluster");
         if let Some(mut process) = node.take() {
@@ -209,21 +210,20 @@ impl Cluster {
         }
     }
 
-    /// Asks a node to end (SIGTERM), and gives how it ended and all that it has said on standard error; it can be started
-    /// again.
+    /// Stops a node with SIGTERM and returns its exit status and standard error. It can be started again.
     ///
     /// # Panics
     ///
-    /// When it does not run, or goes on for longer than `within`.
+    /// If the node is not running, or does not exit before `within` has passed.
     pub async fn stop_node(&mut self, id: u64, within: Duration) -> (ExitStatus, String) {
         self.stop_node_with(id, Signal::SIGTERM, within).await
     }
 
-    /// The same by another signal.
+    /// Like [`Cluster::stop_node`], with another signal.
     ///
     /// # Panics
     ///
-    /// When it does not run, or goes on for longer than `within`.
+    /// If the node is not running, or does not exit before `within` has passed.
     pub async fn stop_node_with(
         &mut self,
         id: u64,
@@ -233,47 +233,47 @@ impl Cluster {
         let process = self.process(id);
         process.signal(signal);
         let status = process.wait(within).await;
-        let said = process.stderr();
+        let stderr = process.stderr();
         self.nodes.insert(id, None);
-        (status, said)
+        (status, stderr)
     }
 
-    /// Stops the process of a node that runs where it stands, until [`Cluster::resume_node`].
+    /// Suspends a running node until [`Cluster::resume_node`] is called.
     ///
     /// # Panics
     ///
-    /// When it does not run.
+    /// If it is not running.
     pub fn pause_node(&mut self, id: u64) {
         self.process(id).pause();
     }
 
-    /// Lets a paused node go on.
+    /// Resumes a paused node.
     ///
     /// # Panics
     ///
-    /// When it does not run.
+    /// If it is not running.
     pub fn resume_node(&mut self, id: u64) {
         self.process(id).resume();
     }
 
     fn process(&mut self, id: u64) -> &mut Child {
         let node = self.nodes.get_mut(&id).and_then(Option::as_mut);
-        node.unwrap_or_else(|| panic!("node {id} does not run"))
+        node.unwrap_or_else(|| panic!("node {id} is not running"))
     }
 
-    /// What lies between the nodes.
+    /// How the nodes are connected.
     #[must_use]
     pub fn network(&self) -> &Network {
         &self.network
     }
 
-    /// All nodes, also those that do not run.
+    /// The ids of all nodes, including stopped ones.
     #[must_use]
     pub fn ids(&self) -> Vec<u64> {
         self.nodes.keys().copied().collect()
     }
 
-    /// The nodes whose process has ended by itself since they were started; they can be started again.
+    /// Returns the nodes that have exited on their own since they were started. They can be started again.
     pub fn reap(&mut self) -> Vec<u64> {
         let mut ended = Vec::new();
         for (id, node) in &mut self.nodes {
@@ -285,43 +285,43 @@ impl Cluster {
         ended
     }
 
-    /// Waits for the process of a node to end by itself, and gives how it ended and all that it has said on standard
-    /// error; it can be started again.
+    /// Waits for a node to exit on its own and returns its exit status and standard error. It can be started again.
     ///
     /// # Panics
     ///
-    /// When it does not run, or goes on for longer than `within`.
+    /// If the node is not running, or does not exit before `within` has passed.
+    #[deprecated(note = "wait_for_end=>wait_for_exit")]
     pub async fn wait_for_end(&mut self, id: u64, within: Duration) -> (ExitStatus, String) {
         let process = self.process(id);
         let status = process.wait(within).await;
-        let said = process.stderr();
+        let stderr = process.stderr();
         self.nodes.insert(id, None);
-        (status, said)
+        (status, stderr)
     }
 
-    /// The nodes that run.
+    /// The ids of the running nodes.
     #[must_use]
     pub fn running(&self) -> Vec<u64> {
         self.nodes.iter().filter(|(_, node)| node.is_some()).map(|(id, _)| *id).collect()
     }
 
-    /// The leader, once a majority that runs agrees on one that runs.
+    /// Waits until a majority of the nodes agrees on a running leader, and returns its id.
     pub async fn leader(&self) -> u64 {
         let clients: Vec<(u64, Client)> =
             self.running().into_iter().map(|id| (id, self.client_of(id))).collect();
         eventually("a leader", FORMED_WITHIN, async || {
             let mut votes = BTreeMap::<u64, usize>::new();
-            let mut silent = Vec::new();
+            let mut unreachable = Vec::new();
             for (id, client) in &clients {
                 match client.get_cluster(v1::GetClusterRequest {}).await {
-                    Ok(answer) => *votes.entry(answer.leader).or_default() += 1,
-                    Err(error) => silent.push(format!("node {id}: {error}")),
+                    Ok(response) => *votes.entry(response.leader).or_default() += 1,
+                    Err(error) => unreachable.push(format!("node {id}: {error}")),
                 }
             }
             let agreed = votes.iter().find(|(leader, count)| {
                 **leader != 0 && **count * 2 > self.nodes.len() && clients.iter().any(|(id, _)| id == *leader)
             });
-            agreed.map(|(leader, _)| *leader).ok_or(format!("leaders by votes {votes:?}, {silent:?}"))
+            agreed.map(|(leader, _)| *leader).ok_or(format!("votes per leader {votes:?}, {unreachable:?}"))
         })
         .await
     }
@@ -336,41 +336,41 @@ impl Cluster {
     ///
     /// # Panics
     ///
-    /// When the addresses cannot be used.
+    /// If the addresses cannot be used.
     #[must_use]
     pub fn client(&self, token: SecretString) -> Client {
-        let options = self.trusted(Options::new(self.addresses())).token(token);
-        Client::connect(options).expect("addresses of ours")
+        let options = self.with_connection_settings(Options::new(self.addresses())).token(token);
+        Client::connect(options).expect("the address is valid")
     }
 
     /// A client of one node with the admin token.
     ///
     /// # Panics
     ///
-    /// When there is no such node.
+    /// If there is no such node.
     #[must_use]
     pub fn client_of(&self, id: u64) -> Client {
-        Client::connect(self.options_of(id)).expect("an address of ours")
+        Client::connect(self.options_of(id)).expect("the address is valid")
     }
 
-    /// How to connect to one node with the admin token.
+    /// The options for connecting to one node with the admin token.
     ///
     /// # Panics
     ///
-    /// When there is no such node.
+    /// If there is no such node.
     #[must_use]
     pub fn options_of(&self, id: u64) -> Options {
-        self.trusted(Options::new([self.url(id)])).token(self.admin_token())
+        self.with_connection_settings(Options::new([self.url(id)])).token(self.admin_token())
     }
 
-    /// Where clients reach a node, `host:port`.
+    /// A node's client address, as `host:port`.
     #[must_use]
     pub fn client_address(&self, id: u64) -> String {
         let url = self.url(id);
         url.rsplit_once('/').map_or(url.clone(), |(_, address)| address.to_owned())
     }
 
-    /// Where a node listens for the others.
+    /// The address on which a node listens for its peers.
     #[must_use]
     pub fn peer_address(&self, id: u64) -> SocketAddr {
         self.network.peer(id)
@@ -383,8 +383,8 @@ impl Cluster {
         self.network.url(id)
     }
 
-    fn trusted(&self, options: Options) -> Options {
-        let options = Options { timeout: ANSWERED_WITHIN, ..options };
+    fn with_connection_settings(&self, options: Options) -> Options {
+        let options = Options { timeout: REQUEST_TIMEOUT, ..options };
         if !self.setup.mutual_tls {
             return self.network.trusted(options);
         }
@@ -396,11 +396,11 @@ impl Cluster {
         self.nodes.keys().map(|id| self.url(*id)).collect()
     }
 
-    /// The admin token made by `revolve server init`.
+    /// The admin token that `revolve server init` created.
     ///
     /// # Panics
     ///
-    /// When the file is gone.
+    /// If the token file is missing.
     #[must_use]
     pub fn admin_token(&self) -> SecretString {
         fs::read_to_string(self.token_file()).expect("the token file of the cluster").trim().to_owned().into()
@@ -412,13 +412,13 @@ impl Cluster {
         self.folder.path().join("admin.token")
     }
 
-    /// The file with the root key of a node, in which it may be changed where nodes have their own.
+    /// The path of a node's root key file. A test may change the file if each node has its own.
     #[must_use]
     pub fn root_key_file(&self, id: u64) -> PathBuf {
         self.folder.path().join(root_key_file(id, &self.setup))
     }
 
-    /// The folder with all data, logs and keys of the cluster.
+    /// The directory with all data, logs and keys of the cluster.
     #[must_use]
     pub fn folder(&self) -> &Path {
         self.folder.path()
@@ -428,7 +428,7 @@ impl Cluster {
     ///
     /// # Panics
     ///
-    /// When the cluster refuses.
+    /// If the cluster refuses.
     pub async fn token(&self, name: &str, principal: &str, role: &str) -> SecretString {
         let request = v1::IssueTokenRequest {
             name: name.into(),
@@ -436,14 +436,14 @@ impl Cluster {
             role: role.into(),
             ..Default::default()
         };
-        self.issued(request).await
+        self.issue_with_retries(request).await
     }
 
-    /// Issues a token that speaks for `consumer` and returns it.
+    /// Issues a token that acts on behalf of `consumer` and returns it.
     ///
     /// # Panics
     ///
-    /// When the cluster refuses.
+    /// If the cluster refuses.
     pub async fn consumer_token(&self, consumer: &str) -> SecretString {
         let request = v1::IssueTokenRequest {
             name: format!("{consumer}-token"),
@@ -451,30 +451,30 @@ impl Cluster {
             consumer: consumer.into(),
             ..Default::default()
         };
-        self.issued(request).await
+        self.issue_with_retries(request).await
     }
 
-    async fn issued(&self, request: v1::IssueTokenRequest) -> SecretString {
-        let (admin, mut tries) = (self.admin(), 0);
+    async fn issue_with_retries(&self, request: v1::IssueTokenRequest) -> SecretString {
+        let (admin, mut attempts) = (self.admin(), 0);
         let issued = granted("a token", FORMED_WITHIN, async || {
-            tries += 1;
-            // A token whose answer was lost is shown to nobody, and its name is taken.
-            let name = if tries == 1 { request.name.clone() } else { format!("{}-{tries}", request.name) };
+            attempts += 1;
+            // If a response was lost, the token cannot be retrieved and its name is taken, so a retry needs a new name.
+            let name = if attempts == 1 { request.name.clone() } else { format!("{}-{attempts}", request.name) };
             admin.issue_token(v1::IssueTokenRequest { name, ..request.clone() }).await
         });
         issued.await.token.into()
     }
 
-    /// Runs the `revolve` command line against this cluster as admin, again while nobody answers, see [`output_once_answered`].
+    /// Runs the `revolve` CLI against this cluster as admin, and retries until it responds. See [`output_once_answered`].
     pub fn cli<'a>(&self, arguments: impl IntoIterator<Item = &'a str>) -> Output {
         self.cli_as(&self.token_file(), arguments)
     }
 
-    /// The same with the token in a file.
+    /// Like [`Cluster::cli`], with the token in `token_file`.
     ///
     /// # Panics
     ///
-    /// When it cannot be run.
+    /// If it cannot be run.
     pub fn cli_as<'a>(&self, token_file: &Path, arguments: impl IntoIterator<Item = &'a str>) -> Output {
         let mut command = revolve(arguments);
         if let Some(authority) = self.network.authority() {
@@ -486,30 +486,31 @@ impl Cluster {
             command.env("REVOLVE_CLIENT_CERT", at("admin.pem")).env("REVOLVE_CLIENT_KEY", at("admin.key"));
         }
         command
-            .env("REVOLVE_TIMEOUT", format!("{}s", ANSWERED_WITHIN.as_secs()))
+            .env("REVOLVE_TIMEOUT", format!("{}s", REQUEST_TIMEOUT.as_secs()))
             .env("REVOLVE_ADDR", self.addresses().join(","))
             .env("REVOLVE_TOKEN_FILE", token_file)
             .env("XDG_CONFIG_HOME", self.folder.path());
-        // Where no node runs nobody will ever answer.
-        let patience = if self.running().is_empty() { Duration::ZERO } else { FORMED_WITHIN };
-        output_once_answered(&mut command, patience)
+        // Retrying is pointless if no node is running.
+        let retry_timeout = if self.running().is_empty() { Duration::ZERO } else { FORMED_WITHIN };
+        output_once_answered(&mut command, retry_timeout)
     }
 }
 
-/// Runs a command of `revolve`, and again while nobody answers it: between two leaders nobody does. After a try whose
-/// outcome is unknown, the answer may be that it is done already.
+/// Runs a `revolve` command and retries while the cluster does not respond, as during an election. After an attempt with an
+/// unknown outcome, the response may be that the change has already been made.
 ///
 /// # Panics
 ///
-/// When it cannot be run.
+/// If it cannot be run.
+#[deprecated(note = "output_once_answered=>output_with_retries")]
 pub fn output_once_answered(command: &mut Command, within: Duration) -> Output {
-    let begun = Instant::now();
+    let started = Instant::now();
     loop {
         let output = command.output().expect("`revolve` can be run");
-        if output.status.code() != Some(UNANSWERED) || begun.elapsed() >= within {
+        if output.status.code() != Some(EXIT_NO_RESPONSE) || started.elapsed() >= within {
             return output;
         }
-        std::thread::sleep(PAUSE);
+        std::thread::sleep(RETRY_DELAY);
     }
 }
 
@@ -525,7 +526,7 @@ pub fn revolve<'a>(arguments: impl IntoIterator<Item = &'a str>) -> Command {
     command
 }
 
-fn configuration(folder: &Path, id: u64) -> PathBuf {
+fn configuration_path(folder: &Path, id: u64) -> PathBuf {
     folder.join(format!("node-{id}.toml"))
 }
 
@@ -557,9 +558,9 @@ fn configuration_text(id: u64, network: &Network, setup: &Setup) -> String {
     )
 }
 
-/// Writes a file that its owner alone may read.
-fn private(path: &Path, text: &str) {
+/// Writes a file that only its owner can read.
+fn write_private(path: &Path, text: &str) {
     let mut file =
-        File::options().write(true).create_new(true).mode(0o600).open(path).expect("a folder of ours");
-    file.write_all(text.as_bytes()).expect("a file of ours");
+        File::options().write(true).create_new(true).mode(0o600).open(path).expect("the test directory is writable");
+    file.write_all(text.as_bytes()).expect("the test file is accessible");
 }

@@ -1,22 +1,23 @@
-//! Console blocks of the documentation: what is typed where, and what is answered. A line `node-1$ command` is typed at
-//! the machine of that name, `$ command` wherever the reader is; a line `? 2` below it is the exit code, 0 when there is
-//! none; what follows is the output, as snapbox matches it. A command goes on below a line that ends with `\`.
+//! Parses the console blocks in the documentation. A line `node-1$ command` is run on the host of that name, and `$ command` on
+//! any host. A line `? 2` below it gives the exit code, which defaults to 0. The remaining lines are the expected output, as a
+//! snapbox pattern. A command continues after a line that ends with `\`.
 
-/// What opens a block that is typed.
-const CONSOLE: &str = "```console";
-/// What opens a line that is typed and not shown to the reader: what happens meanwhile.
-const MEANWHILE: &str = "<!-- meanwhile ";
+/// The opening fence of a block whose commands are run.
+const CONSOLE_FENCE: &str = "```console";
+/// Starts a command that is run but hidden from the reader. It simulates what happens between the visible steps.
+const HIDDEN_COMMAND_PREFIX: &str = "<!-- meanwhile ";
 
 /// One command.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[deprecated(note = "Typed=>ConsoleCommand")]
 pub struct Typed {
-    /// At which machine; empty where it does not matter.
+    /// The host to run it on, or empty if any host will do.
     pub machine: String,
     /// The command.
     pub command: String,
-    /// The exit code that is expected.
+    /// The expected exit code.
     pub code: i32,
-    /// The output that is expected; nothing is said of it when it is empty.
+    /// The expected output. If it is empty, the output is not checked.
     pub output: String,
 }
 
@@ -24,7 +25,7 @@ pub struct Typed {
 ///
 /// # Panics
 ///
-/// When there is none, or one does not end.
+/// If there is no such block, or one is not closed.
 #[must_use]
 pub fn blocks<'a>(text: &'a str, story: &str) -> Vec<&'a str> {
     let mark = format!("<!-- story: {story} -->\n```");
@@ -33,23 +34,23 @@ pub fn blocks<'a>(text: &'a str, story: &str) -> Vec<&'a str> {
         rest.split_once("\n```").expect("the fence is closed").0
     };
     let found: Vec<&str> = text.split(mark.as_str()).skip(1).map(inside).collect();
-    assert!(!found.is_empty(), "there are blocks for `{story}`");
+    assert!(!found.is_empty(), "there are no blocks for `{story}`");
     found
 }
 
-/// All that is typed on a page, in order: its console blocks, which may stand in lists, and what happens meanwhile.
+/// Returns all commands on a page in order, both hidden ones and those in console blocks, which may be nested in lists.
 ///
 /// # Panics
 ///
-/// When a block or a comment does not end.
+/// If a block or a comment is not closed.
 #[must_use]
 pub fn page(text: &str) -> Vec<Typed> {
     let mut typed = Vec::new();
     let mut lines = text.lines();
     while let Some(line) = lines.next() {
-        let bare = line.trim_start();
-        if bare == CONSOLE {
-            let indent = line.len() - bare.len();
+        let trimmed = line.trim_start();
+        if trimmed == CONSOLE_FENCE {
+            let indent = line.len() - trimmed.len();
             let mut block = String::new();
             loop {
                 let line = lines.next().expect("the fence is closed");
@@ -60,7 +61,7 @@ pub fn page(text: &str) -> Vec<Typed> {
                 block.push('\n');
             }
             typed.extend(commands(&block));
-        } else if let Some(comment) = bare.strip_prefix(MEANWHILE) {
+        } else if let Some(comment) = trimmed.strip_prefix(HIDDEN_COMMAND_PREFIX) {
             typed.extend(commands(comment.strip_suffix(" -->").expect("the comment is closed")));
         }
     }
@@ -71,20 +72,20 @@ pub fn page(text: &str) -> Vec<Typed> {
 ///
 /// # Panics
 ///
-/// When an exit code is not a number.
+/// If an exit code is not a number.
 #[must_use]
 pub fn commands(block: &str) -> Vec<Typed> {
     let mut typed: Vec<Typed> = Vec::new();
-    let mut goes_on = false;
+    let mut continues = false;
     for line in block.lines() {
-        match (typed.last_mut(), prompt(line)) {
-            (Some(last), _) if goes_on => {
+        match (typed.last_mut(), split_prompt(line)) {
+            (Some(last), _) if continues => {
                 last.command.push('\n');
                 last.command.push_str(line);
-                goes_on = line.ends_with('\\');
+                continues = line.ends_with('\\');
             }
             (_, Some((machine, command))) => {
-                goes_on = command.ends_with('\\');
+                continues = command.ends_with('\\');
                 typed.push(Typed {
                     machine: machine.to_owned(),
                     command: command.to_owned(),
@@ -109,8 +110,8 @@ pub fn commands(block: &str) -> Vec<Typed> {
     typed
 }
 
-/// The machine and the command of a line that is typed.
-fn prompt(line: &str) -> Option<(&str, &str)> {
+/// Splits a line with a prompt into the host and the command.
+fn split_prompt(line: &str) -> Option<(&str, &str)> {
     let (machine, command) = line.split_once("$ ")?;
     let is_name = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-';
     machine.chars().all(is_name).then_some((machine, command))
@@ -124,7 +125,7 @@ mod tests {
                         1. In a list:\n\n   ```console\n   node-3$ d\n   e\n   ```\n<!-- meanwhile node-2$ halt -->\n```text\n$ not typed\n```\n";
 
     #[test]
-    fn a_page_says_what_is_typed_where_and_what_is_answered() {
+    fn page_is_parsed_into_hosts_commands_and_expected_output() {
         let typed = |machine: &str, command: &str, code, output: &str| Typed {
             machine: machine.to_owned(),
             command: command.to_owned(),
@@ -142,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn blocks_of_a_story_are_found_by_their_mark() {
+    fn blocks_are_found_by_their_marker() {
         let text = "<!-- story: a -->\n```console\n$ one\n```\n<!-- story: b -->\n```text\ntwo\n```\n";
         assert_eq!(blocks(text, "a"), ["$ one"]);
         assert_eq!(blocks(text, "b"), ["two"]);

@@ -5,7 +5,7 @@ use tempfile::TempDir;
 use crate::{Child, cluster::revolve, eventually, port, stage::WITHIN};
 
 /// The last heading of the introduction; after it the demo continues by itself.
-const OPENING_ENDS: &str = "Try, in another terminal:";
+const LAST_INTRO_HEADING: &str = "Try, in another terminal:";
 
 /// `revolve dev`, once it has printed its introduction.
 pub struct Dev {
@@ -21,9 +21,9 @@ impl Dev {
         let mut command = revolve(["dev", "--port", &port]);
         command.args(arguments).env("TMPDIR", folder.path());
         let mut process = Child::spawn("dev", folder.path(), command);
-        eventually("the opening of `revolve dev`", WITHIN, async || {
-            assert!(process.ended().is_none(), "it ended\n{}", process.tail());
-            process.stdout().contains(OPENING_ENDS).then_some(()).ok_or_else(|| process.stdout())
+        eventually("the introduction of `revolve dev`", WITHIN, async || {
+            assert!(process.ended().is_none(), "`revolve dev` exited\n{}", process.tail());
+            process.stdout().contains(LAST_INTRO_HEADING).then_some(()).ok_or_else(|| process.stdout())
         })
         .await;
         // The variables follow in the last lines of the introduction.
@@ -37,10 +37,10 @@ impl Dev {
         self.process.stdout()
     }
 
-    /// The value that it says a variable should have.
+    /// Returns the value that it printed for an environment variable.
     pub fn variable(&self, name: &str) -> String {
         let output = self.process.stdout();
-        let given = output.split_whitespace().find_map(|word| word.strip_prefix(&format!("{name}=")));
-        given.unwrap_or_else(|| panic!("`{name}` was not printed:\n{output}")).to_owned()
+        let value = output.split_whitespace().find_map(|word| word.strip_prefix(&format!("{name}=")));
+        value.unwrap_or_else(|| panic!("`{name}` was not printed:\n{output}")).to_owned()
     }
 }

@@ -1,78 +1,78 @@
-//! Waiting for a state instead of for a length of time.
+//! Waits for a condition instead of sleeping for a fixed time.
 
 use std::fmt::{Debug, Display};
 use std::panic::Location;
 use std::time::{Duration, Instant};
 
-/// The pause between two looks.
-const PAUSE: Duration = Duration::from_millis(20);
+/// The delay between two checks.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// What one look can find: `Some`, `Ok` or `true` when the awaited state has come.
-pub trait Look {
-    /// What the awaited state brings with it.
-    type Found;
+/// The result of one check. `Some`, `Ok` and `true` mean that the condition holds.
+pub trait CheckResult {
+    /// The value that a successful check produces.
+    type Value;
 
-    /// The awaited state, or a description of what was seen instead.
-    fn outcome(self) -> Result<Self::Found, String>;
+    /// Returns the value, or a description of the state that was seen instead.
+    fn outcome(self) -> Result<Self::Value, String>;
 }
 
-impl<T> Look for Option<T> {
-    type Found = T;
+impl<T> CheckResult for Option<T> {
+    type Value = T;
 
     fn outcome(self) -> Result<T, String> {
         self.ok_or_else(|| "None".to_string())
     }
 }
 
-impl<T, E: Debug> Look for Result<T, E> {
-    type Found = T;
+impl<T, E: Debug> CheckResult for Result<T, E> {
+    type Value = T;
 
     fn outcome(self) -> Result<T, String> {
         self.map_err(|seen| format!("{seen:?}"))
     }
 }
 
-impl Look for bool {
-    type Found = ();
+impl CheckResult for bool {
+    type Value = ();
 
     fn outcome(self) -> Result<(), String> {
         self.then_some(()).ok_or_else(|| "false".to_string())
     }
 }
 
-/// Looks again and again until the awaited state has come, and returns what it brought. To have the last state
-/// seen in the failure message, let `look` return `Err(state)`.
+/// Polls `check` until the condition holds, and returns its value. To include the last observed state in the failure message,
+/// return `Err(state)` from `check`.
 ///
 /// # Panics
 ///
-/// When the state has not come `within` this time, also if one look never returns. The message says what was
-/// awaited, by which line, for how long and what was seen last.
+/// If the condition does not hold before `within` has passed, even if a check never returns. The message includes the
+/// description, the caller's location, the time waited and the last observed state.
 #[track_caller]
-pub fn eventually<L: Look, F: AsyncFnMut() -> L>(
+pub fn eventually<L: CheckResult, F: AsyncFnMut() -> L>(
     what: impl Display,
     within: Duration,
-    look: F,
-) -> impl Future<Output = L::Found> {
-    poll(what.to_string(), within, look, Location::caller())
+    check: F,
+) -> impl Future<Output = L::Value> {
+    poll(what.to_string(), within, check, Location::caller())
 }
 
-async fn poll<L: Look, F: AsyncFnMut() -> L>(
+async fn poll<L: CheckResult, F: AsyncFnMut() -> L>(
     what: String,
     within: Duration,
-    mut look: F,
+    mut check: F,
     caller: &'static Location<'static>,
-) -> L::Found {
+) -> L::Value {
     let start = Instant::now();
     let mut seen = "nothing: the first look has not returned".to_string();
-    while let Some(left) = within.checked_sub(start.elapsed()) {
-        match tokio::time::timeout(left, look()).await.map(Look::outcome) {
+    while let Some(remaining) = within.checked_sub(start.elapsed()) {
+        match tokio::time::timeout(remaining, check()).await.map(CheckResult::outcome) {
             Ok(Ok(found)) => return found,
             Ok(Err(instead)) => seen = instead,
             Err(_elapsed) => break,
         }
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
-    panic!("{caller}: waited {:.1} s in vain for {what}; last seen: {seen}", start.elapsed().as_secs_f64());
+    panic!("{caller}: waited {:.1} s for {what}; last seen: {seen}", start.elapsed().as_secs_f64());
 }
 
 #[cfg(test)]
@@ -81,40 +81,40 @@ mod tests {
 
     const SHORT: Duration = Duration::from_millis(100);
 
-    async fn failure<L: Look + 'static>(look: impl AsyncFnMut() -> L + 'static) -> String
+    async fn failure<L: CheckResult + 'static>(check: impl AsyncFnMut() -> L + 'static) -> String
     where
-        L::Found: Send + 'static,
+        L::Value: Send + 'static,
     {
         let local = tokio::task::LocalSet::new();
-        let ended = local
+        let result = local
             .run_until(async {
-                tokio::task::spawn_local(async { drop(eventually("the moon", SHORT, look).await) }).await
+                tokio::task::spawn_local(async { drop(eventually("the moon", SHORT, check).await) }).await
             })
             .await;
-        let panic = ended.expect_err("the wait ends in a panic").into_panic();
+        let panic = result.expect_err("the wait panics").into_panic();
         panic.downcast_ref::<String>().expect("a formatted message").clone()
     }
 
     #[tokio::test]
-    async fn the_state_is_returned_once_it_has_come() {
-        let mut looks = 0;
-        let found = eventually("the third look", Duration::from_secs(10), async || {
-            looks += 1;
-            (looks == 3).then_some(looks)
+    async fn returns_the_value_once_the_condition_holds() {
+        let mut checks = 0;
+        let found = eventually("the third check", Duration::from_secs(10), async || {
+            checks += 1;
+            (checks == 3).then_some(checks)
         })
         .await;
         assert_eq!(found, 3);
     }
 
     #[tokio::test]
-    async fn a_failure_says_what_was_awaited_and_what_was_seen_last() {
+    async fn timeout_message_includes_the_description_and_last_state() {
         let message = failure(async || Err::<(), _>("two of three")).await;
         assert!(message.contains("for the moon; last seen: \"two of three\""), "{message}");
         assert!(message.contains("eventually.rs:"), "{message}");
     }
 
     #[tokio::test]
-    async fn a_look_that_never_returns_fails_in_time() {
+    async fn check_that_never_returns_times_out() {
         let message = failure(async || std::future::pending::<bool>().await).await;
         assert!(message.contains("the first look has not returned"), "{message}");
     }

@@ -1,5 +1,4 @@
-//! Wall clocks that are wrong by as much as a test says, from one moment to the next. The clocks that do not jump are
-//! left alone.
+//! Fake wall clocks whose offset a test can change at any moment. Monotonic clocks are not affected.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -8,19 +7,19 @@ use std::time::Duration;
 
 use crate::{Cluster, surroundings};
 
-/// Sets a node's wall clock, of a cluster that was set up with false clocks. `offset` is as libfaketime writes it, such
-/// as `+10m`, `-1h` or `+0`.
+/// Sets the offset of a node's wall clock. The cluster must be set up with `false_clocks`. `offset` is in libfaketime's format,
+/// such as `+10m`, `-1h` or `+0`.
 ///
 /// # Panics
 ///
-/// When it cannot be written.
+/// If the offset file cannot be written.
 pub fn set(cluster: &Cluster, id: u64, offset: &str) {
-    write(&offset_of(cluster.folder(), id), offset);
+    write(&offset_path(cluster.folder(), id), offset);
 }
 
-/// Puts a node's command before a clock that is ahead by so much until it is set.
+/// Makes a node's command use a fake clock, which runs `ahead` of the real one until [`set`] changes it.
 pub(crate) fn command(command: &mut Command, cluster: &Path, id: u64, ahead: Duration) {
-    let file = offset_of(cluster, id);
+    let file = offset_path(cluster, id);
     write(&file, &format!("+{}", ahead.as_secs()));
     command
         .env("LD_PRELOAD", surroundings::faketime())
@@ -30,12 +29,12 @@ pub(crate) fn command(command: &mut Command, cluster: &Path, id: u64, ahead: Dur
 }
 
 fn write(file: &Path, offset: &str) {
-    let draft = file.with_extension("draft");
-    // Whole or not at all: the node may read it at any moment.
-    fs::write(&draft, format!("{offset}\n")).expect("a folder of ours");
-    fs::rename(draft, file).expect("a folder of ours");
+    let temporary = file.with_extension("draft");
+    // Replace the file atomically, because the node may read it at any moment.
+    fs::write(&temporary, format!("{offset}\n")).expect("the test directory is writable");
+    fs::rename(temporary, file).expect("the test directory is writable");
 }
 
-fn offset_of(cluster: &Path, id: u64) -> PathBuf {
+fn offset_path(cluster: &Path, id: u64) -> PathBuf {
     cluster.join(format!("node-{id}.clock"))
 }

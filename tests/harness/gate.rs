@@ -1,4 +1,4 @@
-//! A real `revolve gate` process beside a cluster, in a folder of its own.
+//! A real `revolve gate` process that runs next to a cluster, in its own directory.
 
 use std::fs::{self, File};
 use std::io::Write as _;
@@ -14,23 +14,23 @@ use tempfile::TempDir;
 use crate::cluster::revolve;
 use crate::{Child, Cluster, eventually, port};
 
-/// How long it may take to start or stop, on a busy machine.
-const WITHIN: Duration = Duration::from_secs(120);
-/// Each of these in a configuration becomes a free port, which the gate keeps over restarts.
+/// How long the gate may take to start or stop on a busy host.
+const TIMEOUT: Duration = Duration::from_secs(120);
+/// Each occurrence in a configuration is replaced with a free port, which the gate keeps across restarts.
 const ANY_PORT: &str = "127.0.0.1:0";
-/// What the gate logs once it lets callers in.
-const READY: &str = "the gate is ready";
+/// The message that the gate logs once it accepts connections.
+const READY_MESSAGE: &str = "the gate is ready";
 
-/// Dropping it kills the process and removes the folder.
+/// Dropping it kills the process and removes the directory.
 #[derive(Debug)]
 pub struct Gate {
-    // Dropped first: the process ends before its folder goes.
+    // Declared first, so that the process exits before its directory is removed.
     process: Option<Child>,
     folder: TempDir,
 }
 
 impl Gate {
-    /// A gate that is not started yet. `yaml` is its configuration without `cluster` and `state`, whose paths are relative to
+    /// Creates a gate without starting it. `yaml` is its configuration without `cluster` and `state`. Paths in it are relative to
     /// [`Gate::folder`].
     #[must_use]
     pub fn new(cluster: &Cluster, token_file: &Path, yaml: &str) -> Self {
@@ -38,14 +38,15 @@ impl Gate {
         Self::of_nodes(&urls.collect::<Vec<_>>(), token_file, yaml)
     }
 
-    /// The same with the URLs of nodes, or of proxies before them.
+    /// Like [`Gate::new`], with the URLs of the nodes or of proxies in front of them.
     ///
     /// # Panics
     ///
-    /// When its folder cannot be made.
+    /// If its directory cannot be created.
     #[must_use]
+    #[deprecated(note = "of_nodes=>with_node_urls")]
     pub fn of_nodes(urls: &[String], token_file: &Path, yaml: &str) -> Self {
-        let folder = tempfile::Builder::new().prefix("revolve-gate-").tempdir().expect("a temporary folder");
+        let folder = tempfile::Builder::new().prefix("revolve-gate-").tempdir().expect("a temporary directory");
         let mut text = format!(
             "cluster: {{addr: {urls:?}, tokenFile: '{}'}}\nstate: state\n{yaml}",
             token_file.display()
@@ -58,18 +59,18 @@ impl Gate {
         gate
     }
 
-    /// Writes a file into its folder that only its owner may read.
+    /// Writes a file that only its owner can read to the gate's directory.
     ///
     /// # Panics
     ///
-    /// When it cannot be written.
+    /// If it cannot be written.
     pub fn write(&self, name: &str, text: &str) {
         let mut options = File::options();
         let file = options.write(true).create(true).truncate(true).mode(0o600).open(self.folder().join(name));
-        file.and_then(|mut file| file.write_all(text.as_bytes())).expect("a folder of ours");
+        file.and_then(|mut file| file.write_all(text.as_bytes())).expect("the test directory is writable");
     }
 
-    /// `revolve gate --config …`, for a story that adds arguments or runs it by itself.
+    /// Returns `revolve gate --config …`, for a test that adds arguments or runs the command itself.
     #[must_use]
     pub fn command(&self) -> Command {
         let mut command = revolve(["gate", "--config"]);
@@ -77,17 +78,17 @@ impl Gate {
         command
     }
 
-    /// Starts it, also again, and returns once it lets callers in.
+    /// Starts or restarts the gate, and returns once it accepts connections.
     ///
     /// # Panics
     ///
-    /// When it ends instead.
+    /// If the gate exits instead.
     pub async fn start(&mut self) {
-        let before = self.log().matches(READY).count();
+        let before = self.log().matches(READY_MESSAGE).count();
         self.spawn();
-        eventually("the gate to be ready", WITHIN, async || {
-            assert!(self.process().ended().is_none(), "the gate has ended");
-            self.log().matches(READY).count() > before
+        eventually("the gate to be ready", TIMEOUT, async || {
+            assert!(self.process().ended().is_none(), "the gate has exited");
+            self.log().matches(READY_MESSAGE).count() > before
         })
         .await;
     }
@@ -96,17 +97,17 @@ impl Gate {
     ///
     /// # Panics
     ///
-    /// When it runs already.
+    /// If it is already running.
     pub fn spawn(&mut self) {
-        assert!(self.process.is_none(), "the gate runs already");
+        assert!(self.process.is_none(), "the gate is already running");
         self.process = Some(Child::spawn("gate", self.folder.path(), self.command()));
     }
 
-    /// Where a listener listens, as the log says.
+    /// Reads a listener's address from the log.
     ///
     /// # Panics
     ///
-    /// When the log does not say it.
+    /// If the address is not in the log.
     #[must_use]
     pub fn address(&self, listener: &str) -> SocketAddr {
         let (log, before) = (self.log(), format!("`{listener}` listens on "));
@@ -115,18 +116,19 @@ impl Gate {
         address.unwrap_or_else(|| panic!("no listener `{listener}`:\n{log}"))
     }
 
-    /// All that it has logged, over all its runs.
+    /// The gate's log, across all restarts.
     #[must_use]
     pub fn log(&self) -> String {
         String::from_utf8_lossy(&fs::read(self.folder().join("gate.stderr")).unwrap_or_default()).into_owned()
     }
 
     /// Waits until it has logged `text`.
+    #[deprecated(note = "logged=>wait_for_log")]
     pub async fn logged(&self, text: &str) {
-        eventually(format!("the gate to log `{text}`"), WITHIN, async || self.log().contains(text)).await;
+        eventually(format!("the gate to log `{text}`"), TIMEOUT, async || self.log().contains(text)).await;
     }
 
-    /// The folder with its configuration, its log and its state.
+    /// The directory with its configuration, its log and its state.
     #[must_use]
     pub fn folder(&self) -> &Path {
         self.folder.path()
@@ -138,7 +140,7 @@ impl Gate {
         self.folder().join("gate.yaml")
     }
 
-    /// Its `state` folder.
+    /// Its `state` directory.
     #[must_use]
     pub fn state(&self) -> PathBuf {
         self.folder().join("state")
@@ -148,25 +150,25 @@ impl Gate {
     ///
     /// # Panics
     ///
-    /// When it is not started.
+    /// If it is not started.
     pub fn process(&mut self) -> &mut Child {
         self.process.as_mut().expect("the gate is started")
     }
 
-    /// Asks it to end without draining (SIGINT), and gives how it ended; it can be started again.
+    /// Stops the gate without draining (SIGINT) and returns its exit status. It can be started again.
     pub async fn stop(&mut self) -> ExitStatus {
         self.process().signal(Signal::SIGINT);
         self.wait().await
     }
 
-    /// Waits until it ends by itself; it can be started again.
+    /// Waits until the gate exits on its own. It can be started again.
     pub async fn wait(&mut self) -> ExitStatus {
-        let status = self.process().wait(WITHIN).await;
+        let status = self.process().wait(TIMEOUT).await;
         self.process = None;
         status
     }
 
-    /// `kill -9`; it can be started again.
+    /// Kills the gate with SIGKILL. It can be started again.
     pub fn kill(&mut self) {
         self.process().kill();
         self.process = None;

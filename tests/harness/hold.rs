@@ -1,11 +1,11 @@
-//! Events at will: a version is held and let go, and nothing changes at its target.
+//! Generates events on demand by placing and lifting holds on a version, which changes nothing at its target.
 
 use client::{Client, Error, v1};
 
-/// Puts a version on hold, and returns the id by which that is lifted.
+/// Puts a version on hold and returns the id with which to lift the hold.
 ///
 /// # Errors
-/// As the client's call.
+/// If the request fails.
 pub async fn hold(client: &Client, credential: &str, version: u32) -> Result<String, Error> {
     let version = v1::VersionRef { credential: credential.to_owned(), version };
     let subject = v1::revocation_subject::Subject::Version(version);
@@ -15,13 +15,13 @@ pub async fn hold(client: &Client, credential: &str, version: u32) -> Result<Str
         reason: "measured".into(),
         ..Default::default()
     };
-    client.create_revocation(request).await.map(|made| made.id)
+    client.create_revocation(request).await.map(|revocation| revocation.id)
 }
 
 /// Lifts a hold.
 ///
 /// # Errors
-/// As the client's call.
+/// If the request fails.
 pub async fn lift(client: &Client, id: String) -> Result<(), Error> {
     client.lift_revocation(v1::LiftRevocationRequest { id, reason: "over".into() }).await.map(drop)
 }

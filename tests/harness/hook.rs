@@ -1,4 +1,4 @@
-//! A service that takes JSON over HTTP, as chats do, and keeps it.
+//! An HTTP server that records the JSON posted to it, like the incoming webhook of a chat service.
 
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -8,15 +8,15 @@ use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinHandle;
 
-/// Longest body that is taken.
-const LONGEST: usize = 1 << 20;
+/// The maximum size of a request body.
+const MAX_BODY_BYTES: usize = 1 << 20;
 
-/// Takes whatever is posted to it. Dropping it ends the service.
+/// Accepts every request. Dropping it stops the server.
 #[derive(Debug)]
 pub struct Hook {
     address: SocketAddr,
-    kept: Arc<Mutex<Vec<Value>>>,
-    serving: JoinHandle<()>,
+    bodies: Arc<Mutex<Vec<Value>>>,
+    task: JoinHandle<()>,
 }
 
 impl Hook {
@@ -24,43 +24,43 @@ impl Hook {
     ///
     /// # Panics
     ///
-    /// When there is none.
+    /// If no port is free.
     pub async fn start() -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         let address = listener.local_addr().expect("a listener has an address");
-        let kept: Arc<Mutex<Vec<Value>>> = Arc::default();
-        let keep = Arc::clone(&kept);
-        let serving = tokio::spawn(async move {
+        let bodies: Arc<Mutex<Vec<Value>>> = Arc::default();
+        let recorded = Arc::clone(&bodies);
+        let task = tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
-                // Whoever breaks off has posted nothing.
-                if let Ok(body) = take(stream).await {
-                    keep.lock().unwrap_or_else(PoisonError::into_inner).push(body);
+                // An interrupted request is not recorded.
+                if let Ok(body) = read_request(stream).await {
+                    recorded.lock().unwrap_or_else(PoisonError::into_inner).push(body);
                 }
             }
         });
-        Self { address, kept, serving }
+        Self { address, bodies, task }
     }
 
-    /// Where to post.
+    /// The URL to post to.
     #[must_use]
     pub fn url(&self) -> String {
         format!("http://{}/services/T0/B0/a-secret", self.address)
     }
 
-    /// What was posted so far.
+    /// The bodies received so far.
     #[must_use]
     pub fn posted(&self) -> Vec<Value> {
-        self.kept.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.bodies.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 }
 
 impl Drop for Hook {
     fn drop(&mut self) {
-        self.serving.abort();
+        self.task.abort();
     }
 }
 
-async fn take(stream: TcpStream) -> std::io::Result<Value> {
+async fn read_request(stream: TcpStream) -> std::io::Result<Value> {
     let mut stream = BufReader::new(stream);
     let mut length = 0;
     loop {
@@ -68,11 +68,11 @@ async fn take(stream: TcpStream) -> std::io::Result<Value> {
         if stream.read_line(&mut line).await? <= 2 {
             break;
         }
-        if let Some(given) = line.to_lowercase().strip_prefix("content-length:") {
-            length = given.trim().parse().map_err(std::io::Error::other)?;
+        if let Some(value) = line.to_lowercase().strip_prefix("content-length:") {
+            length = value.trim().parse().map_err(std::io::Error::other)?;
         }
     }
-    let mut body = vec![0; usize::min(length, LONGEST)];
+    let mut body = vec![0; usize::min(length, MAX_BODY_BYTES)];
     stream.read_exact(&mut body).await?;
     stream.write_all(b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\nConnection: close\r\n\r\nok").await?;
     Ok(serde_json::from_slice(&body)?)

@@ -1,4 +1,4 @@
-//! What a node answers on its client port to those who speak no gRPC.
+//! Plain HTTP requests to a node's client port, as sent by clients that do not use gRPC.
 
 use std::io;
 
@@ -7,38 +7,40 @@ use tokio::net::TcpStream;
 
 use crate::Cluster;
 
-/// The answer of a node to a request over HTTP/1.1: its code and its body.
+/// Sends an HTTP/1.1 GET request to a node and returns the status code and the body.
 ///
 /// # Panics
 ///
-/// When the node does not answer, or with something else.
+/// If the node does not send a valid HTTP response.
 pub async fn get(cluster: &Cluster, id: u64, path: &str, token: Option<&str>) -> (u16, String) {
     let bearer = token.map_or_else(String::new, |token| format!("Authorization: Bearer {token}\r\n"));
     let (code, _, body) = visit(cluster, id, path, &bearer).await;
     (code, body)
 }
 
-/// The same with its head, for a request with these lines in its own.
+/// Like [`get`], but sends the header `lines` and also returns the response headers.
 ///
 /// # Panics
 ///
-/// As [`get`].
+/// Same as [`get`].
+#[deprecated(note = "visit=>get_with_headers")]
 pub async fn visit(cluster: &Cluster, id: u64, path: &str, lines: &str) -> (u16, String, String) {
     let mut stream = TcpStream::connect(cluster.client_address(id)).await.expect("the node listens");
     let request = format!("GET {path} HTTP/1.1\r\nHost: node\r\nConnection: close\r\n{lines}\r\n");
-    stream.write_all(request.as_bytes()).await.expect("the request is taken");
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).await.expect("the answer is a text");
-    let (head, body) = answer.split_once("\r\n\r\n").expect("an answer has a head");
-    let code = head.split(' ').nth(1).and_then(|code| code.parse().ok()).expect("a head has a code");
+    stream.write_all(request.as_bytes()).await.expect("the request is sent");
+    let mut response = String::new();
+    stream.read_to_string(&mut response).await.expect("the response is UTF-8");
+    let (head, body) = response.split_once("\r\n\r\n").expect("the response has headers");
+    let code = head.split(' ').nth(1).and_then(|code| code.parse().ok()).expect("the response has a status code");
     (code, head.to_owned(), body.to_owned())
 }
 
-/// The answer of a node to a JSON document, or to a question without one; an error when there is none.
+/// Sends a POST request with a JSON body, or a GET request if there is no body. Returns the status code and the JSON response.
 ///
 /// # Errors
 ///
-/// When the connection fails or breaks.
+/// If the connection fails or closes without a response.
+#[deprecated(note = "ask=>json_request")]
 pub async fn ask(
     cluster: &Cluster,
     id: u64,
@@ -47,19 +49,19 @@ pub async fn ask(
     body: Option<&serde_json::Value>,
 ) -> io::Result<(u16, serde_json::Value)> {
     let mut stream = send(cluster, id, path, token, "application/json", body).await?;
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).await?;
-    let broken = || io::Error::from(io::ErrorKind::UnexpectedEof);
-    let (head, body) = answer.split_once("\r\n\r\n").ok_or_else(broken)?;
-    let code = head.split(' ').nth(1).and_then(|code| code.parse().ok()).ok_or_else(broken)?;
+    let mut response = String::new();
+    stream.read_to_string(&mut response).await?;
+    let truncated = || io::Error::from(io::ErrorKind::UnexpectedEof);
+    let (head, body) = response.split_once("\r\n\r\n").ok_or_else(truncated)?;
+    let code = head.split(' ').nth(1).and_then(|code| code.parse().ok()).ok_or_else(truncated)?;
     Ok((code, serde_json::from_str(body).unwrap_or_default()))
 }
 
-/// The lines that a node sends without end, its head included.
+/// Opens an event stream and returns its lines, including the response headers.
 ///
 /// # Errors
 ///
-/// When the connection fails.
+/// If the connection fails.
 pub async fn lines(
     cluster: &Cluster,
     id: u64,
@@ -69,7 +71,7 @@ pub async fn lines(
     Ok(BufReader::new(send(cluster, id, path, token, "text/event-stream", None).await?).lines())
 }
 
-/// In HTTP/1.0, whose answers end with the connection.
+/// Uses HTTP/1.0, so that the response ends when the connection closes.
 async fn send(
     cluster: &Cluster,
     id: u64,

@@ -1,6 +1,6 @@
-//! The API of Kubernetes for Secrets, as far as its documentation tells, on a loopback port; or a real cluster, when
-//! `REVOLVE_TEST_KUBECONFIG` names its kubeconfig. That is written in JSON, has the contexts of [`Context`], and its server has the
-//! namespace [`NAMESPACE`]. The client is Python's own.
+//! A mock of the Kubernetes Secrets API on a loopback port, based on its documentation. If `REVOLVE_TEST_KUBECONFIG` names a
+//! kubeconfig, that real cluster is used instead. The file must be JSON and have the contexts of [`Context`], and the cluster
+//! must have the namespace [`NAMESPACE`]. The client uses Python's standard library.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -14,22 +14,22 @@ use tokio::net::TcpStream;
 use crate::process::Child;
 use crate::{eventually, port, surroundings};
 
-const START_WITHIN: Duration = Duration::from_secs(60);
-const CALL_WITHIN: Duration = Duration::from_secs(60);
-const SERVER: &str = include_str!("kubernetes_api.py");
-const ASK: &str = include_str!("ask_kubernetes.py");
+const START_TIMEOUT: Duration = Duration::from_secs(60);
+const CALL_TIMEOUT: Duration = Duration::from_secs(60);
+const SERVER_SCRIPT: &str = include_str!("kubernetes_api.py");
+const CLIENT_SCRIPT: &str = include_str!("ask_kubernetes.py");
 pub const NAMESPACE: &str = "revolve-test";
 
-/// Who asks.
+/// The kubeconfig context that a request uses.
 #[derive(Clone, Copy, Debug)]
 pub enum Context {
-    /// May do everything.
+    /// Has all permissions.
     Admin,
     /// May read, create and patch Secrets.
     Revolve,
-    /// May do nothing.
+    /// Has no permissions.
     Stranger,
-    /// Is not known.
+    /// Fails authentication.
     Nobody,
 }
 
@@ -45,7 +45,7 @@ impl Context {
     }
 }
 
-/// A cluster. Dropping it ends the process, if it is ours.
+/// A Kubernetes cluster. Dropping it stops the mock server, if one was started.
 #[derive(Debug)]
 pub struct Kubernetes {
     _server: Option<Child>,
@@ -54,23 +54,23 @@ pub struct Kubernetes {
 }
 
 impl Kubernetes {
-    /// Starts a server, or finds the one that the environment names.
+    /// Starts the mock server, or uses the cluster that the environment names.
     ///
     /// # Panics
     ///
-    /// When it does not start.
+    /// If it does not start.
     pub async fn start() -> Self {
-        let folder = tempfile::Builder::new().prefix("revolve-kube-").tempdir().expect("a temporary folder");
+        let folder = tempfile::Builder::new().prefix("revolve-kube-").tempdir().expect("a temporary directory");
         if let Some(kubeconfig) = std::env::var_os("REVOLVE_TEST_KUBECONFIG") {
             return Self { _server: None, _folder: folder, kubeconfig: kubeconfig.into() };
         }
         let port = port::free();
         let mut command = Command::new(surroundings::python());
-        command.args(["-c", SERVER, &port.to_string()]).current_dir(folder.path());
+        command.args(["-c", SERVER_SCRIPT, &port.to_string()]).current_dir(folder.path());
         let mut server = Child::spawn("kubernetes", folder.path(), command);
-        eventually("the API of Kubernetes", START_WITHIN, async || {
+        eventually("the Kubernetes API to listen", START_TIMEOUT, async || {
             if let Some(status) = server.ended() {
-                panic!("the API ended with {status}\n{}", server.tail());
+                panic!("the API server exited with {status}\n{}", server.tail());
             }
             TcpStream::connect(port::loopback(port)).await
         })
@@ -83,7 +83,7 @@ impl Kubernetes {
             "users": all.map(|name| named(name, "user", json!({ "token": format!("token-of-{name}") }))),
             "contexts": all.map(|name| named(name, "context", json!({ "cluster": "test", "user": name }))),
         });
-        std::fs::write(&kubeconfig, text.to_string()).expect("a file of ours");
+        std::fs::write(&kubeconfig, text.to_string()).expect("the test file is accessible");
         Self { _server: Some(server), _folder: folder, kubeconfig }
     }
 
@@ -92,45 +92,45 @@ impl Kubernetes {
         &self.kubeconfig
     }
 
-    /// The Secret of that name, or null.
+    /// Returns the Secret with this name, or null.
     ///
     /// # Panics
     ///
-    /// When the server does not answer.
+    /// If the server does not respond.
     pub async fn secret(&self, name: &str) -> Value {
-        self.ask(json!({ "method": "GET", "secret": name })).await
+        self.run_client(json!({ "method": "GET", "secret": name })).await
     }
 
-    /// Changes a Secret as `kubectl edit` does, or makes it; null takes a key away.
+    /// Changes a Secret as `kubectl edit` does, or creates it. A null value removes a key.
     ///
     /// # Panics
     ///
-    /// When the change is refused.
+    /// If the change is refused.
     pub async fn edit(&self, name: &str, change: Value) {
-        let changed = self.ask(json!({ "method": "PATCH", "secret": name, "body": change })).await;
+        let changed = self.run_client(json!({ "method": "PATCH", "secret": name, "body": change })).await;
         if changed.is_null() {
-            let mut made = change;
-            made["metadata"] = json!({ "name": name });
-            let made = self.ask(json!({ "method": "POST", "body": made })).await;
-            assert!(!made.is_null(), "the Secret is made");
+            let mut secret = change;
+            secret["metadata"] = json!({ "name": name });
+            let secret = self.run_client(json!({ "method": "POST", "body": secret })).await;
+            assert!(!secret.is_null(), "failed to create the Secret");
         }
     }
 
-    /// Runs the client. The request goes in over standard input: it may hold a secret, and arguments are public.
-    async fn ask(&self, mut request: Value) -> Value {
+    /// Runs the client. The request is passed on standard input, because it may contain a secret and arguments are public.
+    async fn run_client(&self, mut request: Value) -> Value {
         request["namespace"] = NAMESPACE.into();
-        request["kubeconfig"] = self.kubeconfig.to_str().expect("a path of ours").into();
+        request["kubeconfig"] = self.kubeconfig.to_str().expect("the path is UTF-8").into();
         let mut command = tokio::process::Command::new(surroundings::python());
-        command.args(["-c", ASK]).kill_on_drop(true);
+        command.args(["-c", CLIENT_SCRIPT]).kill_on_drop(true);
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
         let mut client = command.spawn().unwrap_or_else(|error| panic!("cannot start {command:?}: {error}"));
-        let mut input = client.stdin.take().expect("stdin was asked for as a pipe");
+        let mut input = client.stdin.take().expect("stdin is piped");
         input.write_all(request.to_string().as_bytes()).await.expect("the client reads its request");
         drop(input);
-        let ended = tokio::time::timeout(CALL_WITHIN, client.wait_with_output()).await;
-        let output = ended.expect("the client ends in time").expect("the client can be waited for");
+        let result = tokio::time::timeout(CALL_TIMEOUT, client.wait_with_output()).await;
+        let output = result.expect("the client exits in time").expect("the client can be waited for");
         let errors = String::from_utf8_lossy(&output.stderr);
-        assert!(output.status.success(), "the client ended with {}\n{errors}", output.status);
-        serde_json::from_slice(&output.stdout).expect("the client answers in JSON")
+        assert!(output.status.success(), "the client exited with {}\n{errors}", output.status);
+        serde_json::from_slice(&output.stdout).expect("the client prints JSON")
     }
 }

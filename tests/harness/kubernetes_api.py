@@ -1,5 +1,5 @@
-"""Secrets of Kubernetes as its documentation has them: reading, merge patches, and server-side apply, which notes for each field who
-has written it. Everything is kept in memory."""
+"""A mock of the Kubernetes Secrets API that follows its documentation: reads, merge patches, and server-side apply, which
+tracks the manager of each field. Everything is kept in memory."""
 
 import copy
 import json
@@ -21,7 +21,7 @@ class Refused(Exception):
 
 
 def fields(secret):
-    """Each field by its path, as far as it can be owned."""
+    """Returns the fields that a manager can own, keyed by path."""
     found = {}
     for path in MAPS:
         part = secret

@@ -48,7 +48,7 @@ pub mod tls_front;
 pub use answer::{answered, granted, refusal_code};
 pub use cluster::{Cluster, Setup};
 pub use ds389::DirectoryServer;
-pub use eventually::{Look, eventually};
+pub use eventually::{CheckResult, eventually};
 pub use hook::Hook;
 pub use kubernetes::Kubernetes;
 pub use machines::Machines;

@@ -1,4 +1,4 @@
-//! A real mail server on a loopback port, which keeps what it is given.
+//! A real mail server on a loopback port that records the messages it receives.
 
 use std::path::Path;
 use std::process::Command;
@@ -12,10 +12,10 @@ use tokio::net::TcpStream;
 use crate::process::Child;
 use crate::{eventually, port, surroundings};
 
-const START_WITHIN: Duration = Duration::from_secs(60);
-const SERVE: &str = include_str!("serve_mail.py");
+const START_TIMEOUT: Duration = Duration::from_secs(60);
+const SERVER_SCRIPT: &str = include_str!("serve_mail.py");
 
-/// A mail server that has every mailbox but `gone`. Dropping it ends the process.
+/// A mail server that accepts every mailbox except `gone`. Dropping it stops the process.
 #[derive(Debug)]
 pub struct MailServer {
     server: Child,
@@ -23,31 +23,33 @@ pub struct MailServer {
 }
 
 impl MailServer {
-    /// Starts a server on a port that is free, and returns once it greets.
+    /// Starts a server on `port`, which must be free, and returns once it sends its greeting.
     ///
     /// # Panics
     ///
-    /// When it does not start.
+    /// If it does not start.
     pub async fn start(port: u16) -> Self {
         Self::guarded(port, "", None).await
     }
 
-    /// Starts one that wants `secret` as password or token, and STARTTLS if it has a file with a certificate and its key.
+    /// Starts a server that requires `secret` as password or token. Given a file with a certificate and key, it requires
+    /// STARTTLS.
     ///
     /// # Panics
     ///
-    /// When it does not start.
+    /// If it does not start.
+    #[deprecated(note = "guarded=>start_with_auth")]
     pub async fn guarded(port: u16, secret: &str, certificate: Option<&Path>) -> Self {
-        let folder = tempfile::Builder::new().prefix("revolve-mail-").tempdir().expect("a temporary folder");
+        let folder = tempfile::Builder::new().prefix("revolve-mail-").tempdir().expect("a temporary directory");
         let mut command = Command::new(surroundings::mail_python());
         command
-            .args(["-c", SERVE, &port.to_string(), secret])
+            .args(["-c", SERVER_SCRIPT, &port.to_string(), secret])
             .args(certificate)
             .env("PYTHONDONTWRITEBYTECODE", "1");
         let mut server = Child::spawn("mail", folder.path(), command);
-        eventually("a greeting of the mail server", START_WITHIN, async || {
+        eventually("the mail server's greeting", START_TIMEOUT, async || {
             if let Some(status) = server.ended() {
-                panic!("the mail server ended with {status}\n{}", server.tail());
+                panic!("the mail server exited with {status}\n{}", server.tail());
             }
             let stream = TcpStream::connect(port::loopback(port)).await?;
             let mut greeting = String::new();
@@ -62,11 +64,11 @@ impl MailServer {
     ///
     /// # Panics
     ///
-    /// When the server writes something else.
+    /// If the server prints anything other than messages.
     #[must_use]
     pub fn messages(&self) -> Vec<Value> {
-        let kept = self.server.stdout();
-        let whole = kept.rsplit_once('\n').map_or("", |(whole, _)| whole);
-        whole.lines().map(|line| serde_json::from_str(line).expect("a line is a message")).collect()
+        let output = self.server.stdout();
+        let complete = output.rsplit_once('\n').map_or("", |(complete, _)| complete);
+        complete.lines().map(|line| serde_json::from_str(line).expect("a line is a message")).collect()
     }
 }

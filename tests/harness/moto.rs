@@ -1,4 +1,4 @@
-//! A real moto server: AWS's wire protocol on a loopback port, and boto3 as a client that owes nothing to ours.
+//! A real moto server, which serves the AWS wire protocol on a loopback port, and boto3 as a client independent of ours.
 
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -12,14 +12,14 @@ use tokio::net::TcpStream;
 use crate::process::Child;
 use crate::{eventually, port, surroundings};
 
-const START_WITHIN: Duration = Duration::from_secs(120);
-const CALL_WITHIN: Duration = Duration::from_secs(120);
+const START_TIMEOUT: Duration = Duration::from_secs(120);
+const CALL_TIMEOUT: Duration = Duration::from_secs(120);
 const REGION: &str = "us-east-1";
-/// moto checks no signature unless told to.
+/// By default moto does not check signatures.
 const ACCESS_KEY: &str = "testing";
-const ASK: &str = include_str!("ask_aws.py");
-/// What docs/guides/aws-iam.md asks for.
-const RIGHTS: [&str; 8] = [
+const CLIENT_SCRIPT: &str = include_str!("ask_aws.py");
+/// The permissions that docs/guides/aws-iam.md requires.
+const PERMISSIONS: [&str; 8] = [
     "iam:*AccessKey*",
     "iam:GetGroup",
     "iam:*User",
@@ -29,9 +29,9 @@ const RIGHTS: [&str; 8] = [
     "iam:*UserFromGroup",
     "iam:*MFADevice*",
 ];
-const SERVE: &str = include_str!("serve_aws.py");
+const SERVER_SCRIPT: &str = include_str!("serve_aws.py");
 
-/// A moto server. Dropping it ends the process.
+/// A moto server. Dropping it stops the process.
 #[derive(Debug)]
 pub struct Moto {
     server: Child,
@@ -40,24 +40,24 @@ pub struct Moto {
 }
 
 impl Moto {
-    /// Starts a server and returns once it answers.
+    /// Starts a server and returns once it responds.
     ///
     /// # Panics
     ///
-    /// When moto is missing or does not start.
+    /// If moto is missing or does not start.
     pub async fn start() -> Self {
-        let folder = tempfile::Builder::new().prefix("revolve-moto-").tempdir().expect("a temporary folder");
+        let folder = tempfile::Builder::new().prefix("revolve-moto-").tempdir().expect("a temporary directory");
         let port = port::free();
         let mut command = Command::new(surroundings::moto_python());
-        command.args(["-c", SERVE, "-H", "127.0.0.1", "-p", &port.to_string()]);
+        command.args(["-c", SERVER_SCRIPT, "-H", "127.0.0.1", "-p", &port.to_string()]);
         command.current_dir(folder.path()).env("PYTHONDONTWRITEBYTECODE", "1");
         let mut server = Child::spawn("moto", folder.path(), command);
-        eventually("an answer from moto", START_WITHIN, async || {
+        eventually("moto to respond", START_TIMEOUT, async || {
             if let Some(status) = server.ended() {
-                panic!("moto ended with {status}\n{}", server.tail());
+                panic!("moto exited with {status}\n{}", server.tail());
             }
-            // Before it answers its port may be open already.
-            ask(port, "GET /moto-api/data.json", "").await
+            // The port may be open before the server responds.
+            control_request(port, "GET /moto-api/data.json", "").await
         })
         .await;
         Self { server, folder, port }
@@ -81,13 +81,13 @@ impl Moto {
         self.server.pid()
     }
 
-    /// The folder that holds the server's log, for a search of leaked secrets.
+    /// The directory that holds the server's log, to be searched for leaked secrets.
     #[must_use]
     pub fn folder(&self) -> &Path {
         self.folder.path()
     }
 
-    /// The environment under which any AWS client talks to this server and to nothing else.
+    /// Environment variables that make any AWS client connect only to this server.
     #[must_use]
     pub fn environment(&self) -> Vec<(&'static str, String)> {
         vec![
@@ -102,8 +102,8 @@ impl Moto {
         ]
     }
 
-    /// Calls one operation of Secrets Manager through boto3, named and given parameters as boto3 does
-    /// (`put_secret_value`, `{"SecretId": …}`), and returns its answer.
+    /// Calls a Secrets Manager operation through boto3 and returns the response. The name and parameters are in boto3's form,
+    /// such as `put_secret_value` and `{"SecretId": …}`.
     ///
     /// # Errors
     ///
@@ -111,12 +111,12 @@ impl Moto {
     ///
     /// # Panics
     ///
-    /// When the call cannot be made at all.
+    /// If the call cannot be made at all.
     pub async fn call(&self, operation: &str, parameters: Value) -> Result<Value, String> {
-        self.ask(json!({ "operation": operation, "parameters": parameters })).await
+        self.run_client(json!({ "operation": operation, "parameters": parameters })).await
     }
 
-    /// The same for an operation of IAM.
+    /// Like [`Self::call`], for an IAM operation.
     ///
     /// # Errors
     ///
@@ -124,77 +124,78 @@ impl Moto {
     ///
     /// # Panics
     ///
-    /// When the call cannot be made at all.
+    /// If the call cannot be made at all.
     pub async fn iam(&self, operation: &str, parameters: Value) -> Result<Value, String> {
-        self.ask(json!({ "service": "iam", "operation": operation, "parameters": parameters })).await
+        self.run_client(json!({ "service": "iam", "operation": operation, "parameters": parameters })).await
     }
 
-    /// Makes an administrator of IAM, and has the server check signatures and policies from now on, those of [`Self::call`] included.
-    /// Answers the administrator's access key and its secret.
+    /// Creates an IAM administrator and returns its access key id and secret. From then on the server checks the signatures and
+    /// policies of all requests, including those of [`Self::call`].
     ///
     /// # Panics
     ///
-    /// When one of it cannot be done.
+    /// If any of these steps fails.
+    #[deprecated(note = "guarded=>enable_auth")]
     pub async fn guarded(&self) -> (String, String) {
         let name = "administrator";
         self.iam("create_user", json!({ "UserName": name })).await.expect("a user");
-        let statement = json!({ "Effect": "Allow", "Action": RIGHTS, "Resource": "*" });
+        let statement = json!({ "Effect": "Allow", "Action": PERMISSIONS, "Resource": "*" });
         let document = json!({ "Version": "2012-10-17", "Statement": [statement] }).to_string();
         let policy = json!({ "UserName": name, "PolicyName": "keys", "PolicyDocument": document });
         self.iam("put_user_policy", policy).await.expect("a policy");
-        let made = self.iam("create_access_key", json!({ "UserName": name })).await.expect("a key");
-        // After how many further actions the server begins to check.
-        ask(self.port, "POST /moto-api/reset-auth", "0").await.expect("the server takes the order");
-        let text = |field: &str| made["AccessKey"][field].as_str().expect("a text").to_owned();
+        let created = self.iam("create_access_key", json!({ "UserName": name })).await.expect("a key");
+        // The body is the number of further actions after which the server starts checking.
+        control_request(self.port, "POST /moto-api/reset-auth", "0").await.expect("the server enables authentication");
+        let text = |field: &str| created["AccessKey"][field].as_str().expect("a string").to_owned();
         (text("AccessKeyId"), text("SecretAccessKey"))
     }
 
-    /// All there is to know of a secret, or null when there is none:
+    /// Returns the full state of a secret, or null if it does not exist:
     /// `{"versions": {ID: {"stages": [STAGE, …], "value": STRING or null}}, "stages": {STAGE: {"version": ID,
     /// "value": STRING or null}}}`. A version without a stage is deprecated and cannot be found by stage.
     ///
     /// # Panics
     ///
-    /// When the server does not answer, or contradicts itself on which version a stage is on.
+    /// If the server does not respond, or reports inconsistently which version has a stage.
     pub async fn secret(&self, name: &str) -> Value {
-        match self.ask(json!({ "describe": name })).await {
+        match self.run_client(json!({ "describe": name })).await {
             Ok(described) => described,
             Err(code) if code == "ResourceNotFoundException" => Value::Null,
             Err(code) => panic!("cannot describe the secret `{name}`: {code}"),
         }
     }
 
-    /// Runs the client. The request goes in over standard input: it may hold a secret, and arguments are public.
-    async fn ask(&self, request: Value) -> Result<Value, String> {
+    /// Runs the client. The request is passed on standard input, because it may contain a secret and arguments are public.
+    async fn run_client(&self, request: Value) -> Result<Value, String> {
         let mut command = tokio::process::Command::new(surroundings::moto_python());
-        command.args(["-c", ASK]).envs(self.environment()).kill_on_drop(true);
+        command.args(["-c", CLIENT_SCRIPT]).envs(self.environment()).kill_on_drop(true);
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
         let mut client = command.spawn().unwrap_or_else(|error| panic!("cannot start {command:?}: {error}"));
-        let mut input = client.stdin.take().expect("stdin was asked for as a pipe");
+        let mut input = client.stdin.take().expect("stdin is piped");
         input.write_all(request.to_string().as_bytes()).await.expect("the client reads its request");
         drop(input);
-        let ended = tokio::time::timeout(CALL_WITHIN, client.wait_with_output()).await;
-        let output = ended.expect("the client ends in time").expect("the client can be waited for");
+        let result = tokio::time::timeout(CALL_TIMEOUT, client.wait_with_output()).await;
+        let output = result.expect("the client exits in time").expect("the client can be waited for");
         let errors = String::from_utf8_lossy(&output.stderr);
-        assert!(output.status.success(), "the AWS client ended with {}\n{errors}", output.status);
-        let answer: Value = serde_json::from_slice(&output.stdout).expect("the client answers in JSON");
-        match answer.get("error") {
+        assert!(output.status.success(), "the AWS client exited with {}\n{errors}", output.status);
+        let response: Value = serde_json::from_slice(&output.stdout).expect("the client prints JSON");
+        match response.get("error") {
             Some(code) => Err(code.as_str().unwrap_or("unnamed").to_string()),
-            None => Ok(answer["answer"].clone()),
+            None => Ok(response["answer"].clone()),
         }
     }
 }
 
-/// One request to moto itself, which must succeed.
-async fn ask(port: u16, what: &str, body: &str) -> std::io::Result<()> {
+/// Sends a request to moto's own API. Any status other than 200 is an error.
+async fn control_request(port: u16, method_and_path: &str, body: &str) -> std::io::Result<()> {
     let mut stream = TcpStream::connect(port::loopback(port)).await?;
     let request =
-        format!("{what} HTTP/1.0\r\nHost: localhost\r\nContent-Length: {}\r\n\r\n{body}", body.len());
+        format!("{method_and_path} HTTP/1.0\r\nHost: localhost\r\nContent-Length: {}\r\n\r\n{body}", body.len());
     stream.write_all(request.as_bytes()).await?;
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).await?;
-    if answer.starts_with("HTTP/1.") && answer.contains(" 200 ") {
+    let mut response = String::new();
+    stream.read_to_string(&mut response).await?;
+    if response.starts_with("HTTP/1.") && response.contains(" 200 ") {
         return Ok(());
     }
-    Err(std::io::Error::other(answer))
+    Err(std::io::Error::other(response))
 }

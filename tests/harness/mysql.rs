@@ -1,4 +1,4 @@
-//! A real server of MariaDB, or of MySQL itself, for one test, and a client of both.
+//! A real MariaDB or MySQL server dedicated to one test, and a client for both.
 
 use std::os::unix::fs::chown;
 use std::path::{Path, PathBuf};
@@ -18,7 +18,7 @@ use crate::process::Child;
 use crate::{certificates, eventually, port, surroundings};
 
 const SUPERUSER: &str = "superuser";
-/// By default servers begin with a hundred megabytes, and wait for the disk.
+/// By default the servers allocate a hundred megabytes at startup and wait for disk syncs.
 const SMALL_MARIADB: [&str; 2] = ["--innodb-log-file-size=4M", "--innodb-flush-log-at-trx-commit=0"];
 const SMALL_MYSQL: [&str; 4] = [
     "--innodb-redo-log-capacity=32M",
@@ -26,17 +26,16 @@ const SMALL_MYSQL: [&str; 4] = [
     "--innodb-doublewrite=OFF",
     "--secure-file-priv=",
 ];
-const START_WITHIN: Duration = Duration::from_secs(120);
-const STOP_WITHIN: Duration = Duration::from_secs(60);
-const ANSWER_WITHIN: Duration = Duration::from_secs(60);
-/// Answered behind every statement: what comes before it belongs to the statement.
-const END: &str = "that is all";
+const START_TIMEOUT: Duration = Duration::from_secs(120);
+const STOP_TIMEOUT: Duration = Duration::from_secs(60);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
+/// A marker that is selected after every statement. All output before it belongs to the statement.
+const END_MARKER: &str = "that is all";
 
-/// A server on a loopback port, which speaks TLS to those who ask for it. Dropping it ends the server and all its sessions, and removes
-/// its data.
+/// A server on a loopback port, with optional TLS. Dropping it stops the server and all its sessions, and removes its data.
 #[derive(Debug)]
 pub struct MySql {
-    // Dropped first: the server ends before its folder goes.
+    // Declared first, so that the process exits before its directory is removed.
     server: Mutex<Child>,
     folder: TempDir,
     port: u16,
@@ -46,46 +45,48 @@ pub struct MySql {
 }
 
 impl MySql {
-    /// Makes new data and starts MariaDB with further `options`; returns once the superuser can log in.
+    /// Initializes a data directory and starts MariaDB with additional `options`. Returns once the superuser can log in.
     ///
     /// # Panics
     ///
-    /// When MariaDB is missing or does not start.
+    /// If MariaDB is missing or does not start.
     pub async fn mariadb(options: &[&str]) -> Self {
-        let files = Files::new();
-        files.make_mariadb();
-        files
+        let data = DataDirectory::new();
+        data.initialize_mariadb();
+        data
             .start(&surroundings::server("mariadbd"), port::free(), &[&SMALL_MARIADB[..], options].concat())
             .await
     }
 
-    /// The same with MySQL itself.
+    /// Like [`MySql::mariadb`], but starts MySQL.
     ///
     /// # Panics
     ///
-    /// When MySQL is missing or does not start.
+    /// If MySQL is missing or does not start.
+    #[deprecated(note = "itself=>start_mysql")]
     pub async fn itself(options: &[&str]) -> Self {
-        let files = Files::new();
+        let data = DataDirectory::new();
         let program = surroundings::mysqld();
-        files.make(&program, &[&SMALL_MYSQL[..], &["--initialize-insecure"]].concat());
-        files.start(&program, port::free(), &[&SMALL_MYSQL[..], &["--mysqlx=OFF"], options].concat()).await
+        data.initialize(&program, &[&SMALL_MYSQL[..], &["--initialize-insecure"]].concat());
+        data.start(&program, port::free(), &[&SMALL_MYSQL[..], &["--mysqlx=OFF"], options].concat()).await
     }
 
-    /// A member of a Galera cluster of MariaDB servers: the first one, or one that joins it and takes its data. The first one has
-    /// more weight, so that it goes on alone.
+    /// Starts a member of a MariaDB Galera cluster: either the first one, or one that joins `first` and copies its data. The
+    /// first member has a higher weight, so that it keeps quorum on its own.
     ///
     /// # Panics
     ///
-    /// When MariaDB is missing or does not start.
+    /// If MariaDB is missing or does not start.
+    #[deprecated(note = "member=>start_galera_member")]
     pub async fn member(first: Option<&Self>) -> Self {
         let port = port::free_range(4);
-        let mut files = Files::new();
+        let mut data = DataDirectory::new();
         match first {
             Some(first) => {
-                files.password.clone_from(&first.password);
-                files.joins = true;
+                data.password.clone_from(&first.password);
+                data.joins_cluster = true;
             }
-            None => files.make_mariadb(),
+            None => data.initialize_mariadb(),
         }
         let joined = first.map(|first| format!("127.0.0.1:{}", first.port + 1)).unwrap_or_default();
         let provider = format!(
@@ -95,7 +96,7 @@ impl MySql {
             port + 2,
             if first.is_some() { 1 } else { 2 }
         );
-        let own = [
+        let member_options = [
             format!("--wsrep-cluster-address=gcomm://{joined}"),
             format!("--wsrep-node-incoming-address=127.0.0.1:{port}"),
             format!("--wsrep-sst-receive-address=127.0.0.1:{}", port + 3),
@@ -111,33 +112,34 @@ impl MySql {
             "--innodb-autoinc-lock-mode=2",
         ];
         options.extend(SMALL_MARIADB);
-        options.extend(own.iter().map(String::as_str));
-        files.start(&surroundings::server("mariadbd"), port, &options).await
+        options.extend(member_options.iter().map(String::as_str));
+        data.start(&surroundings::server("mariadbd"), port, &options).await
     }
 
-    /// Kills the server, as a fault does.
+    /// Kills the server to simulate a crash.
     pub fn kill(&self) {
         self.server().kill();
     }
 
-    /// Starts it again, with what it had.
+    /// Restarts the server with its existing data.
     ///
     /// # Panics
     ///
-    /// When it does not start.
+    /// If it does not start.
+    #[deprecated(note = "start_again=>start_existing")]
     pub async fn start_again(&self) {
         let server = spawn(&self.program, self.folder.path(), &self.options);
         *self.server() = server;
-        self.wait_for_answers().await;
+        self.wait_until_ready().await;
     }
 
-    async fn wait_for_answers(&self) {
-        eventually("a login at the server", START_WITHIN, async || {
+    async fn wait_until_ready(&self) {
+        eventually("the server to accept a login", START_TIMEOUT, async || {
             let ended = self.server().ended();
             if let Some(status) = ended {
-                panic!("the server ended with {status}\n{}", self.server().tail());
+                panic!("the server exited with {status}\n{}", self.server().tail());
             }
-            // A member of a cluster may let one in before it has read what the others have.
+            // A cluster member may accept a login before it has caught up with the others.
             Client::open(self.port, SUPERUSER, &self.password)
                 .await?
                 .ask("SELECT 1 FROM mysql.user LIMIT 1")
@@ -150,99 +152,99 @@ impl MySql {
         self.server.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The port, on the loopback address.
+    /// The port on the loopback address.
     #[must_use]
     pub const fn port(&self) -> u16 {
         self.port
     }
 
-    /// The certificate of the server, which is its own authority.
+    /// The server's self-signed certificate.
     #[must_use]
     pub fn certificate(&self) -> PathBuf {
         self.folder.path().join(certificates::OWN)
     }
 
-    /// A session of anybody.
+    /// Opens a session as `user`.
     ///
     /// # Errors
     ///
-    /// What the server's client said.
+    /// The error output of the `mariadb` client.
     pub async fn open(&self, user: &str, password: &str) -> Result<Client, String> {
         Client::open(self.port, user, password).await
     }
 
-    /// Runs statements as the superuser, and gives what they answer.
+    /// Runs statements as the superuser and returns their output.
     ///
     /// # Panics
     ///
-    /// When one is refused.
+    /// If a statement fails.
     pub async fn run(&self, statements: &str) -> String {
         let client = self.open(SUPERUSER, &self.password).await;
-        let answer = client.expect("the superuser logs in").ask(statements).await;
-        answer.unwrap_or_else(|error| panic!("{statements}: {error}"))
+        let response = client.expect("the superuser logs in").ask(statements).await;
+        response.unwrap_or_else(|error| panic!("{statements}: {error}"))
     }
 }
 
 impl Drop for MySql {
     fn drop(&mut self) {
-        self.server().end_blocking(Signal::SIGTERM, STOP_WITHIN);
+        self.server().end_blocking(Signal::SIGTERM, STOP_TIMEOUT);
     }
 }
 
-/// The data of a server that is to be started.
-struct Files {
+/// The data directory of a server that has not been started yet.
+struct DataDirectory {
     folder: TempDir,
     password: String,
-    /// What each program of the server is told of them.
+    /// The options that point each server binary to the directory.
     options: Vec<String>,
-    /// Whether the server takes the data of another one, with its superuser.
-    joins: bool,
+    /// Whether the server copies its data, including the superuser, from another server.
+    joins_cluster: bool,
 }
 
-impl Files {
+impl DataDirectory {
     fn new() -> Self {
-        let folder = tempfile::Builder::new().prefix("revolve-mysql-").tempdir().expect("a temporary folder");
-        let (place, data) = (folder.path(), folder.path().join("data"));
-        std::fs::create_dir(&data).expect("the temporary folder is writable");
-        // A server that starts removes the temporary tables of all others from a folder that they share.
+        let folder = tempfile::Builder::new().prefix("revolve-mysql-").tempdir().expect("a temporary directory");
+        let (root, data) = (folder.path(), folder.path().join("data"));
+        std::fs::create_dir(&data).expect("the test directory is writable");
+        // At startup a server would remove the temporary tables of all other servers from a shared directory.
         let mut options =
-            vec![format!("--datadir={}", data.display()), format!("--tmpdir={}", place.display())];
+            vec![format!("--datadir={}", data.display()), format!("--tmpdir={}", root.display())];
         if let Some(account) = server_account() {
-            for folder in [place, &data] {
+            for folder in [root, &data] {
                 chown(folder, Some(account.uid.as_raw()), Some(account.gid.as_raw()))
-                    .expect("root may give a folder away");
+                    .expect("root may change the owner");
             }
             options.push(format!("--user={}", account.name));
         }
-        Self { folder, password: Alphanumeric.sample_string(&mut rand::rng(), 24), options, joins: false }
+        Self { folder, password: Alphanumeric.sample_string(&mut rand::rng(), 24), options, joins_cluster: false }
     }
 
-    fn make_mariadb(&self) {
+    fn initialize_mariadb(&self) {
         let options = ["--auth-root-authentication-method=normal", "--skip-test-db", "--skip-name-resolve"];
-        self.make(&surroundings::server("mariadb-install-db"), &[&options[..], &SMALL_MARIADB[..1]].concat());
+        self.initialize(&surroundings::server("mariadb-install-db"), &[&options[..], &SMALL_MARIADB[..1]].concat());
     }
 
-    fn make(&self, program: &Path, options: &[&str]) {
+    fn initialize(&self, program: &Path, options: &[&str]) {
         let mut command = Command::new(program);
         command.current_dir(self.folder.path()).env("LC_ALL", "C").arg("--no-defaults");
         command.args(&self.options).args(options);
-        let output = command.stdin(Stdio::null()).output().expect("the program that makes the data starts");
-        let said = String::from_utf8_lossy(&output.stderr);
-        assert!(output.status.success(), "{} ended with {}\n{said}", program.display(), output.status);
+        let output = command.stdin(Stdio::null()).output().expect("the initialization command starts");
+        let stderr_text = String::from_utf8_lossy(&output.stderr);
+        assert!(output.status.success(), "{} exited with {}\n{stderr_text}", program.display(), output.status);
     }
 
-    async fn start(self, program: &Path, port: u16, further: &[&str]) -> MySql {
-        let Self { folder, password, mut options, joins } = self;
+    async fn start(self, program: &Path, port: u16, extra_options: &[&str]) -> MySql {
+        let Self { folder, password, mut options, joins_cluster } = self;
         let setup = folder.path().join("setup.sql");
-        // Nobody gets in without a password; a server that follows another keeps its own superuser.
+        // Every login needs a password. The statements are not replicated, so a replica keeps its own superuser.
         let statements = format!(
             "SET sql_log_bin = 0;\nDROP USER IF EXISTS root@'127.0.0.1', root@'::1', {SUPERUSER}@'%';\n\
              CREATE USER {SUPERUSER}@'%' IDENTIFIED BY '{password}';\n\
              GRANT ALL ON *.* TO {SUPERUSER}@'%' WITH GRANT OPTION;\n"
         );
-        std::fs::write(&setup, statements).expect("the temporary folder is writable");
+        std::fs::write(&setup, statements).expect("the test directory is writable");
         let [certificate, key] = certificates::write_own(folder.path());
-        if !joins {
+        if !joins_cluster {
             options.push(format!("--init-file={}", setup.display()));
         }
         options.extend([
@@ -256,10 +258,10 @@ impl Files {
             ["--bind-address=127.0.0.1", "--skip-name-resolve", "--innodb-buffer-pool-size=16M"]
                 .map(str::to_owned),
         );
-        options.extend(further.iter().map(|option| (*option).to_owned()));
+        options.extend(extra_options.iter().map(|option| (*option).to_owned()));
         let server = Mutex::new(spawn(program, folder.path(), &options));
         let started = MySql { server, folder, port, password, program: program.to_owned(), options };
-        started.wait_for_answers().await;
+        started.wait_until_ready().await;
         started
     }
 }
@@ -270,7 +272,7 @@ fn spawn(program: &Path, folder: &Path, options: &[String]) -> Child {
     Child::spawn("server", folder, command)
 }
 
-/// One session of the server's own client program.
+/// A session of the `mariadb` command-line client.
 #[derive(Debug)]
 pub struct Client {
     process: tokio::process::Child,
@@ -285,45 +287,46 @@ impl Client {
         command.args(["--skip-reconnect", "--user", user]).arg(format!("--port={port}"));
         command.env("MYSQL_PWD", password).kill_on_drop(true);
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
-        let mut process = command.spawn().expect("the client of MariaDB starts");
-        let input = process.stdin.take().expect("it is piped");
-        let output = BufReader::new(process.stdout.take().expect("it is piped")).lines();
+        let mut process = command.spawn().expect("the `mariadb` client starts");
+        let input = process.stdin.take().expect("the stream is piped");
+        let output = BufReader::new(process.stdout.take().expect("the stream is piped")).lines();
         let mut client = Self { process, input, output };
         client.ask("").await.map(|_| client)
     }
 
-    /// Runs statements, and gives the lines of their answers. After an error the session is over.
+    /// Runs statements and returns their output lines. An error ends the session.
     ///
     /// # Errors
     ///
-    /// What the server's client said.
+    /// The error output of the `mariadb` client.
     ///
     /// # Panics
     ///
-    /// When there is no answer for long.
+    /// If the server does not respond in time.
+    #[deprecated(note = "ask=>query")]
     pub async fn ask(&mut self, statements: &str) -> Result<String, String> {
-        timeout(ANSWER_WITHIN, self.answer(statements)).await.expect("the server answers")
+        timeout(RESPONSE_TIMEOUT, self.exchange(statements)).await.expect("the server responds")
     }
 
-    async fn answer(&mut self, statements: &str) -> Result<String, String> {
-        // Where the client has ended there is nobody to write to; its last words say why.
-        drop(self.input.write_all(format!("{statements};\nSELECT '{END}';\n").as_bytes()).await);
-        let mut answer = Vec::new();
+    async fn exchange(&mut self, statements: &str) -> Result<String, String> {
+        // The write fails if the client has exited. Its error output, read below, gives the reason.
+        drop(self.input.write_all(format!("{statements};\nSELECT '{END_MARKER}';\n").as_bytes()).await);
+        let mut response = Vec::new();
         while let Some(line) = self.output.next_line().await.map_err(|error| error.to_string())? {
-            if line == END {
-                return Ok(answer.join("\n"));
+            if line == END_MARKER {
+                return Ok(response.join("\n"));
             }
-            answer.push(line);
+            response.push(line);
         }
-        let mut said = String::new();
+        let mut stderr_text = String::new();
         if let Some(errors) = &mut self.process.stderr {
-            errors.read_to_string(&mut said).await.map_err(|error| error.to_string())?;
+            errors.read_to_string(&mut stderr_text).await.map_err(|error| error.to_string())?;
         }
-        Err(said)
+        Err(stderr_text)
     }
 }
 
-/// Both refuse to run as root: then they run as the account a package made, or as nobody.
+/// Both servers refuse to run as root, so under root they run as the account that their package created, or as `nobody`.
 fn server_account() -> Option<User> {
     if !nix::unistd::geteuid().is_root() {
         return None;

@@ -1,5 +1,5 @@
-//! Faults for a cluster, drawn from a seed: which kind, which node and for how long. When a fault strikes depends on
-//! the cluster, so a seed repeats the plan, not the run.
+//! Injects faults into a cluster. A seed determines the kind, node and duration of each fault. The timing depends on the cluster,
+//! so a seed reproduces the plan but not the exact run.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -14,25 +14,25 @@ use rand::{RngExt as _, SeedableRng as _};
 
 use crate::{Cluster, eventually};
 
-/// How long the others may take to elect a leader in place of a lost one, on a busy machine.
-const ELECTED_WITHIN: Duration = Duration::from_secs(120);
-/// How long a node may take to say whom it follows.
-const ASK_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long the remaining nodes may take to elect a new leader on a busy host.
+const ELECTION_TIMEOUT: Duration = Duration::from_secs(120);
+/// How long a node may take to report its leader.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A kind of fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Fault {
-    /// `kill -9` of one node, and its restart.
+    /// One node is killed with SIGKILL and restarted.
     KillOne,
-    /// `kill -9` of all nodes, and their restart.
+    /// All nodes are killed with SIGKILL and restarted.
     KillAll,
-    /// SIGSTOP of one node, and SIGCONT.
+    /// One node is suspended with SIGSTOP and resumed with SIGCONT.
     Pause,
-    /// One node and the others do not hear each other.
+    /// Traffic between one node and the others is dropped in both directions.
     Partition,
-    /// One node hears others who do not hear it, or the other way round.
+    /// Traffic between one node and others is dropped in one direction.
     OneWay,
-    /// The leader is killed, and comes back when another leads.
+    /// The leader is killed, and restarted once another node leads.
     LeaderChange,
 }
 
@@ -55,43 +55,43 @@ impl fmt::Display for Fault {
     }
 }
 
-/// Draws faults and injects them.
+/// Chooses random faults and injects them.
 #[derive(Debug)]
 pub struct Nemesis {
     random: StdRng,
     /// How long a fault lasts, in milliseconds.
-    lasts_ms: RangeInclusive<u64>,
-    /// What is left of the round: each kind comes once in every six faults.
+    duration_ms: RangeInclusive<u64>,
+    /// The faults remaining in this round. Each round of six has every kind once.
     round: Vec<Fault>,
-    since: Instant,
+    started: Instant,
     injected: BTreeMap<Fault, usize>,
     log: Vec<String>,
 }
 
-/// A fault as drawn.
+/// The randomly chosen parameters of one fault.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Blow {
+struct PlannedFault {
     fault: Fault,
-    /// Strikes whoever leads.
+    /// Whether the fault targets the current leader.
     at_leader: bool,
-    /// Strikes this one of the nodes, when it need not lead.
+    /// The index of the targeted node, unless the fault targets the leader.
     victim: usize,
-    /// Of a one-way partition: the victim is not heard, else it hears nothing.
-    outwards: bool,
-    /// Of a one-way partition: only this one of the others is concerned, else all.
+    /// For a one-way partition: whether the victim's outgoing traffic is dropped, rather than its incoming traffic.
+    outgoing: bool,
+    /// For a one-way partition: the index of the only other node that is affected, or `None` for all of them.
     single: Option<usize>,
-    lasts: Duration,
+    duration: Duration,
 }
 
 impl Nemesis {
-    /// Faults from `seed`, of such durations.
+    /// Creates a nemesis that derives its faults from `seed`, with durations in the given range.
     #[must_use]
-    pub fn new(seed: u64, lasts_ms: RangeInclusive<u64>) -> Self {
+    pub fn new(seed: u64, duration_ms: RangeInclusive<u64>) -> Self {
         Self {
             random: StdRng::seed_from_u64(seed),
-            lasts_ms,
+            duration_ms,
             round: Vec::new(),
-            since: Instant::now(),
+            started: Instant::now(),
             injected: BTreeMap::new(),
             log: Vec::new(),
         }
@@ -103,29 +103,30 @@ impl Nemesis {
         &self.injected
     }
 
-    /// What was done, with the seconds since the start.
+    /// The log of its actions, each with the seconds since the start.
     #[must_use]
     pub fn log(&self) -> &[String] {
         &self.log
     }
 
-    /// Injects the next fault, lets it last, and makes everything whole again.
+    /// Injects the next fault, waits for its duration, and repairs it.
     ///
     /// # Panics
     ///
-    /// When the cluster does not elect a leader though a majority is there.
+    /// If the cluster does not elect a leader although a majority is available.
+    #[deprecated(note = "strike=>inject_next_fault")]
     pub async fn strike(&mut self, cluster: &mut Cluster) {
-        let blow = self.draw(cluster.ids().len());
+        let planned = self.draw(cluster.ids().len());
         let ids = cluster.ids();
-        let leads = eventually("a leader to strike", ELECTED_WITHIN, async || leader(cluster).await).await;
-        let victim = if blow.at_leader { leads } else { ids[blow.victim] };
+        let current_leader = eventually("a leader before the next fault", ELECTION_TIMEOUT, async || leader(cluster).await).await;
+        let victim = if planned.at_leader { current_leader } else { ids[planned.victim] };
         let others: Vec<u64> = ids.iter().copied().filter(|id| *id != victim).collect();
-        let role = if victim == leads { "leader" } else { "follower" };
-        self.note(format!("{} at node {victim} ({role}), {:?}", blow.fault, blow.lasts));
-        match blow.fault {
+        let role = if victim == current_leader { "leader" } else { "follower" };
+        self.note(format!("{} at node {victim} ({role}), {:?}", planned.fault, planned.duration));
+        match planned.fault {
             Fault::KillOne => {
                 cluster.kill_node(victim);
-                tokio::time::sleep(blow.lasts).await;
+                tokio::time::sleep(planned.duration).await;
                 cluster.start_node(victim);
             }
             Fault::KillAll => {
@@ -134,7 +135,7 @@ impl Nemesis {
             }
             Fault::Pause => {
                 cluster.pause_node(victim);
-                tokio::time::sleep(blow.lasts).await;
+                tokio::time::sleep(planned.duration).await;
                 cluster.resume_node(victim);
             }
             Fault::Partition => {
@@ -142,22 +143,22 @@ impl Nemesis {
                     cluster.network().cut(victim, *other);
                     cluster.network().cut(*other, victim);
                 }
-                tokio::time::sleep(blow.lasts).await;
+                tokio::time::sleep(planned.duration).await;
                 cluster.network().heal();
             }
             Fault::OneWay => {
-                let concerned = blow.single.map_or(others.clone(), |index| vec![others[index]]);
-                for other in concerned {
-                    let (from, to) = if blow.outwards { (victim, other) } else { (other, victim) };
+                let affected = planned.single.map_or(others.clone(), |index| vec![others[index]]);
+                for other in affected {
+                    let (from, to) = if planned.outgoing { (victim, other) } else { (other, victim) };
                     self.note(format!("  nothing from {from} arrives at {to}"));
                     cluster.network().cut(from, to);
                 }
-                tokio::time::sleep(blow.lasts).await;
+                tokio::time::sleep(planned.duration).await;
                 cluster.network().heal();
             }
             Fault::LeaderChange => {
                 cluster.kill_node(victim);
-                let next = eventually("another leader", ELECTED_WITHIN, async || {
+                let next = eventually("another leader", ELECTION_TIMEOUT, async || {
                     leader(cluster).await.filter(|next| *next != victim)
                 })
                 .await;
@@ -166,47 +167,47 @@ impl Nemesis {
             }
         }
         self.note("  healed");
-        *self.injected.entry(blow.fault).or_default() += 1;
+        *self.injected.entry(planned.fault).or_default() += 1;
     }
 
-    fn draw(&mut self, nodes: usize) -> Blow {
+    fn draw(&mut self, nodes: usize) -> PlannedFault {
         let random = &mut self.random;
         if self.round.is_empty() {
             self.round = Fault::ALL.to_vec();
             self.round.shuffle(random);
         }
-        let fault = self.round.pop().expect("a round was just begun");
-        Blow {
+        let fault = self.round.pop().expect("the round is not empty");
+        PlannedFault {
             fault,
             at_leader: fault == Fault::LeaderChange || random.random_bool(0.5),
             victim: random.random_range(0..nodes),
-            outwards: random.random_bool(0.5),
+            outgoing: random.random_bool(0.5),
             single: random.random_bool(0.3).then(|| random.random_range(0..nodes - 1)),
-            lasts: Duration::from_millis(random.random_range(self.lasts_ms.clone())),
+            duration: Duration::from_millis(random.random_range(self.duration_ms.clone())),
         }
     }
 
-    /// Notes what happened for the log.
+    /// Adds an entry to the log.
     pub(crate) fn note(&mut self, what: impl fmt::Display) {
-        self.log.push(format!("{:8.3} s  {what}", self.since.elapsed().as_secs_f64()));
+        self.log.push(format!("{:8.3} s  {what}", self.started.elapsed().as_secs_f64()));
     }
 }
 
-/// The leader that most nodes name, if any.
+/// The leader that a majority of the nodes reports, if any.
 pub(crate) async fn leader(cluster: &Cluster) -> Option<u64> {
     let clients = cluster.running().into_iter().map(|id| cluster.client_of(id));
-    let answers = join_all(clients.map(named)).await;
+    let responses = join_all(clients.map(reported_leader)).await;
     let mut votes = BTreeMap::<u64, usize>::new();
-    for leader in answers.into_iter().flatten() {
+    for leader in responses.into_iter().flatten() {
         *votes.entry(leader).or_default() += 1;
     }
     let majority = votes.into_iter().find(|(_, count)| *count * 2 > cluster.ids().len());
     majority.map(|(leader, _)| leader)
 }
 
-async fn named(client: Client) -> Option<u64> {
-    let answer = tokio::time::timeout(ASK_TIMEOUT, client.get_cluster(v1::GetClusterRequest {})).await;
-    answer.ok()?.ok().map(|answer| answer.leader).filter(|leader| *leader != 0)
+async fn reported_leader(client: Client) -> Option<u64> {
+    let response = tokio::time::timeout(STATUS_TIMEOUT, client.get_cluster(v1::GetClusterRequest {})).await;
+    response.ok()?.ok().map(|response| response.leader).filter(|leader| *leader != 0)
 }
 
 #[cfg(test)]
@@ -214,7 +215,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_seed_draws_the_same_faults_again_and_each_kind_in_every_round() {
+    fn seed_determines_the_faults_and_every_round_has_each_kind() {
         let drawn = |seed| {
             let mut nemesis = Nemesis::new(seed, 1_000..=10_000);
             (0..12).map(|_| nemesis.draw(3)).collect::<Vec<_>>()
@@ -222,7 +223,7 @@ mod tests {
         assert_eq!(drawn(7), drawn(7));
         assert_ne!(drawn(7), drawn(8));
         for round in drawn(7).chunks(Fault::ALL.len()) {
-            let mut kinds: Vec<_> = round.iter().map(|blow| blow.fault).collect();
+            let mut kinds: Vec<_> = round.iter().map(|planned| planned.fault).collect();
             kinds.sort_unstable();
             assert_eq!(kinds, Fault::ALL);
         }

@@ -1,4 +1,4 @@
-//! A real PgBouncer of its own for one test, in front of a PostgreSQL server.
+//! A real PgBouncer dedicated to one test, in front of a PostgreSQL server.
 
 use std::os::unix::fs::chown;
 use std::os::unix::process::CommandExt as _;
@@ -13,71 +13,74 @@ use crate::postgres::{Postgres, server_account};
 use crate::process::Child;
 use crate::{eventually, port, surroundings};
 
-const START_WITHIN: Duration = Duration::from_secs(60);
-/// What asks the server for a password, as docs/guides/postgres.md has it.
-const LOOKUP: &str = "CREATE ROLE pooler LOGIN PASSWORD 'pooler'; CREATE SCHEMA pooler; GRANT USAGE ON SCHEMA pooler TO pooler; \
+const START_TIMEOUT: Duration = Duration::from_secs(60);
+/// Sets up the function with which PgBouncer looks up passwords, as described in docs/guides/postgres.md.
+const LOOKUP_SETUP_SQL: &str = "CREATE ROLE pooler LOGIN PASSWORD 'pooler'; CREATE SCHEMA pooler; GRANT USAGE ON SCHEMA pooler TO pooler; \
     CREATE FUNCTION pooler.lookup(name text) RETURNS TABLE (usename name, passwd text) LANGUAGE sql SECURITY DEFINER \
         SET search_path = pg_catalog AS 'SELECT usename, passwd FROM pg_shadow WHERE usename = name'; \
     REVOKE ALL ON FUNCTION pooler.lookup FROM PUBLIC; GRANT EXECUTE ON FUNCTION pooler.lookup TO pooler";
 
-/// A pooler on a loopback port. Dropping it ends it.
+/// A pooler on a loopback port. Dropping it stops the process.
 #[derive(Debug)]
 pub struct PgBouncer {
-    // Dropped first: it ends before its folder goes.
+    // Declared first, so that the process exits before its directory is removed.
     server: Child,
     folder: TempDir,
     port: u16,
 }
 
 impl PgBouncer {
-    /// Starts a pooler that asks the server for passwords.
+    /// Starts a pooler that looks up passwords on the server.
     ///
     /// # Panics
     ///
-    /// When PgBouncer is missing or does not start; so with the other.
+    /// If PgBouncer is missing or does not start. The same holds for the other constructors.
     pub async fn start(server: &Postgres) -> Self {
-        server.admin().await.batch_execute(LOOKUP).await.expect("the superuser may do anything");
+        server.admin().await.batch_execute(LOOKUP_SETUP_SQL).await.expect("the superuser may do anything");
         Self::before_standby(server).await
     }
 
-    /// The same for a standby, which has replicated what [`PgBouncer::start`] creates at its primary.
+    /// Starts a pooler for a standby that has replicated what [`PgBouncer::start`] creates on its primary.
+    #[deprecated(note = "before_standby=>start_for_standby")]
     pub async fn before_standby(server: &Postgres) -> Self {
         let lines = "auth_user = pooler\nauth_query = SELECT * FROM pooler.lookup($1)\n";
-        Self::begin(server, "\"pooler\" \"pooler\"\n", lines).await
+        Self::launch(server, "\"pooler\" \"pooler\"\n", lines).await
     }
 
-    /// Starts one that has a list of passwords, and takes no others.
+    /// Starts a pooler that accepts only the passwords in its auth file.
+    #[deprecated(note = "with_list=>start_with_auth_file")]
     pub async fn with_list(server: &Postgres, logins: &[(&str, &str)]) -> Self {
-        Self::begin(server, &auth_file(logins), "").await
+        Self::launch(server, &auth_file(logins), "").await
     }
 
-    /// Replaces the list of passwords, and tells the pooler to read it.
+    /// Replaces the auth file and makes the pooler reload it.
+    #[deprecated(note = "set_list=>set_auth_file")]
     pub fn set_list(&mut self, logins: &[(&str, &str)]) {
         // PgBouncer does not notice a file that is rewritten with the same size within a second. It notices a new one.
         let (staged, list) = (self.folder.path().join("users.new"), self.folder.path().join("users"));
-        std::fs::write(&staged, auth_file(logins)).expect("our folder");
-        std::fs::rename(staged, list).expect("our folder");
+        std::fs::write(&staged, auth_file(logins)).expect("the test directory is writable");
+        std::fs::rename(staged, list).expect("the test directory is writable");
         self.server.signal(Signal::SIGHUP);
     }
 
-    /// The port, on the loopback address.
+    /// The port on the loopback address.
     #[must_use]
     pub const fn port(&self) -> u16 {
         self.port
     }
 
-    /// Its process.
+    /// The process id.
     #[must_use]
     pub fn pid(&self) -> u32 {
         self.server.pid()
     }
 
-    async fn begin(server: &Postgres, list: &str, lines: &str) -> Self {
-        let folder = tempfile::Builder::new().prefix("revolve-pgbouncer-").tempdir().expect("a folder");
-        let (port, place) = (port::free(), folder.path().display());
+    async fn launch(server: &Postgres, list: &str, lines: &str) -> Self {
+        let folder = tempfile::Builder::new().prefix("revolve-pgbouncer-").tempdir().expect("a temporary directory");
+        let (port, directory) = (port::free(), folder.path().display());
         let settings = format!(
             "[databases]\n* = host={} port={}\n[pgbouncer]\nlisten_addr = 127.0.0.1\nlisten_port = {port}\nunix_socket_dir =\n\
-             auth_type = scram-sha-256\nauth_file = {place}/users\n{lines}",
+             auth_type = scram-sha-256\nauth_file = {directory}/users\n{lines}",
             server.host(),
             server.port(),
         );
@@ -85,19 +88,19 @@ impl PgBouncer {
         command.arg(folder.path().join("pgbouncer.ini"));
         let account = server_account();
         for (name, text) in [("users", list), ("pgbouncer.ini", settings.as_str())] {
-            std::fs::write(folder.path().join(name), text).expect("our folder");
+            std::fs::write(folder.path().join(name), text).expect("the test directory is writable");
         }
         if let Some(account) = account {
             let (user, group) = (account.uid.as_raw(), account.gid.as_raw());
-            for given in ["", "users", "pgbouncer.ini"] {
-                chown(folder.path().join(given), Some(user), Some(group)).expect("root may give a file away");
+            for name in ["", "users", "pgbouncer.ini"] {
+                chown(folder.path().join(name), Some(user), Some(group)).expect("root may change the owner");
             }
             command.uid(user).gid(group);
         }
         let mut server = Child::spawn("pgbouncer", folder.path(), command);
-        eventually("PgBouncer to listen", START_WITHIN, async || {
+        eventually("PgBouncer to listen", START_TIMEOUT, async || {
             if let Some(status) = server.ended() {
-                panic!("PgBouncer ended with {status}\n{}", server.tail());
+                panic!("PgBouncer exited with {status}\n{}", server.tail());
             }
             TcpStream::connect(port::loopback(port)).await
         })

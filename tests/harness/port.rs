@@ -5,67 +5,67 @@ use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::ops::Range;
 use std::sync::{Mutex, PoisonError};
 
-/// Below the range from which Linux takes the ports of outgoing connections, so that none of those takes a port
-/// between the moment it was found free and the moment its server listens, or while the server is down.
+/// These ports are below Linux's ephemeral range, so an outgoing connection cannot take one before its server binds it, or while
+/// the server is down.
 const PORTS: Range<u16> = 20_000..32_000;
-/// So many are taken at once by a process, and kept until it ends: another one may look for ports at the same time, and a
-/// server that is down for a while has to find its own again.
-const BLOCK: u16 = 50;
+/// A process reserves this many ports at once and keeps them until it exits. Other processes may be looking for ports at the same
+/// time, and a server that restarts needs its port back.
+const BLOCK_SIZE: u16 = 50;
 
-/// What this process has taken.
-static TAKEN: Mutex<Taken> = Mutex::new(Taken { left: 0..0, locks: Vec::new() });
+/// The ports that this process has reserved.
+static RESERVED: Mutex<ReservedPorts> = Mutex::new(ReservedPorts { unused: 0..0, locks: Vec::new() });
 
-struct Taken {
-    /// Not given to anybody yet.
-    left: Range<u16>,
+struct ReservedPorts {
+    /// The reserved ports that have not been handed out yet.
+    unused: Range<u16>,
     locks: Vec<File>,
 }
 
-/// A port on which nothing listens, never the same twice.
+/// Returns a free port. No port is returned twice.
 ///
 /// # Panics
 ///
-/// When every port of the range is taken.
+/// If every port of the range is taken.
 #[must_use]
 pub fn free() -> u16 {
     free_range(1)
 }
 
-/// The first of `count` neighbouring ports on which nothing listens, none of them given twice.
+/// Returns the first of `count` consecutive free ports. No port is returned twice.
 ///
 /// # Panics
 ///
-/// When there are no such ports.
+/// If there are no such ports.
 #[must_use]
 pub fn free_range(count: u16) -> u16 {
-    let mut taken = TAKEN.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut reserved = RESERVED.lock().unwrap_or_else(PoisonError::into_inner);
     loop {
-        while taken.left.len() >= usize::from(count) {
-            let first = taken.left.start;
-            taken.left.start += count;
+        while reserved.unused.len() >= usize::from(count) {
+            let first = reserved.unused.start;
+            reserved.unused.start += count;
             if (first..first + count).all(|port| TcpListener::bind(loopback(port)).is_ok()) {
                 return first;
             }
         }
-        taken.more();
+        reserved.reserve_block();
     }
 }
 
-impl Taken {
-    /// Takes a block that no other process has.
-    fn more(&mut self) {
-        // A directory for each user, who could not open the lock files of another.
+impl ReservedPorts {
+    /// Reserves a block that no other process holds.
+    fn reserve_block(&mut self) {
+        // Each user has a separate directory, because one user cannot open another's lock files.
         let folder = std::env::temp_dir().join(format!("revolve-ports-{}", nix::unistd::geteuid()));
-        std::fs::create_dir_all(&folder).expect("the folder for temporary files can be written");
+        std::fs::create_dir_all(&folder).expect("the temporary directory is writable");
         let (lock, first) = PORTS
-            .step_by(usize::from(BLOCK))
+            .step_by(usize::from(BLOCK_SIZE))
             .find_map(|first| {
                 let lock = File::create(folder.join(first.to_string())).ok()?;
                 lock.try_lock().is_ok().then_some((lock, first))
             })
             .unwrap_or_else(|| panic!("no free ports between {} and {}", PORTS.start, PORTS.end));
         self.locks.push(lock);
-        self.left = first..first + BLOCK;
+        self.unused = first..first + BLOCK_SIZE;
     }
 }
 
@@ -82,7 +82,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_port_is_given_twice() {
+    fn no_port_is_returned_twice() {
         let ports: HashSet<u16> = (0..50).map(|_| free()).collect();
         assert_eq!(ports.len(), 50);
         assert!(ports.iter().all(|port| PORTS.contains(port)));

@@ -1,4 +1,4 @@
-//! A real PostgreSQL server of its own for one test.
+//! A real PostgreSQL server dedicated to one test.
 
 use std::fs::File;
 use std::io::Write as _;
@@ -19,50 +19,50 @@ use crate::process::Child;
 use crate::{eventually, port, surroundings};
 
 const SUPERUSER: &str = "postgres";
-const START_WITHIN: Duration = Duration::from_secs(120);
-const STOP_WITHIN: Duration = Duration::from_secs(30);
-const CONNECT_WITHIN: Duration = Duration::from_secs(60);
+const START_TIMEOUT: Duration = Duration::from_secs(120);
+const STOP_TIMEOUT: Duration = Duration::from_secs(30);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A PostgreSQL server on a loopback port: password logins only (SCRAM), every statement in its log. Dropping it
-/// ends the server and all its sessions, and removes its data.
+/// A PostgreSQL server on a loopback port that accepts only password logins (SCRAM) and logs every statement. Dropping it stops
+/// the server and all its sessions, and removes its data.
 #[derive(Debug)]
 pub struct Postgres {
-    // Dropped first: the server ends before its folder goes.
+    // Declared first, so that the process exits before its directory is removed.
     server: Option<Child>,
     folder: TempDir,
     address: SocketAddr,
     password: String,
     account: Option<User>,
-    programs: PathBuf,
+    bin_dir: PathBuf,
 }
 
 impl Postgres {
-    /// Makes a new database cluster and starts it; returns once the superuser can log in.
+    /// Creates a database cluster and starts it. Returns once the superuser can log in.
     ///
     /// # Panics
     ///
-    /// When PostgreSQL is missing or does not start.
+    /// If PostgreSQL is missing or does not start.
     pub async fn start() -> Self {
-        Self::begin(surroundings::postgres_bin(), surroundings::shared_directory()).await
+        Self::create_and_start(surroundings::postgres_bin(), surroundings::shared_directory()).await
     }
 
-    /// The same with another installation, which has its programs in `bin`.
+    /// Like [`Postgres::start`], with the installation whose binaries are in `version/bin`.
     ///
     /// # Panics
     ///
-    /// As [`Postgres::start`].
+    /// Same as [`Postgres::start`].
     pub async fn start_version(version: &Path) -> Self {
-        Self::begin(version.join("bin"), None).await
+        Self::create_and_start(version.join("bin"), None).await
     }
 
-    async fn begin(programs: PathBuf, shared: Option<PathBuf>) -> Self {
+    async fn create_and_start(bin_dir: PathBuf, shared: Option<PathBuf>) -> Self {
         let account = server_account();
         let password = Alphanumeric.sample_string(&mut rand::rng(), 24);
         let address = port::loopback(port::free());
-        let mut postgres = Self { server: None, folder: folder(), address, password, account, programs };
+        let mut postgres = Self { server: None, folder: folder(), address, password, account, bin_dir };
         match shared {
             Some(shared) => postgres.copy_shared_data(&shared),
-            None => postgres.make_data(),
+            None => postgres.run_initdb(),
         }
         postgres.start_again().await;
         postgres
@@ -72,7 +72,7 @@ impl Postgres {
     ///
     /// # Panics
     ///
-    /// As [`Postgres::start`].
+    /// Same as [`Postgres::start`].
     pub async fn with_statistics(mut self) -> Self {
         let admin = self.admin().await;
         for statement in [
@@ -86,26 +86,29 @@ impl Postgres {
         self
     }
 
-    /// Starts a standby of this server, which follows as the superuser.
+    /// Starts a standby of this server that replicates as the superuser.
     ///
     /// # Panics
     ///
-    /// As [`Postgres::start`]; so with the others.
+    /// Same as [`Postgres::start`]. This also applies to the methods below.
+    #[deprecated(note = "follow=>start_standby")]
     pub async fn follow(&self) -> Self {
         self.follow_as(SUPERUSER, &self.password).await
     }
 
-    /// The same with another login.
+    /// Starts a standby that replicates as `user`.
+    #[deprecated(note = "follow_as=>start_standby_as")]
     pub async fn follow_as(&self, user: &str, password: &str) -> Self {
-        self.copy(port::loopback(port::free()), self.address, user, password).await
+        self.start_from_base_backup(port::loopback(port::free()), self.address, user, password).await
     }
 
-    /// The same at an address of its own, from where it reaches this server at `way`.
-    pub async fn follow_at(&self, address: SocketAddr, way: SocketAddr) -> Self {
-        self.copy(address, way, SUPERUSER, &self.password).await
+    /// Starts a standby that listens on `address` and connects to this server through `upstream`.
+    #[deprecated(note = "follow_at=>start_standby_at")]
+    pub async fn follow_at(&self, address: SocketAddr, upstream: SocketAddr) -> Self {
+        self.start_from_base_backup(address, upstream, SUPERUSER, &self.password).await
     }
 
-    /// Makes this standby a primary.
+    /// Promotes this standby to a primary.
     pub async fn promote(&self) {
         let promoted = self.admin().await.query_one("SELECT pg_promote()", &[]).await;
         assert!(promoted.expect("the server is a standby").get::<_, bool>(0), "the promotion timed out");
@@ -121,21 +124,21 @@ impl Postgres {
             .expect("the data directory is writable");
         let signal = self.data().join("standby.signal");
         File::create(&signal).expect("the data directory is writable");
-        self.give_away(&signal);
+        self.chown_to_server(&signal);
         self.start_again().await;
     }
 
-    async fn copy(&self, address: SocketAddr, way: SocketAddr, user: &str, password: &str) -> Self {
-        let (own, account, programs) = (self.password.clone(), self.account.clone(), self.programs.clone());
-        let mut standby = Self { server: None, folder: folder(), address, password: own, account, programs };
-        standby.give_away(standby.folder.path());
+    async fn start_from_base_backup(&self, address: SocketAddr, upstream: SocketAddr, user: &str, password: &str) -> Self {
+        let (superuser_password, account, bin_dir) = (self.password.clone(), self.account.clone(), self.bin_dir.clone());
+        let mut standby = Self { server: None, folder: folder(), address, password: superuser_password, account, bin_dir };
+        standby.chown_to_server(standby.folder.path());
         let mut command = standby.program("pg_basebackup");
         command.env("PGPASSWORD", password).arg("-D").arg(standby.data());
-        command.args(["-h", &way.ip().to_string(), "-p", &way.port().to_string(), "-U", user]);
+        command.args(["-h", &upstream.ip().to_string(), "-p", &upstream.port().to_string(), "-U", user]);
         command.args(["--write-recovery-conf", "--checkpoint=fast", "--no-sync"]);
-        let mut copy = Child::spawn("pg_basebackup", standby.folder.path(), command);
-        let status = copy.wait(START_WITHIN).await;
-        assert!(status.success(), "pg_basebackup ended with {status}\n{}", copy.tail());
+        let mut backup = Child::spawn("pg_basebackup", standby.folder.path(), command);
+        let status = backup.wait(START_TIMEOUT).await;
+        assert!(status.success(), "pg_basebackup exited with {status}\n{}", backup.tail());
         standby.start_again().await;
         standby
     }
@@ -144,9 +147,10 @@ impl Postgres {
     ///
     /// # Panics
     ///
-    /// When the server runs already or does not start.
+    /// If the server is already running or does not start.
+    #[deprecated(note = "start_again=>start_existing")]
     pub async fn start_again(&mut self) {
-        assert!(self.server.is_none(), "PostgreSQL runs already");
+        assert!(self.server.is_none(), "PostgreSQL is already running");
         let mut command = self.program("postgres");
         command.arg("-D").arg(self.data()).args(["-p", &self.port().to_string()]);
         command.args(["-c", &format!("listen_addresses={}", self.address.ip())]);
@@ -161,9 +165,9 @@ impl Postgres {
             command.args(["-c", setting]);
         }
         let mut server = Child::spawn("postgres", self.folder.path(), command);
-        eventually("a login at PostgreSQL", START_WITHIN, async || {
+        eventually("PostgreSQL to accept a login", START_TIMEOUT, async || {
             if let Some(status) = server.ended() {
-                panic!("PostgreSQL ended with {status}\n{}", server.tail());
+                panic!("PostgreSQL exited with {status}\n{}", server.tail());
             }
             self.try_login(SUPERUSER, &self.password).await
         })
@@ -171,16 +175,16 @@ impl Postgres {
         self.server = Some(server);
     }
 
-    /// Stops the server, cutting all sessions: connections are refused until [`Postgres::start_again`].
+    /// Stops the server, closing all sessions: connections are refused until [`Postgres::start_again`].
     ///
     /// # Panics
     ///
-    /// When it is not running or does not stop.
+    /// If it is not running or does not stop.
     pub async fn stop(&mut self) {
-        let mut server = self.server.take().expect("PostgreSQL runs");
+        let mut server = self.server.take().expect("PostgreSQL is running");
         // SIGINT is PostgreSQL's fast shutdown; SIGTERM would wait for the sessions.
         server.signal(Signal::SIGINT);
-        server.wait(STOP_WITHIN).await;
+        server.wait(STOP_TIMEOUT).await;
     }
 
     /// The loopback address, as a host name for connection strings.
@@ -189,7 +193,7 @@ impl Postgres {
         "127.0.0.1"
     }
 
-    /// The port, the same for the server's whole life.
+    /// The port, which stays the same across restarts.
     #[must_use]
     pub fn port(&self) -> u16 {
         self.address.port()
@@ -213,23 +217,23 @@ impl Postgres {
         &self.password
     }
 
-    /// The main process's id, when the server runs.
+    /// The id of the main process, if the server is running.
     #[must_use]
     pub fn pid(&self) -> Option<u32> {
         self.server.as_ref().map(Child::pid)
     }
 
-    /// The folder that holds the data and the log, for a search of leaked secrets.
+    /// The directory that holds the data and the log, to be searched for leaked secrets.
     #[must_use]
     pub fn folder(&self) -> &Path {
         self.folder.path()
     }
 
-    /// A session; its connection is served in the background and ends with the client.
+    /// Opens a session. Its connection is driven in the background and closes when the client is dropped.
     ///
     /// # Errors
     ///
-    /// What PostgreSQL or the network answered.
+    /// The error from PostgreSQL or the network.
     pub async fn client(&self, user: &str, password: &str, database: &str) -> Result<Client, Error> {
         connect(self.address(), user, password, database).await
     }
@@ -238,27 +242,27 @@ impl Postgres {
     ///
     /// # Errors
     ///
-    /// What PostgreSQL or the network answered.
+    /// The error from PostgreSQL or the network.
     pub async fn try_login(&self, user: &str, password: &str) -> Result<(), Error> {
         let client = self.client(user, password, "postgres").await?;
         client.batch_execute("SELECT 1").await
     }
 
-    /// A session of the superuser in the database `postgres`.
+    /// Opens a superuser session in the database `postgres`.
     ///
     /// # Panics
     ///
-    /// When the server is down.
+    /// If the server is down.
     pub async fn admin(&self) -> Client {
         let client = self.client(SUPERUSER, &self.password, "postgres").await;
         client.unwrap_or_else(|error| panic!("the superuser cannot log in: {error:?}"))
     }
 
-    /// The names of all roles but PostgreSQL's own (`pg_…`) and the superuser, in order.
+    /// The sorted names of all roles except the built-in ones (`pg_…`) and the superuser.
     ///
     /// # Panics
     ///
-    /// When the server is down.
+    /// If the server is down.
     pub async fn roles(&self) -> Vec<String> {
         let query = "SELECT rolname FROM pg_roles WHERE rolname !~ '^pg_' AND rolname <> $1 ORDER BY rolname";
         let rows = self.admin().await.query(query, &[&SUPERUSER]).await;
@@ -269,18 +273,19 @@ impl Postgres {
     ///
     /// # Panics
     ///
-    /// When the server is down.
+    /// If the server is down.
     pub async fn sessions(&self, user: &str) -> usize {
         let query = "SELECT pid FROM pg_stat_activity WHERE usename = $1";
         self.admin().await.query(query, &[&user]).await.expect("the sessions can be listed").len()
     }
 
-    /// How often `text` is in the server's log, which holds every statement.
+    /// Counts the occurrences of `text` in the server's log, which contains every statement.
     ///
     /// # Panics
     ///
-    /// When the server has never run.
+    /// If the server has never run.
     #[must_use]
+    #[deprecated(note = "logged=>count_in_log")]
     pub fn logged(&self, text: &str) -> usize {
         let log = std::fs::read_to_string(self.folder.path().join("postgres.stderr"));
         log.expect("the server has a log").matches(text).count()
@@ -297,11 +302,11 @@ impl Postgres {
         let lock = File::create(template.with_extension("lock")).expect("the shared directory is writable");
         lock.lock().expect("the template can be locked");
         if !template.exists() {
-            self.make_data();
+            self.run_initdb();
             return copy_directory(&self.data(), &template);
         }
         drop(lock);
-        self.give_away(self.folder.path());
+        self.chown_to_server(self.folder.path());
         copy_directory(&template, &self.data());
         let mut command = self.program("postgres");
         command.args(["--single", "-F", "-c", "exit_on_error=on", "-D"]).arg(self.data()).arg("postgres");
@@ -309,28 +314,28 @@ impl Postgres {
             command.stdin(Stdio::piped()).stdout(Stdio::null()).spawn().expect("PostgreSQL starts");
         let input = backend.stdin.as_mut().expect("stdin is a pipe");
         writeln!(input, "ALTER ROLE {SUPERUSER} PASSWORD '{}'", self.password).expect("PostgreSQL reads it");
-        assert!(backend.wait().expect("PostgreSQL ends").success(), "failed to set the superuser's password");
+        assert!(backend.wait().expect("PostgreSQL exits").success(), "failed to set the superuser's password");
     }
 
-    /// Runs initdb. The password travels in a file, gone before the server starts.
-    fn make_data(&self) {
+    /// Runs initdb. The password is passed in a file, which is removed before the server starts.
+    fn run_initdb(&self) {
         let secret = self.folder.path().join("password");
-        std::fs::write(&secret, &self.password).expect("the temporary folder is writable");
-        self.give_away(self.folder.path());
-        self.give_away(&secret);
+        std::fs::write(&secret, &self.password).expect("the test directory is writable");
+        self.chown_to_server(self.folder.path());
+        self.chown_to_server(&secret);
         let mut command = self.program("initdb");
         command.arg("-D").arg(self.data()).arg("--pwfile").arg(&secret);
         command.args(["--username", SUPERUSER, "--encoding=UTF8", "--locale=C", "--no-sync"]);
         command.args(["--auth-host=scram-sha-256", "--auth-local=reject"]).stdin(Stdio::null());
         let output = command.output().unwrap_or_else(|error| panic!("cannot start {command:?}: {error}"));
-        let said = String::from_utf8_lossy(&output.stderr);
-        assert!(output.status.success(), "initdb ended with {}\n{said}", output.status);
-        std::fs::remove_file(secret).expect("the password file is ours");
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        assert!(output.status.success(), "initdb exited with {}\n{stderr}", output.status);
+        std::fs::remove_file(secret).expect("the password file can be removed");
     }
 
-    /// A server program, run in the server's folder and under its account.
+    /// Returns a command that runs a PostgreSQL binary in the server's directory and under its account.
     fn program(&self, name: &str) -> Command {
-        let mut command = Command::new(self.programs.join(name));
+        let mut command = Command::new(self.bin_dir.join(name));
         command.current_dir(self.folder.path()).env("LC_ALL", "C");
         if let Some(account) = &self.account {
             command.uid(account.uid.as_raw()).gid(account.gid.as_raw());
@@ -338,10 +343,10 @@ impl Postgres {
         command
     }
 
-    fn give_away(&self, path: &Path) {
+    fn chown_to_server(&self, path: &Path) {
         if let Some(account) = &self.account {
             chown(path, Some(account.uid.as_raw()), Some(account.gid.as_raw()))
-                .expect("root may give a file away");
+                .expect("root may change the owner");
         }
     }
 }
@@ -349,17 +354,17 @@ impl Postgres {
 impl Drop for Postgres {
     fn drop(&mut self) {
         if let Some(server) = &mut self.server {
-            // PostgreSQL's immediate shutdown: it ends its own children first, which `kill -9` would leave behind.
-            server.end_blocking(Signal::SIGQUIT, STOP_WITHIN);
+            // SIGQUIT is PostgreSQL's immediate shutdown. It stops the child processes, which `kill -9` would leave behind.
+            server.end_blocking(Signal::SIGQUIT, STOP_TIMEOUT);
         }
     }
 }
 
-/// A session at `address`, which may be that of a [`crate::Proxy`] before the server.
+/// Opens a session at `address`, which may belong to a [`crate::Proxy`] in front of the server.
 ///
 /// # Errors
 ///
-/// What PostgreSQL or the network answered.
+/// The error from PostgreSQL or the network.
 pub async fn connect(
     address: SocketAddr,
     user: &str,
@@ -368,9 +373,9 @@ pub async fn connect(
 ) -> Result<Client, Error> {
     let mut config = Config::new();
     config.host(address.ip().to_string()).port(address.port()).user(user).password(password).dbname(database);
-    config.connect_timeout(CONNECT_WITHIN);
+    config.connect_timeout(CONNECT_TIMEOUT);
     let (client, connection) = config.connect(NoTls).await?;
-    // Its error reaches the client's pending call as well.
+    // A connection error is also reported to the client's pending call.
     tokio::spawn(async { drop(connection.await) });
     Ok(client)
 }
@@ -381,10 +386,10 @@ fn copy_directory(from: &Path, to: &Path) {
 }
 
 fn folder() -> TempDir {
-    tempfile::Builder::new().prefix("revolve-postgres-").tempdir().expect("a temporary folder")
+    tempfile::Builder::new().prefix("revolve-postgres-").tempdir().expect("a temporary directory")
 }
 
-/// PostgreSQL refuses to run as root: then it runs as the account its package made, or as nobody.
+/// PostgreSQL refuses to run as root, so under root it runs as the account that its package created, or as `nobody`.
 pub(crate) fn server_account() -> Option<User> {
     if !nix::unistd::geteuid().is_root() {
         return None;

@@ -1,6 +1,6 @@
-//! Power cuts: every node runs under a layer that keeps a journal of what it does to its data folder. When all are
-//! killed, each folder is made to hold what a disk might have held: everything that was made durable, and of the rest
-//! what the seed says.
+//! Simulates power cuts. Every node runs with a preloaded library that journals the changes to its data directory. After all
+//! nodes are killed, each directory is rewritten to what a disk might have held: everything that was synced, and a part of the
+//! rest that the seed determines.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -11,7 +11,7 @@ use volatile::{Disk, Fate, Image};
 
 use crate::{Cluster, surroundings};
 
-/// The power of a cluster that was set up with volatile disks.
+/// Controls the power of a cluster that was set up with volatile disks.
 #[derive(Debug, Default)]
 pub struct Power {
     /// What each disk held when the power was last switched on.
@@ -19,21 +19,22 @@ pub struct Power {
 }
 
 impl Power {
-    /// How many bytes the journals of all nodes have since the power was switched on.
+    /// The total size in bytes of the nodes' journals since the power was switched on.
     #[must_use]
+    #[deprecated(note = "activity=>journal_bytes")]
     pub fn activity(cluster: &Cluster) -> u64 {
         let journals = cluster.running().into_iter().map(|id| journal(cluster.folder(), id));
         journals.filter_map(|journal| fs::metadata(journal).ok()).map(|found| found.len()).sum()
     }
 
-    /// Cuts the power: kills all nodes and leaves on each disk what the seed says. Returns what became of them.
+    /// Kills all nodes and discards unsynced writes as the seed determines. Returns what happened to each disk.
     ///
     /// # Panics
     ///
-    /// When a node's folder is not what its journal says: then the layer has missed a call, and a cut proves nothing.
+    /// If a node's directory does not match its journal. The library has then missed a call, and the test would prove nothing.
     pub fn cut(&mut self, cluster: &mut Cluster, seed: u64) -> BTreeMap<u64, Fate> {
         let nodes = cluster.running();
-        // All of them stand still before the first one is waited for: the power fails everywhere at once.
+        // Suspend all nodes before waiting for any of them, so that the power fails everywhere at once.
         for id in &nodes {
             cluster.pause_node(*id);
         }
@@ -44,30 +45,31 @@ impl Power {
     }
 
     fn cut_disk(&mut self, cluster: &Path, id: u64, seed: u64) -> Fate {
-        // Another seed for each node, and not the ones of the next cut.
+        // Each node gets a different seed, which also differs from the seeds of the next cut.
         let seed = seed.wrapping_mul(1_000).wrapping_add(id);
         let (folder, journal) = (data(cluster, id), journal(cluster, id));
         let mut disk = Disk::new(&folder, self.disks.remove(&id).unwrap_or_default());
         let records = fs::read(&journal).expect("the node has kept a journal");
         disk.replay(&records);
-        let found = Image::read(&folder).expect("the node's folder");
-        // A call may have been carried out and not recorded when the node was killed; it changes one name, or the two
-        // of a renaming.
+        let found = Image::read(&folder).expect("the node's directory is accessible");
+        // A call may have completed without being journaled when the node was killed. It affects one path, or two if it is a
+        // rename.
         let differences = disk.current().differences(&found);
-        assert!(differences.len() <= 2, "the layer has missed what node {id} did to {differences:?}");
+        assert!(differences.len() <= 2, "the journal is missing node {id}'s changes to {differences:?}");
         let fate = Fate::drawn(seed);
-        let left = disk.cut(fate, seed);
-        left.write(&folder).expect("the node's folder");
+        let surviving = disk.cut(fate, seed);
+        surviving.write(&folder).expect("the node's directory is accessible");
         fs::remove_file(journal).expect("the node's journal");
-        self.disks.insert(id, left);
+        self.disks.insert(id, surviving);
         fate
     }
 }
 
-/// Puts a node's command under the layer.
+/// Makes a node's command preload the journaling library.
+#[deprecated(note = "watch=>preload_journaling")]
 pub(crate) fn watch(command: &mut Command, cluster: &Path, id: u64) {
-    // The folder is there from the beginning: that it comes to be is not the node's promise.
-    fs::create_dir_all(data(cluster, id)).expect("a folder of ours");
+    // Create the directory up front, because the node does not guarantee that its creation is durable.
+    fs::create_dir_all(data(cluster, id)).expect("the test directory is writable");
     command
         .env("LD_PRELOAD", surroundings::volatile_layer())
         .env(volatile::FOLDER_VARIABLE, data(cluster, id))
@@ -75,8 +77,8 @@ pub(crate) fn watch(command: &mut Command, cluster: &Path, id: u64) {
 }
 
 fn data(cluster: &Path, id: u64) -> PathBuf {
-    // The layer compares with what the kernel says, which knows no symbolic links.
-    fs::canonicalize(cluster).expect("a folder of ours").join(format!("node-{id}"))
+    // The library compares this path with paths from the kernel, in which symbolic links are resolved.
+    fs::canonicalize(cluster).expect("the test directory is writable").join(format!("node-{id}"))
 }
 
 fn journal(cluster: &Path, id: u64) -> PathBuf {

@@ -1,6 +1,8 @@
-//! A network namespace with nothing but its own loopback. Nothing leads in; what leads out are the ports that the test opens.
+//! A network namespace that has only a loopback interface. It allows no inbound connections, and outbound ones only to the ports
+//! that the test forwards.
 //!
-//! Making one takes root. Without it "inside" is this process's own loopback, and only [`PrivateNetwork::is_sealed`] tells.
+//! Creating a namespace requires root. Otherwise the process's own loopback is used, which only [`PrivateNetwork::is_sealed`]
+//! reveals.
 
 use std::fs::File;
 use std::net::SocketAddr;
@@ -12,64 +14,67 @@ use tokio::io::copy_bidirectional;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 
-/// The namespace has no name, and ends with the last process in it.
+/// The namespace is unnamed, and is destroyed when its last process exits.
 #[derive(Debug)]
 pub struct PrivateNetwork {
     namespace: Option<File>,
-    ways_out: JoinSet<()>,
+    forwarders: JoinSet<()>,
 }
 
 impl PrivateNetwork {
     /// # Panics
     ///
-    /// When iproute2 is missing.
+    /// If iproute2 is missing.
     #[must_use]
+    #[deprecated(note = "make=>create")]
     pub fn make() -> Self {
         let namespace = on_own_thread(|| {
             match unshare(CloneFlags::CLONE_NEWNET) {
                 Err(Errno::EPERM) => return None,
-                made => made.expect("a network namespace"),
+                result => result.expect("a network namespace"),
             }
             let up = Command::new("ip").args(["link", "set", "lo", "up"]).status();
-            assert!(up.expect("iproute2 is installed").success(), "the loopback stays down");
+            assert!(up.expect("iproute2 is installed").success(), "failed to bring up the loopback interface");
             Some(File::open("/proc/thread-self/ns/net").expect("the namespace of this thread"))
         });
-        Self { namespace, ways_out: JoinSet::new() }
+        Self { namespace, forwarders: JoinSet::new() }
     }
 
-    /// Whether it is a namespace of its own.
+    /// Whether this is really a separate namespace.
     #[must_use]
+    #[deprecated(note = "is_sealed=>is_isolated")]
     pub const fn is_sealed(&self) -> bool {
         self.namespace.is_some()
     }
 
-    /// Blocks while `work` runs inside. The processes that it starts stay there.
+    /// Runs `work` inside the namespace and blocks until it completes. Processes that it starts stay in the namespace.
     ///
     /// # Panics
     ///
-    /// When `work` does.
+    /// If `work` panics.
     pub fn inside<T: Send>(&self, work: impl AsyncFnOnce() -> T + Send) -> T {
         on_own_thread(|| {
             if let Some(namespace) = &self.namespace {
-                setns(namespace, CloneFlags::CLONE_NEWNET).expect("a namespace of ours");
+                setns(namespace, CloneFlags::CLONE_NEWNET).expect("the thread can enter the namespace");
             }
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
             runtime.expect("a runtime").block_on(work())
         })
     }
 
-    /// Lets those inside connect to this loopback address outside. The test's runtime needs several threads for it.
+    /// Forwards connections from inside the namespace to this loopback address outside. Requires a multi-threaded runtime.
     ///
     /// # Panics
     ///
-    /// When the port is taken inside.
+    /// If the port is in use inside the namespace.
+    #[deprecated(note = "let_out_to=>forward_outbound")]
     pub fn let_out_to(&mut self, address: SocketAddr) {
         if !self.is_sealed() {
             return;
         }
         let listener = self.inside(async || TcpListener::bind(address).await?.into_std());
         let listener = listener.and_then(TcpListener::from_std).expect("a free port");
-        self.ways_out.spawn(async move {
+        self.forwarders.spawn(async move {
             let mut connections = JoinSet::new();
             while let Ok((mut inner, _)) = listener.accept().await {
                 connections.spawn(async move {
@@ -82,7 +87,7 @@ impl PrivateNetwork {
     }
 }
 
-/// A namespace belongs to a thread, and the test's own must stay where it is.
+/// The namespace is a property of the thread, and the test's own thread must stay in the original one.
 fn on_own_thread<T: Send>(work: impl FnOnce() -> T + Send) -> T {
     std::thread::scope(|scope| scope.spawn(work).join())
         .unwrap_or_else(|panic| std::panic::resume_unwind(panic))

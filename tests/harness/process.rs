@@ -1,4 +1,4 @@
-//! Child processes: output kept in files, ended by process id, never left behind.
+//! Child processes whose output is kept in files. They are stopped by process id and never outlive the test.
 
 use std::fs::{File, OpenOptions};
 use std::path::{Path, PathBuf};
@@ -10,15 +10,15 @@ use nix::unistd::Pid;
 
 use crate::eventually;
 
-/// Lines of output that a failure message carries.
+/// The number of output lines that a failure message includes.
 const TAIL_LINES: usize = 40;
-/// Warnings and errors that are printed beside it when a test panics.
+/// The number of warnings and errors that are also printed when a test panics.
 const WARNING_LINES: usize = 60;
-/// How often a wait outside of async code looks again.
-const REAP_PAUSE: Duration = Duration::from_millis(5);
+/// The polling interval for blocking waits.
+const REAP_INTERVAL: Duration = Duration::from_millis(5);
 
-/// A running process. Dropping it kills it and waits until it is gone; when that happens because the test panics,
-/// its last warnings and the end of its output are printed.
+/// A running process. Dropping it kills the process and waits for it to exit. If the test is panicking, the last warnings and the
+/// end of the output are printed.
 #[derive(Debug)]
 pub struct Child {
     name: String,
@@ -29,19 +29,19 @@ pub struct Child {
 }
 
 impl Child {
-    /// Starts `command` with its output appended to `<logs>/<name>.stdout` and `<logs>/<name>.stderr`, so that a
-    /// restart under the same name continues them. Of this process's `REVOLVE_*` variables the child sees only
-    /// those set on `command` itself.
+    /// Starts `command` and appends its output to `<logs>/<name>.stdout` and `<logs>/<name>.stderr`, so that a restart under the
+    /// same name continues those files. The child inherits no `REVOLVE_*` variables, and sees only those that are set on
+    /// `command`.
     ///
     /// # Panics
     ///
-    /// When the process or its files cannot be made.
+    /// If the process or its files cannot be created.
     #[must_use]
     pub fn spawn(name: &str, logs: &Path, mut command: Command) -> Self {
         let stdout = logs.join(format!("{name}.stdout"));
         let stderr = logs.join(format!("{name}.stderr"));
-        forget_own_settings(&mut command);
-        command.stdin(Stdio::null()).stdout(appended(&stdout)).stderr(appended(&stderr));
+        remove_inherited_settings(&mut command);
+        command.stdin(Stdio::null()).stdout(open_for_append(&stdout)).stderr(open_for_append(&stderr));
         let process = command.spawn().unwrap_or_else(|error| panic!("cannot start {command:?}: {error}"));
         Self { name: name.to_string(), process, ended: None, stdout, stderr }
     }
@@ -52,17 +52,18 @@ impl Child {
         self.process.id()
     }
 
-    /// How the process ended, if it has.
+    /// The exit status, if the process has exited.
+    #[deprecated(note = "ended=>exit_status")]
     pub fn ended(&mut self) -> Option<ExitStatus> {
         if self.ended.is_none() {
-            self.ended = self.process.try_wait().expect("a child of ours can be waited for");
+            self.ended = self.process.try_wait().expect("the child process can be waited for");
         }
         self.ended
     }
 
-    /// Sends `signal`; does nothing when the process has ended.
+    /// Sends `signal`, unless the process has exited.
     pub fn signal(&mut self, signal: Signal) {
-        // Not yet waited for, the id cannot have been given to another process.
+        // The process has not been reaped, so its id cannot have been reused.
         if self.ended().is_none() {
             let pid = Pid::from_raw(i32::try_from(self.pid()).expect("a process id is positive"));
             kill(pid, signal)
@@ -70,48 +71,49 @@ impl Child {
         }
     }
 
-    /// `kill -9`, and waits until the process is gone.
+    /// Kills the process with SIGKILL and waits for it to exit.
     pub fn kill(&mut self) {
         self.signal(Signal::SIGKILL);
-        self.ended = Some(self.process.wait().expect("a child of ours can be waited for"));
+        self.ended = Some(self.process.wait().expect("the child process can be waited for"));
     }
 
-    /// Stops the process where it stands (SIGSTOP), until [`Child::resume`].
+    /// Suspends the process with SIGSTOP until [`Child::resume`] is called.
     pub fn pause(&mut self) {
         self.signal(Signal::SIGSTOP);
     }
 
-    /// Lets a paused process go on (SIGCONT).
+    /// Resumes a paused process with SIGCONT.
     pub fn resume(&mut self) {
         self.signal(Signal::SIGCONT);
     }
 
-    /// Asks the process to end (SIGTERM) and waits for it.
+    /// Sends SIGTERM and waits for the process to exit.
     ///
     /// # Panics
     ///
-    /// When it is still running after `within`.
+    /// If it is still running after `within`.
     pub async fn stop(&mut self, within: Duration) -> ExitStatus {
         self.signal(Signal::SIGTERM);
         self.wait(within).await
     }
 
-    /// Waits for the process to end by itself.
+    /// Waits for the process to exit on its own.
     ///
     /// # Panics
     ///
-    /// When it is still running after `within`.
+    /// If it is still running after `within`.
     pub async fn wait(&mut self, within: Duration) -> ExitStatus {
-        let what = format!("the end of process {} ({})", self.pid(), self.name);
+        let what = format!("process {} ({}) to exit", self.pid(), self.name);
         eventually(what, within, async || self.ended()).await
     }
 
-    /// Sends `signal` and waits outside of async code, as a `Drop` must; returns whether the process has ended.
+    /// Sends `signal` and waits synchronously, for use in `Drop`. Returns whether the process has exited.
+    #[deprecated(note = "end_blocking=>stop_blocking")]
     pub fn end_blocking(&mut self, signal: Signal, within: Duration) -> bool {
         self.signal(signal);
         let start = Instant::now();
         while self.ended().is_none() && start.elapsed() < within {
-            std::thread::sleep(REAP_PAUSE);
+            std::thread::sleep(REAP_INTERVAL);
         }
         self.ended.is_some()
     }
@@ -138,7 +140,7 @@ impl Child {
             .collect()
     }
 
-    /// The last warnings and errors in its log, which stand far before the end where a node logs in detail.
+    /// The last warnings and errors in the log. With verbose logging they can be far from its end.
     fn warnings(&self) -> String {
         let text = self.stderr();
         let is_warning = |line: &&str| line.contains(" WARN ") || line.contains(" ERROR ");
@@ -147,7 +149,7 @@ impl Child {
             return String::new();
         }
         let last = &warnings[warnings.len().saturating_sub(WARNING_LINES)..];
-        format!("--- {} warns\n{}\n", self.name, last.join("\n"))
+        format!("--- {} warnings\n{}\n", self.name, last.join("\n"))
     }
 }
 
@@ -163,17 +165,17 @@ impl Drop for Child {
     }
 }
 
-/// Takes this process's `REVOLVE_*` variables away from the child: it would read them as its settings.
-fn forget_own_settings(command: &mut Command) {
-    let chosen: Vec<_> = command.get_envs().map(|(name, _)| name.to_os_string()).collect();
+/// Removes the inherited `REVOLVE_*` variables, which the child would read as its own settings.
+fn remove_inherited_settings(command: &mut Command) {
+    let explicit: Vec<_> = command.get_envs().map(|(name, _)| name.to_os_string()).collect();
     for (name, _) in std::env::vars_os() {
-        if name.to_string_lossy().starts_with("REVOLVE_") && !chosen.contains(&name) {
+        if name.to_string_lossy().starts_with("REVOLVE_") && !explicit.contains(&name) {
             command.env_remove(name);
         }
     }
 }
 
-fn appended(path: &Path) -> File {
+fn open_for_append(path: &Path) -> File {
     let file = OpenOptions::new().create(true).append(true).open(path);
     file.unwrap_or_else(|error| panic!("cannot open `{}`: {error}", path.display()))
 }

@@ -1,4 +1,4 @@
-//! A real RabbitMQ broker of its own for one test, with the management API.
+//! A real RabbitMQ broker dedicated to one test, with the management API.
 
 use std::path::PathBuf;
 use std::process::Command;
@@ -12,20 +12,20 @@ use tokio::net::TcpStream;
 use crate::process::Child;
 use crate::{eventually, port, surroundings};
 
-const START_WITHIN: Duration = Duration::from_secs(180);
-const STOP_WITHIN: Duration = Duration::from_secs(60);
+const START_TIMEOUT: Duration = Duration::from_secs(180);
+const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A broker on loopback ports, in the clear and under TLS. Dropping it ends the broker and Erlang's port mapper, which is its own too.
+/// A broker on loopback ports, with and without TLS. Dropping it stops the broker and its dedicated Erlang port mapper.
 #[derive(Debug)]
 pub struct RabbitMq {
-    // Dropped first: the broker ends before its folder goes.
+    // Declared first, so that the process exits before its directory is removed.
     server: Option<Child>,
     _mapper: Child,
     folder: TempDir,
     ports: Ports,
 }
 
-/// Neighbouring ports, each for one purpose.
+/// Consecutive ports, one for each purpose.
 #[derive(Clone, Copy, Debug)]
 struct Ports {
     first: u16,
@@ -36,15 +36,15 @@ impl RabbitMq {
     ///
     /// # Panics
     ///
-    /// When RabbitMQ is missing or does not start.
+    /// If RabbitMQ is missing or does not start.
     pub async fn start(definitions: &Value) -> Self {
-        let folder = tempfile::Builder::new().prefix("revolve-rabbitmq-").tempdir().expect("a folder");
+        let folder = tempfile::Builder::new().prefix("revolve-rabbitmq-").tempdir().expect("a temporary directory");
         let ports = Ports { first: port::free_range(6) };
-        let made = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).expect("a certificate");
+        let generated = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).expect("a certificate");
         let write =
-            |name: &str, text: &str| std::fs::write(folder.path().join(name), text).expect("our folder");
-        write("certificate.pem", &made.cert.pem());
-        write("key.pem", &made.signing_key.serialize_pem());
+            |name: &str, text: &str| std::fs::write(folder.path().join(name), text).expect("the test directory is writable");
+        write("certificate.pem", &generated.cert.pem());
+        write("key.pem", &generated.signing_key.serialize_pem());
         write("definitions.json", &definitions.to_string());
         write("plugins", "[rabbitmq_management].");
         write("rabbitmq.conf", &configuration(&folder.path().display().to_string(), ports));
@@ -53,42 +53,45 @@ impl RabbitMq {
         let mapper = Child::spawn("epmd", folder.path(), mapper);
         let mut broker = Self { server: None, _mapper: mapper, folder, ports };
         broker.start_again().await;
-        // Read again, they would undo what the test has changed.
-        std::fs::write(broker.folder.path().join("definitions.json"), "{}").expect("our folder");
+        // If a restart loaded the definitions again, they would undo the test's changes.
+        std::fs::write(broker.folder.path().join("definitions.json"), "{}").expect("the test directory is writable");
         broker
     }
 
-    /// From the next start on, asks clients under TLS for a certificate of this authority, and has the management API under `prefix`.
+    /// From the next start on, requires TLS clients to present a certificate from this CA, and serves the management API under
+    /// `prefix`.
     ///
     /// # Panics
     ///
-    /// When it cannot be written.
+    /// If the configuration cannot be written.
+    #[deprecated(note = "ask_for_certificates=>require_client_certificates")]
     pub fn ask_for_certificates(&self, authority: &str, prefix: &str) {
         let (folder, file) = (self.folder.path(), self.folder.path().join("rabbitmq.conf"));
-        std::fs::write(folder.join("clients.pem"), authority).expect("our folder");
-        let mut text = std::fs::read_to_string(&file).expect("our file");
+        std::fs::write(folder.join("clients.pem"), authority).expect("the test directory is writable");
+        let mut text = std::fs::read_to_string(&file).expect("the test file is accessible");
         for part in ["ssl_options", "management.ssl"] {
-            let place = folder.display();
+            let directory = folder.display();
             text += &format!(
-                "{part}.cacertfile = {place}/clients.pem\n{part}.verify = verify_peer\n{part}.fail_if_no_peer_cert = true\n"
+                "{part}.cacertfile = {directory}/clients.pem\n{part}.verify = verify_peer\n{part}.fail_if_no_peer_cert = true\n"
             );
         }
-        std::fs::write(file, text + &format!("management.path_prefix = {prefix}\n")).expect("our file");
+        std::fs::write(file, text + &format!("management.path_prefix = {prefix}\n")).expect("the test file is accessible");
     }
 
     /// Starts the broker after [`RabbitMq::stop`], on the same ports and data.
     ///
     /// # Panics
     ///
-    /// When it runs already or does not start.
+    /// If it is already running or does not start.
+    #[deprecated(note = "start_again=>start_existing")]
     pub async fn start_again(&mut self) {
-        assert!(self.server.is_none(), "RabbitMQ runs already");
+        assert!(self.server.is_none(), "RabbitMQ is already running");
         let mut server = Child::spawn("rabbitmq", self.folder.path(), self.command());
-        eventually("open ports of RabbitMQ", START_WITHIN, async || {
+        eventually("RabbitMQ to listen", START_TIMEOUT, async || {
             if let Some(status) = server.ended() {
-                panic!("RabbitMQ ended with {status}\n{}", server.tail());
+                panic!("RabbitMQ exited with {status}\n{}", server.tail());
             }
-            // AMQP comes last.
+            // The AMQP ports are opened last.
             TcpStream::connect(port::loopback(self.ports.amqp())).await?;
             TcpStream::connect(port::loopback(self.ports.amqp_tls())).await
         })
@@ -96,61 +99,61 @@ impl RabbitMq {
         self.server = Some(server);
     }
 
-    /// Stops the broker, cutting all connections.
+    /// Stops the broker, closing all connections.
     ///
     /// # Panics
     ///
-    /// When it is not running or does not stop.
+    /// If it is not running or does not stop.
     pub async fn stop(&mut self) {
-        let mut server = self.server.take().expect("RabbitMQ runs");
+        let mut server = self.server.take().expect("RabbitMQ is running");
         server.signal(Signal::SIGTERM);
-        server.wait(STOP_WITHIN).await;
+        server.wait(STOP_TIMEOUT).await;
     }
 
-    /// The port for AMQP, in the clear or under TLS.
+    /// The port for AMQP, with or without TLS.
     #[must_use]
     pub fn amqp(&self, tls: bool) -> u16 {
         if tls { self.ports.amqp_tls() } else { self.ports.amqp() }
     }
 
-    /// The port of the management API, in the clear or under TLS.
+    /// The port of the management API, with or without TLS.
     #[must_use]
     pub fn management(&self, tls: bool) -> u16 {
         if tls { self.ports.management_tls() } else { self.ports.management() }
     }
 
-    /// The certificate for 127.0.0.1, which is its own authority.
+    /// The self-signed certificate for 127.0.0.1.
     #[must_use]
     pub fn certificate(&self) -> PathBuf {
         self.folder.path().join("certificate.pem")
     }
 
     fn command(&self) -> Command {
-        // What Debian has on `PATH` changes to an account and a folder of its own; the server itself stands beside this script.
+        // Debian's wrapper on `PATH` switches to its own account and directory. The real server is next to this script.
         let program = surroundings::server("rabbitmq-env").with_file_name("rabbitmq-server");
-        let within = |name: &str| self.folder.path().join(name);
+        let path = |name: &str| self.folder.path().join(name);
         let mut command = Command::new(program);
         command
             .current_dir(self.folder.path())
             // Erlang keeps its cookie there.
             .env("HOME", self.folder.path())
             .env("LC_ALL", "C.UTF-8")
-            // The process that is started becomes the broker, instead of a shell around it.
+            // Makes the spawned process become the broker, rather than a shell that wraps it.
             .env("RUNNING_UNDER_SYSTEMD", "true")
             .env("ERL_EPMD_ADDRESS", "127.0.0.1")
             .env("ERL_EPMD_PORT", self.ports.mapper().to_string())
             .env("RABBITMQ_DIST_PORT", self.ports.distribution().to_string())
             .env("RABBITMQ_SERVER_ADDITIONAL_ERL_ARGS", "-kernel inet_dist_use_interface {127,0,0,1}")
             .env("RABBITMQ_NODENAME", format!("revolve{}@localhost", self.ports.first))
-            .env("RABBITMQ_CONF_ENV_FILE", within("none"))
-            .env("RABBITMQ_CONFIG_FILE", within("rabbitmq"))
-            .env("RABBITMQ_ADVANCED_CONFIG_FILE", within("advanced"))
-            .env("RABBITMQ_ENABLED_PLUGINS_FILE", within("plugins"))
-            .env("RABBITMQ_GENERATED_CONFIG_DIR", within("generated"))
-            .env("RABBITMQ_FEATURE_FLAGS_FILE", within("features"))
-            .env("RABBITMQ_MNESIA_BASE", within("data"))
-            .env("RABBITMQ_LOG_BASE", within("log"))
-            .env("RABBITMQ_PID_FILE", within("pid"));
+            .env("RABBITMQ_CONF_ENV_FILE", path("none"))
+            .env("RABBITMQ_CONFIG_FILE", path("rabbitmq"))
+            .env("RABBITMQ_ADVANCED_CONFIG_FILE", path("advanced"))
+            .env("RABBITMQ_ENABLED_PLUGINS_FILE", path("plugins"))
+            .env("RABBITMQ_GENERATED_CONFIG_DIR", path("generated"))
+            .env("RABBITMQ_FEATURE_FLAGS_FILE", path("features"))
+            .env("RABBITMQ_MNESIA_BASE", path("data"))
+            .env("RABBITMQ_LOG_BASE", path("log"))
+            .env("RABBITMQ_PID_FILE", path("pid"));
         command
     }
 }

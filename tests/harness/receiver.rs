@@ -1,4 +1,4 @@
-//! A party that is reached by a webhook: it notes each request and answers as it is told.
+//! A webhook receiver that records each request and sends a configurable response.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -9,7 +9,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::AbortHandle;
 
-/// Dropping it ends it, with its connections.
+/// Dropping it stops the server and closes its connections.
 #[derive(Debug)]
 pub struct Receiver {
     address: SocketAddr,
@@ -20,28 +20,28 @@ pub struct Receiver {
 #[derive(Debug)]
 struct Shared {
     requests: Mutex<Vec<Request>>,
-    answer: Mutex<String>,
+    response: Mutex<String>,
 }
 
-/// What a webhook was sent.
+/// A request that the webhook received.
 #[derive(Clone, Debug)]
 pub struct Request {
-    /// By their names in lower case.
+    /// The headers, keyed by lowercase name.
     pub headers: BTreeMap<String, String>,
     /// The text that was signed.
     pub body: String,
-    /// When it had come whole.
+    /// The time at which the request was complete.
     pub at: Instant,
 }
 
 impl Request {
-    /// Without the part that names the sender, such as `event-7`.
+    /// The webhook id without the part that names the sender, such as `event-7`.
     #[must_use]
     pub fn id(&self) -> &str {
         self.headers["webhook-id"].split('_').next().unwrap_or_default()
     }
 
-    /// How many secrets have signed it.
+    /// The number of secrets that the request was signed with.
     #[must_use]
     pub fn signatures(&self) -> usize {
         self.headers["webhook-signature"].split(' ').count()
@@ -49,15 +49,15 @@ impl Request {
 }
 
 impl Receiver {
-    /// Starts one that answers with 200 and this body.
+    /// Starts a receiver that responds with status 200 and this body.
     ///
     /// # Panics
     ///
-    /// When no port is free.
+    /// If no port is free.
     pub async fn start(body: &str) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         let address = listener.local_addr().expect("the listener has an address");
-        let shared = Arc::new(Shared { requests: Mutex::default(), answer: Mutex::default() });
+        let shared = Arc::new(Shared { requests: Mutex::default(), response: Mutex::default() });
         let serving = Arc::clone(&shared);
         let acceptor = tokio::spawn(async move {
             let mut connections = tokio::task::JoinSet::new();
@@ -70,25 +70,26 @@ impl Receiver {
         receiver
     }
 
-    /// Answers like this from now on.
+    /// Sets the response to all further requests.
+    #[deprecated(note = "answer_with=>respond_with")]
     pub fn answer_with(&self, status: u16, body: &str) {
-        let answer = format!("HTTP/1.1 {status} X\r\nContent-Length: {}\r\n\r\n{body}", body.len());
-        *self.shared.answer.lock().unwrap_or_else(PoisonError::into_inner) = answer;
+        let response = format!("HTTP/1.1 {status} X\r\nContent-Length: {}\r\n\r\n{body}", body.len());
+        *self.shared.response.lock().unwrap_or_else(PoisonError::into_inner) = response;
     }
 
-    /// Where it is.
+    /// The URL of the webhook.
     #[must_use]
     pub fn url(&self) -> String {
         format!("http://{}/hook", self.address)
     }
 
-    /// Everything so far, in the order that it came.
+    /// All requests so far, in order of arrival.
     #[must_use]
     pub fn requests(&self) -> Vec<Request> {
         self.shared.requests.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// How many requests have come.
+    /// The number of requests received.
     #[must_use]
     pub fn count(&self) -> usize {
         self.shared.requests.lock().unwrap_or_else(PoisonError::into_inner).len()
@@ -112,18 +113,19 @@ async fn serve(mut stream: TcpStream, shared: Arc<Shared>) -> Option<()> {
         };
         bytes.drain(..length);
         shared.requests.lock().unwrap_or_else(PoisonError::into_inner).push(request);
-        let answer = shared.answer.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        stream.write_all(answer.as_bytes()).await.ok()?;
+        let response = shared.response.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        stream.write_all(response.as_bytes()).await.ok()?;
     }
 }
 
-/// Whether a request has come with all of its body.
+/// Whether `bytes` holds a request with its complete body.
 #[must_use]
+#[deprecated(note = "is_whole=>is_complete_request")]
 pub fn is_whole(bytes: &[u8]) -> bool {
     parse(bytes).is_some()
 }
 
-/// The first request, if it is there whole, and how long it is.
+/// Returns the first request and its length, if it is complete.
 fn parse(bytes: &[u8]) -> Option<(Request, usize)> {
     let head = memchr::memmem::find(bytes, b"\r\n\r\n")?;
     let text = std::str::from_utf8(&bytes[..head]).ok()?;

@@ -1,4 +1,4 @@
-//! A real Redis server of its own for one test.
+//! A real Redis server dedicated to one test.
 
 use std::io;
 use std::path::PathBuf;
@@ -13,14 +13,14 @@ use tokio::time::timeout;
 use crate::process::Child;
 use crate::{certificates, eventually, port, surroundings};
 
-const START_WITHIN: Duration = Duration::from_secs(60);
-const STOP_WITHIN: Duration = Duration::from_secs(30);
-const ANSWER_WITHIN: Duration = Duration::from_secs(30);
+const START_TIMEOUT: Duration = Duration::from_secs(60);
+const STOP_TIMEOUT: Duration = Duration::from_secs(30);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A Redis server on a loopback port. Dropping it ends the server, and removes its files.
+/// A Redis server on a loopback port. Dropping it stops the server, and removes its files.
 #[derive(Debug)]
 pub struct Redis {
-    // Dropped first: the server ends before its folder goes.
+    // Declared first, so that the process exits before its directory is removed.
     server: Option<Child>,
     folder: TempDir,
     port: u16,
@@ -32,31 +32,31 @@ impl Redis {
     ///
     /// # Panics
     ///
-    /// When Redis is missing or does not start.
+    /// If Redis is missing or does not start.
     pub async fn start(password: &'static str) -> Self {
         Self::start_with(password, |_| String::new()).await
     }
 
-    /// The same with further lines of configuration, made for the port that it has got.
+    /// Like [`Redis::start`], with extra configuration lines that are generated from the server's port.
     ///
     /// # Panics
     ///
-    /// As [`Redis::start`].
-    pub async fn start_with(password: &'static str, further: impl Fn(u16) -> String) -> Self {
-        let folder = tempfile::Builder::new().prefix("revolve-redis-").tempdir().expect("a temporary folder");
+    /// Same as [`Redis::start`].
+    pub async fn start_with(password: &'static str, extra_config: impl Fn(u16) -> String) -> Self {
+        let folder = tempfile::Builder::new().prefix("revolve-redis-").tempdir().expect("a temporary directory");
         let mut redis = Self { server: None, folder, port: port::free_range(3), password };
-        let place = redis.folder.path().display();
+        let directory = redis.folder.path().display();
         let [certificate, key] =
             certificates::write_own(redis.folder.path()).map(|path| path.display().to_string());
         let lines = format!(
-            "bind 127.0.0.1\nport {}\ndir {place}\nsave \"\"\nappendonly no\nrepl-diskless-sync-delay 0\nrequirepass {password}\n\
+            "bind 127.0.0.1\nport {}\ndir {directory}\nsave \"\"\nappendonly no\nrepl-diskless-sync-delay 0\nrequirepass {password}\n\
              tls-port {}\ntls-cert-file {certificate}\ntls-key-file {key}\ntls-ca-cert-file {certificate}\ntls-auth-clients no\n{}",
             redis.port,
             redis.tls_port(),
-            further(redis.port)
+            extra_config(redis.port)
         );
         std::fs::write(redis.folder.path().join("redis.conf"), lines)
-            .expect("the temporary folder is writable");
+            .expect("the test directory is writable");
         redis.begin().await;
         redis
     }
@@ -65,7 +65,7 @@ impl Redis {
     ///
     /// # Panics
     ///
-    /// When they do not find together.
+    /// If they do not form a cluster.
     pub async fn start_cluster(password: &'static str) -> [Self; 3] {
         let member = |port| format!("cluster-enabled yes\ncluster-port {}\n", port + 2);
         let start = || Self::start_with(password, member);
@@ -76,21 +76,22 @@ impl Redis {
             all[0].run(&format!("CLUSTER MEET 127.0.0.1 {} {}", server.port, server.port + 2)).await;
         }
         for server in &all {
-            eventually("the cluster", START_WITHIN, async || {
-                let told = server.read("CLUSTER INFO").await?;
-                let is_whole = told.contains("cluster_state:ok") && told.contains("cluster_known_nodes:3");
-                if is_whole { Ok(()) } else { Err(told) }
+            eventually("the Redis cluster to form", START_TIMEOUT, async || {
+                let info = server.read("CLUSTER INFO").await?;
+                let is_formed = info.contains("cluster_state:ok") && info.contains("cluster_known_nodes:3");
+                if is_formed { Ok(()) } else { Err(info) }
             })
             .await;
         }
         all
     }
 
-    /// Copies the data of another server, as a user for that alone.
+    /// Makes this server a replica of `primary`, with a dedicated replication user.
     ///
     /// # Panics
     ///
-    /// When it is refused.
+    /// If a command is rejected.
+    #[deprecated(note = "follow=>replicate_from")]
     pub async fn follow(&self, primary: &Self) {
         for server in [self, primary] {
             server.run("ACL SETUSER replication on >replication +psync +replconf +ping").await;
@@ -104,35 +105,36 @@ impl Redis {
         self.wait_until_it_follows().await;
     }
 
-    /// Waits until it copies the data of another server.
+    /// Waits until the replication link to the primary is up.
     ///
     /// # Panics
     ///
-    /// When it does not.
+    /// If the link does not come up.
+    #[deprecated(note = "wait_until_it_follows=>wait_for_replication")]
     pub async fn wait_until_it_follows(&self) {
-        eventually("the primary", START_WITHIN, async || {
-            let told = self.read("INFO replication").await?;
-            if told.contains("master_link_status:up") { Ok(()) } else { Err(told) }
+        eventually("the replication link to come up", START_TIMEOUT, async || {
+            let info = self.read("INFO replication").await?;
+            if info.contains("master_link_status:up") { Ok(()) } else { Err(info) }
         })
         .await;
     }
 
-    /// Ends the server as a fault does.
+    /// Kills the server to simulate a crash.
     ///
     /// # Panics
     ///
-    /// When it does not run.
+    /// If it is not running.
     pub fn kill(&mut self) {
-        self.server.take().expect("Redis runs").kill();
+        self.server.take().expect("Redis is running").kill();
     }
 
-    /// Ends the server and starts it again, with what is in its files.
+    /// Stops the server and starts it again from its files.
     ///
     /// # Panics
     ///
-    /// When it does not end or start.
+    /// If it does not stop or start.
     pub async fn restart(&mut self) {
-        self.server.take().expect("Redis runs").stop(STOP_WITHIN).await;
+        self.server.take().expect("Redis is running").stop(STOP_TIMEOUT).await;
         self.begin().await;
     }
 
@@ -140,14 +142,15 @@ impl Redis {
     ///
     /// # Panics
     ///
-    /// When it does not start.
+    /// If it does not start.
+    #[deprecated(note = "begin=>start_existing")]
     pub async fn begin(&mut self) {
         let mut command = Command::new(surroundings::server("redis-server"));
         command.arg(self.folder.path().join("redis.conf"));
         let mut server = Child::spawn("redis", self.folder.path(), command);
-        eventually("a login at Redis", START_WITHIN, async || {
+        eventually("Redis to accept a login", START_TIMEOUT, async || {
             if let Some(status) = server.ended() {
-                panic!("Redis ended with {status}\n{}", server.tail());
+                panic!("Redis exited with {status}\n{}", server.tail());
             }
             self.open("default", self.password).await.map(drop)
         })
@@ -155,29 +158,29 @@ impl Redis {
         self.server = Some(server);
     }
 
-    /// The port, on the loopback address.
+    /// The port on the loopback address.
     #[must_use]
     pub const fn port(&self) -> u16 {
         self.port
     }
 
-    /// The port on which it speaks TLS.
+    /// The TLS port.
     #[must_use]
     pub const fn tls_port(&self) -> u16 {
         self.port + 1
     }
 
-    /// The certificate of the server, which is its own authority.
+    /// The server's self-signed certificate.
     #[must_use]
     pub fn certificate(&self) -> PathBuf {
         self.folder.path().join(certificates::OWN)
     }
 
-    /// A connection of anybody.
+    /// Opens a connection as `user`.
     ///
     /// # Errors
     ///
-    /// What the server or the network answered.
+    /// The error from the server or the network.
     pub async fn open(&self, user: &str, password: &str) -> Result<Connection, String> {
         let stream =
             TcpStream::connect(port::loopback(self.port)).await.map_err(|error| error.to_string())?;
@@ -186,27 +189,27 @@ impl Redis {
         Ok(connection)
     }
 
-    /// Runs a command that answers in one line, as the user `default`.
+    /// Runs a command that has a single-line reply, as the user `default`.
     ///
     /// # Panics
     ///
-    /// When it is refused.
+    /// If a command is rejected.
     pub async fn run(&self, command: &str) -> String {
         let mut connection = self.open("default", self.password).await.expect("`default` logs in");
         connection.ask(command).await.unwrap_or_else(|error| panic!("{command}: {error}"))
     }
 
-    /// The answer to a command that tells a text, as the user `default`.
+    /// Runs a command that returns a bulk string, as the user `default`.
     ///
     /// # Errors
     ///
-    /// What the server or the network answered. Sentinel cuts connections when a server changes its part.
+    /// The error from the server or the network. Sentinel closes connections when a server changes its role.
     pub async fn read(&self, command: &str) -> Result<String, String> {
         self.open("default", self.password).await?.read(command).await
     }
 }
 
-/// What watches a primary, and puts a replica in its place when it is away.
+/// A Redis Sentinel, which monitors a primary and promotes a replica when the primary is down.
 #[derive(Debug)]
 pub struct Sentinel {
     _server: Child,
@@ -215,11 +218,11 @@ pub struct Sentinel {
 }
 
 impl Sentinel {
-    /// Watches a primary as a user for that alone, which the replicas are given too.
+    /// Starts monitoring `primary` as a dedicated user, which is also created on the replicas.
     ///
     /// # Panics
     ///
-    /// When it does not start, or does not find the replicas.
+    /// If it does not start, or does not find the replicas.
     pub async fn start(primary: &Redis, replicas: &[&Redis]) -> Self {
         for server in replicas.iter().chain([&primary]) {
             server
@@ -231,7 +234,7 @@ impl Sentinel {
             server.run("CONFIG REWRITE").await;
         }
         let folder =
-            tempfile::Builder::new().prefix("revolve-sentinel-").tempdir().expect("a temporary folder");
+            tempfile::Builder::new().prefix("revolve-sentinel-").tempdir().expect("a temporary directory");
         let port = port::free();
         let lines = format!(
             "port {port}\nbind 127.0.0.1\ndir {}\nsentinel monitor main 127.0.0.1 {} 1\nsentinel auth-user main sentinel\n\
@@ -240,24 +243,24 @@ impl Sentinel {
             primary.port
         );
         let configuration = folder.path().join("sentinel.conf");
-        std::fs::write(&configuration, lines).expect("the temporary folder is writable");
+        std::fs::write(&configuration, lines).expect("the test directory is writable");
         let mut command = Command::new(surroundings::server("redis-server"));
         command.arg(configuration).arg("--sentinel");
         let server = Child::spawn("sentinel", folder.path(), command);
-        eventually("the replicas, by the words of Sentinel", START_WITHIN, async || {
+        eventually("Sentinel to discover the replicas", START_TIMEOUT, async || {
             let stream = TcpStream::connect(port::loopback(port)).await.map_err(|error| error.to_string())?;
             let mut connection = Connection(BufReader::new(stream));
-            // It looks every ten seconds otherwise.
+            // By default Sentinel polls only every ten seconds.
             connection.ask("SENTINEL DEBUG info-period 100 publish-period 100 ask-period 100").await?;
-            let told = connection.read("INFO sentinel").await?;
+            let info = connection.read("INFO sentinel").await?;
             let all = format!("slaves={}", replicas.len());
-            if told.contains(&all) { Ok(()) } else { Err(told) }
+            if info.contains(&all) { Ok(()) } else { Err(info) }
         })
         .await;
         Self { _server: server, _folder: folder, port }
     }
 
-    /// The port, on the loopback address.
+    /// The port on the loopback address.
     #[must_use]
     pub const fn port(&self) -> u16 {
         self.port
@@ -269,36 +272,37 @@ impl Sentinel {
 pub struct Connection(BufReader<TcpStream>);
 
 impl Connection {
-    /// Runs a command that answers in one line.
+    /// Runs a command that has a single-line reply.
     ///
     /// # Errors
     ///
-    /// What the server or the network answered.
+    /// The error from the server or the network.
+    #[deprecated(note = "ask=>command")]
     pub async fn ask(&mut self, command: &str) -> Result<String, String> {
-        let answer = timeout(ANSWER_WITHIN, self.answer(command)).await;
-        let line = answer.map_err(|_| "no answer".to_owned())?.map_err(|error| error.to_string())?;
+        let reply = timeout(RESPONSE_TIMEOUT, self.send_command(command)).await;
+        let line = reply.map_err(|_| "no answer".to_owned())?.map_err(|error| error.to_string())?;
         match line.trim_end().split_at_checked(1) {
-            Some(("+" | ":", answer)) => Ok(answer.to_owned()),
+            Some(("+" | ":", reply)) => Ok(reply.to_owned()),
             _ => Err(line),
         }
     }
 
-    /// Runs a command that tells a text.
+    /// Runs a command that returns a bulk string.
     ///
     /// # Errors
     ///
-    /// What the server or the network answered.
+    /// The error from the server or the network.
     pub async fn read(&mut self, command: &str) -> Result<String, String> {
-        let first = self.answer(command).await.map_err(|error| error.to_string())?;
+        let first = self.send_command(command).await.map_err(|error| error.to_string())?;
         let length: usize = first.trim_end().strip_prefix('$').and_then(|it| it.parse().ok()).ok_or(first)?;
         let mut text = vec![0; length + "\r\n".len()];
-        let told =
-            timeout(ANSWER_WITHIN, self.0.read_exact(&mut text)).await.map_err(|_| "no answer".to_owned())?;
-        told.map_err(|error| error.to_string())?;
+        let result =
+            timeout(RESPONSE_TIMEOUT, self.0.read_exact(&mut text)).await.map_err(|_| "no answer".to_owned())?;
+        result.map_err(|error| error.to_string())?;
         Ok(String::from_utf8_lossy(&text).into_owned())
     }
 
-    async fn answer(&mut self, command: &str) -> io::Result<String> {
+    async fn send_command(&mut self, command: &str) -> io::Result<String> {
         self.0.write_all(format!("{command}\r\n").as_bytes()).await?;
         let mut line = String::new();
         self.0.read_line(&mut line).await?;

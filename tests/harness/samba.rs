@@ -1,4 +1,4 @@
-//! A real domain controller of Active Directory for one test, by Samba.
+//! A real Samba Active Directory domain controller dedicated to one test.
 
 use std::net::Ipv4Addr;
 use std::path::PathBuf;
@@ -11,36 +11,36 @@ use tokio::net::TcpStream;
 use crate::process::Child;
 use crate::{eventually, surroundings};
 
-const START_WITHIN: Duration = Duration::from_secs(60);
+const START_TIMEOUT: Duration = Duration::from_secs(60);
 const TLS_PORT: u16 = 636;
 const PASSWORD: &str = "Administrat0r";
 
-/// A domain controller for `DC=example,DC=com` that serves LDAP alone. Dropping it ends the server and removes its data.
+/// A domain controller for `DC=example,DC=com` that serves only LDAP. Dropping it stops the server and removes its data.
 #[derive(Debug)]
 pub struct Samba {
-    // Dropped first: the server ends before its folder goes.
+    // Declared first, so that the process exits before its directory is removed.
     _server: Child,
     folder: TempDir,
     host: Ipv4Addr,
 }
 
 impl Samba {
-    /// Makes a domain and serves it.
+    /// Provisions a domain and starts the server.
     ///
     /// # Panics
     ///
-    /// When Samba is missing (`samba-ad-dc` and `samba-ad-provision`), may not take port 636, or does not start.
+    /// If Samba is missing (`samba-ad-dc` and `samba-ad-provision`), is not allowed to bind port 636, or does not start.
     pub async fn start() -> Self {
-        let folder = tempfile::Builder::new().prefix("revolve-samba-").tempdir().expect("a folder");
-        // Samba lets nobody choose the ports for LDAP, so each server has a loopback address of its own.
+        let folder = tempfile::Builder::new().prefix("revolve-samba-").tempdir().expect("a temporary directory");
+        // Samba's LDAP ports are not configurable, so each server gets its own loopback address.
         let [.., high, low] = std::process::id().to_be_bytes();
         let host = Ipv4Addr::new(127, 9, high, low.clamp(1, 254));
-        let made = rcgen::generate_simple_self_signed([host.to_string()]).expect("a certificate");
+        let generated = rcgen::generate_simple_self_signed([host.to_string()]).expect("a certificate");
         let key = folder.path().join("key.pem");
-        std::fs::write(folder.path().join("certificate.pem"), made.cert.pem()).expect("our folder");
-        std::fs::write(&key, made.signing_key.serialize_pem()).expect("our folder");
+        std::fs::write(folder.path().join("certificate.pem"), generated.cert.pem()).expect("the test directory is writable");
+        std::fs::write(&key, generated.signing_key.serialize_pem()).expect("the test directory is writable");
         std::fs::set_permissions(&key, std::os::unix::fs::PermissionsExt::from_mode(0o600))
-            .expect("our file");
+            .expect("the test file is accessible");
         provision(&folder, host);
 
         let mut command = Command::new(surroundings::server("samba"));
@@ -50,9 +50,9 @@ impl Samba {
             command.arg(format!("--option=tls {option}={}/{file}.pem", folder.path().display()));
         }
         let mut server = Child::spawn("samba", folder.path(), command);
-        eventually("an open port of Samba", START_WITHIN, async || {
+        eventually("Samba to listen", START_TIMEOUT, async || {
             if let Some(status) = server.ended() {
-                panic!("Samba ended with {status}\n{}", server.tail());
+                panic!("Samba exited with {status}\n{}", server.tail());
             }
             TcpStream::connect((host, TLS_PORT)).await
         })
@@ -60,7 +60,7 @@ impl Samba {
         Self { _server: server, folder, host }
     }
 
-    /// The address, with the usual port for TLS.
+    /// The server's address. It listens on the standard LDAPS port.
     #[must_use]
     pub fn host(&self) -> String {
         self.host.to_string()
@@ -72,7 +72,7 @@ impl Samba {
         PASSWORD
     }
 
-    /// The certificate for the address, which is its own authority.
+    /// The self-signed certificate for the address.
     #[must_use]
     pub fn certificate(&self) -> PathBuf {
         self.folder.path().join("certificate.pem")
@@ -82,7 +82,7 @@ impl Samba {
     ///
     /// # Panics
     ///
-    /// When it cannot be made.
+    /// If it cannot be created.
     pub fn add(&self, kind: &str, name: &str) {
         let options: &[&str] = if kind == "user" { &["--random-password"] } else { &[] };
         self.tool(&[&[kind, "add", name], options].concat());
@@ -92,7 +92,7 @@ impl Samba {
     ///
     /// # Panics
     ///
-    /// When it fails.
+    /// If it fails.
     pub fn tool(&self, arguments: &[&str]) {
         let domain = self.folder.path().join("domain");
         let mut command = Command::new(surroundings::server("samba-tool"));
@@ -105,7 +105,7 @@ impl Samba {
     ///
     /// # Panics
     ///
-    /// When it cannot be added.
+    /// If it cannot be added.
     pub fn add_read_only_controller(&self, host: &str) {
         // WORKSTATION_TRUST_ACCOUNT and PARTIAL_SECRETS_ACCOUNT
         const FLAGS: u32 = 0x1000 | 0x400_0000;
@@ -114,7 +114,7 @@ impl Samba {
             "dn: CN=BRANCH,OU=Domain Controllers,DC=example,DC=com\nobjectClass: computer\nsAMAccountName: BRANCH$\n\
              userAccountControl: {FLAGS}\ndNSHostName: {host}\n"
         );
-        std::fs::write(&file, entry).expect("our folder");
+        std::fs::write(&file, entry).expect("the test directory is writable");
         let mut command = Command::new(surroundings::server("ldapmodify"));
         command.env("LDAPTLS_CACERT", self.certificate()).arg("-H").arg(format!("ldaps://{}", self.host));
         command.args(["-a", "-x", "-D", "Administrator@example.com", "-w", PASSWORD, "-f"]).arg(file);
@@ -135,6 +135,6 @@ fn provision(folder: &TempDir, host: Ipv4Addr) {
 
 fn run(mut command: Command) {
     let output = command.output().unwrap_or_else(|error| panic!("cannot start {command:?}: {error}"));
-    let said = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "{command:?} ended with {}\n{said}", output.status);
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "{command:?} exited with {}\n{stderr}", output.status);
 }

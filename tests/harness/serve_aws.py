@@ -1,4 +1,4 @@
-"""moto's server. A refused signature or right is answered as AWS does, with `Error` right below `ErrorResponse`: moto has `Errors` between."""
+"""Runs moto. Signature and permission errors get AWS's format: `Error` directly in `ErrorResponse`, without moto's `Errors`."""
 
 from moto.core import exceptions
 from moto.server import main

@@ -1,6 +1,6 @@
 """A mail server that writes each message as a line of JSON: serve_mail.py PORT [SECRET [CERTIFICATE]].
 
-It has no mailbox `gone`. With a secret it wants that as password or token; with a certificate it wants STARTTLS.
+It rejects the mailbox `gone`. SECRET, if given, is the required password or token. With CERTIFICATE, STARTTLS is required.
 """
 
 import asyncio
@@ -16,7 +16,7 @@ PORT, SECRET, CERTIFICATE = [*sys.argv[1:], "", ""][:3]
 
 
 class Server(SMTP):
-    # RFC 4954 section 4, for the lines of a login. Commands stay short.
+    # The limit for authentication lines (RFC 4954 section 4). Commands keep their shorter limit.
     line_length_limit = 12288
 
 

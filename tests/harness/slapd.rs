@@ -1,4 +1,4 @@
-//! A real OpenLDAP server of its own for one test.
+//! A real OpenLDAP server dedicated to one test.
 
 use std::fmt::Write as _;
 use std::path::PathBuf;
@@ -11,45 +11,46 @@ use tokio::net::TcpStream;
 use crate::process::Child;
 use crate::{eventually, port, surroundings};
 
-const START_WITHIN: Duration = Duration::from_secs(60);
-const STOP_WITHIN: Duration = Duration::from_secs(30);
-const ASKING: &str = "TLSCACertificateFile certificate.pem\nTLSVerifyClient demand\nauthz-regexp ^cn=.* cn=revolve,dc=example,dc=com";
+const START_TIMEOUT: Duration = Duration::from_secs(60);
+const STOP_TIMEOUT: Duration = Duration::from_secs(30);
+const CLIENT_CERTIFICATE_CONFIG: &str = "TLSCACertificateFile certificate.pem\nTLSVerifyClient demand\nauthz-regexp ^cn=.* cn=revolve,dc=example,dc=com";
 const SCHEMAS: [&str; 3] = ["core", "cosine", "inetorgperson"];
 
-/// A server for `dc=example,dc=com` on loopback ports, in the clear and under TLS. Dropping it ends the server and removes its data.
+/// A server for `dc=example,dc=com` on loopback ports, with and without TLS. Dropping it stops the server and removes its data.
 #[derive(Debug)]
 pub struct Slapd {
-    // Dropped first: the server ends before its folder goes.
+    // Declared first, so that the process exits before its directory is removed.
     server: Option<Child>,
     folder: TempDir,
     port: u16,
 }
 
 impl Slapd {
-    /// Starts a server with these `entries` (LDIF) and rules of `access` (as in slapd.access(5), one a line).
+    /// Starts a server with these `entries` (LDIF) and `access` rules (as in slapd.access(5), one per line).
     ///
     /// # Panics
     ///
-    /// When OpenLDAP is missing or does not start.
+    /// If OpenLDAP is missing or does not start.
     pub async fn start(entries: &str, access: &str) -> Self {
         Self::with(entries, access, "").await
     }
 
-    /// The same with `overlays`: lines of its configuration, the first of which names one. Without entries the directory is empty.
+    /// Like [`Slapd::start`], with `overlays`: configuration lines, the first of which names an overlay. `entries` may be empty.
     ///
     /// # Panics
     ///
-    /// As [`Slapd::start`].
+    /// Same as [`Slapd::start`].
+    #[deprecated(note = "with=>start_with_overlays")]
     pub async fn with(entries: &str, access: &str, overlays: &str) -> Self {
-        let folder = tempfile::Builder::new().prefix("revolve-slapd-").tempdir().expect("a folder");
-        let made = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).expect("a certificate");
+        let folder = tempfile::Builder::new().prefix("revolve-slapd-").tempdir().expect("a temporary directory");
+        let generated = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).expect("a certificate");
         let write =
-            |name: &str, text: &str| std::fs::write(folder.path().join(name), text).expect("our folder");
-        write("certificate.pem", &made.cert.pem());
-        write("key.pem", &made.signing_key.serialize_pem());
+            |name: &str, text: &str| std::fs::write(folder.path().join(name), text).expect("the test directory is writable");
+        write("certificate.pem", &generated.cert.pem());
+        write("key.pem", &generated.signing_key.serialize_pem());
         write("slapd.conf", &configuration(&folder.path().display().to_string(), access, overlays));
         write("entries.ldif", entries);
-        std::fs::create_dir(folder.path().join("data")).expect("our folder");
+        std::fs::create_dir(folder.path().join("data")).expect("the test directory is writable");
         let mut slapd = Self { server: None, folder, port: port::free_range(2) };
         if !entries.is_empty() {
             slapd.load();
@@ -58,30 +59,33 @@ impl Slapd {
         slapd
     }
 
-    /// The same for clients alone that show the certificate of the server itself. It then stands for `cn=revolve,dc=example,dc=com`.
+    /// Starts a server that requires clients to present the server's own certificate, which it maps to
+    /// `cn=revolve,dc=example,dc=com`.
     ///
     /// # Panics
     ///
-    /// As [`Slapd::start`].
+    /// Same as [`Slapd::start`].
+    #[deprecated(note = "start_asking_for_certificates=>start_with_mutual_tls")]
     pub async fn start_asking_for_certificates(entries: &str, access: &str) -> Self {
-        Self::with(entries, access, ASKING).await
+        Self::with(entries, access, CLIENT_CERTIFICATE_CONFIG).await
     }
 
     /// Starts the server after [`Slapd::stop`], on the same ports and data.
     ///
     /// # Panics
     ///
-    /// When it runs already or does not start.
+    /// If it is already running or does not start.
+    #[deprecated(note = "start_again=>start_existing")]
     pub async fn start_again(&mut self) {
-        assert!(self.server.is_none(), "OpenLDAP runs already");
+        assert!(self.server.is_none(), "OpenLDAP is already running");
         let mut command = self.program("slapd");
         let addresses = format!("ldap://127.0.0.1:{} ldaps://127.0.0.1:{}", self.port(), self.tls_port());
-        // With a level of its log given, it stays in the foreground.
+        // Setting a log level keeps the server in the foreground.
         command.args(["-d", "0", "-h", &addresses]);
         let mut server = Child::spawn("slapd", self.folder.path(), command);
-        eventually("an open port of OpenLDAP", START_WITHIN, async || {
+        eventually("OpenLDAP to listen", START_TIMEOUT, async || {
             if let Some(status) = server.ended() {
-                panic!("OpenLDAP ended with {status}\n{}", server.tail());
+                panic!("OpenLDAP exited with {status}\n{}", server.tail());
             }
             TcpStream::connect(port::loopback(self.tls_port())).await
         })
@@ -89,28 +93,28 @@ impl Slapd {
         self.server = Some(server);
     }
 
-    /// Stops the server, cutting all connections.
+    /// Stops the server, closing all connections.
     ///
     /// # Panics
     ///
-    /// When it is not running or does not stop.
+    /// If it is not running or does not stop.
     pub async fn stop(&mut self) {
-        self.server.take().expect("OpenLDAP runs").stop(STOP_WITHIN).await;
+        self.server.take().expect("OpenLDAP is running").stop(STOP_TIMEOUT).await;
     }
 
-    /// The port where the connection begins in the clear.
+    /// The plaintext LDAP port.
     #[must_use]
     pub const fn port(&self) -> u16 {
         self.port
     }
 
-    /// The port where it begins with TLS.
+    /// The LDAPS port.
     #[must_use]
     pub const fn tls_port(&self) -> u16 {
         self.port + 1
     }
 
-    /// The certificate for 127.0.0.1, which is its own authority.
+    /// The self-signed certificate for 127.0.0.1.
     #[must_use]
     pub fn certificate(&self) -> PathBuf {
         self.folder.path().join("certificate.pem")
@@ -126,8 +130,8 @@ impl Slapd {
         let mut command = self.program("slapadd");
         let output = command.arg("-l").arg(self.folder.path().join("entries.ldif")).output();
         let output = output.expect("slapadd comes with slapd");
-        let said = String::from_utf8_lossy(&output.stderr);
-        assert!(output.status.success(), "slapadd ended with {}\n{said}", output.status);
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        assert!(output.status.success(), "slapadd exited with {}\n{stderr}", output.status);
     }
 
     fn program(&self, name: &str) -> Command {

@@ -1,22 +1,22 @@
-//! What `cargo xtask test` found or built for the tests, handed over in environment variables.
+//! The tools that `cargo xtask test` found or built for the tests. It passes their paths in environment variables.
 
 use std::path::PathBuf;
 
-/// The folder with the PostgreSQL server programs.
+/// The directory with the PostgreSQL server binaries.
 ///
 /// # Panics
 ///
-/// When the tests were not started by `cargo xtask test`; so do the other functions here.
+/// If the tests were not started by `cargo xtask test`. The same holds for the other functions in this module.
 #[must_use]
 pub fn postgres_bin() -> PathBuf {
     required("REVOLVE_TEST_PG_BIN")
 }
 
-/// Further major versions of PostgreSQL, each with its programs in `bin`.
+/// The installations of other major versions of PostgreSQL, each with its binaries in `bin`.
 ///
 /// # Panics
 ///
-/// As the others.
+/// If the tests were not started by `cargo xtask test`.
 #[must_use]
 pub fn other_postgres() -> Vec<PathBuf> {
     std::env::split_paths(&required("REVOLVE_TEST_PG_OTHERS")).collect()
@@ -28,7 +28,7 @@ pub fn python() -> PathBuf {
     server("python3")
 }
 
-/// The Python that has pytest, asyncpg, psycopg and psycopg2.
+/// The Python interpreter that has pytest, asyncpg, psycopg and psycopg2.
 #[must_use]
 pub fn drivers_python() -> PathBuf {
     required("REVOLVE_TEST_DRIVERS_PYTHON")
@@ -40,7 +40,7 @@ pub fn driver_source(name: &str) -> PathBuf {
     required(&format!("REVOLVE_TEST_{}_SOURCE", name.to_uppercase()))
 }
 
-/// The Python that has psycopg and its pool.
+/// The Python interpreter that has psycopg and its pool.
 #[must_use]
 pub fn psycopg_python() -> PathBuf {
     required("REVOLVE_TEST_PSYCOPG_PYTHON")
@@ -58,85 +58,85 @@ pub fn driver_modules() -> PathBuf {
     required("REVOLVE_TEST_DRIVER_MODULES")
 }
 
-/// The Python that has moto and boto3.
+/// The Python interpreter that has moto and boto3.
 #[must_use]
 pub fn moto_python() -> PathBuf {
     required("REVOLVE_TEST_MOTO")
 }
 
-/// The Python that has the libraries by which partners verify what they are sent.
+/// The Python interpreter that has the libraries with which receivers verify webhooks.
 #[must_use]
 pub fn webhooks_python() -> PathBuf {
     required("REVOLVE_TEST_WEBHOOKS_PYTHON")
 }
 
-/// The folder of Node.js packages that has them for JavaScript.
+/// The directory of Node.js packages with the webhook verification libraries for JavaScript.
 #[must_use]
 pub fn node_modules() -> PathBuf {
     required("REVOLVE_TEST_NODE_MODULES")
 }
 
-/// The folder of Node.js packages that drive a browser and examine pages.
+/// The directory of Node.js packages that drive a browser and check pages.
 #[must_use]
 pub fn browser_modules() -> PathBuf {
     required("REVOLVE_TEST_BROWSER_MODULES")
 }
 
-/// The folder of Node.js packages that has a certified OpenID provider.
+/// The directory of Node.js packages that has a certified OpenID provider.
 #[must_use]
 pub fn openid_modules() -> PathBuf {
     required("REVOLVE_TEST_OPENID_MODULES")
 }
 
-/// The Python that has a mail server.
+/// The Python interpreter that has a mail server.
 #[must_use]
 pub fn mail_python() -> PathBuf {
     required("REVOLVE_TEST_MAIL")
 }
 
-/// The Python that has `scim2-tester`.
+/// The Python interpreter that has `scim2-tester`.
 #[must_use]
 pub fn scim_python() -> PathBuf {
     required("REVOLVE_TEST_SCIM_PYTHON")
 }
 
-/// What makes up requests from the description of an HTTP API.
+/// Schemathesis, which generates requests from an OpenAPI document.
 #[must_use]
 pub fn schemathesis() -> PathBuf {
     required("REVOLVE_TEST_SCHEMATHESIS")
 }
 
-/// The Python that validates an OpenAPI document and makes a client from it.
+/// The Python interpreter that validates an OpenAPI document and generates a client from it.
 #[must_use]
 pub fn generators_python() -> PathBuf {
     required("REVOLVE_TEST_GENERATORS_PYTHON")
 }
 
-/// The folder of Node.js packages that make a client for TypeScript and compile it.
+/// The directory of Node.js packages that generate and compile a TypeScript client.
 #[must_use]
 pub fn generators_modules() -> PathBuf {
     required("REVOLVE_TEST_GENERATORS_MODULES")
 }
 
-/// The Python with the SDK of MCP.
+/// The Python interpreter with the MCP SDK.
 #[must_use]
 pub fn mcp_python() -> PathBuf {
     required("REVOLVE_TEST_MCP_PYTHON")
 }
 
-/// The folder of Node.js packages with the SDK of MCP and its conformance suite.
+/// The directory of Node.js packages with the MCP SDK and its conformance suite.
 #[must_use]
 pub fn mcp_modules() -> PathBuf {
     required("REVOLVE_TEST_MCP_MODULES")
 }
 
-/// The program of OpenBao, which is server and client.
+/// The OpenBao binary, which is both server and client.
 #[must_use]
 pub fn openbao() -> PathBuf {
     required("REVOLVE_TEST_OPENBAO")
 }
 
-/// The server program of MySQL itself.
+/// The server binary of MySQL, as opposed to MariaDB.
 #[must_use]
 pub fn mysqld() -> PathBuf {
     required("REVOLVE_TEST_MYSQL")
@@ -160,29 +160,29 @@ pub fn shared_directory() -> Option<PathBuf> {
     std::env::var_os("REVOLVE_TEST_SHARED").map(PathBuf::from)
 }
 
-/// The library that keeps a journal of what a program does to a folder.
+/// The preloaded library that journals the changes a process makes to a directory.
 #[must_use]
 pub fn volatile_layer() -> PathBuf {
     required("REVOLVE_TEST_VOLATILE")
 }
 
-/// The library that makes a program's wall clock jump.
+/// libfaketime, which shifts the wall clock of a process.
 #[must_use]
 pub fn faketime() -> PathBuf {
     required("REVOLVE_TEST_FAKETIME")
 }
 
-/// Prometheus' own checker of figures and alerts.
+/// Prometheus' checker for metrics and alert rules.
 #[must_use]
 pub fn promtool() -> PathBuf {
     server("promtool")
 }
 
-/// The system's program `name`, which the suite of the test must have declared.
+/// The path of the system binary `name`, which the test's suite must declare.
 ///
 /// # Panics
 ///
-/// When the suite has not declared it, even if it is installed: another host might not have it.
+/// If the suite has not declared it, even if it is installed: another host might not have it.
 #[must_use]
 pub fn server(name: &str) -> PathBuf {
     let declared = required("REVOLVE_TEST_PROGRAMS");

@@ -1,4 +1,4 @@
-//! A real HTTP proxy on a loopback port, which wants a password and leads only to this machine.
+//! A real HTTP proxy on a loopback port that requires a password and connects only to the local host.
 
 use std::fs;
 use std::process::Command;
@@ -10,13 +10,13 @@ use tokio::net::TcpStream;
 use crate::process::Child;
 use crate::{eventually, port, surroundings};
 
-/// Whom it lets in.
+/// The user name that the proxy accepts.
 pub const USER: &str = "revolve";
-/// With what.
+/// The password that the proxy accepts.
 pub const PASSWORD: &str = "passwordOfTheProxy";
-const START_WITHIN: Duration = Duration::from_secs(60);
+const START_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Dropping it ends the process.
+/// Dropping it stops the process.
 #[derive(Debug)]
 pub struct Tinyproxy {
     server: Child,
@@ -25,27 +25,27 @@ pub struct Tinyproxy {
 }
 
 impl Tinyproxy {
-    /// Starts one, and returns once it listens.
+    /// Starts the proxy and returns once it listens.
     ///
     /// # Panics
     ///
-    /// When it does not start.
+    /// If it does not start.
     pub async fn start() -> Self {
-        let folder = tempfile::Builder::new().prefix("revolve-tinyproxy-").tempdir().expect("a folder");
+        let folder = tempfile::Builder::new().prefix("revolve-tinyproxy-").tempdir().expect("a temporary directory");
         let (port, hosts, settings) = (port::free(), folder.path().join("hosts"), folder.path().join("conf"));
         let lines = format!(
             "Listen 127.0.0.1\nPort {port}\nTimeout 600\nMaxClients 100\nLogLevel Connect\nBasicAuth {USER} {PASSWORD}\n\
              Filter \"{}\"\nFilterDefaultDeny Yes\n",
             hosts.display()
         );
-        fs::write(&hosts, "^localhost$\n^127\\.0\\.0\\.1$\n").expect("our folder");
-        fs::write(&settings, lines).expect("our folder");
+        fs::write(&hosts, "^localhost$\n^127\\.0\\.0\\.1$\n").expect("the test directory is writable");
+        fs::write(&settings, lines).expect("the test directory is writable");
         let mut command = Command::new(surroundings::server("tinyproxy"));
         command.args(["-d", "-c"]).arg(settings);
         let mut server = Child::spawn("tinyproxy", folder.path(), command);
-        eventually("tinyproxy to listen", START_WITHIN, async || {
+        eventually("tinyproxy to listen", START_TIMEOUT, async || {
             if let Some(status) = server.ended() {
-                panic!("tinyproxy ended with {status}\n{}", server.tail());
+                panic!("tinyproxy exited with {status}\n{}", server.tail());
             }
             TcpStream::connect(port::loopback(port)).await
         })
@@ -53,21 +53,22 @@ impl Tinyproxy {
         Self { server, _folder: folder, port }
     }
 
-    /// `host:port`.
+    /// The proxy's address, as `host:port`.
     #[must_use]
     pub fn address(&self) -> String {
         port::loopback(self.port).to_string()
     }
 
-    /// Every `host:port` that it was asked for so far.
+    /// The `host:port` of every CONNECT request so far.
     #[must_use]
+    #[deprecated(note = "asked=>connect_targets")]
     pub fn asked(&self) -> Vec<String> {
         let log = self.server.stdout();
-        let asked = log.lines().filter_map(|line| line.split_once("): CONNECT ")?.1.split(' ').next());
-        asked.map(str::to_owned).collect()
+        let targets = log.lines().filter_map(|line| line.split_once("): CONNECT ")?.1.split(' ').next());
+        targets.map(str::to_owned).collect()
     }
 
-    /// Ends it, as an outage does.
+    /// Kills the proxy to simulate an outage.
     pub fn kill(&mut self) {
         self.server.kill();
     }
