@@ -1,4 +1,4 @@
-//! The last metre: a new value reaches the files and the program that reads them, and is acknowledged only when it works there.
+//! A new value reaches the files and the application that reads them, and is acknowledged only once it works there.
 
 mod rollout;
 
@@ -23,7 +23,7 @@ use harness::stage::{CREDENTIAL, WITHIN, schedule, told};
 
 const CONSUMER: &str = "orders";
 const HOUR_MS: u64 = 3_600_000;
-/// Reads its login from `db.env` at the start and at each SIGUSR1, logs in with it, and leaves the password's digest in `using`.
+/// Reads `db.env` at startup and on each SIGUSR1, logs in, and writes the password's digest to `using`.
 const APPLICATION: &str = r#"
 log_in() {
     unset ORDERS_DB_PASSWORD
@@ -39,7 +39,7 @@ echo $$ >app.pid
 log_in
 while :; do sleep 1 & wait $!; done
 "#;
-/// Succeeds when the application has logged in with what the file holds, unless it is held up.
+/// Succeeds once the application has logged in with the password in the file, unless the file `held-up` exists.
 const CHECK: &str = r#"#!/bin/bash
 cd "$(dirname "$0")" && . ./db.env
 if [ -e held-up ]; then echo "held up with $ORDERS_DB_PASSWORD"; exit 1; fi
@@ -48,91 +48,91 @@ if [ -e held-up ]; then echo "held up with $ORDERS_DB_PASSWORD"; exit 1; fi
 
 #[tokio::test]
 async fn a_rotation_reaches_the_running_program_before_it_is_acknowledged() {
-    let mut story = Story::start().await;
-    let application = story.application();
-    let mut agent = story.agent();
-    story.rotate_to(1).await;
-    story.uses_current().await;
+    let mut env = Story::start().await;
+    let application = env.application();
+    let mut agent = env.agent();
+    env.rotate_to(1).await;
+    env.wait_for_current_login().await;
 
-    // Not acknowledged while the check fails, and the reason is told without the value.
-    fs::write(story.path("held-up"), "").unwrap();
-    let held_up = story.trigger().await;
-    eventually("the failed check to be told", WITHIN, async || {
-        let status = story.status();
+    // The version is not acknowledged while the check fails, and the reason is reported without the value.
+    fs::write(env.path("held-up"), "").unwrap();
+    let held_up = env.trigger().await;
+    eventually("the failed check to be reported", WITHIN, async || {
+        let status = env.status();
         if status.contains("held up with …") { Ok(()) } else { Err(status) }
     })
     .await;
-    let rotation = story.rotation(&held_up).await;
+    let rotation = env.rotation(&held_up).await;
     assert_eq!((rotation.stage.as_str(), &rotation.waiting_for[..]), ("drain", &[CONSUMER.to_owned()][..]));
-    fs::remove_file(story.path("held-up")).unwrap();
-    story.settled(&held_up).await;
-    story.uses_current().await;
+    fs::remove_file(env.path("held-up")).unwrap();
+    env.settled(&held_up).await;
+    env.wait_for_current_login().await;
 
-    assert_eq!(story.reads().await, 2, "each version is asked for once");
+    assert_eq!(env.secret_reads().await, 2, "each version must be read once");
 
-    // The agent dies, a rotation begins without it, and the leader dies as well.
+    // The agent dies, a rotation starts without it, and the leader dies as well.
     agent.kill();
-    let missed = story.trigger().await;
-    story.seen(&missed, "waiting for the agent", |rotation| rotation.stage == "drain").await;
-    let leader = story.stage.cluster.leader().await;
-    story.stage.cluster.kill_node(leader);
-    let mut agent = story.agent();
-    story.settled(&missed).await;
-    story.uses_current().await;
+    let missed = env.trigger().await;
+    env.wait_for_rotation(&missed, "waiting for the agent", |rotation| rotation.stage == "drain").await;
+    let leader = env.stage.cluster.leader().await;
+    env.stage.cluster.kill_node(leader);
+    let mut agent = env.agent();
+    env.settled(&missed).await;
+    env.wait_for_current_login().await;
 
-    // Started again, it finds everything in place and asks for nothing.
-    let before = (fs::metadata(story.path("db.env")).unwrap().modified().unwrap(), story.reads().await);
+    // After a restart, the agent finds everything in place and reads no secret.
+    let before = (fs::metadata(env.path("db.env")).unwrap().modified().unwrap(), env.secret_reads().await);
     assert!(agent.stop(WITHIN).await.success());
-    let agent = story.agent();
-    eventually("the agent to be well", WITHIN, async || {
-        let said = story.agent_status().output().unwrap();
-        if said.status.success() { Ok(()) } else { Err(said) }
+    let agent = env.agent();
+    eventually("the agent to be healthy", WITHIN, async || {
+        let output = env.agent_status().output().unwrap();
+        if output.status.success() { Ok(()) } else { Err(output) }
     })
     .await;
-    let after = (fs::metadata(story.path("db.env")).unwrap().modified().unwrap(), story.reads().await);
+    let after = (fs::metadata(env.path("db.env")).unwrap().modified().unwrap(), env.secret_reads().await);
     assert_eq!(after, before);
 
-    // On hold, the value is gone from the disk, and the program knows; then it is back.
-    let hold = story.revoke("hold").await;
-    eventually("the file to be gone", WITHIN, async || !story.path("db.env").exists()).await;
-    story.uses("nothing").await;
+    // A hold removes the value from the disk and notifies the application. Lifting the hold restores the value.
+    let hold = env.revoke("hold").await;
+    eventually("the file to be gone", WITHIN, async || !env.path("db.env").exists()).await;
+    env.wait_for_login("nothing").await;
     eventually("the hold to be acknowledged", WITHIN, async || {
         let request = v1::GetRevocationRequest { id: hold.clone() };
-        let answer = story.stage.client.get_revocation(request).await.map_err(|error| error.to_string())?;
-        if answer.revocation.as_ref().is_some_and(|row| row.acked) {
+        let response = env.stage.client.get_revocation(request).await.map_err(|error| error.to_string())?;
+        if response.revocation.as_ref().is_some_and(|row| row.acked) {
             Ok(())
         } else {
-            Err(format!("{answer:?}"))
+            Err(format!("{response:?}"))
         }
     })
     .await;
     let lift = v1::LiftRevocationRequest { id: hold, reason: "a false alarm".into() };
-    story.stage.client.lift_revocation(lift).await.unwrap();
-    story.uses_current().await;
+    env.stage.client.lift_revocation(lift).await.unwrap();
+    env.wait_for_current_login().await;
 
-    let password = story.secret().await.password;
+    let password = env.secret().await.password;
     let canary = [Canary::new("the password", &password)];
     let mut places: Vec<_> =
-        search(&canary, story.folder.path()).unwrap().into_iter().map(|found| found.place).collect();
+        search(&canary, env.folder.path()).unwrap().into_iter().map(|found| found.place).collect();
     places.dedup();
-    assert_eq!(places, [story.path("db.env").display().to_string()], "it is in its file alone");
+    assert_eq!(places, [env.path("db.env").display().to_string()], "the password must be only in its file");
 
-    // Without the cluster everything stays, also when the agent starts again, and it says how old that is.
-    for node in story.stage.cluster.running() {
-        story.stage.cluster.kill_node(node);
+    // Without the cluster the files stay, even across an agent restart, and the agent reports their age.
+    for node in env.stage.cluster.running() {
+        env.stage.cluster.kill_node(node);
     }
     drop(agent);
-    let _agent = story.agent();
-    let code = |arguments: &[&str]| story.agent_status().args(arguments).output().unwrap().status.code();
-    eventually("all to be in use without the cluster", WITHIN, async || code(&[]) == Some(0)).await;
-    eventually("the values to be old", WITHIN, async || code(&["--max-age", "1s"]) == Some(2)).await;
-    assert!(fs::read_to_string(story.path("db.env")).unwrap().contains(&password));
+    let _agent = env.agent();
+    let code = |arguments: &[&str]| env.agent_status().args(arguments).output().unwrap().status.code();
+    eventually("the agent to be healthy without the cluster", WITHIN, async || code(&[]) == Some(0)).await;
+    eventually("the values to be stale", WITHIN, async || code(&["--max-age", "1s"]) == Some(2)).await;
+    assert!(fs::read_to_string(env.path("db.env")).unwrap().contains(&password));
     drop(application);
 }
 
 #[tokio::test]
-async fn a_program_is_run_with_the_value_and_again_at_each_rotation() {
-    let story = Story::start().await;
+async fn exec_restarts_its_command_with_the_new_value_at_each_rotation() {
+    let env = Story::start().await;
     let script = r#"
         exec 3<>"/dev/tcp/$ORDERS_DB_HOST/$ORDERS_DB_PORT"
         echo "LOGIN $ORDERS_DB_USERNAME $MINE" >&3
@@ -141,34 +141,34 @@ async fn a_program_is_run_with_the_value_and_again_at_each_rotation() {
         trap 'exit 7' USR1
         while kill -0 $PPID; do sleep 1 & wait $!; done
     "#;
-    let mut command = story.revolve(["exec", "--credential", CREDENTIAL, "--consumer", CONSUMER]);
+    let mut command = env.revolve(["exec", "--credential", CREDENTIAL, "--consumer", CONSUMER]);
     command.args(["--grace", "100ms", "--env", "MINE=password", "--", "bash", "-c", script]);
-    let mut program = Child::spawn("exec", story.folder.path(), command);
-    // It waits for the first value.
-    story.rotate_to(1).await;
+    let mut program = Child::spawn("exec", env.folder.path(), command);
+    // `revolve exec` waits for the first value.
+    env.rotate_to(1).await;
     for _ in 0..2 {
-        let digest = story.digest().await;
-        story.uses(&format!("OK {digest}")).await;
-        let id = story.trigger().await;
-        story.settled(&id).await;
+        let digest = env.digest().await;
+        env.wait_for_login(&format!("OK {digest}")).await;
+        let id = env.trigger().await;
+        env.settled(&id).await;
     }
-    let digest = story.digest().await;
-    story.uses(&format!("OK {digest}")).await;
+    let digest = env.digest().await;
+    env.wait_for_login(&format!("OK {digest}")).await;
     program.signal(Signal::SIGUSR1);
-    assert_eq!(program.wait(WITHIN).await.code(), Some(7), "it ends as its program does");
+    assert_eq!(program.wait(WITHIN).await.code(), Some(7), "exec must exit with its command's code");
 }
 
 #[tokio::test]
-async fn the_agent_is_ready_once_its_file_exists_before_any_check_and_also_without_the_cluster() {
-    let mut story = Story::start_with(harness::Setup { nodes: 1, ..harness::Setup::default() }).await;
-    story.rotate_to(1).await;
-    let (socket_path, file) = (story.path("notify"), story.path("db.env"));
+async fn the_agent_is_ready_once_its_file_exists_even_without_the_cluster() {
+    let mut env = Story::start_with(harness::Setup { nodes: 1, ..harness::Setup::default() }).await;
+    env.rotate_to(1).await;
+    let (socket_path, file) = (env.path("notify"), env.path("db.env"));
     let socket = UnixDatagram::bind(&socket_path).unwrap();
     socket.set_nonblocking(true).unwrap();
-    let run_until_ready = async |story: &Story| {
-        let mut command = story.revolve(["agent", "--config", "agent.yaml"]);
+    let run_until_ready = async |env: &Story| {
+        let mut command = env.revolve(["agent", "--config", "agent.yaml"]);
         command.env("NOTIFY_SOCKET", &socket_path);
-        let mut agent = Child::spawn("agent", story.folder.path(), command);
+        let mut agent = Child::spawn("agent", env.folder.path(), command);
         eventually("READY=1", WITHIN, async || {
             let mut message = [0; 256];
             socket.recv(&mut message).is_ok() && message.starts_with(b"READY=1")
@@ -178,46 +178,47 @@ async fn the_agent_is_ready_once_its_file_exists_before_any_check_and_also_witho
         assert!(agent.stop(WITHIN).await.success());
     };
     // No application runs, so the check never passes.
-    run_until_ready(&story).await;
-    // A reboot empties /run, and keeps the state.
+    run_until_ready(&env).await;
+    // A reboot empties /run but keeps the state.
     fs::remove_file(&file).unwrap();
-    run_until_ready(&story).await;
-    story.stage.cluster.kill_node(1);
-    run_until_ready(&story).await;
+    run_until_ready(&env).await;
+    env.stage.cluster.kill_node(1);
+    run_until_ready(&env).await;
 }
 
 #[tokio::test]
-async fn a_template_with_an_unknown_field_ends_the_agent() {
-    let story = Story::start_with(harness::Setup { nodes: 1, ..harness::Setup::default() }).await;
-    story.rotate_to(1).await;
+async fn the_agent_exits_on_a_template_with_an_unknown_field() {
+    let env = Story::start_with(harness::Setup { nodes: 1, ..harness::Setup::default() }).await;
+    env.rotate_to(1).await;
     let template = "format: template, template: '{{user}}'";
-    story.write("agent.yaml", &read(&story.path("agent.yaml")).replace("format: env", template), 0o644);
-    let mut agent = story.agent();
+    env.write("agent.yaml", &read(&env.path("agent.yaml")).replace("format: env", template), 0o644);
+    let mut agent = env.agent();
     assert_eq!(agent.wait(WITHIN).await.code(), Some(64));
     assert!(agent.stderr().contains("has no field `user`"), "{}", agent.tail());
 }
 
 #[tokio::test]
 async fn the_agent_renews_its_certificate_in_the_last_third() {
-    let story = Story::start_with(harness::Setup { mutual_tls: true, ..harness::Setup::default() }).await;
+    let env = Story::start_with(harness::Setup { mutual_tls: true, ..harness::Setup::default() }).await;
     let twenty_hours_ago =
         SystemTime::now().duration_since(UNIX_EPOCH).unwrap() - Duration::from_secs(20 * 3_600);
-    let authorities = Authorities::of(story.stage.cluster.folder());
+    let authorities = Authorities::of(env.stage.cluster.folder());
     let own = authorities.issue(AuthorityKind::Client, CONSUMER, move || twenty_hours_ago);
-    story.write("orders.pem", &own.pem, 0o600);
-    story.write("orders.key", &own.key_pem, 0o600);
-    let _agent = story.agent();
-    eventually("another certificate", WITHIN, async || read(&story.path("orders.pem")) != own.pem).await;
-    story.rotate_to(1).await;
-    eventually("the first value", WITHIN, async || story.path("db.env").exists()).await;
+    env.write("orders.pem", &own.pem, 0o600);
+    env.write("orders.key", &own.key_pem, 0o600);
+    let _agent = env.agent();
+    eventually("a renewed certificate", WITHIN, async || read(&env.path("orders.pem")) != own.pem).await;
+    env.rotate_to(1).await;
+    eventually("the first value", WITHIN, async || env.path("db.env").exists()).await;
 }
 
-/// A demo service with one credential, its consumer, and a folder for the application.
+/// A demo service with one credential, its consumer, and a directory for the application.
+#[deprecated(note = "Story=>AgentEnv")]
 struct Story {
     stage: DemoStage,
     folder: TempDir,
     /// Whether clients need a certificate.
-    is_mutual: bool,
+    uses_mutual_tls: bool,
 }
 
 impl Story {
@@ -226,25 +227,25 @@ impl Story {
     }
 
     async fn start_with(setup: harness::Setup) -> Self {
-        let is_mutual = setup.mutual_tls;
+        let uses_mutual_tls = setup.mutual_tls;
         let stage = DemoStage::start(setup).await;
         stage.declare(&[(CREDENTIAL.to_owned(), schedule(policy()).timing.unwrap())]).await;
         let resources = vec![schedule(policy()).into(), consumer().into()];
         stage.client.apply(v1::ApplyRequest { resources, ..Default::default() }).await.unwrap();
         let folder = tempfile::tempdir().unwrap();
-        let story = Self { stage, folder, is_mutual };
-        let token = story.stage.cluster.consumer_token(CONSUMER).await;
-        story.write("token", token.expose_secret(), 0o600);
-        story.write("check", CHECK, 0o700);
-        // As an editor on Windows saves it.
+        let env = Self { stage, folder, uses_mutual_tls };
+        let token = env.stage.cluster.consumer_token(CONSUMER).await;
+        env.write("token", token.expose_secret(), 0o600);
+        env.write("check", CHECK, 0o700);
+        // With CRLF line endings, as an editor on Windows would save it.
         let configuration = format!(
             "cluster: {{tokenFile: token}}\ninstance: orders-1\nstate: state\ncredentials:\n  - name: {CREDENTIAL}\n    \
              files: [{{path: db.env, format: env}}]\n    signal: {{pidFile: app.pid, signal: USR1}}\n    \
              check: [{}]\n    checkWithin: 3s\n",
-            story.path("check").display()
+            env.path("check").display()
         );
-        story.write("agent.yaml", &configuration.replace('\n', "\r\n"), 0o644);
-        story
+        env.write("agent.yaml", &configuration.replace('\n', "\r\n"), 0o644);
+        env
     }
 
     fn path(&self, name: &str) -> PathBuf {
@@ -278,13 +279,13 @@ impl Story {
         String::from_utf8(self.agent_status().output().unwrap().stdout).unwrap()
     }
 
-    /// The command line as the user of the consumer's token.
+    /// Returns a CLI command that uses the consumer's token.
     fn revolve<'a>(&self, arguments: impl IntoIterator<Item = &'a str>) -> Command {
         let cluster = &self.stage.cluster;
-        let scheme = if self.is_mutual { "https" } else { "http" };
+        let scheme = if self.uses_mutual_tls { "https" } else { "http" };
         let nodes = cluster.ids().into_iter().map(|id| format!("{scheme}://{}", cluster.client_address(id)));
         let mut command = revolve(arguments);
-        if self.is_mutual {
+        if self.uses_mutual_tls {
             command.env("REVOLVE_CACERT", cluster.folder().join("ca.pem"));
             command.env("REVOLVE_CLIENT_CERT", self.path("orders.pem"));
             command.env("REVOLVE_CLIENT_KEY", self.path("orders.key"));
@@ -303,21 +304,22 @@ impl Story {
 
     async fn rotation(&self, id: &str) -> v1::Rotation {
         let request = || v1::GetRotationRequest { id: id.into() };
-        let answer =
+        let response =
             granted("the rotation", WITHIN, async || self.stage.client.get_rotation(request()).await);
-        answer.await.rotation.unwrap()
+        response.await.rotation.unwrap()
     }
 
-    async fn seen(&self, id: &str, what: &str, awaited: impl Fn(&v1::Rotation) -> bool) {
-        eventually(format!("{id} to be seen: {what}"), WITHIN, async || {
+    async fn wait_for_rotation(&self, id: &str, what: &str, condition: impl Fn(&v1::Rotation) -> bool) {
+        eventually(format!("{id} to be {what}"), WITHIN, async || {
             let rotation = self.rotation(id).await;
-            if awaited(&rotation) { Ok(()) } else { Err(told(&rotation)) }
+            if condition(&rotation) { Ok(()) } else { Err(told(&rotation)) }
         })
         .await;
     }
 
+    #[deprecated(note = "settled=>wait_until_settled")]
     async fn settled(&self, id: &str) {
-        self.seen(id, "settled", |rotation| rotation.stage == "settled").await;
+        self.wait_for_rotation(id, "settled", |rotation| rotation.stage == "settled").await;
     }
 
     async fn rotate_to(&self, version: u32) {
@@ -337,29 +339,29 @@ impl Story {
         self.stage.client.create_revocation(request).await.unwrap().id
     }
 
-    /// The current value, as an admin reads it.
+    /// Reads the current value as an admin.
     async fn secret(&self) -> v1::GetSecretResponse {
         let request = || v1::GetSecretRequest { credential: CREDENTIAL.into() };
         granted("the secret", WITHIN, async || self.stage.client.get_secret(request()).await).await
     }
 
-    /// What `sha256sum` says of the current password.
+    /// Returns the output of `sha256sum` for the current password.
     async fn digest(&self) -> String {
         let password = self.secret().await.password;
         let path = self.path("expected");
         fs::write(&path, password).unwrap();
-        let said = Command::new("sha256sum").stdin(fs::File::open(&path).unwrap()).output().unwrap();
+        let output = Command::new("sha256sum").stdin(fs::File::open(&path).unwrap()).output().unwrap();
         fs::remove_file(path).unwrap();
-        String::from_utf8(said.stdout).unwrap().trim().to_owned()
+        String::from_utf8(output.stdout).unwrap().trim().to_owned()
     }
 
-    async fn uses_current(&self) {
+    async fn wait_for_current_login(&self) {
         let digest = self.digest().await;
-        self.uses(&digest).await;
+        self.wait_for_login(&digest).await;
     }
 
-    /// Waits until the application has logged in so.
-    async fn uses(&self, expected: &str) {
+    /// Waits until the application writes `expected` to the file `using`.
+    async fn wait_for_login(&self, expected: &str) {
         eventually(format!("the application to use {expected}"), WITHIN, async || {
             let using = read(&self.path("using"));
             if using.trim() == expected { Ok(()) } else { Err(using) }
@@ -367,8 +369,8 @@ impl Story {
         .await;
     }
 
-    /// How often the consumer has read a value.
-    async fn reads(&self) -> usize {
+    /// Returns how often the consumer has read a value.
+    async fn secret_reads(&self) -> usize {
         let client = &self.stage.client;
         let records = granted("the audit log", WITHIN, async || {
             let mut stream = client.watch_audit(v1::WatchAuditRequest::default()).await?;
@@ -398,7 +400,7 @@ fn consumer() -> v1::Consumer {
     }
 }
 
-/// Both versions work for an hour, unless the consumer has moved.
+/// Both versions work for an hour, or until the consumer has switched.
 fn policy() -> v1::RotationPolicy {
     v1::RotationPolicy { overlap_max_ms: HOUR_MS, ..v1::RotationPolicy::default() }
 }

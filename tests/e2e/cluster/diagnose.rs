@@ -1,5 +1,4 @@
-//! What machines and people are told when something is wrong: gRPC health, `revolve health` and `revolve doctor`, down to
-//! the last node that is left.
+//! What gRPC health, `revolve health` and `revolve doctor` report as the nodes of a cluster fail one by one.
 
 use std::time::Duration;
 
@@ -14,47 +13,49 @@ const WITHIN: Duration = Duration::from_secs(120);
 const SERVICES: [&str; 4] = ["", "ready", "revolve.v1.AdminService", "revolve.v1.FeedService"];
 
 #[tokio::test]
-async fn health_and_doctor_tell_the_truth_down_to_the_last_node() {
+async fn health_and_doctor_report_each_node_failure() {
     let mut cluster = Cluster::start().await;
     for service in SERVICES.into_iter().chain(["live"]) {
-        serves(&cluster, service, ServingStatus::Serving).await;
+        wait_for_status(&cluster, service, ServingStatus::Serving).await;
     }
-    assert!(check(&cluster, "nobody").await.is_err(), "a service that is not there");
-    says(&cluster, "--ready", |code, line| (code, line) == (Some(0), "ready\n")).await;
-    says(&cluster, "--live", |code, line| (code, line) == (Some(0), "live\n")).await;
-    // The nodes announce themselves, and are heard by the leader, a moment later.
-    eventually("the doctor to find nothing", WITHIN, async || {
-        let (code, report) = examined(&cluster);
-        let is_well = code == Some(0) && found(&report) == ["single-admin"] && report["answered"] == 3;
-        if is_well { Ok(()) } else { Err(report) }
+    assert!(check(&cluster, "nobody").await.is_err(), "an unknown service must be an error");
+    wait_for_health(&cluster, "--ready", |code, line| (code, line) == (Some(0), "ready\n")).await;
+    wait_for_health(&cluster, "--live", |code, line| (code, line) == (Some(0), "live\n")).await;
+    // It takes a moment for the nodes to register and for the leader to hear from them.
+    eventually("doctor to report a healthy cluster", WITHIN, async || {
+        let (code, report) = run_doctor(&cluster);
+        let is_healthy =
+            code == Some(0) && failed_checks(&report) == ["single-admin"] && report["answered"] == 3;
+        if is_healthy { Ok(()) } else { Err(report) }
     })
     .await;
 
     cluster.kill_node(3);
-    eventually("the doctor to miss node-3", WITHIN, async || {
-        let (code, report) = examined(&cluster);
-        let is_told = code == Some(2) && found(&report) == ["quorum", "nodes", "node-away", "single-admin"];
-        if is_told && report["answered"] == 2 { Ok(()) } else { Err(report) }
+    eventually("doctor to report node-3 as down", WITHIN, async || {
+        let (code, report) = run_doctor(&cluster);
+        let is_reported =
+            code == Some(2) && failed_checks(&report) == ["quorum", "nodes", "node-away", "single-admin"];
+        if is_reported && report["answered"] == 2 { Ok(()) } else { Err(report) }
     })
     .await;
 
     cluster.kill_node(2);
     for service in SERVICES {
-        serves(&cluster, service, ServingStatus::NotServing).await;
+        wait_for_status(&cluster, service, ServingStatus::NotServing).await;
     }
-    serves(&cluster, "live", ServingStatus::Serving).await;
+    wait_for_status(&cluster, "live", ServingStatus::Serving).await;
     let is_not_ready = |line: &str| line.starts_with("not ready: ") && line.lines().count() == 1;
-    says(&cluster, "--ready", |code, line| code == Some(1) && is_not_ready(line)).await;
-    says(&cluster, "--live", |code, line| (code, line) == (Some(0), "live\n")).await;
-    eventually("the doctor to miss the leader", WITHIN, async || {
-        let (code, report) = examined(&cluster);
-        let found = found(&report);
-        let is_told =
-            ["quorum", "nodes", "readiness"].iter().all(|check| found.contains(&(*check).to_owned()));
-        if is_told && code == Some(2) && report["answered"] == 1 { Ok(()) } else { Err(report) }
+    wait_for_health(&cluster, "--ready", |code, line| code == Some(1) && is_not_ready(line)).await;
+    wait_for_health(&cluster, "--live", |code, line| (code, line) == (Some(0), "live\n")).await;
+    eventually("doctor to report the lost quorum", WITHIN, async || {
+        let (code, report) = run_doctor(&cluster);
+        let failed_checks = failed_checks(&report);
+        let is_reported =
+            ["quorum", "nodes", "readiness"].iter().all(|check| failed_checks.contains(&(*check).to_owned()));
+        if is_reported && code == Some(2) && report["answered"] == 1 { Ok(()) } else { Err(report) }
     })
     .await;
-    eventually("the same on the screen", WITHIN, async || {
+    eventually("the same report in the text output", WITHIN, async || {
         let screen = cluster.cli(["doctor"]);
         let text = String::from_utf8_lossy(&screen.stdout).into_owned();
         if text.contains("1 of 3 nodes answer") && text.contains("    next  ") { Ok(()) } else { Err(text) }
@@ -62,38 +63,38 @@ async fn health_and_doctor_tell_the_truth_down_to_the_last_node() {
     .await;
 
     let data = cluster.folder().join("node-1").display().to_string();
-    assert_eq!(cluster.cli(["doctor", "--data", &data]).status.code(), Some(5), "the node runs");
+    assert_eq!(cluster.cli(["doctor", "--data", &data]).status.code(), Some(5), "the node is still running");
 
     cluster.kill_node(1);
     let output = cluster.cli(["doctor"]);
     assert_eq!(output.status.code(), Some(3), "{}", String::from_utf8_lossy(&output.stdout));
-    says(&cluster, "--live", |code, line| code == Some(1) && line.starts_with("not live: ")).await;
+    wait_for_health(&cluster, "--live", |code, line| code == Some(1) && line.starts_with("not live: ")).await;
 }
 
-/// Waits until `revolve health` ends so and prints that: on a busy machine a node may not answer in its time.
-async fn says(cluster: &Cluster, probe: &str, wanted: impl Fn(Option<i32>, &str) -> bool) {
+/// Waits for the expected exit code and output of `revolve health`. On a busy host a node may not respond in time.
+async fn wait_for_health(cluster: &Cluster, probe: &str, is_expected: impl Fn(Option<i32>, &str) -> bool) {
     eventually(format!("health {probe}"), WITHIN, async || {
-        let (code, line) = asked(cluster, probe);
-        if wanted(code, &line) { Ok(()) } else { Err((code, line)) }
+        let (code, line) = run_health(cluster, probe);
+        if is_expected(code, &line) { Ok(()) } else { Err((code, line)) }
     })
     .await;
 }
 
-/// How `revolve health` ends for node 1, asked by its configuration, and what it prints.
-fn asked(cluster: &Cluster, probe: &str) -> (Option<i32>, String) {
+/// Runs `revolve health` with the configuration of node 1, and returns its exit code and output.
+fn run_health(cluster: &Cluster, probe: &str) -> (Option<i32>, String) {
     let configuration = cluster.folder().join("node-1.toml");
     let output = cluster.cli(["health", probe, "--config", configuration.to_str().unwrap()]);
     (output.status.code(), String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
 #[tokio::test]
-async fn the_doctor_tells_a_good_folder_from_a_damaged_one_and_changes_neither() {
+async fn doctor_detects_a_damaged_data_directory_without_changing_it() {
     let mut cluster = Cluster::start().await;
-    let (status, said) = cluster.stop_node(2, WITHIN).await;
-    assert!(status.success(), "{said}");
-    let folder = cluster.folder().join("node-2");
-    let data = folder.display().to_string();
-    let before = contents(&folder);
+    let (status, log) = cluster.stop_node(2, WITHIN).await;
+    assert!(status.success(), "{log}");
+    let dir = cluster.folder().join("node-2");
+    let data = dir.display().to_string();
+    let before = contents(&dir);
     let output = cluster.cli(["doctor", "--data", &data, "-o", "json"]);
     let parts: Value = serde_json::from_slice(&output.stdout).unwrap();
     assert_eq!(output.status.code(), Some(0), "{parts}");
@@ -108,19 +109,19 @@ async fn the_doctor_tells_a_good_folder_from_a_damaged_one_and_changes_neither()
     let early = bytes.len() / 4;
     bytes[early] ^= 0xff;
     std::fs::write(&log, &bytes).unwrap();
-    let damaged = contents(&folder);
+    let damaged = contents(&dir);
     let output = cluster.cli(["doctor", "--data", &data, "-o", "json"]);
     let parts: Value = serde_json::from_slice(&output.stdout).unwrap();
     let bad: Vec<_> = parts.as_array().unwrap().iter().filter(|part| part["ok"] == false).collect();
     assert_eq!(output.status.code(), Some(2), "{parts}");
     assert!(bad.len() == 1 && bad[0]["part"] == "log", "{parts}");
-    assert_eq!(contents(&folder), damaged, "the folder was looked at, and nothing more");
+    assert_eq!(contents(&dir), damaged, "doctor must not change the directory");
 }
 
-/// Every file below a folder, and what it holds.
-fn contents(folder: &std::path::Path) -> Vec<(String, Vec<u8>)> {
+/// Returns the path and contents of every file under a directory.
+fn contents(dir: &std::path::Path) -> Vec<(String, Vec<u8>)> {
     let mut files = Vec::new();
-    for entry in std::fs::read_dir(folder).unwrap() {
+    for entry in std::fs::read_dir(dir).unwrap() {
         let path = entry.unwrap().path();
         if path.is_dir() {
             files.extend(contents(&path));
@@ -132,7 +133,7 @@ fn contents(folder: &std::path::Path) -> Vec<(String, Vec<u8>)> {
     files
 }
 
-async fn serves(cluster: &Cluster, service: &str, expected: ServingStatus) {
+async fn wait_for_status(cluster: &Cluster, service: &str, expected: ServingStatus) {
     eventually(format!("`{service}` to be {expected:?}"), WITHIN, async || {
         match check(cluster, service).await {
             Ok(status) if status == expected => Ok(()),
@@ -142,7 +143,7 @@ async fn serves(cluster: &Cluster, service: &str, expected: ServingStatus) {
     .await;
 }
 
-/// What node 1 says over gRPC, without a token.
+/// Calls the gRPC health check of node 1 without a token.
 async fn check(cluster: &Cluster, service: &str) -> Result<ServingStatus, tonic::Status> {
     let channel =
         Channel::from_shared(format!("http://{}", cluster.client_address(1))).unwrap().connect_lazy();
@@ -150,7 +151,7 @@ async fn check(cluster: &Cluster, service: &str) -> Result<ServingStatus, tonic:
     Ok(HealthClient::new(channel).check(request).await?.into_inner().status())
 }
 
-fn examined(cluster: &Cluster) -> (Option<i32>, Value) {
+fn run_doctor(cluster: &Cluster) -> (Option<i32>, Value) {
     let output = cluster.cli(["doctor", "-o", "json"]);
     let report = serde_json::from_slice(&output.stdout);
     let report =
@@ -158,7 +159,7 @@ fn examined(cluster: &Cluster) -> (Option<i32>, Value) {
     (output.status.code(), report)
 }
 
-fn found(report: &Value) -> Vec<String> {
+fn failed_checks(report: &Value) -> Vec<String> {
     let findings = report["findings"].as_array().unwrap().iter();
     findings.map(|finding| finding["check"].as_str().unwrap().to_owned()).collect()
 }

@@ -1,5 +1,5 @@
-//! The example for External Secrets Operator, done as the operator does it: it fills in the templates, asks, and takes what the path
-//! names.
+//! Runs the External Secrets Operator example the way the operator does: fill in the templates, send the request, and extract the
+//! value at the JSON path.
 
 use client::v1;
 use harness::{Cluster, Setup, http};
@@ -11,7 +11,7 @@ use harness::stage::identity;
 const EXAMPLE: &str = include_str!("../../../deploy/agent/external-secrets.yaml");
 
 #[tokio::test]
-async fn a_secret_of_kubernetes_is_filled_over_http() {
+async fn a_kubernetes_secret_is_filled_over_http() {
     let cluster = Cluster::start_with(Setup { nodes: 1, ..Setup::default() }).await;
     let params = [("host", "db.example"), ("port", "5432")];
     let target = v1::Target {
@@ -40,16 +40,16 @@ async fn a_secret_of_kubernetes_is_filled_over_http() {
     let token = cluster.consumer_token("orders").await;
 
     let documents = EXAMPLE.split("\n---\n").map(|text| serde_saphyr::from_str::<Value>(text).unwrap());
-    let [store, secret, wanted] = documents.collect::<Vec<_>>().try_into().unwrap();
+    let [store, secret, external_secret] = documents.collect::<Vec<_>>().try_into().unwrap();
     let webhook = &store["spec"]["provider"]["webhook"];
-    let named = &webhook["secrets"][0];
-    assert_eq!(named["secretRef"]["name"], secret["metadata"]["name"]);
-    let held = format!("{{{{ .{}.token }}}}", named["name"].as_str().unwrap());
+    let secret_ref = &webhook["secrets"][0];
+    assert_eq!(secret_ref["secretRef"]["name"], secret["metadata"]["name"]);
+    let placeholder = format!("{{{{ .{}.token }}}}", secret_ref["name"].as_str().unwrap());
     let authorization = webhook["headers"]["Authorization"].as_str().unwrap();
-    let authorization = authorization.replace(&held, token.expose_secret());
+    let authorization = authorization.replace(&placeholder, token.expose_secret());
     let bearer = authorization.strip_prefix("Bearer ").unwrap();
     let mut filled = Vec::new();
-    for entry in wanted["spec"]["data"].as_array().unwrap() {
+    for entry in external_secret["spec"]["data"].as_array().unwrap() {
         let fill = |template: &Value| {
             let text = template.as_str().unwrap();
             ["key", "property"].iter().fold(text.to_owned(), |text, name| {
@@ -59,11 +59,11 @@ async fn a_secret_of_kubernetes_is_filled_over_http() {
         };
         let url = fill(&webhook["url"]);
         let (_, path) = url.split_once(":7800").unwrap();
-        let (code, answer) = http::get(&cluster, 1, path, Some(bearer)).await;
-        assert_eq!(code, 200, "{answer}");
-        let place = fill(&webhook["result"]["jsonPath"]).strip_prefix('$').unwrap().replace('.', "/");
-        let answer: Value = serde_json::from_str(&answer).unwrap();
-        filled.push(answer.pointer(&place).and_then(Value::as_str).unwrap().to_owned());
+        let (code, body) = http::get(&cluster, 1, path, Some(bearer)).await;
+        assert_eq!(code, 200, "{body}");
+        let pointer = fill(&webhook["result"]["jsonPath"]).strip_prefix('$').unwrap().replace('.', "/");
+        let body: Value = serde_json::from_str(&body).unwrap();
+        filled.push(body.pointer(&pointer).and_then(Value::as_str).unwrap().to_owned());
     }
     assert_eq!(filled, ["orders", "in-use-today", "db.example"]);
 }

@@ -1,5 +1,5 @@
-//! A system that issues its values itself, reached by programs: whoever dies in between, there is one value for each version that
-//! lives.
+//! A target that issues its own values through the `exec` provider. Whichever node dies along the way, each live version has
+//! exactly one value.
 
 use std::{fs, os::unix::fs::PermissionsExt as _, path::Path};
 
@@ -16,10 +16,10 @@ const PROGRAMS: [(&str, &str); 4] = [
 ];
 
 #[tokio::test]
-async fn a_node_may_die_with_a_value_that_the_target_has_just_issued() {
-    let folder = tempfile::tempdir().unwrap();
-    let orders = folder.path().join("die-at");
-    let environment = vec![("REVOLVE_CRASH_FILE".to_owned(), orders.display().to_string())];
+async fn a_crash_around_issuing_leaves_exactly_one_value() {
+    let dir = tempfile::tempdir().unwrap();
+    let crash_file = dir.path().join("die-at");
+    let environment = vec![("REVOLVE_CRASH_FILE".to_owned(), crash_file.display().to_string())];
     let mut cluster = Cluster::start_with(harness::Setup { environment, ..Default::default() }).await;
     let programs = cluster.folder().join("programs/keys-of-it");
     install(&programs);
@@ -27,9 +27,9 @@ async fn a_node_may_die_with_a_value_that_the_target_has_just_issued() {
     client.apply(v1::ApplyRequest { resources: declared(), ..Default::default() }).await.unwrap();
 
     for (version, point) in [(1, "install.issued"), (2, "install.before"), (3, "install.after")] {
-        let draft = orders.with_extension("draft");
+        let draft = crash_file.with_extension("draft");
         fs::write(&draft, point).unwrap();
-        fs::rename(&draft, &orders).unwrap();
+        fs::rename(&draft, &crash_file).unwrap();
         let request = v1::TriggerScheduleRequest { name: "erp".into() };
         let id = client.trigger_schedule(request).await.unwrap().rotation;
         let dead = eventually(format!("a node to die at {point}"), WITHIN, async || {
@@ -38,7 +38,7 @@ async fn a_node_may_die_with_a_value_that_the_target_has_just_issued() {
         })
         .await;
         dead.into_iter().for_each(|node| cluster.start_node(node));
-        eventually(format!("{id} to settle after a death at {point}"), WITHIN, async || {
+        eventually(format!("{id} to settle after a crash at {point}"), WITHIN, async || {
             let request = v1::GetRotationRequest { id: id.clone() };
             let rotation = client.get_rotation(request).await.map_err(|error| format!("{error:?}"))?.rotation;
             let rotation = rotation.ok_or("no rotation")?;
@@ -51,14 +51,14 @@ async fn a_node_may_die_with_a_value_that_the_target_has_just_issued() {
         assert_eq!(secret.secrets["id"], secret.username, "{point}");
         let keys: Vec<_> =
             fs::read_dir(programs.join("keys")).unwrap().map(|key| key.unwrap().path()).collect();
-        assert_eq!(keys, [programs.join("keys").join(&secret.username)], "{point}: nothing is left over");
-        let kept = fs::read_to_string(&keys[0]).unwrap();
-        assert_eq!(kept.trim_end(), secret.secrets["secret"], "{point}");
+        assert_eq!(keys, [programs.join("keys").join(&secret.username)], "{point}: no other key may remain");
+        let stored = fs::read_to_string(&keys[0]).unwrap();
+        assert_eq!(stored.trim_end(), secret.secrets["secret"], "{point}");
     }
 }
 
 #[tokio::test]
-async fn an_adopted_value_is_matched_to_its_id_and_ends_with_its_revocation() {
+async fn an_adopted_value_is_matched_to_its_id_and_deleted_when_revoked() {
     let cluster = Cluster::start_with(harness::Setup { nodes: 1, ..Default::default() }).await;
     let programs = cluster.folder().join("programs/keys-of-it");
     install(&programs);
@@ -93,8 +93,8 @@ if grep -q in-use && [ -e keys/by-hand ]; then echo '{"answer":"live"}'; else ec
 
 fn install(programs: &Path) {
     fs::create_dir_all(programs.join("keys")).unwrap();
-    for folder in [programs.parent().unwrap(), programs] {
-        fs::set_permissions(folder, fs::Permissions::from_mode(0o755)).unwrap();
+    for dir in [programs.parent().unwrap(), programs] {
+        fs::set_permissions(dir, fs::Permissions::from_mode(0o755)).unwrap();
     }
     for (verb, script) in PROGRAMS {
         fs::write(programs.join(verb), script).unwrap();

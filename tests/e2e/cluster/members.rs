@@ -1,5 +1,5 @@
-//! Nodes come and go while the cluster works: each on a machine of its own, let in with a join token, and turned out for
-//! good. Whatever was acknowledged meanwhile is there at the end.
+//! Nodes join and leave a cluster under load. Each runs on its own host, is admitted with a join token, and is removed
+//! permanently. Every acknowledged write must still be there at the end.
 
 mod machines;
 mod suite_faults;
@@ -22,107 +22,110 @@ use machines::{Machines, refused};
 use writers::Writers;
 
 const WITHIN: Duration = Duration::from_secs(120);
-/// Reads under way at once at the end.
-const READS: usize = 64;
+/// The number of concurrent reads in the final check.
+const CONCURRENT_READS: usize = 64;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cluster_grows_to_five_and_shrinks_to_three_under_load_and_loses_nothing() {
-    let mut machines = Machines::start(3).await;
-    let more = [machines.prepare(), machines.prepare()];
-    let writers = Writers::start(&machines.admin_of_each());
+    let mut hosts = Machines::start(3).await;
+    let new_hosts = [hosts.prepare(), hosts.prepare()];
+    let writers = Writers::start(&hosts.admin_of_each());
     writers.have_written(50).await;
-    for machine in more {
-        let token = machines.invite(&[]);
-        machines.join_at(machine, &token, &[]).await;
+    for host in new_hosts {
+        let token = hosts.invite(&[]);
+        hosts.join_at(host, &token, &[]).await;
     }
-    machines.voters(&[1, 2, 3, 4, 5]).await;
+    hosts.voters(&[1, 2, 3, 4, 5]).await;
     writers.have_written(50).await;
 
-    // The leader goes first: it hands over, is taken out, and its process ends and says why.
-    let leader = machines.leader().await;
-    machines.order("remove", leader, "it is the oldest").await;
-    let said = machines.ended(leader).await;
-    assert!(said.contains("was removed from the cluster: it is the oldest"), "{said}");
+    // The leader is removed first. It transfers leadership, leaves the cluster, and exits with the reason in its log.
+    let leader = hosts.leader().await;
+    hosts.order("remove", leader, "it is the oldest").await;
+    let log = hosts.ended(leader).await;
+    assert!(log.contains("was removed from the cluster: it is the oldest"), "{log}");
     writers.have_written(50).await;
-    let mut left: Vec<u64> = (1..=5).filter(|node| *node != leader).collect();
-    machines.voters(&left).await;
-    let next = left.remove(0);
-    machines.order("remove", next, "three are enough").await;
-    machines.ended(next).await;
-    machines.voters(&left).await;
+    let mut remaining: Vec<u64> = (1..=5).filter(|node| *node != leader).collect();
+    hosts.voters(&remaining).await;
+    let next = remaining.remove(0);
+    hosts.order("remove", next, "three are enough").await;
+    hosts.ended(next).await;
+    hosts.voters(&remaining).await;
     writers.have_written(50).await;
 
     let written = writers.stop().await;
-    nothing_is_lost(&machines, &left, &written).await;
+    nothing_is_lost(&hosts, &remaining, &written).await;
     assert!(written.len() >= 200, "{}", written.len());
-    healthy(&machines).await;
+    healthy(&hosts).await;
 }
 
-/// Reads at each of these nodes everything that was acknowledged.
-async fn nothing_is_lost(machines: &Machines, nodes: &[u64], written: &[String]) {
+/// Reads every acknowledged write from each of `nodes`.
+#[deprecated(note = "nothing_is_lost=>assert_no_write_lost")]
+async fn nothing_is_lost(hosts: &Machines, nodes: &[u64], written: &[String]) {
     for node in nodes {
-        let client = machines.admin_of(*node);
+        let client = hosts.admin_of(*node);
         let reads = written.iter().map(|name| {
             let client = client.clone();
             async move { read(&client, name).await.map_err(|error| format!("{name}: {error}")) }
         });
-        let lost = stream::iter(reads).buffer_unordered(READS).filter_map(async |read| read.err());
+        let lost = stream::iter(reads).buffer_unordered(CONCURRENT_READS).filter_map(async |read| read.err());
         let lost: Vec<String> = lost.collect().await;
         assert!(lost.is_empty(), "at node {node}: {lost:?}");
     }
 }
 
-/// Reads an identity, again while nobody answers.
+/// Reads an identity, and retries while no node responds.
 async fn read(client: &Client, name: &str) -> Result<(), Error> {
     let kind = v1::ResourceKind::Identity.into();
     let request = || v1::GetResourceRequest { kind, name: name.to_owned() };
     answered(name, WITHIN, async || client.get_resource(request()).await).await.map(drop)
 }
 
-/// Waits until `cluster status` finds nothing wrong.
-async fn healthy(machines: &Machines) {
+/// Waits until `cluster status` reports no problems.
+#[deprecated(note = "healthy=>wait_until_healthy")]
+async fn healthy(hosts: &Machines) {
     eventually("a healthy cluster", WITHIN, async || {
-        let status = machines.cli(&["cluster", "status"]);
+        let status = hosts.cli(&["cluster", "status"]);
         if status.status.code() == Some(0) { Ok(()) } else { Err(status) }
     })
     .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_lost_machine_is_replaced_and_does_not_come_back() {
-    let mut machines = Machines::start(3).await;
-    let leader = machines.leader().await;
+async fn a_lost_host_is_replaced_and_cannot_rejoin() {
+    let mut hosts = Machines::start(3).await;
+    let leader = hosts.leader().await;
     let lost = (1..=3).find(|node| *node != leader).unwrap();
-    machines.kill(lost);
-    eventually("the loss is seen", WITHIN, async || {
-        let status = machines.cli(&["cluster", "status"]);
+    hosts.kill(lost);
+    eventually("the lost node to be reported", WITHIN, async || {
+        let status = hosts.cli(&["cluster", "status"]);
         let text = String::from_utf8_lossy(&status.stdout).into_owned();
         if text.contains(&format!("node-{lost} does not answer")) { Ok(()) } else { Err(text) }
     })
     .await;
-    // Another cannot go as well: two would be left, and one of them is away.
+    // A second node cannot be removed as well: two would remain, and one of them is down.
     let other = (1..=3).find(|node| *node != leader && *node != lost).unwrap();
     let name = format!("node-{other}");
-    eventually("word of why another cannot go", WITHIN, async || {
-        let told = refused(&machines.cli(&["cluster", "remove", &name, "--reason", "too many", "--yes"]), 5);
-        let is_told = told.contains(&format!("without `{name}`")) && told.contains("[cluster_cannot]");
-        if is_told { Ok(()) } else { Err(told) }
+    eventually("the second removal to be refused with a reason", WITHIN, async || {
+        let stderr = refused(&hosts.cli(&["cluster", "remove", &name, "--reason", "too many", "--yes"]), 5);
+        let is_explained =
+            stderr.contains(&format!("without `{name}`")) && stderr.contains("[cluster_cannot]");
+        if is_explained { Ok(()) } else { Err(stderr) }
     })
     .await;
 
-    machines.order("remove", lost, "its disk is gone").await;
-    assert_eq!(machines.join(&[]).await, 4, "the number is not used again");
+    hosts.order("remove", lost, "its disk is gone").await;
+    assert_eq!(hosts.join(&[]).await, 4, "node IDs must not be reused");
     let mut voters = vec![leader, other, 4];
     voters.sort_unstable();
-    machines.voters(&voters).await;
+    hosts.voters(&voters).await;
 
-    // What was copied from the old machine opens nothing: its certificate may ask whether it was removed, and no more.
-    let keys = Authorities::of(Path::new(&machines.path(1, "node")));
-    let endpoint = Endpoint::from_shared(format!("http://{}", machines.peer(leader))).unwrap();
+    // A certificate copied from the old host can only be used to ask whether that node was removed.
+    let keys = Authorities::of(Path::new(&hosts.path(1, "node")));
+    let endpoint = Endpoint::from_shared(format!("http://{}", hosts.peer(leader))).unwrap();
     let as_lost = connector(&keys, leader, &keys.node(lost));
     let mut peer = PeerClient::new(endpoint.connect_with_connector_lazy(as_lost));
-    let told = peer.describe(wire::PeerDescribeRequest { node: lost }).await.unwrap().into_inner();
-    assert_eq!(told.removed.as_deref(), Some("its disk is gone"));
+    let description = peer.describe(wire::PeerDescribeRequest { node: lost }).await.unwrap().into_inner();
+    assert_eq!(description.removed.as_deref(), Some("its disk is gone"));
     let refusals = [
         peer.fetch_snapshot(wire::PeerFetchSnapshotRequest::default()).await.unwrap_err(),
         peer.fetch_ledger(wire::PeerFetchLedgerRequest::default()).await.unwrap_err(),
@@ -135,77 +138,77 @@ async fn a_lost_machine_is_replaced_and_does_not_come_back() {
     for refusal in refusals {
         assert_eq!(refusal.code(), Code::PermissionDenied, "{refusal}");
     }
-    let as_nobody = connector(&keys, leader, &keys.node(77));
-    let mut peer = PeerClient::new(endpoint.connect_with_connector_lazy(as_nobody));
+    let as_unknown = connector(&keys, leader, &keys.node(77));
+    let mut peer = PeerClient::new(endpoint.connect_with_connector_lazy(as_unknown));
     let refusal = peer.fetch_snapshot(wire::PeerFetchSnapshotRequest::default()).await.unwrap_err();
     assert_eq!(refusal.code(), Code::PermissionDenied, "{refusal}");
     let mut as_member =
         PeerClient::new(endpoint.connect_with_connector_lazy(connector(&keys, leader, &keys.node(4))));
     as_member.fetch_ledger(wire::PeerFetchLedgerRequest::default()).await.unwrap();
     eventually("the refusals in the audit log", WITHIN, async || {
-        let audit = machines.audit().await;
+        let audit = hosts.audit().await;
         let has = |code: &str| audit.iter().any(|it| it.action == "peer.connect" && it.refused == code);
         if has("node_removed") && has("node_unknown") { Ok(()) } else { Err(audit) }
     })
     .await;
 
-    // The old machine is found again and switched on.
-    machines.run(lost);
-    let said = machines.ended(lost).await;
-    assert!(said.contains("was removed from the cluster: its disk is gone"), "{said}");
-    assert!(said.contains("revolve cluster join"), "{said}");
-    // Nor does it come in under its old number with an empty folder.
-    fs::remove_dir_all(machines.data(lost)).unwrap();
-    machines.run(lost);
-    let said = machines.ended(lost).await;
-    assert_eq!(said.matches("this node must stop").count(), 2, "{said}");
-    machines.voters(&voters).await;
+    // The old host is recovered and started again.
+    hosts.run(lost);
+    let log = hosts.ended(lost).await;
+    assert!(log.contains("was removed from the cluster: its disk is gone"), "{log}");
+    assert!(log.contains("revolve cluster join"), "{log}");
+    // It cannot rejoin under its old ID with an empty data directory either.
+    fs::remove_dir_all(hosts.data(lost)).unwrap();
+    hosts.run(lost);
+    let log = hosts.ended(lost).await;
+    assert_eq!(log.matches("this node must stop").count(), 2, "{log}");
+    hosts.voters(&voters).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_invitation_works_once_for_a_while_and_with_the_right_root_key() {
-    let mut machines = Machines::start(1).await;
-    let token = machines.invite(&["--name", "rack-7"]);
-    // With another root key nothing is given, and the token is not used up.
-    let stranger = machines.prepare();
-    fs::remove_file(machines.root_key(stranger)).unwrap();
-    let made = machines.cli(&["server", "init", "--nodes", "1", "--dir", &machines.path(stranger, "other")]);
-    assert!(made.status.success(), "{made:?}");
-    fs::rename(machines.path(stranger, "other/root.key"), machines.root_key(stranger)).unwrap();
-    // It does not get so far as to ask: the token names the authority that follows from the right root key.
-    let told = refused(&machines.ask(stranger, &token, &[]), 5);
-    assert!(told.contains("the root key does not belong to the cluster"), "{told}");
-    assert!(!told.contains(&token), "a secret is in {told}");
+async fn an_invitation_is_single_use_expires_and_requires_the_root_key() {
+    let mut hosts = Machines::start(1).await;
+    let token = hosts.invite(&["--name", "rack-7"]);
+    // A host with the wrong root key is not admitted, and the token is not consumed.
+    let wrong_key_host = hosts.prepare();
+    fs::remove_file(hosts.root_key(wrong_key_host)).unwrap();
+    let init = hosts.cli(&["server", "init", "--nodes", "1", "--dir", &hosts.path(wrong_key_host, "other")]);
+    assert!(init.status.success(), "{init:?}");
+    fs::rename(hosts.path(wrong_key_host, "other/root.key"), hosts.root_key(wrong_key_host)).unwrap();
+    // It fails before sending a request, because the token names the CA that is derived from the correct root key.
+    let stderr = refused(&hosts.ask(wrong_key_host, &token, &[]), 5);
+    assert!(stderr.contains("the root key does not belong to the cluster"), "{stderr}");
+    assert!(!stderr.contains(&token), "the error contains the token: {stderr}");
 
-    fs::remove_file(machines.root_key(stranger)).unwrap();
-    fs::copy(machines.path(1, "node/root.key"), machines.root_key(stranger)).unwrap();
-    assert_eq!(machines.join_at(stranger, &token, &[]).await, 2);
-    let late = machines.prepare();
-    let told = refused(&machines.ask(late, &token, &[]), 4);
-    assert!(told.contains("has let `node-2` in already") && told.contains("[join_token]"), "{told}");
+    fs::remove_file(hosts.root_key(wrong_key_host)).unwrap();
+    fs::copy(hosts.path(1, "node/root.key"), hosts.root_key(wrong_key_host)).unwrap();
+    assert_eq!(hosts.join_at(wrong_key_host, &token, &[]).await, 2);
+    let late = hosts.prepare();
+    let stderr = refused(&hosts.ask(late, &token, &[]), 4);
+    assert!(stderr.contains("has let `node-2` in already") && stderr.contains("[join_token]"), "{stderr}");
 
-    let short = machines.invite(&["--expires", "1s"]);
-    eventually("it has expired", WITHIN, async || {
-        let list = machines.cli(&["cluster", "invitations"]);
+    let short = hosts.invite(&["--expires", "1s"]);
+    eventually("the invitation to expire", WITHIN, async || {
+        let list = hosts.cli(&["cluster", "invitations"]);
         let text = String::from_utf8_lossy(&list.stdout).into_owned();
         if text.contains("expired") { Ok(()) } else { Err(text) }
     })
     .await;
-    let told = refused(&machines.ask(late, &short, &[]), 4);
-    assert!(told.contains("has expired"), "{told}");
+    let stderr = refused(&hosts.ask(late, &short, &[]), 4);
+    assert!(stderr.contains("has expired"), "{stderr}");
 
-    machines.invite(&["--name", "mistake"]);
+    hosts.invite(&["--name", "mistake"]);
     let revoke = ["cluster", "revoke-invitation", "mistake", "--reason", "wrong rack", "--yes"];
-    assert!(machines.cli(&revoke).status.success());
+    assert!(hosts.cli(&revoke).status.success());
     let forged = token.replace("rack-7", "mistake");
-    let told = refused(&machines.ask(late, &forged, &[]), 4);
-    assert!(told.contains("is not valid"), "{told}");
-    let told = refused(&machines.ask(late, "rvlt_admin.x", &[]), 64);
-    assert!(told.contains("not a join token"), "{told}");
+    let stderr = refused(&hosts.ask(late, &forged, &[]), 4);
+    assert!(stderr.contains("is not valid"), "{stderr}");
+    let stderr = refused(&hosts.ask(late, "rvlt_admin.x", &[]), 64);
+    assert!(stderr.contains("not a join token"), "{stderr}");
 
-    // What is refused before the model sees it is gathered first.
+    // Requests that are refused before they reach the model are batched, so their audit records arrive later.
     let audit = eventually("the refusals in the audit log", WITHIN, async || {
-        let audit = machines.audit().await;
+        let audit = hosts.audit().await;
         let refused =
             |record: &&v1::AuditRecord| record.action == "node.admit" && record.refused == "join_token";
         if audit.iter().filter(refused).count() >= 3 { Ok(audit) } else { Err(audit) }
@@ -217,39 +220,39 @@ async fn an_invitation_works_once_for_a_while_and_with_the_right_root_key() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_learner_is_promoted_and_a_node_without_a_number_joins_by_itself() {
-    let mut machines = Machines::start(1).await;
-    assert_eq!(machines.join(&["--learner"]).await, 2);
+async fn a_learner_is_promoted_and_a_node_without_an_id_joins_automatically() {
+    let mut hosts = Machines::start(1).await;
+    assert_eq!(hosts.join(&["--learner"]).await, 2);
     eventually("a learner", WITHIN, async || {
-        let status = machines.cli(&["cluster", "status"]);
+        let status = hosts.cli(&["cluster", "status"]);
         let text = String::from_utf8_lossy(&status.stdout).into_owned();
         if text.contains("node-2 does not vote until") { Ok(()) } else { Err(text) }
     })
     .await;
-    machines.order("promote", 2, "it has proven itself").await;
-    machines.voters(&[1, 2]).await;
+    hosts.order("promote", 2, "it has proven itself").await;
+    hosts.voters(&[1, 2]).await;
 
-    // Without a token a node is let in only where the configuration of the node that it asks says so.
-    let alone = machines.prepare();
-    machines.configure_to_join(alone, 1);
-    machines.run(alone);
-    eventually("it is told why it is not let in", WITHIN, async || {
-        let said = machines.said(alone);
-        if said.contains("requires a join token") { Ok(()) } else { Err(said) }
+    // A node without a token is admitted only if the node that it contacts is configured to allow that.
+    let tokenless = hosts.prepare();
+    hosts.configure_to_join(tokenless, 1);
+    hosts.run(tokenless);
+    eventually("the node to log why it is not admitted", WITHIN, async || {
+        let log = hosts.said(tokenless);
+        if log.contains("requires a join token") { Ok(()) } else { Err(log) }
     })
     .await;
-    machines.admit_by_root_key(1).await;
-    machines.voters(&[1, 2, 3]).await;
-    // All of this goes over mutual TLS, and so does the question of whoever watches the process.
-    for machine in [1, 2, alone] {
-        machines.ready(machine).await;
+    hosts.admit_by_root_key(1).await;
+    hosts.voters(&[1, 2, 3]).await;
+    // All of this uses mutual TLS, and so does the health check.
+    for host in [1, 2, tokenless] {
+        hosts.ready(host).await;
     }
-    // It keeps its number.
-    machines.restart(alone).await;
-    machines.voters(&[1, 2, 3]).await;
-    let audit = machines.audit().await;
-    // Who has not heard the answer asks again, and is given the same number.
+    // The node keeps its ID across a restart.
+    hosts.restart(tokenless).await;
+    hosts.voters(&[1, 2, 3]).await;
+    let audit = hosts.audit().await;
+    // A node that misses the response retries, and is given the same ID.
     let by_key = audit.iter().filter(|record| record.action == "node.admit" && record.actor == "root-key");
-    let numbers: BTreeSet<&str> = by_key.map(|record| record.object.as_str()).collect();
-    assert_eq!(numbers.len(), 1, "{audit:#?}");
+    let node_ids: BTreeSet<&str> = by_key.map(|record| record.object.as_str()).collect();
+    assert_eq!(node_ids.len(), 1, "{audit:#?}");
 }

@@ -1,5 +1,4 @@
-//! What an operator and what machines ask of a running cluster: whether a node lives and is of use, how it fares, who
-//! leads, and to hand the lead over.
+//! Operating a running cluster: liveness, readiness, metrics and leadership transfer.
 
 use std::time::Duration;
 
@@ -11,77 +10,77 @@ use secrecy::ExposeSecret;
 const WITHIN: Duration = Duration::from_secs(120);
 
 #[tokio::test]
-async fn a_node_says_whether_it_lives_whether_it_is_of_use_and_how_it_fares() {
+async fn a_node_reports_liveness_readiness_and_metrics() {
     let mut cluster = Cluster::start().await;
     let token = cluster.admin_token();
     for id in cluster.ids() {
         assert_eq!(get(&cluster, id, "/livez", None).await, (200, "ok\n".into()));
         eventually("ready", WITHIN, async || {
-            let answer = get(&cluster, id, "/readyz", None).await;
-            if answer.0 == 200 { Ok(()) } else { Err(answer) }
+            let response = get(&cluster, id, "/readyz", None).await;
+            if response.0 == 200 { Ok(()) } else { Err(response) }
         })
         .await;
     }
-    assert_eq!(get(&cluster, 1, "/metrics", None).await.0, 401, "figures are not for anyone");
+    assert_eq!(get(&cluster, 1, "/metrics", None).await.0, 401, "metrics require a token");
     assert_eq!(get(&cluster, 1, "/metrics", Some("rvlt_nobody.AAAA")).await.0, 401);
-    let wanted = [
+    let expected = [
         "revolve_raft_has_leader 1.0",
         "revolve_raft_voters 3.0",
         "revolve_raft_voters_changing 0.0",
         "revolve_storage_full 0.0",
     ];
-    eventually("the figures of a healthy node", WITHIN, async || {
-        let (code, figures) = get(&cluster, 1, "/metrics", Some(token.expose_secret())).await;
-        let has = |line: &&str| figures.lines().any(|found| found == *line);
-        if code == 200 && wanted.iter().all(has) { Ok(()) } else { Err(figures) }
+    eventually("the metrics of a healthy node", WITHIN, async || {
+        let (code, metrics) = get(&cluster, 1, "/metrics", Some(token.expose_secret())).await;
+        let has = |line: &&str| metrics.lines().any(|found| found == *line);
+        if code == 200 && expected.iter().all(has) { Ok(()) } else { Err(metrics) }
     })
     .await;
 
-    // Whoever is left followed the one that died, and must not go on to name it.
+    // The surviving node followed the dead leader, and must stop reporting it as the leader.
     let leader = cluster.leader().await;
-    let left = cluster.ids().into_iter().find(|id| *id != leader).unwrap();
-    for id in cluster.ids().into_iter().filter(|id| *id != left) {
+    let survivor = cluster.ids().into_iter().find(|id| *id != leader).unwrap();
+    for id in cluster.ids().into_iter().filter(|id| *id != survivor) {
         cluster.kill_node(id);
     }
-    eventually("not ready, for want of a leader", WITHIN, async || {
-        let answer = get(&cluster, left, "/readyz", None).await;
-        if answer == (503, "no leader is known\n".into()) { Ok(()) } else { Err(answer) }
+    eventually("the node to be unready without a leader", WITHIN, async || {
+        let response = get(&cluster, survivor, "/readyz", None).await;
+        if response == (503, "no leader is known\n".into()) { Ok(()) } else { Err(response) }
     })
     .await;
-    assert_eq!(get(&cluster, left, "/livez", None).await.0, 200, "it is not helped by being started again");
+    assert_eq!(get(&cluster, survivor, "/livez", None).await.0, 200, "a restart would not help this node");
 }
 
 #[tokio::test]
-async fn the_lead_is_handed_over_when_asked_and_before_a_node_stops() {
+async fn leadership_is_transferred_on_request_and_before_shutdown() {
     let mut cluster = Cluster::start().await;
     let old = cluster.leader().await;
     let new = cluster.ids().into_iter().find(|id| *id != old).unwrap();
     let name = format!("node-{new}");
-    let asked = ["cluster", "transfer-leader", &name, "--reason", "maintenance of the rack"];
-    let unsure = cluster.cli(asked);
-    assert_eq!(unsure.status.code(), Some(64), "nobody can be asked, and nothing was said");
-    // On a busy machine a new leader may take longer than the order waits, or lose the lead again; to give the order again
-    // does no harm.
-    eventually("the lead to be handed over", WITHIN, async || {
-        let done = cluster.cli([&asked[..], &["--yes"]].concat());
-        if !done.status.success() {
-            return Err(String::from_utf8_lossy(&done.stderr).into_owned());
+    let transfer = ["cluster", "transfer-leader", &name, "--reason", "maintenance of the rack"];
+    let unconfirmed = cluster.cli(transfer);
+    assert_eq!(unconfirmed.status.code(), Some(64), "without a terminal, --yes is required");
+    // On a busy host the transfer may outlast the command, or the new leader may lose leadership again. Repeating the command is
+    // harmless.
+    eventually("leadership to be transferred", WITHIN, async || {
+        let output = cluster.cli([&transfer[..], &["--yes"]].concat());
+        if !output.status.success() {
+            return Err(String::from_utf8_lossy(&output.stderr).into_owned());
         }
         let leader = cluster.leader().await;
         if leader == new { Ok(()) } else { Err(format!("node {leader} leads")) }
     })
     .await;
 
-    let stranger = cluster.cli(["cluster", "transfer-leader", "node-9", "--reason", "no", "--yes"]);
-    assert_eq!(stranger.status.code(), Some(5), "{}", String::from_utf8_lossy(&stranger.stderr));
+    let unknown_node = cluster.cli(["cluster", "transfer-leader", "node-9", "--reason", "no", "--yes"]);
+    assert_eq!(unknown_node.status.code(), Some(5), "{}", String::from_utf8_lossy(&unknown_node.stderr));
     let present = cluster.cli(["cluster", "rejoin", &name, "--reason", "no", "--yes"]);
-    let told = String::from_utf8_lossy(&present.stderr).into_owned();
-    assert!(present.status.code() == Some(5) && told.contains("is already admitted"), "{told}");
+    let stderr = String::from_utf8_lossy(&present.stderr).into_owned();
+    assert!(present.status.code() == Some(5) && stderr.contains("is already admitted"), "{stderr}");
 
-    let (status, said) = cluster.stop_node(new, WITHIN).await;
-    assert!(status.success(), "{said}");
-    assert!(said.contains("transferring leadership before this node stops"), "{said}");
-    assert!(!said.contains("the leadership transfer timed out"), "{said}");
+    let (status, log) = cluster.stop_node(new, WITHIN).await;
+    assert!(status.success(), "{log}");
+    assert!(log.contains("transferring leadership before this node stops"), "{log}");
+    assert!(!log.contains("the leadership transfer timed out"), "{log}");
     assert_ne!(cluster.leader().await, new);
 
     let change = (name.replace("node-", "node/node-"), "transfer-leader: maintenance of the rack".to_owned());
@@ -92,7 +91,7 @@ async fn the_lead_is_handed_over_when_asked_and_before_a_node_stops() {
     .await;
 }
 
-/// The changes of the cluster that are in the audit log: of what, and why.
+/// Returns the object and reason of each cluster change in the audit log.
 async fn changes(cluster: &Cluster) -> Result<Vec<(String, String)>, String> {
     let audit = cluster.admin().watch_audit(v1::WatchAuditRequest::default()).await;
     let mut audit = audit.map_err(|error| format!("{error:?}"))?;

@@ -1,4 +1,4 @@
-//! A restore never brings back what was revoked, rotated away or ended after the backup was taken, even when every node was destroyed.
+//! A restore never revives what was revoked, rotated or ended after the backup, even if every node was destroyed.
 
 use std::{
     collections::BTreeMap,
@@ -19,109 +19,114 @@ use tokio::{
     net::{TcpListener, TcpStream},
 };
 
-/// Calls under way at one time.
-const AT_ONCE: usize = 48;
-/// Longest time for all of them to be carried out at the target.
-const CARRIED_OUT_WITHIN: std::time::Duration = std::time::Duration::from_secs(300);
-/// The user that runs the nodes where root restores one.
-const SERVICE: u32 = 65_532;
+/// The number of concurrent calls.
+const CONCURRENCY: usize = 48;
+/// The time limit for all of them to take effect at the target.
+const APPLIED_WITHIN: std::time::Duration = std::time::Duration::from_secs(300);
+/// The user that runs the nodes when root performs the restore.
+const SERVICE_UID: u32 = 65_532;
 const ADMIN_PASSWORD: &str = "the-administrator-of-the-demo";
 
 #[tokio::test(flavor = "multi_thread")]
-async fn nothing_that_died_after_the_backup_comes_back_from_it() {
+async fn a_restore_revives_nothing_that_was_invalidated_after_the_backup() {
     restore_after_changes(50, 10).await;
 }
 
 mod suite_operations {
     /// Keeps two cores busy for minutes, which would starve the tests that CI runs beside it.
     #[tokio::test(flavor = "multi_thread")]
-    async fn none_of_2100_logins_that_died_after_the_backup_comes_back_from_it() {
+    async fn a_restore_revives_none_of_2100_invalidated_logins() {
         super::restore_after_changes(1_000, 100).await;
     }
 }
 
-/// After a backup, revokes `versions` versions, rotates as many away, and ends `grant_count` grants. Then restores the backup.
+/// Takes a backup, revokes `versions` versions, rotates as many, ends `grant_count` grants, and restores the backup.
 async fn restore_after_changes(versions: usize, grant_count: usize) {
-    let mut scene = Scene::begin(3, versions).await;
-    let grants = scene.open_grants(grant_count).await;
-    let backup = scene.backup();
+    let mut env = RestoreEnv::start(3, versions).await;
+    let grants = env.open_grants(grant_count).await;
+    let backup = env.backup();
 
-    let before = scene.end_everything(&grants).await;
-    let ledger = scene.destroy_all_but_a_ledger().await;
-    let refused = scene.restore(&backup, &[]);
-    assert_eq!(refused.status.code(), Some(5), "{}", said(&refused));
-    assert!(said(&refused).contains("no ledger was found"), "{}", said(&refused));
+    let before = env.invalidate_everything(&grants).await;
+    let ledger = env.destroy_all_but_a_ledger().await;
+    let refused = env.restore(&backup, &[]);
+    assert_eq!(refused.status.code(), Some(5), "{}", output_text(&refused));
+    assert!(output_text(&refused).contains("no ledger was found"), "{}", output_text(&refused));
 
-    let restored = scene.restore(&backup, &["--ledger", ledger.to_str().unwrap()]);
-    assert_eq!(restored.status.code(), Some(2), "secrets are lost: {}", said(&restored));
-    scene.start_all().await;
-    scene.check_that_nothing_lives(&before, &grants).await;
-    scene.check_that_nothing_fires_until_confirmed().await;
-    scene.check_that_nothing_lives(&before, &grants).await;
-    assert_eq!(scene.logins(&grants).await, 0, "of {} old logins are honoured", 2 * versions + grant_count);
+    let restored = env.restore(&backup, &["--ledger", ledger.to_str().unwrap()]);
+    assert_eq!(restored.status.code(), Some(2), "secrets are lost: {}", output_text(&restored));
+    env.start_all().await;
+    env.assert_nothing_revived(&before, &grants).await;
+    env.assert_paused_until_confirmed().await;
+    env.assert_nothing_revived(&before, &grants).await;
+    assert_eq!(
+        env.working_logins(&grants).await,
+        0,
+        "some of {} old logins still work",
+        2 * versions + grant_count
+    );
 }
 
 #[tokio::test]
-async fn a_loss_is_accepted_by_name_alone_and_stands_in_the_audit_log() {
-    let mut scene = Scene::begin(1, 4).await;
-    let backup = scene.backup();
-    scene.revoke(0).await;
-    let seen = scene.status().await.revision;
+async fn data_loss_must_be_accepted_explicitly_and_is_audited() {
+    let mut env = RestoreEnv::start(1, 4).await;
+    let backup = env.backup();
+    env.revoke(0).await;
+    let seen = env.status().await.revision;
     assert!(seen > 0);
-    let export = scene.cluster.folder().join("ledger.jsonl");
-    let exported = scene.cluster.cli(["ledger", "export", export.to_str().unwrap()]);
-    assert!(exported.status.success(), "{}", said(&exported));
-    let verified = scene.cluster.cli(["ledger", "verify", export.to_str().unwrap()]);
-    assert!(verified.status.success(), "{}", said(&verified));
-    scene.revoke(1).await;
-    let newest = scene.status().await.revision;
-    scene.destroy_all_but_a_ledger().await;
+    let export = env.cluster.folder().join("ledger.jsonl");
+    let exported = env.cluster.cli(["ledger", "export", export.to_str().unwrap()]);
+    assert!(exported.status.success(), "{}", output_text(&exported));
+    let verified = env.cluster.cli(["ledger", "verify", export.to_str().unwrap()]);
+    assert!(verified.status.success(), "{}", output_text(&verified));
+    env.revoke(1).await;
+    let newest = env.status().await.revision;
+    env.destroy_all_but_a_ledger().await;
 
-    // Somebody has seen more than this ledger tells.
+    // A later revision has been seen than this ledger contains.
     let (ledger, seen) = (export.to_str().unwrap(), newest.to_string());
-    let old = scene.restore(&backup, &["--ledger", ledger, "--seen-revision", &seen]);
-    assert_eq!(old.status.code(), Some(5), "{}", said(&old));
-    assert!(said(&old).contains("is known to have been seen"), "{}", said(&old));
+    let old = env.restore(&backup, &["--ledger", ledger, "--seen-revision", &seen]);
+    assert_eq!(old.status.code(), Some(5), "{}", output_text(&old));
+    assert!(output_text(&old).contains("is known to have been seen"), "{}", output_text(&old));
     let arguments = ["--ledger", ledger, "--seen-revision", &seen, "--accept-loss", "--yes"];
-    assert_eq!(scene.restore(&backup, &arguments).status.code(), Some(64), "a reason is needed");
+    assert_eq!(env.restore(&backup, &arguments).status.code(), Some(64), "a reason is needed");
     let why = "the disks are gone";
-    let accepted = scene.restore(&backup, &[&arguments[..], &["--reason", why]].concat());
-    assert_eq!(accepted.status.code(), Some(2), "{}", said(&accepted));
+    let accepted = env.restore(&backup, &[&arguments[..], &["--reason", why]].concat());
+    assert_eq!(accepted.status.code(), Some(2), "{}", output_text(&accepted));
 
-    scene.start_all().await;
-    let status = scene.status().await;
-    assert!(status.revision > newest, "revision {} was told before", status.revision);
+    env.start_all().await;
+    let status = env.status().await;
+    assert!(status.revision > newest, "revision {} was already used", status.revision);
     assert_eq!(status.observing.and_then(|it| it.accepted_loss).as_deref(), Some(why));
-    let told = eventually("the audit log", WITHIN, async || {
-        let records = scene.client.watch_audit(v1::WatchAuditRequest::default()).await;
+    let restores = eventually("the audit log", WITHIN, async || {
+        let records = env.client.watch_audit(v1::WatchAuditRequest::default()).await;
         let mut records = records.map_err(|error| error.to_string())?;
-        let mut told = Vec::new();
+        let mut restores = Vec::new();
         while let Some(message) = records.message().await.map_err(|status| status.to_string())? {
-            told.extend(message.record.filter(|record| record.action == "cluster.restored"));
+            restores.extend(message.record.filter(|record| record.action == "cluster.restored"));
         }
-        Ok::<_, String>(told)
+        Ok::<_, String>(restores)
     })
     .await;
-    assert!(told.len() == 1 && told[0].detail.contains(why), "{told:?}");
-    assert_eq!(scene.code_of_secret(0).await, "no_secret", "what the ledger tells is carried out");
-    assert_eq!(scene.code_of_secret(2).await, "observing", "it may have been replaced by one that is lost");
+    assert!(restores.len() == 1 && restores[0].detail.contains(why), "{restores:?}");
+    assert_eq!(env.read_error_code(0).await, "no_secret", "the ledger's revocation must be replayed");
+    assert_eq!(env.read_error_code(2).await, "observing", "a lost version may have replaced this one");
 }
 
 #[tokio::test]
-async fn what_only_a_consumer_saw_stays_dead() {
-    let mut scene = Scene::begin(1, 4).await;
-    let grants = scene.open_grants(1).await;
-    let backup = scene.backup();
-    scene.revoke(0).await;
-    let early = scene.cluster.folder().join("early.ledger");
-    let exported = scene.cluster.cli(["ledger", "export", early.to_str().unwrap()]);
-    assert!(exported.status.success(), "{}", said(&exported));
-    let known = scene.status().await.revision;
-    let before = scene.end_everything(&grants).await;
-    let record = scene.record_of_a_consumer(before.revision);
-    scene.destroy_all_but_a_ledger().await;
+async fn revocations_that_only_a_consumer_recorded_survive_a_restore() {
+    let mut env = RestoreEnv::start(1, 4).await;
+    let grants = env.open_grants(1).await;
+    let backup = env.backup();
+    env.revoke(0).await;
+    let early = env.cluster.folder().join("early.ledger");
+    let exported = env.cluster.cli(["ledger", "export", early.to_str().unwrap()]);
+    assert!(exported.status.success(), "{}", output_text(&exported));
+    let known = env.status().await.revision;
+    let before = env.invalidate_everything(&grants).await;
+    let record = env.save_consumer_record(before.revision);
+    env.destroy_all_but_a_ledger().await;
 
-    // Without what happened last, and changed by somebody.
+    // One record has a gap, and the other has been tampered with.
     let (early, kept) = (early.to_str().unwrap(), record.to_str().unwrap());
     let lines = fs::read_to_string(&record).unwrap();
     let (holes, forged) = (record.with_extension("holes"), record.with_extension("forged"));
@@ -132,37 +137,37 @@ async fn what_only_a_consumer_saw_stays_dead() {
         (&holes, format!("no record holds revision {}", known + 1)),
         (&forged, "contradict each other".to_owned()),
     ] {
-        let refused = scene.restore(&backup, &["--ledger", early, "--consumer", file.to_str().unwrap()]);
-        assert_eq!(refused.status.code(), Some(5), "{}", said(&refused));
-        assert!(said(&refused).contains(&problem), "{}", said(&refused));
+        let refused = env.restore(&backup, &["--ledger", early, "--consumer", file.to_str().unwrap()]);
+        assert_eq!(refused.status.code(), Some(5), "{}", output_text(&refused));
+        assert!(output_text(&refused).contains(&problem), "{}", output_text(&refused));
     }
 
-    let restored = scene.restore(&backup, &["--ledger", early, "--consumer", &format!("edge={kept}")]);
-    assert_eq!(restored.status.code(), Some(2), "{}", said(&restored));
-    let told = format!("{} events behind the ledger's end", before.revision - known);
-    assert!(said(&restored).contains(&told), "{}", said(&restored));
-    scene.start_all().await;
-    let status = scene.status().await;
+    let restored = env.restore(&backup, &["--ledger", early, "--consumer", &format!("edge={kept}")]);
+    assert_eq!(restored.status.code(), Some(2), "{}", output_text(&restored));
+    let summary = format!("{} events behind the ledger's end", before.revision - known);
+    assert!(output_text(&restored).contains(&summary), "{}", output_text(&restored));
+    env.start_all().await;
+    let status = env.status().await;
     assert_eq!(status.observing.and_then(|it| it.accepted_loss), None, "nothing was lost");
     assert_eq!(status.revision, before.revision);
-    for number in 0..2 * scene.each {
-        assert_eq!(scene.code_of_secret(number).await, "no_secret", "of credential {number}");
+    for number in 0..2 * env.each {
+        assert_eq!(env.read_error_code(number).await, "no_secret", "of credential {number}");
     }
-    let consumer = scene.consumer().await;
+    let consumer = env.consumer().await;
     assert!(consumer.delivered_up_to >= before.consumer.delivered_up_to, "{consumer:?}");
-    let edge = scene.cluster.client(scene.cluster.consumer_token("edge").await);
+    let edge = env.cluster.client(env.cluster.consumer_token("edge").await);
     let acknowledge = async || edge.acknowledge(ReceiptStage::Enforced, [1..=before.revision], "").await;
-    let again = asked("the answer to be taken in", acknowledge).await;
-    assert_eq!(again, before.revision, "it may answer for all that it was handed");
-    scene.confirm_and_wait().await;
-    assert_eq!(scene.logins(&grants).await, 0, "of the old logins are honoured");
+    let again = retry("the acknowledgement to be accepted", acknowledge).await;
+    assert_eq!(again, before.revision, "the consumer can acknowledge all that it received");
+    env.confirm_and_wait().await;
+    assert_eq!(env.working_logins(&grants).await, 0, "some old logins still work");
     let request = || v1::GetGrantRequest { id: grants[0].id.clone() };
-    let grant = asked("the grant", async || scene.client.get_grant(request()).await).await.grant.unwrap();
+    let grant = retry("the grant", async || env.client.get_grant(request()).await).await.grant.unwrap();
     assert_eq!(grant.stage, "awaiting-review", "{grant:?}");
 }
 
 /// A cluster with credentials at a demo service.
-struct Scene {
+struct RestoreEnv {
     cluster: Cluster,
     client: Client,
     service: DemoService,
@@ -171,21 +176,21 @@ struct Scene {
     each: usize,
 }
 
-/// How far the consumer was, and where the feed stood.
-struct Before {
+/// The consumer's progress and the feed's revision before the restore.
+struct Checkpoint {
     consumer: v1::Consumer,
     revision: u64,
 }
 
 /// A grant that was open when the backup was taken.
-struct Open {
+struct OpenGrant {
     id: String,
     username: String,
     password: String,
 }
 
-impl Scene {
-    async fn begin(nodes: u64, each: usize) -> Self {
+impl RestoreEnv {
+    async fn start(nodes: u64, each: usize) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let service =
             DemoService::start(listener, &Login::new("admin", SecretString::from(ADMIN_PASSWORD))).unwrap();
@@ -193,12 +198,12 @@ impl Scene {
         let cluster = Cluster::start_with(Setup { nodes, limits, ..Setup::default() }).await;
         let alice = cluster.client(cluster.token("alice", "alice", "operator").await);
         let bob = cluster.client(cluster.token("bob", "bob", "approver").await);
-        let scene = Self { client: cluster.admin(), cluster, service, alice, bob, each };
-        scene.declare().await;
-        scene
+        let env = Self { client: cluster.admin(), cluster, service, alice, bob, each };
+        env.declare().await;
+        env
     }
 
-    /// Twice as many credentials as there are changes of one kind; those of the second half have a schedule.
+    /// Declares `2 * each` credentials. The second half has schedules.
     async fn declare(&self) {
         let address = self.service.address();
         let params = [("host", address.ip().to_string()), ("port", address.port().to_string())];
@@ -222,46 +227,46 @@ impl Scene {
             self.service.add_password(&Login::new(user(number), SecretString::from(password(number))));
             let request =
                 || v1::ApplyRequest { resources: vec![credential(number).into()], ..Default::default() };
-            asked("declared", async || match self.client.apply(request()).await {
-                // The first try was carried out, and its answer lost.
+            retry("the resources to be applied", async || match self.client.apply(request()).await {
+                // The first attempt succeeded, but its response was lost.
                 Err(error) if error.refused().is_some_and(|it| it.code == "already_exists") => Ok(()),
-                answer => answer.map(drop),
+                response => response.map(drop),
             })
             .await;
             if number >= self.each {
                 self.apply(vec![schedule(number).into()]).await;
             }
         });
-        stream::iter(all).buffer_unordered(AT_ONCE).collect::<Vec<()>>().await;
+        stream::iter(all).buffer_unordered(CONCURRENCY).collect::<Vec<()>>().await;
     }
 
     async fn apply(&self, resources: Vec<v1::Resource>) {
         let request = || v1::ApplyRequest { resources: resources.clone(), ..Default::default() };
-        asked("declared", async || self.client.apply(request()).await).await;
+        retry("the resources to be applied", async || self.client.apply(request()).await).await;
     }
 
-    async fn open_grants(&self, count: usize) -> Vec<Open> {
+    async fn open_grants(&self, count: usize) -> Vec<OpenGrant> {
         let open = (0..count).map(|_| async {
-            let wanted = || v1::RequestGrantRequest {
+            let request = || v1::RequestGrantRequest {
                 target: "demo".into(),
                 role: "reader".into(),
                 duration_ms: 3_600_000,
                 ticket: "INC-1".into(),
                 reason: "orders are stuck".into(),
             };
-            let id = asked("a grant", async || self.alice.request_grant(wanted()).await).await.id;
+            let id = retry("a grant", async || self.alice.request_grant(request()).await).await.id;
             let approve = || v1::ApproveGrantRequest { id: id.clone() };
-            asked("an approval", async || match self.bob.approve_grant(approve()).await {
+            retry("an approval", async || match self.bob.approve_grant(approve()).await {
                 Err(error) if error.refused().is_some_and(|it| it.code == "wrong_stage") => Ok(()),
-                answer => answer.map(drop),
+                response => response.map(drop),
             })
             .await;
-            self.grant_in(&id, "active").await;
+            self.wait_for_grant(&id, "active").await;
             let reveal = || v1::RevealGrantRequest { id: id.clone() };
-            let secret = asked("the secret", async || self.alice.reveal_grant(reveal()).await).await;
-            Open { id, username: secret.username, password: secret.password }
+            let secret = retry("the secret", async || self.alice.reveal_grant(reveal()).await).await;
+            OpenGrant { id, username: secret.username, password: secret.password }
         });
-        stream::iter(open).buffer_unordered(AT_ONCE).collect().await
+        stream::iter(open).buffer_unordered(CONCURRENCY).collect().await
     }
 
     fn backup(&self) -> PathBuf {
@@ -269,43 +274,43 @@ impl Scene {
         let file = path.to_str().unwrap();
         let save = ["cluster", "snapshot", "save", file, "--reason", "nightly"];
         let saved = self.cluster.cli(save);
-        assert!(saved.status.success(), "{}", said(&saved));
-        assert_eq!(self.cluster.cli(save).status.code(), Some(5), "nothing is overwritten");
+        assert!(saved.status.success(), "{}", output_text(&saved));
+        assert_eq!(self.cluster.cli(save).status.code(), Some(5), "the backup must not be overwritten");
         let key = self.cluster.folder().join("root.key");
         let inspect = ["cluster", "snapshot", "inspect", file, "--root-key-file", key.to_str().unwrap()];
         let inspected = self.cluster.cli(inspect);
-        assert!(inspected.status.success(), "{}", said(&inspected));
+        assert!(inspected.status.success(), "{}", output_text(&inspected));
         path
     }
 
-    /// Revokes, rotates and ends everything, and waits until the target refuses all of it and the consumer has answered.
-    async fn end_everything(&self, grants: &[Open]) -> Before {
+    /// Revokes, rotates and ends everything, then waits until the target refuses it all and the consumer has acknowledged.
+    async fn invalidate_everything(&self, grants: &[OpenGrant]) -> Checkpoint {
         let edge = self.cluster.client(self.cluster.consumer_token("edge").await);
         let all = (0..self.each).map(|number| async move {
             self.revoke(number).await;
             let name = name(number + self.each);
             let trigger = || v1::TriggerScheduleRequest { name: name.clone() };
-            asked("a rotation", async || match self.client.trigger_schedule(trigger()).await {
-                // The first try was carried out, and its answer lost.
+            retry("a rotation", async || match self.client.trigger_schedule(trigger()).await {
+                // The first attempt succeeded, but its response was lost.
                 Err(error) if error.refused().is_some_and(|it| it.code == "rotation_in_flight") => Ok(()),
-                answer => answer.map(drop),
+                response => response.map(drop),
             })
             .await;
         });
-        stream::iter(all).buffer_unordered(AT_ONCE).collect::<Vec<()>>().await;
+        stream::iter(all).buffer_unordered(CONCURRENCY).collect::<Vec<()>>().await;
         for open in grants {
             let end = || v1::EndGrantRequest { id: open.id.clone(), reason: "done".into() };
-            asked("the end of a grant", async || match self.alice.end_grant(end()).await {
-                // The first try was carried out, and its answer lost.
+            retry("the end of a grant", async || match self.alice.end_grant(end()).await {
+                // The first attempt succeeded, but its response was lost.
                 Err(error) if error.refused().is_some_and(|it| it.code == "wrong_stage") => Ok(()),
-                answer => answer.map(drop),
+                response => response.map(drop),
             })
             .await;
         }
         for open in grants {
-            self.grant_in(&open.id, "awaiting-review").await;
+            self.wait_for_grant(&open.id, "awaiting-review").await;
         }
-        let revision = eventually("everything to be carried out", CARRIED_OUT_WITHIN, async || {
+        let revision = eventually("all rotations to finish", APPLIED_WITHIN, async || {
             let status = self.client.get_status(v1::GetStatusRequest {}).await.map_err(|e| e.to_string())?;
             if status.open_rotations == 0 {
                 Ok(status.revision)
@@ -314,18 +319,18 @@ impl Scene {
             }
         })
         .await;
-        assert_eq!(self.logins(grants).await, 0);
+        assert_eq!(self.working_logins(grants).await, 0);
         let mut feed = edge.subscribe(SubscribeOptions::default());
         while feed.progress().position() < revision {
-            tokio::time::timeout(WITHIN, feed.next()).await.expect("the feed goes on").unwrap();
+            tokio::time::timeout(WITHIN, feed.next()).await.expect("the feed stalled").unwrap();
         }
-        asked("the answer to be taken in", async || {
+        retry("the acknowledgement to be accepted", async || {
             feed.acknowledge(ReceiptStage::Enforced, [1..=revision]).await
         })
         .await;
         let consumer = self.consumer().await;
         assert_eq!(consumer.enforced_up_to, revision);
-        Before { consumer, revision }
+        Checkpoint { consumer, revision }
     }
 
     async fn revoke(&self, number: usize) {
@@ -337,18 +342,18 @@ impl Scene {
             reason: "not needed any more".into(),
             ack_within_ms: 3_600_000,
         };
-        asked("a revocation", async || self.client.create_revocation(request()).await).await;
+        retry("a revocation", async || self.client.create_revocation(request()).await).await;
     }
 
-    /// Kills every node and removes all that they stored, but for the ledger of the last one, whose path is given.
+    /// Kills every node and deletes all their data except the last node's ledger. Returns the path of that ledger.
     async fn destroy_all_but_a_ledger(&mut self) -> PathBuf {
         let kept = *self.cluster.ids().last().unwrap();
         let data = self.data(kept);
-        let wanted = self.cluster.cli(["ledger", "head", "-o", "json"]);
-        let wanted = sequence(&wanted);
+        let head = self.cluster.cli(["ledger", "head", "-o", "json"]);
+        let head = sequence(&head);
         eventually("the ledger to be written", WITHIN, async || {
             let verified = self.cluster.cli(["ledger", "verify", data.to_str().unwrap(), "-o", "json"]);
-            if sequence(&verified) >= wanted { Ok(()) } else { Err(said(&verified)) }
+            if sequence(&verified) >= head { Ok(()) } else { Err(output_text(&verified)) }
         })
         .await;
         for node in self.cluster.ids() {
@@ -372,13 +377,17 @@ impl Scene {
         let data = self.data(1);
         fs::create_dir_all(&data).unwrap();
         if nix::unistd::geteuid().is_root() {
-            std::os::unix::fs::chown(&data, Some(SERVICE), Some(SERVICE)).unwrap();
+            std::os::unix::fs::chown(&data, Some(SERVICE_UID), Some(SERVICE_UID)).unwrap();
         }
         let output = self.cluster.cli([&arguments[..], &[config.to_str().unwrap()], more].concat());
-        // The service starts with what root has put back for it.
+        // The service user must own the files that root has restored.
         let owner = fs::metadata(&data).unwrap().uid().to_string();
         let others = Command::new("find").arg(&data).args(["-not", "-uid", &owner]).output().unwrap();
-        assert!(others.status.success() && others.stdout.is_empty(), "not the service's: {}", said(&others));
+        assert!(
+            others.status.success() && others.stdout.is_empty(),
+            "not owned by the service user: {}",
+            output_text(&others)
+        );
         output
     }
 
@@ -396,46 +405,47 @@ impl Scene {
     }
 
     async fn status(&self) -> v1::GetStatusResponse {
-        asked("the status", async || self.client.get_status(v1::GetStatusRequest {}).await).await
+        retry("the status", async || self.client.get_status(v1::GetStatusRequest {}).await).await
     }
 
     async fn consumer(&self) -> v1::Consumer {
         let kind = v1::ResourceKind::Consumer.into();
         let request = || v1::GetResourceRequest { kind, name: "edge".into() };
-        let answer = asked("the consumer", async || self.client.get_resource(request()).await).await;
-        match answer.resource.and_then(|resource| resource.kind) {
+        let response = retry("the consumer", async || self.client.get_resource(request()).await).await;
+        match response.resource.and_then(|resource| resource.kind) {
             Some(v1::resource::Kind::Consumer(consumer)) => consumer,
             other => panic!("not a consumer: {other:?}"),
         }
     }
 
-    /// What was revoked is destroyed, what was rotated away is as well, and what ended has ended; no cursor went back.
-    async fn check_that_nothing_lives(&self, before: &Before, grants: &[Open]) {
+    /// Checks that revoked and rotated versions are destroyed, ended grants stay ended, and no cursor has moved back.
+    async fn assert_nothing_revived(&self, before: &Checkpoint, grants: &[OpenGrant]) {
         let mut versions = BTreeMap::new();
         let mut page = String::new();
         loop {
             let kind = v1::ResourceKind::Credential.into();
             let request =
                 || v1::ListResourcesRequest { kind, page_token: page.clone(), ..Default::default() };
-            let answer = asked("the credentials", async || self.client.list_resources(request()).await).await;
-            for resource in answer.resources {
+            let response =
+                retry("the credentials", async || self.client.list_resources(request()).await).await;
+            for resource in response.resources {
                 if let Some(v1::resource::Kind::Credential(credential)) = resource.kind {
                     let first = credential.versions.iter().find(|version| version.number == 1).unwrap();
                     versions.insert(credential.name, first.state.clone());
                 }
             }
-            page = answer.next_page_token;
+            page = response.next_page_token;
             if page.is_empty() {
                 break;
             }
         }
         assert_eq!(versions.len(), 2 * self.each);
-        let living: Vec<_> = versions.iter().filter(|(_, state)| *state != "destroyed").collect();
-        assert!(living.is_empty(), "{} have come back: {living:?}", living.len());
+        let revived: Vec<_> = versions.iter().filter(|(_, state)| *state != "destroyed").collect();
+        assert!(revived.is_empty(), "{} versions were revived: {revived:?}", revived.len());
         for open in grants {
             let request = || v1::GetGrantRequest { id: open.id.clone() };
             let grant =
-                asked("a grant", async || self.client.get_grant(request()).await).await.grant.unwrap();
+                retry("a grant", async || self.client.get_grant(request()).await).await.grant.unwrap();
             assert_eq!(grant.stage, "awaiting-review", "{grant:?}");
         }
         let consumer = self.consumer().await;
@@ -445,46 +455,46 @@ impl Scene {
         assert!(self.status().await.revision >= before.revision);
     }
 
-    /// Nothing fires while the cluster observes; what is lost is named; and it is rotated once that is allowed.
-    async fn check_that_nothing_fires_until_confirmed(&self) {
+    /// Checks that nothing fires while the cluster is observing, and that lost secrets are listed and rotate once confirmed.
+    async fn assert_paused_until_confirmed(&self) {
         let status = self.status().await;
         assert!(status.observing.is_some(), "{status:?}");
-        assert_eq!(status.lost_secrets.len(), self.each.min(100), "the status names what is lost, up to 100");
+        assert_eq!(status.lost_secrets.len(), self.each.min(100), "the status lists up to 100 lost secrets");
         for number in [0, self.each - 1, self.each, 2 * self.each - 1] {
-            assert_eq!(self.code_of_secret(number).await, "no_secret");
+            assert_eq!(self.read_error_code(number).await, "no_secret");
         }
         let lost = name(self.each);
         let trigger = || v1::TriggerScheduleRequest { name: lost.clone() };
         let refused = refusal(async || self.client.trigger_schedule(trigger()).await.map(drop)).await;
-        assert_eq!(refused, "observing", "nothing fires");
+        assert_eq!(refused, "observing", "no rotation may start");
         let screen = self.cluster.cli(["status"]);
         assert!(String::from_utf8_lossy(&screen.stdout).contains("NOTHING FIRES"));
 
-        let unsure = self.cluster.cli(["cluster", "snapshot", "confirm", "--reason", "looked at"]);
-        assert_eq!(unsure.status.code(), Some(64), "nobody can be asked, and nothing was said");
+        let unconfirmed = self.cluster.cli(["cluster", "snapshot", "confirm", "--reason", "looked at"]);
+        assert_eq!(unconfirmed.status.code(), Some(64), "without a terminal, --yes is required");
         let confirmed =
             self.cluster.cli(["cluster", "snapshot", "confirm", "--reason", "looked at", "--yes"]);
-        assert!(confirmed.status.success(), "{}", said(&confirmed));
-        asked("a rotation", async || self.client.trigger_schedule(trigger()).await).await;
+        assert!(confirmed.status.success(), "{}", output_text(&confirmed));
+        retry("a rotation", async || self.client.trigger_schedule(trigger()).await).await;
         let read = || v1::GetSecretRequest { credential: lost.clone() };
         let secret = eventually("a new secret", WITHIN, async || self.client.get_secret(read()).await).await;
-        assert!(secret.version > 2, "version {} was given out before", secret.version);
+        assert!(secret.version > 2, "version {} was already issued", secret.version);
         assert!(self.logs_in(&secret.username, &secret.password).await);
-        eventually("nothing to be under way", WITHIN, async || {
+        eventually("all rotations to finish", WITHIN, async || {
             let status = self.status().await;
             if status.open_rotations == 0 { Ok(()) } else { Err(status.open_rotations) }
         })
         .await;
     }
 
-    /// What the consumer has kept of the feed up to `revision`, in two runs of which the first was cut off within a line.
-    fn record_of_a_consumer(&self, revision: u64) -> PathBuf {
+    /// Saves the consumer's record of the feed up to `revision` in two runs, the first of which is cut off mid-line.
+    fn save_consumer_record(&self, revision: u64) -> PathBuf {
         let path = self.cluster.folder().join("edge.jsonl");
         let keep = |count: u64| {
             let (count, file) = (count.to_string(), path.to_str().unwrap());
             let watch = ["feed", "watch", "--consumer", "edge", "--keep", file, "-n", &count, "-o", "json"];
             let kept = self.cluster.cli(watch);
-            assert!(kept.status.success(), "{}", said(&kept));
+            assert!(kept.status.success(), "{}", output_text(&kept));
             kept.stdout
         };
         let first = keep(3);
@@ -492,28 +502,28 @@ impl Scene {
         torn.extend(b"{\"type\":\"event\",\"revis");
         fs::write(&path, torn).unwrap();
         let rest = keep(revision - 3);
-        assert_eq!(fs::read(&path).unwrap(), [first, rest].concat(), "what is kept is what is told");
+        assert_eq!(fs::read(&path).unwrap(), [first, rest].concat(), "the file must match the output");
         path
     }
 
     async fn confirm_and_wait(&self) {
         let confirm = ["cluster", "snapshot", "confirm", "--reason", "looked at", "--yes"];
         let confirmed = self.cluster.cli(confirm);
-        assert!(confirmed.status.success(), "{}", said(&confirmed));
-        eventually("nothing to be under way", CARRIED_OUT_WITHIN, async || {
+        assert!(confirmed.status.success(), "{}", output_text(&confirmed));
+        eventually("all rotations to finish", APPLIED_WITHIN, async || {
             let status = self.status().await;
             if status.open_rotations == 0 { Ok(()) } else { Err(status.open_rotations) }
         })
         .await;
     }
 
-    async fn code_of_secret(&self, number: usize) -> String {
+    async fn read_error_code(&self, number: usize) -> String {
         let request = || v1::GetSecretRequest { credential: name(number) };
         refusal(async || self.client.get_secret(request()).await.map(drop)).await
     }
 
-    async fn grant_in(&self, id: &str, stage: &str) {
-        eventually(format!("{id} to be {stage}"), CARRIED_OUT_WITHIN, async || {
+    async fn wait_for_grant(&self, id: &str, stage: &str) {
+        eventually(format!("{id} to be {stage}"), APPLIED_WITHIN, async || {
             let request = v1::GetGrantRequest { id: id.into() };
             let grant = self.bob.get_grant(request).await.map_err(|error| error.to_string())?.grant.unwrap();
             if grant.stage == stage { Ok(()) } else { Err(format!("it is {}", grant.stage)) }
@@ -521,39 +531,43 @@ impl Scene {
         .await;
     }
 
-    /// How many of the logins that must be dead the target honours.
-    async fn logins(&self, grants: &[Open]) -> usize {
+    /// Returns how many of the invalidated logins the target still accepts.
+    async fn working_logins(&self, grants: &[OpenGrant]) -> usize {
         let old = (0..2 * self.each).map(|number| (user(number), password(number)));
         let ended = grants.iter().map(|open| (open.username.clone(), open.password.clone()));
         let tries =
             old.chain(ended).map(|(user, password)| async move { self.logs_in(&user, &password).await });
-        stream::iter(tries).buffer_unordered(AT_ONCE).filter(|live| std::future::ready(*live)).count().await
+        stream::iter(tries)
+            .buffer_unordered(CONCURRENCY)
+            .filter(|live| std::future::ready(*live))
+            .count()
+            .await
     }
 
     async fn logs_in(&self, user: &str, password: &str) -> bool {
         let mut session = BufReader::new(TcpStream::connect(self.service.address()).await.unwrap());
         session.get_mut().write_all(format!("LOGIN {user} {password}\n").as_bytes()).await.unwrap();
-        let mut answer = String::new();
-        session.read_line(&mut answer).await.unwrap();
-        match answer.trim() {
+        let mut response = String::new();
+        session.read_line(&mut response).await.unwrap();
+        match response.trim() {
             "OK" => true,
             "REFUSED" => false,
-            other => panic!("the demo service says {other}"),
+            other => panic!("unexpected reply from the demo service: {other}"),
         }
     }
 }
 
-async fn asked<T>(what: &str, ask: impl AsyncFn() -> Result<T, Error>) -> T {
-    granted(what, WITHIN, ask).await
+async fn retry<T>(what: &str, call: impl AsyncFn() -> Result<T, Error>) -> T {
+    granted(what, WITHIN, call).await
 }
 
-/// The code with which the cluster refuses, once it answers.
+/// Waits for the cluster to respond, and returns the code of its refusal.
 ///
 /// # Panics
 ///
-/// At once when it does not refuse.
-async fn refusal(ask: impl AsyncFn() -> Result<(), Error>) -> String {
-    let error = answered("a refusal", WITHIN, ask).await.expect_err("it must be refused");
+/// Panics immediately if the call succeeds.
+async fn refusal(call: impl AsyncFn() -> Result<(), Error>) -> String {
+    let error = answered("a refusal", WITHIN, call).await.expect_err("the call must be refused");
     error.refused().unwrap_or_else(|| panic!("{error:?}")).code.clone()
 }
 
@@ -589,7 +603,7 @@ fn schedule(number: usize) -> v1::Schedule {
     }
 }
 
-fn said(output: &Output) -> String {
+fn output_text(output: &Output) -> String {
     format!("{}{}", String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr))
 }
 

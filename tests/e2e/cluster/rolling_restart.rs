@@ -1,5 +1,5 @@
-//! One node after the other is told to stop and started again, as in an upgrade, while schedules fall due every few
-//! seconds and clients write: no instant is missed or doubled, no acknowledged write is lost, and no call fails twice.
+//! The nodes are restarted one at a time, as in an upgrade, while clients write and schedules fire every few seconds. No
+//! scheduled run is missed or duplicated, no acknowledged write is lost, and no call fails twice.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,34 +17,37 @@ use harness::stage::{WITHIN, identity, told};
 const PERIOD_MS: u64 = 5_000;
 const SCHEDULES: usize = 3;
 const WRITERS: usize = 4;
-/// Writes of each writer between two restarts.
+/// The number of writes per writer between two restarts.
 const WRITES: u64 = 20;
 const STOPS_WITHIN: Duration = Duration::from_secs(30);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_rolling_restart_misses_nothing_doubles_nothing_and_loses_no_write() {
+async fn a_rolling_restart_loses_no_write_and_runs_each_rotation_once() {
     let mut stage = DemoStage::start(harness::Setup::default()).await;
     let names: Vec<String> = (1..=SCHEDULES).map(|n| format!("db-{n}")).collect();
     let timings: Vec<_> = names.iter().map(|name| (name.clone(), every(PERIOD_MS))).collect();
     stage.declare(&timings).await;
     let load = Load::start(&stage.cluster);
-    rotated(&stage, &names).await;
+    wait_for_rotations(&stage, &names).await;
 
-    // The leader last would be kindest; the order of the numbers is what a script does.
+    // Restarting the leader last would be least disruptive, but a script would go by node ID.
     for (id, signal) in
         stage.cluster.ids().into_iter().zip([Signal::SIGTERM, Signal::SIGINT, Signal::SIGTERM])
     {
-        load.goes_on().await;
-        let led = stage.cluster.leader().await == id;
-        let (status, said) = stage.cluster.stop_node_with(id, signal, STOPS_WITHIN).await;
-        assert!(status.success(), "node-{id} after {signal}: {said}");
-        assert!(!said.contains("the leadership transfer timed out"), "{said}");
-        assert!(!led || said.contains("transferring leadership before this node stops"), "{signal}: {said}");
+        load.wait_for_progress().await;
+        let was_leader = stage.cluster.leader().await == id;
+        let (status, log) = stage.cluster.stop_node_with(id, signal, STOPS_WITHIN).await;
+        assert!(status.success(), "node-{id} after {signal}: {log}");
+        assert!(!log.contains("the leadership transfer timed out"), "{log}");
+        assert!(
+            !was_leader || log.contains("transferring leadership before this node stops"),
+            "{signal}: {log}"
+        );
         stage.cluster.start_node(id);
-        ready(&stage.cluster, id).await;
-        rotated(&stage, &names).await;
+        wait_until_ready(&stage.cluster, id).await;
+        wait_for_rotations(&stage, &names).await;
     }
-    load.goes_on().await;
+    load.wait_for_progress().await;
     let (acknowledged, retried) = load.stop().await;
     assert_eq!(acknowledged.len(), WRITERS);
     for (name, written) in &acknowledged {
@@ -62,8 +65,8 @@ async fn a_rolling_restart_misses_nothing_doubles_nothing_and_loses_no_write() {
     }
 }
 
-/// Waits until each schedule has had one more rotation that began after this was called and settled.
-async fn rotated(stage: &DemoStage, names: &[String]) {
+/// Waits until each schedule has completed a rotation that started after this call.
+async fn wait_for_rotations(stage: &DemoStage, names: &[String]) {
     for name in names {
         let seen = stage.rotations_of(name).await.last().map_or(0, |rotation| rotation.due_ms);
         eventually(format!("one more rotation of {name}"), WITHIN, async || {
@@ -75,8 +78,8 @@ async fn rotated(stage: &DemoStage, names: &[String]) {
     }
 }
 
-/// Waits until a node says that it is of use again, as a script would.
-async fn ready(cluster: &Cluster, id: u64) {
+/// Waits until a node reports that it is ready again, as a script would.
+async fn wait_until_ready(cluster: &Cluster, id: u64) {
     let client = cluster.client_of(id);
     eventually(format!("node-{id} to be ready"), WITHIN, async || {
         match client.health(client::Probe::Ready).await {
@@ -97,7 +100,7 @@ async fn purpose(client: &Client, name: &str) -> String {
     }
 }
 
-/// Clients that write, each to an identity of its own, one number after the other.
+/// Clients that each write increasing numbers to their own identity.
 struct Load {
     progress: Arc<Progress>,
     writers: Vec<JoinHandle<(String, u64)>>,
@@ -120,19 +123,19 @@ impl Load {
         Self { writers: writers.collect(), progress }
     }
 
-    /// Waits for some more writes of all writers together.
-    async fn goes_on(&self) {
-        let wanted = self.progress.written.load(Ordering::Relaxed) + WRITES * WRITERS as u64;
-        eventually("the writers to go on", WITHIN, async || {
+    /// Waits until the writers together have made some more writes.
+    async fn wait_for_progress(&self) {
+        let target = self.progress.written.load(Ordering::Relaxed) + WRITES * WRITERS as u64;
+        eventually("the writers to make progress", WITHIN, async || {
             let failed = self.writers.iter().any(JoinHandle::is_finished);
-            assert!(!failed, "a writer has ended");
+            assert!(!failed, "a writer has exited");
             let written = self.progress.written.load(Ordering::Relaxed);
-            if written >= wanted { Ok(()) } else { Err(written) }
+            if written >= target { Ok(()) } else { Err(written) }
         })
         .await;
     }
 
-    /// The last number of each that was acknowledged, and how many calls were repeated.
+    /// Returns the last acknowledged number of each writer, and the number of retried calls.
     async fn stop(self) -> (BTreeMap<String, u64>, u64) {
         self.progress.stopping.store(true, Ordering::Relaxed);
         let mut acknowledged = BTreeMap::new();
@@ -144,7 +147,7 @@ impl Load {
     }
 }
 
-/// Writes until told to stop; a call that fails is repeated once, and must succeed then.
+/// Writes until stopped. A failed call is retried once, and must then succeed.
 async fn write(client: Client, name: String, progress: Arc<Progress>) -> (String, u64) {
     let mut written = 0;
     while !progress.stopping.load(Ordering::Relaxed) {

@@ -1,4 +1,4 @@
-//! A node as a service, its backups, and clients across a new root key.
+//! Running a node as a systemd service, backup jobs, and clients across a root key rotation.
 
 use std::{fs, os::unix::net::UnixDatagram, time::Instant};
 
@@ -12,19 +12,19 @@ async fn a_node_reports_to_systemd_and_survives_every_reload() {
     let node = SingleNode::init();
     let systemd = UnixDatagram::bind(node.path("notify")).unwrap();
     systemd.set_read_timeout(Some(WITHIN)).unwrap();
-    let hear = |wanted: &str| {
-        let (mut bytes, begun) = ([0; 4096], Instant::now());
-        while begun.elapsed() < WITHIN {
+    let wait_for_message = |expected: &str| {
+        let (mut bytes, started) = ([0; 4096], Instant::now());
+        while started.elapsed() < WITHIN {
             let length = systemd.recv(&mut bytes).unwrap();
-            if String::from_utf8_lossy(&bytes[..length]).contains(wanted) {
+            if String::from_utf8_lossy(&bytes[..length]).contains(expected) {
                 return;
             }
         }
-        panic!("systemd never heard `{wanted}`");
+        panic!("systemd never received `{expected}`");
     };
     let mut child = node.start("NOTIFY_SOCKET=$PWD/notify WATCHDOG_USEC=60000000 WATCHDOG_PID=$$").await;
-    hear("READY=1");
-    hear("WATCHDOG=1");
+    wait_for_message("READY=1");
+    wait_for_message("WATCHDOG=1");
     node.run("revolve token issue first-call --role backup --out first.token");
     for (change, status) in [
         ("true", "reloaded keys and certificates"),
@@ -34,11 +34,11 @@ async fn a_node_reports_to_systemd_and_survives_every_reload() {
     ] {
         node.run(change);
         child.signal(Signal::SIGHUP);
-        hear(status);
+        wait_for_message(status);
         node.run("revolve cluster members | grep -F $(revolve --version | cut -d' ' -f2)");
     }
     assert!(child.stop(WITHIN).await.success());
-    hear("STOPPING=1");
+    wait_for_message("STOPPING=1");
 }
 
 #[tokio::test]
@@ -59,7 +59,7 @@ async fn a_backup_job_reads_nothing_and_deletes_only_its_old_backups() {
 }
 
 #[tokio::test]
-async fn an_agent_follows_a_new_root_key_and_other_clients_are_named() {
+async fn an_agent_follows_a_root_key_rotation_and_outdated_clients_are_listed() {
     let node = SingleNode::init();
     let _child = node.start("").await;
     node.run(&SingleNode::apply(
@@ -83,11 +83,11 @@ async fn an_agent_follows_a_new_root_key_and_other_clients_are_named() {
         revolve key generate root --to new.key; cp new.key draft; mv draft root.key.next",
     );
     node.until("rm -rf m; revolve certificate issue admin --out m; test $(grep -c BEGIN m/ca.pem) = 2; cp m/ca.pem .").await;
-    let agent = async |name: &str, wanted: &str| {
+    let agent = async |name: &str, expected: &str| {
         let line = "revolve agent --config agent.yaml --token-file a/token --cacert a/ca.pem --client-cert a/app.pem --client-key a/app.key";
         let child = node.spawn(name, line);
-        eventually(wanted.to_owned(), WITHIN, async || {
-            if child.stderr().contains(wanted) { Ok(()) } else { Err(child.tail()) }
+        eventually(expected.to_owned(), WITHIN, async || {
+            if child.stderr().contains(expected) { Ok(()) } else { Err(child.tail()) }
         })
         .await;
         node.until("grep secret-of-erp erp.env").await;
@@ -111,19 +111,19 @@ async fn an_agent_follows_a_new_root_key_and_other_clients_are_named() {
 async fn status_doctor_and_finding_list_agree() {
     let node = SingleNode::init();
     let _child = node.start("").await;
-    let agreed = || {
+    let common_findings = || {
         let [status, doctor, list] = ["status", "doctor", "finding list"].map(|command| {
-            let answer = node.attempt(&format!("revolve {command} -o json 2>/dev/null"));
-            let is_calm = answer.is_ok();
-            let json: serde_json::Value = serde_json::from_str(&answer.unwrap_or_else(|text| text)).unwrap();
+            let output = node.attempt(&format!("revolve {command} -o json 2>/dev/null"));
+            let succeeded = output.is_ok();
+            let json: serde_json::Value = serde_json::from_str(&output.unwrap_or_else(|text| text)).unwrap();
             let findings = json.get("findings").unwrap_or(&json).as_array().unwrap().iter();
             let fields = ["kind", "severity", "cause", "since", "owners", "next"];
-            (is_calm, findings.map(|it| fields.map(|name| it[name].clone())).collect::<Vec<_>>())
+            (succeeded, findings.map(|it| fields.map(|name| it[name].clone())).collect::<Vec<_>>())
         });
         assert_eq!((&status, &doctor), (&list, &list));
         (list.0, list.1.iter().map(|it| it[0].as_str().unwrap()).collect::<Vec<_>>().join(" "))
     };
-    assert_eq!(agreed(), (true, "single-admin".to_owned()));
+    assert_eq!(common_findings(), (true, "single-admin".to_owned()));
     node.run(&SingleNode::apply(
         "Target",
         "db",
@@ -131,5 +131,5 @@ async fn status_doctor_and_finding_list_agree() {
     ));
     node.run("revolve breakglass request --target db --role dba --duration 10m --ticket T --reason r");
     node.run("revolve cluster recover eva --server $REVOLVE_ADDR --root-key-file root.key --out n --reason r --yes");
-    assert_eq!(agreed(), (false, "admin-recovered grant-waiting".to_owned()));
+    assert_eq!(common_findings(), (false, "admin-recovered grant-waiting".to_owned()));
 }

@@ -30,7 +30,7 @@ async fn asyncpg_passes_the_same_tests_through_a_rotating_gate() {
         "--ignore=tests/test_connect.py",
         "--ignore=tests/test__sourcecode.py",
         "--ignore=tests/test_subinterpreters.py",
-        // It allows a query 250 ms, which depends on the machine.
+        // This test allows a query 250 ms, which depends on the host.
         "--deselect=tests/test_introspection.py::TestIntrospection::test_introspection_on_large_db",
         // It races with itself: closing its pool can cancel a connection attempt before the first byte is sent.
         "--deselect=tests/test_pool.py::TestPool::test_pool_config_persistence",
@@ -51,7 +51,7 @@ mod suite_psycopg {
         let arguments = &[
             "tests",
             "--test-dsn=application_name=tests",
-            // psycopg marks the tests whose result depends on the machine or on chance.
+            // psycopg marks the tests whose result depends on the host or on chance.
             "-m=not (slow or timing or flakey or mypy or dns or proxy)",
             // These test the pool and another database.
             "--ignore=tests/pool",
@@ -63,26 +63,26 @@ mod suite_psycopg {
 
 async fn compare(driver: &Driver) {
     let (direct, output) = {
-        let scene = start_scene().await;
-        run(&scene, driver, scene.postgres.address()).await
+        let env = start_env().await;
+        run(&env, driver, env.postgres.address()).await
     };
     assert!(direct.len() >= driver.min_passed, "only {} tests pass directly:\n{output}", direct.len());
 
-    let scene = start_scene().await;
+    let env = start_env().await;
     let listener = format!(
         "listeners:\n  - {{name: tests, listen: '127.0.0.1:0', credential: {CREDENTIAL}, postgres: {{}},
              password: {{username: {USER}, file: old.password}}}}\n"
     );
-    let gate = scene.gate(&listener).await;
+    let gate = env.gate(&listener).await;
     let mut rotations = 0;
     let rotate = async {
         loop {
-            scene.rotate().await;
+            env.rotate().await;
             rotations += 1;
         }
     };
     let (through_gate, output) = tokio::select! {
-        result = run(&scene, driver, gate.address("tests")) => result,
+        result = run(&env, driver, gate.address("tests")) => result,
         never = rotate => never,
     };
 
@@ -95,22 +95,22 @@ async fn compare(driver: &Driver) {
     assert!(rotations >= MIN_ROTATIONS, "only {rotations} rotations:\n{}", gate.log());
 }
 
-async fn start_scene() -> Scene {
-    let scene = Scene::start().await;
+async fn start_env() -> Scene {
+    let env = Scene::start().await;
     let roles = format!(
         "ALTER DATABASE {DATABASE} OWNER TO orders; ALTER ROLE orders CREATEDB;
          GRANT pg_signal_backend, pg_read_all_stats TO orders;
          ALTER ROLE {USER} PASSWORD '{OLD_PASSWORD}'; ALTER ROLE {USER} SET role = orders;
          ALTER ROLE app_a SET role = orders; ALTER ROLE app_b SET role = orders"
     );
-    scene.postgres.admin().await.batch_execute(&roles).await.unwrap();
-    scene
+    env.postgres.admin().await.batch_execute(&roles).await.unwrap();
+    env
 }
 
 /// Returns the names of the tests that passed, and pytest's report on the others.
-async fn run(scene: &Scene, driver: &Driver, server: SocketAddr) -> (BTreeSet<String>, String) {
+async fn run(env: &Scene, driver: &Driver, server: SocketAddr) -> (BTreeSet<String>, String) {
     // The source tree has the driver without its compiled parts, so only its tests are put on Python's path.
-    let directory = tempfile::tempdir_in(scene.cluster.folder()).unwrap();
+    let directory = tempfile::tempdir_in(env.cluster.folder()).unwrap();
     let mut copy = Command::new("cp");
     copy.arg("-R").arg(surroundings::driver_source(driver.name).join("tests")).arg(directory.path());
     assert!(copy.status().unwrap().success());

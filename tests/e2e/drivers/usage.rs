@@ -1,4 +1,4 @@
-//! What Revolve records of jobs that use real drivers: it calls no used right unused, and no greeting a use or a refusal.
+//! Usage records of jobs with real drivers. A used privilege is never reported as unused, and connection setup is ignored.
 
 use std::{fs, os::unix::fs::PermissionsExt as _, process::Command};
 
@@ -13,53 +13,52 @@ const BOTH_TABLES: [&str; 2] = ["read shop.customers 1", "read shop.orders 1"];
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_job_that_never_commits_is_partial_unless_a_gate_has_recorded_it() {
-    let scene = shop().await;
-    let suggest = || scene.cluster.cli("template suggest extract --min-tasks 1 --min-age 0s".split(' '));
-    let port = scene.postgres.port();
+    let env = start_shop().await;
+    let suggest = || env.cluster.cli("template suggest extract --min-tasks 1 --min-age 0s".split(' '));
+    let port = env.postgres.port();
     for (driver, job) in postgres_jobs() {
         let with = |ending: &str| [job.clone(), vec![port.to_string(), ending.to_owned()]].concat();
-        let usage = run_leased(&scene.cluster, "pg-main/extract", &format!("{driver}-close"), &with("close"));
+        let usage = run_leased(&env.cluster, "pg-main/extract", &format!("{driver}-close"), &with("close"));
         assert_eq!(usage["coverage"], "partial", "{driver}: {usage}");
         let refusal = String::from_utf8(suggest().stderr).unwrap();
         assert!(refusal.contains("never committed"), "{driver}: {refusal}");
 
-        let usage =
-            run_leased(&scene.cluster, "pg-main/extract", &format!("{driver}-commit"), &with("commit"));
+        let usage = run_leased(&env.cluster, "pg-main/extract", &format!("{driver}-commit"), &with("commit"));
         assert_eq!(usage["coverage"], "whole", "{driver}: {usage}");
-        assert_eq!(listed(&usage["used"]), BOTH_TABLES, "{driver}");
+        assert_eq!(format_counts(&usage["used"]), BOTH_TABLES, "{driver}");
         let narrower = String::from_utf8(suggest().stdout).unwrap();
         assert!(narrower.contains("shop.customers") && !narrower.contains("shop.items"), "{narrower}");
     }
 
     let read_only = r#"permit (principal, action, resource);
         forbid (principal, action == Action::"query", resource) unless { context.writes.isEmpty() };"#;
-    scene.policy("read-only", read_only);
+    env.policy("read-only", read_only);
     let listener =
         "{name: shop, listen: '127.0.0.1:0', lease: pg-main/readonly, limits: {rows: 100}, postgres: {}}";
-    let gate = scene.gate(&format!("listeners:\n  - {listener}\n")).await;
+    let gate = env.gate(&format!("listeners:\n  - {listener}\n")).await;
     for (driver, job) in postgres_jobs() {
         let mut command = Command::new(&job[0]);
         command.args(&job[1..]).args([&gate.address("shop").port().to_string(), "close"]);
-        let output = command.env("DB_USER", driver).env("DB_PASSWORD", &scene.agent_token).output().unwrap();
+        let output = command.env("DB_USER", driver).env("DB_PASSWORD", &env.agent_token).output().unwrap();
         assert!(output.status.success(), "{driver}: {output:?}");
-        let usage = recorded_usage(&scene.cluster, driver);
+        let usage = recorded_usage(&env.cluster, driver);
         assert_eq!(usage["coverage"], "whole", "{driver}: {usage}");
         assert_eq!(usage["source"], "pg_stat_statements and the gate's records");
-        assert_eq!(listed(&usage["used"]), BOTH_TABLES, "{driver}");
+        assert_eq!(format_counts(&usage["used"]), BOTH_TABLES, "{driver}");
     }
 
-    // The limit cuts the statement long before the server could finish and count it.
-    let session = scene.connect_agent(gate.address("shop"), "cut").await.unwrap();
+    // The row limit aborts the statement long before the server could finish and count it.
+    let session = env.connect_agent(gate.address("shop"), "cut").await.unwrap();
     let endless = "SELECT a.id FROM shop.items a, shop.items b, shop.items c";
     let rows = session.simple_query_raw(endless).await.unwrap();
     rows.try_collect::<Vec<_>>().await.unwrap_err();
     drop(session);
-    let usage = recorded_usage(&scene.cluster, "cut");
-    assert_eq!(listed(&usage["used"]), ["read shop.items 1"], "{usage}");
+    let usage = recorded_usage(&env.cluster, "cut");
+    assert_eq!(format_counts(&usage["used"]), ["read shop.items 1"], "{usage}");
 }
 
 #[tokio::test]
-async fn the_greeting_of_ioredis_is_no_refusal() {
+async fn ioredis_connection_setup_is_not_recorded_as_a_refusal() {
     let redis = Redis::start(ADMIN_PASSWORD).await;
     redis.run("SET cart:1 apples").await;
     let target = format!("provider: redis, params: {{host: 127.0.0.1, port: {}}}", redis.port());
@@ -68,17 +67,17 @@ async fn the_greeting_of_ioredis_is_no_refusal() {
         |task, key| run_leased(&cluster, "db/carts", task, &node_job("redis_job.cjs", redis.port(), key));
 
     let usage = read("allowed", "cart:1");
-    assert_eq!((&usage["source"], listed(&usage["refused"]).len()), (&"ACL LOG".into(), 0), "{usage}");
+    assert_eq!((&usage["source"], format_counts(&usage["refused"]).len()), (&"ACL LOG".into(), 0), "{usage}");
     let commands = redis.read("INFO commandstats").await.unwrap();
     let is_refused_info = |line: &str| line.starts_with("cmdstat_info:") && line.contains("rejected_calls=1");
-    assert!(commands.lines().any(is_refused_info), "the driver has sent no greeting: {commands}");
+    assert!(commands.lines().any(is_refused_info), "the driver did not send INFO: {commands}");
     let findings = String::from_utf8(cluster.cli(["finding", "list", "-o", "json"]).stdout).unwrap();
     assert!(!findings.contains("use-refused"), "{findings}");
-    assert_eq!(listed(&read("forbidden", "session:1")["refused"]), ["use key session:* 1"]);
+    assert_eq!(format_counts(&read("forbidden", "session:1")["refused"]), ["use key session:* 1"]);
 }
 
 #[tokio::test]
-async fn prepared_statements_of_mysql2_are_use_and_its_greetings_are_not() {
+async fn mysql2_prepared_statements_count_as_usage_but_connection_setup_does_not() {
     for (server, privilege) in [
         (MySql::mariadb(&["--performance-schema=ON"]).await, "CONNECTION ADMIN"),
         (MySql::mariadb(&["--userstat=ON"]).await, "CONNECTION ADMIN"),
@@ -102,9 +101,9 @@ async fn prepared_statements_of_mysql2_are_use_and_its_greetings_are_not() {
         ] {
             let job = node_job("mysql_job.cjs", port, statement);
             let usage = run_leased(&cluster, &format!("db/{action}"), action, &job);
-            assert_eq!(listed(&usage["used"]), [format!("{action} shop.events 3")], "{usage}");
+            assert_eq!(format_counts(&usage["used"]), [format!("{action} shop.events 3")], "{usage}");
             assert_eq!(
-                (&usage["coverage"], listed(&usage["refused"]).len()),
+                (&usage["coverage"], format_counts(&usage["refused"]).len()),
                 (&"partial".into(), 0),
                 "{usage}"
             );
@@ -112,19 +111,19 @@ async fn prepared_statements_of_mysql2_are_use_and_its_greetings_are_not() {
     }
 }
 
-/// A shop that counts statements, with a third table and the template `extract` for direct logins.
-async fn shop() -> Scene {
-    let mut scene = Scene::start().await;
-    scene.postgres = scene.postgres.with_statistics().await;
+/// Starts a shop database with statement statistics, a third table, and the template `extract` for direct logins.
+async fn start_shop() -> Scene {
+    let mut env = Scene::start().await;
+    env.postgres = env.postgres.with_statistics().await;
     let setup = "CREATE TABLE shop.items AS SELECT generate_series(1, 1000) AS id; GRANT SELECT ON shop.items TO readonly; \
         GRANT USAGE ON SCHEMA shop TO revolve WITH GRANT OPTION; \
         GRANT SELECT ON ALL TABLES IN SCHEMA shop TO revolve WITH GRANT OPTION";
-    scene.postgres.admin().await.batch_execute(setup).await.unwrap();
-    scene.apply(&template("pg-main", "extract", "{read: [shop.orders, shop.customers, shop.items]}"));
-    scene
+    env.postgres.admin().await.batch_execute(setup).await.unwrap();
+    env.apply(&template("pg-main", "extract", "{read: [shop.orders, shop.customers, shop.items]}"));
+    env
 }
 
-/// One node with the target `db`, templates by name and `may`, and the file `agent.token`.
+/// Starts one node with the target `db`, the given templates (name and `may`), and the file `agent.token`.
 async fn cluster_with(target: &str, templates: &[(&str, &str)]) -> Cluster {
     let cluster = Cluster::start_with(harness::Setup { nodes: 1, ..harness::Setup::default() }).await;
     let path = |name: &str| cluster.folder().join(name).display().to_string();
@@ -160,7 +159,7 @@ fn document(kind: &str, name: &str, spec: &str) -> String {
     format!("apiVersion: revolve/v1\nkind: {kind}\nmetadata: {{name: {name}}}\nspec: {{{spec}}}\n")
 }
 
-/// The command of each driver's job, without its arguments.
+/// Returns the command of each driver's job, without its arguments.
 fn postgres_jobs() -> [(&'static str, Vec<String>); 2] {
     let class_path = surroundings::jdbc_jars().join("*").display().to_string();
     let java = surroundings::server("java").display().to_string();
@@ -197,7 +196,7 @@ fn recorded_usage(cluster: &Cluster, task: &str) -> Value {
     signed["receipt"]["logins"][0]["usage"].clone()
 }
 
-fn listed(counts: &Value) -> Vec<String> {
+fn format_counts(counts: &Value) -> Vec<String> {
     let line = |it: &Value| {
         let [action, object] = ["action", "object"].map(|field| it["right"][field].as_str().unwrap());
         format!("{action} {object} {}", it["count"])

@@ -1,4 +1,4 @@
-//! `curl` through a gate to an HTTP service whose key it never sees.
+//! `curl` calls an HTTP service through a gate, and never sees the service's key.
 
 mod curl;
 mod upstream;
@@ -55,7 +55,7 @@ listeners:
     http: {upstream: 'https://localhost:SECURE', cacert: 'AUTHORITY', headers: {Authorization: 'Basic {{basic}}'}}
 ";
 
-/// Rotations wait for the gate.
+/// Makes rotations wait for the gate.
 const REQUIRED: &str = "
 apiVersion: revolve/v1
 kind: Consumer
@@ -67,44 +67,44 @@ const NO_ADMIN: &str = r#"@remedy("ask the shop's team")
     forbid (principal, action == Action::"request", resource) when { context.path like "/admin*" };"#;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_fixed_key_works_through_rotations_and_nothing_gets_round_the_gate() {
-    let scene = Scene::start().await;
-    scene.apply(REQUIRED);
-    scene.policy("no-admin", &NO_ADMIN.replace("principal,", r#"principal == Identity::"agent-7","#));
-    let upstream = Upstream::start(scene.postgres.port()).await;
-    let mut gate = scene.gate(&FIXED_KEY.replace("PORT", &upstream.port.to_string())).await;
-    let nobody = Curl::new(format!("http://{}", gate.address("orders")));
-    let app = nobody.header(&format!("X-Api-Key: {OLD_PASSWORD}"));
+async fn a_fixed_key_works_through_rotations_and_policies_cannot_be_bypassed() {
+    let env = Scene::start().await;
+    env.apply(REQUIRED);
+    env.policy("no-admin", &NO_ADMIN.replace("principal,", r#"principal == Identity::"agent-7","#));
+    let upstream = Upstream::start(env.postgres.port()).await;
+    let mut gate = env.gate(&FIXED_KEY.replace("PORT", &upstream.port.to_string())).await;
+    let anonymous = Curl::new(format!("http://{}", gate.address("orders")));
+    let app = anonymous.header(&format!("X-Api-Key: {OLD_PASSWORD}"));
 
-    let refused = nobody.with(&["-u", "legacy:wrong"]).refused("/orders", 401, "password").await;
+    let refused = anonymous.with(&["-u", "legacy:wrong"]).refused("/orders", 401, "password").await;
     assert!(refused.head.contains("www-authenticate: basic"), "{refused:?}");
     assert!(upstream.seen().is_empty());
-    nobody.with(&["--anyauth", "-u", &format!("legacy:{OLD_PASSWORD}")]).call("/orders").await;
-    nobody.with(&["--oauth2-bearer", OLD_PASSWORD]).ok("/orders?card=4111-1111").await;
+    anonymous.with(&["--anyauth", "-u", &format!("legacy:{OLD_PASSWORD}")]).call("/orders").await;
+    anonymous.with(&["--oauth2-bearer", OLD_PASSWORD]).ok("/orders?card=4111-1111").await;
     assert_eq!(upstream.seen().len(), 2);
 
     requests_pass_unchanged_without_a_policy(&upstream, &app, gate.folder()).await;
     let ambiguous = app.stream("/events/a%2Fb").await;
-    scene.policy("no-admin", NO_ADMIN);
+    env.policy("no-admin", NO_ADMIN);
     ambiguous.cut().await;
     let projects = Curl::new(format!("http://{}", gate.address("projects")));
     projects.with(&["--oauth2-bearer", OLD_PASSWORD]).ok("/projects/group%2fapp").await;
     assert_eq!(upstream.last().line, "GET /projects/group%2Fapp");
 
-    calls_go_on_through_rotations(&scene, &upstream, &app).await;
-    a_request_that_meets_a_rotation_is_repeated(&scene, &upstream, &app).await;
-    the_upstream_gets_what_was_judged(&upstream, &app).await;
+    calls_continue_through_rotations(&env, &upstream, &app).await;
+    a_request_during_a_rotation_is_retried(&env, &upstream, &app).await;
+    the_upstream_gets_what_was_authorized(&upstream, &app).await;
     bodies_pass_and_the_secret_does_not(&upstream, &app, gate.folder()).await;
 
     assert!(gate.stop().await.success());
-    let calls = scene.run(&format!("task calls orders --records {} -o json", gate.state().display()));
+    let calls = env.run(&format!("task calls orders --records {} -o json", gate.state().display()));
     assert!(calls.contains("GET /admin/users") && calls.contains("no-admin"), "{calls}");
     let written = calls + &gate.log();
     assert!(!written.contains("4111-1111") && !written.contains(OLD_PASSWORD), "{written}");
-    assert!(upstream.seen().iter().all(|seen| !written.contains(&seen.password)));
+    assert!(upstream.seen().iter().all(|request| !written.contains(&request.password)));
 }
 
-async fn requests_pass_unchanged_without_a_policy(upstream: &Upstream, app: &Curl, folder: &Path) {
+async fn requests_pass_unchanged_without_a_policy(upstream: &Upstream, app: &Curl, dir: &Path) {
     for target in ["/projects/group%2fapp", "/bucket/logs//a.txt", "/a/../b;v=1?_method=PUT"] {
         app.ok(target).await;
         assert_eq!(upstream.last().line, format!("GET {target}"));
@@ -112,7 +112,7 @@ async fn requests_pass_unchanged_without_a_policy(upstream: &Upstream, app: &Cur
     let part = app.with(&["--range", "0-2"]).call("/file").await;
     assert_eq!((part.status, &*part.body, &*upstream.last().headers["range"]), (206, "key", "bytes=0-2"));
 
-    let file = folder.join("download");
+    let file = dir.join("download");
     app.header("Accept-Encoding: gzip").with(&["-o", file.to_str().unwrap()]).call("/zipped/large").await;
     assert!(fs::read(file).unwrap().ends_with(&gzip(&"x".repeat(5_000))));
 
@@ -122,7 +122,7 @@ async fn requests_pass_unchanged_without_a_policy(upstream: &Upstream, app: &Cur
     assert!(page.is_whole && page.head.contains("content-encoding: gzip"), "{page:?}");
 }
 
-async fn calls_go_on_through_rotations(scene: &Scene, upstream: &Upstream, app: &Curl) {
+async fn calls_continue_through_rotations(env: &Scene, upstream: &Upstream, app: &Curl) {
     let calling = async {
         loop {
             app.ok("/orders").await;
@@ -130,35 +130,36 @@ async fn calls_go_on_through_rotations(scene: &Scene, upstream: &Upstream, app: 
     };
     let rotating = async {
         for _ in 0..2 {
-            scene.rotate().await;
+            env.rotate().await;
             app.ok("/orders").await;
         }
     };
     tokio::select! { () = calling => {}, () = rotating => {} }
-    let passwords: BTreeSet<_> = upstream.seen().into_iter().map(|seen| seen.password).collect();
+    let passwords: BTreeSet<_> = upstream.seen().into_iter().map(|request| request.password).collect();
     assert_eq!(passwords.len(), 3);
 }
 
-async fn a_request_that_meets_a_rotation_is_repeated(scene: &Scene, upstream: &Upstream, app: &Curl) {
-    let asked = || upstream.seen().into_iter().filter(|seen| seen.line == "POST /stale").collect::<Vec<_>>();
+async fn a_request_during_a_rotation_is_retried(env: &Scene, upstream: &Upstream, app: &Curl) {
+    let attempts =
+        || upstream.seen().into_iter().filter(|request| request.line == "POST /stale").collect::<Vec<_>>();
     let rotating = async {
-        eventually("the request to arrive", WITHIN, async || !asked().is_empty()).await;
-        let rotation = scene.trigger(CREDENTIAL).await;
+        eventually("the request to arrive", WITHIN, async || !attempts().is_empty()).await;
+        let rotation = env.trigger(CREDENTIAL).await;
         eventually("the gate to use the new login", WITHIN, async || {
             app.ok("/orders").await;
-            upstream.last().password != asked()[0].password
+            upstream.last().password != attempts()[0].password
         })
         .await;
         upstream.release();
-        scene.reached(&rotation, "settled").await;
+        env.reached(&rotation, "settled").await;
     };
     let posting = app.with(&["-d", "item=tea"]);
     tokio::join!(posting.ok("/stale"), rotating);
-    let [first, second] = &asked()[..] else { panic!("{:?}", asked()) };
+    let [first, second] = &attempts()[..] else { panic!("{:?}", attempts()) };
     assert!(first.password != second.password && second.body == b"item=tea", "{second:?}");
 }
 
-async fn the_upstream_gets_what_was_judged(upstream: &Upstream, app: &Curl) {
+async fn the_upstream_gets_what_was_authorized(upstream: &Upstream, app: &Curl) {
     let before = upstream.seen().len();
     for path in ["/admin/users", "//admin", "/orders/../admin", "/orders/%2e%2E/%61dmin"] {
         let refused = app.refused(path, 403, "no-admin").await;
@@ -179,16 +180,16 @@ async fn the_upstream_gets_what_was_judged(upstream: &Upstream, app: &Curl) {
     let headers = ["X-Original-URL: /admin", "Cookie: a=b", "Revolve-Task: t", "X-Kept: 1"];
     let careless = headers.iter().fold(app.with(&["--http2", "--compressed"]), |curl, it| curl.header(it));
     careless.ok("/a/../orders//%37?next=/a/../b").await;
-    let seen = upstream.last();
-    assert_eq!(seen.line, "GET /orders/7?next=/a/../b");
-    let names: Vec<_> = seen.headers.keys().collect();
+    let request = upstream.last();
+    assert_eq!(request.line, "GET /orders/7?next=/a/../b");
+    let names: Vec<_> = request.headers.keys().collect();
     assert_eq!(names, ["accept", "accept-encoding", "authorization", "host", "user-agent", "x-kept"]);
-    assert_eq!(seen.headers["accept-encoding"], "deflate, gzip");
-    assert_eq!(seen.headers["host"], format!("127.0.0.1:{}", upstream.port));
+    assert_eq!(request.headers["accept-encoding"], "deflate, gzip");
+    assert_eq!(request.headers["host"], format!("127.0.0.1:{}", upstream.port));
 }
 
-async fn bodies_pass_and_the_secret_does_not(upstream: &Upstream, app: &Curl, folder: &Path) {
-    let (file, bytes) = (folder.join("upload"), (0..=250).cycle().take(2 << 20).collect::<Vec<u8>>());
+async fn bodies_pass_and_the_secret_does_not(upstream: &Upstream, app: &Curl, dir: &Path) {
+    let (file, bytes) = (dir.join("upload"), (0..=250).cycle().take(2 << 20).collect::<Vec<u8>>());
     fs::write(&file, &bytes).unwrap();
     for framing in ["X-Kept: 1", "Transfer-Encoding: chunked"] {
         app.header(framing).with(&["--data-binary", &format!("@{}", file.display())]).ok("/upload").await;
@@ -210,20 +211,16 @@ async fn bodies_pass_and_the_secret_does_not(upstream: &Upstream, app: &Curl, fo
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_agent_with_its_own_proof_is_let_in_judged_limited_and_cut() {
+async fn an_agent_is_authenticated_authorized_limited_and_disconnected() {
     let (issuer, mut tls) = (Issuer::start().await, TlsFront::default());
-    let scene =
+    let env =
         Scene::start_with(harness::Setup { configuration: LOOPBACK.into(), ..Default::default() }).await;
     let (root, certificate) = workload_certificate("spiffe://shop/orders");
     let by_token = json!({"issuer": issuer.name(), "audience": AUDIENCE, "claims": {"sub": SUBJECT}});
     let by_certificate = json!({"certificate": "spiffe://shop/orders", "authorities": root});
-    scene.apply(&format!(
-        "{}---\n{}",
-        identity(AGENT, &by_token),
-        identity("orders-service", &by_certificate)
-    ));
-    scene.policy("no-admin", NO_ADMIN);
-    let upstream = Upstream::start(scene.postgres.port()).await;
+    env.apply(&format!("{}---\n{}", identity(AGENT, &by_token), identity("orders-service", &by_certificate)));
+    env.policy("no-admin", NO_ADMIN);
+    let upstream = Upstream::start(env.postgres.port()).await;
     let (authority, own) =
         (tls.ca_file().display().to_string(), tls.certificate_file().display().to_string());
     let yaml = AGENTS
@@ -232,15 +229,16 @@ async fn an_agent_with_its_own_proof_is_let_in_judged_limited_and_cut() {
         .replace("ISSUER", &issuer.name())
         .replace("'AUTHORITY'", &format!("'{authority}'"))
         .replace("'OWN'", &format!("'{own}'"));
-    let gate = scene.gate(&yaml).await;
+    let gate = env.gate(&yaml).await;
 
-    let nobody = Curl::new(format!("http://{}", gate.address("reports")));
-    a_stranger_is_told_how_to_sign_in(&nobody, &issuer).await;
-    let agent = nobody.with(&["--oauth2-bearer", &issuer.token(&[audience(), ("scope", json!("reports"))])]);
+    let anonymous = Curl::new(format!("http://{}", gate.address("reports")));
+    an_anonymous_caller_gets_oauth_metadata(&anonymous, &issuer).await;
+    let agent =
+        anonymous.with(&["--oauth2-bearer", &issuer.token(&[audience(), ("scope", json!("reports"))])]);
     let task = |name: &str| agent.header(&format!("Revolve-Task: {name}"));
     let reading = task("reading");
     assert_eq!(reading.ok("/orders").await, reading.ok("/orders").await);
-    let leases = scene.client.list_leases(v1::ListLeasesRequest::default()).await.unwrap().leases;
+    let leases = env.client.list_leases(v1::ListLeasesRequest::default()).await.unwrap().leases;
     assert_eq!(leases.iter().map(|lease| lease.task.as_str()).collect::<Vec<_>>(), ["reading"]);
     reading.refused("/admin", 403, "no-admin").await;
     reading.refused("/large", 429, "bytes").await;
@@ -259,11 +257,11 @@ async fn an_agent_with_its_own_proof_is_let_in_judged_limited_and_cut() {
     let watching = task("watching");
     let (prices, mut orders) =
         (watching.stream("/events/prices").await, watching.stream("/events/orders").await);
-    scene.policy("no-prices", &NO_ADMIN.replace("/admin*", "/events/prices"));
+    env.policy("no-prices", &NO_ADMIN.replace("/admin*", "/events/prices"));
     prices.cut().await;
     upstream.streams_closed(1).await;
     assert!(orders.is_open());
-    scene.run(&format!("identity lock {AGENT} --reason misused --yes"));
+    env.run(&format!("identity lock {AGENT} --reason misused --yes"));
     orders.cut().await;
     upstream.streams_closed(2).await;
     watching.refused("/orders", 403, "identity unlock").await;
@@ -279,35 +277,35 @@ async fn neither_ranges_nor_compression_reveal_the_key(agent: &Curl) {
     agent.refused("/zipped/large", 429, "bytes").await;
 }
 
-/// Both the identity's and the listener's.
+/// Returns a claim with the audiences of both the identity and the listener.
 fn audience() -> (&'static str, Value) {
     ("aud", json!([AUDIENCE, "https://reports.example/api"]))
 }
 
-async fn a_stranger_is_told_how_to_sign_in(nobody: &Curl, issuer: &Issuer) {
+async fn an_anonymous_caller_gets_oauth_metadata(anonymous: &Curl, issuer: &Issuer) {
     let path = "/.well-known/oauth-protected-resource/api";
-    let refused = nobody.refused("/orders", 401, "Bearer").await;
+    let refused = anonymous.refused("/orders", 401, "Bearer").await;
     assert!(
         refused.head.contains(&format!("resource_metadata=\"https://reports.example{path}\"")),
         "{refused:?}"
     );
     let metadata: Value =
-        serde_json::from_str(&nobody.header("Host: reports.example").ok(path).await).unwrap();
+        serde_json::from_str(&anonymous.header("Host: reports.example").ok(path).await).unwrap();
     assert_eq!(metadata["resource"], "https://reports.example/api");
     assert_eq!(metadata["authorization_servers"], json!([issuer.name()]));
     for (claims, status, error) in [
         (("scope", json!("reports")), 401, "error=\"invalid_token\""),
         (audience(), 403, "error=\"insufficient_scope\""),
     ] {
-        let caller = nobody.with(&["--oauth2-bearer", &issuer.token(&[claims])]);
+        let caller = anonymous.with(&["--oauth2-bearer", &issuer.token(&[claims])]);
         assert!(caller.refused("/orders", status, "request a token").await.head.contains(error));
     }
     let forged = issuer.token(&[audience(), ("scope", json!("reports"))]) + "A";
-    let refused = nobody.with(&["--oauth2-bearer", &forged]).refused("/orders", 401, "").await;
+    let refused = anonymous.with(&["--oauth2-bearer", &forged]).refused("/orders", 401, "").await;
     assert!(refused.head.contains("error=\"invalid_token\""), "{refused:?}");
 }
 
-/// An authority, and a certificate of it with its key.
+/// Returns a CA, and a certificate that it has issued together with its key.
 fn workload_certificate(id: &str) -> (String, String) {
     let mut root = CertificateParams::default();
     root.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -326,7 +324,7 @@ fn identity(name: &str, authentication: &Value) -> String {
 }
 
 #[tokio::test]
-async fn the_commands_that_dev_prints_for_its_gate_do_what_they_say() {
+async fn the_gate_commands_that_dev_prints_work() {
     let data = tempfile::tempdir().unwrap();
     let data = data.path().join("dev").display().to_string();
     let dev = Dev::start(&["--gate", "--data", &data]).await;
@@ -352,13 +350,13 @@ async fn the_commands_that_dev_prints_for_its_gate_do_what_they_say() {
     assert!(after.starts_with("logged in as app") && after != before, "{after}");
     let (_, refusal) = run(printed("DELETE"));
     assert!(refusal.contains("demo-keep-orders") && refusal.contains("cancel the order"), "{refusal}");
-    eventually("the calls to be on record", WITHIN, async || {
+    eventually("the calls to be recorded", WITHIN, async || {
         let (_, calls) = run(printed("task calls"));
         if calls.contains("GET /orders") && calls.contains("DELETE /orders") { Ok(()) } else { Err(calls) }
     })
     .await;
 
-    // After `kill -9`, a run without a gate does not wait for the last one.
+    // After `kill -9`, a run without a gate does not wait for the previous run's gate.
     drop(dev);
     let dev = Dev::start(&["--data", &data]).await;
     assert!(dev.output().contains("every required consumer has moved"), "{}", dev.output());

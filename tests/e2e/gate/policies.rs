@@ -1,4 +1,4 @@
-//! What policies see of a caller's SQL, and what the records keep of it.
+//! What policies see of a caller's SQL, and what the call records keep of it.
 
 use harness::{eventually, postgres::connect};
 use tokio_postgres::Client;
@@ -18,18 +18,18 @@ const OTHER_SHOP: &str =
     GRANT SELECT ON shop.orders TO readonly";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_agent_reads_schema_catalogs_stays_in_its_database_and_leaves_no_values_on_record() {
-    let scene = Scene::start().await;
-    let admin = scene.postgres.admin().await;
+async fn an_agent_is_confined_to_its_database_and_literals_are_not_recorded() {
+    let env = Scene::start().await;
+    let admin = env.postgres.admin().await;
     admin.batch_execute("CREATE DATABASE globex").await.unwrap();
-    let address = ([127, 0, 0, 1], scene.postgres.port()).into();
+    let address = ([127, 0, 0, 1], env.postgres.port()).into();
     admin.batch_execute("CREATE ROLE owner SUPERUSER LOGIN PASSWORD 'owner'").await.unwrap();
     connect(address, "owner", "owner", "globex").await.unwrap().batch_execute(OTHER_SHOP).await.unwrap();
     admin.batch_execute("CREATE TYPE shop.size AS ENUM ('small')").await.unwrap();
-    scene.policy("only-orders", ONLY_ORDERS);
-    let mut gate = scene.gate(LISTENERS).await;
+    env.policy("only-orders", ONLY_ORDERS);
+    let mut gate = env.gate(LISTENERS).await;
 
-    let agent = scene.connect_agent(gate.address("agents"), "report").await.unwrap();
+    let agent = env.connect_agent(gate.address("agents"), "report").await.unwrap();
     // The driver looks the type up in the catalog.
     agent.prepare("SELECT $1::shop.size[] FROM shop.orders").await.unwrap();
     agent.batch_execute("TABLE information_schema.columns; TABLE shop.orders").await.unwrap();
@@ -39,11 +39,11 @@ async fn an_agent_reads_schema_catalogs_stays_in_its_database_and_leaves_no_valu
         let refusal = said(&agent.batch_execute(&format!("TABLE {table}")).await.unwrap_err());
         assert!(refusal.contains("policy") && refusal.contains(table), "{refusal}");
     }
-    let elsewhere = connect(gate.address("agents"), "report", &scene.agent_token, "globex").await.unwrap();
+    let elsewhere = connect(gate.address("agents"), "report", &env.agent_token, "globex").await.unwrap();
     let refusal = said(&elsewhere.batch_execute("TABLE shop.orders").await.unwrap_err());
     assert!(refusal.contains("in database `globex`") && refusal.contains("context.database"), "{refusal}");
 
-    // The agent's text is parsed by the gate, the application's only by the server.
+    // The gate parses the agent's SQL. The application's SQL is parsed only by the server.
     let application = connect(gate.address("orders"), "orders", OLD_PASSWORD, "postgres").await.unwrap();
     for caller in [&agent, &application] {
         for text in ["SELECT 'O'Brien', 'hunter2'", "SELECT 'O'Brien', 'hunter2', 'D'Arcy'"] {
@@ -54,11 +54,11 @@ async fn an_agent_reads_schema_catalogs_stays_in_its_database_and_leaves_no_valu
     drop((agent, elsewhere, application));
     gate.stop().await;
 
-    let summary = scene.json(&format!("task calls report --identity {AGENT}"));
+    let summary = env.json(&format!("task calls report --identity {AGENT}"));
     let requests = summary["calls"]["requests"].as_array().unwrap();
     assert!(requests.iter().any(|it| it["database"] == "globex" && it["outcome"] == "refused"), "{summary}");
     for task in ["report", "orders"] {
-        let calls = scene.run(&format!("task calls {task} --records {} -o json", gate.state().display()));
+        let calls = env.run(&format!("task calls {task} --records {} -o json", gate.state().display()));
         assert!(calls.contains("SELECT…") && calls.contains(r#""database":"postgres""#), "{calls}");
         assert!(!calls.contains("hunter2") && !calls.contains("Brien"), "{calls}");
     }
@@ -66,16 +66,16 @@ async fn an_agent_reads_schema_catalogs_stays_in_its_database_and_leaves_no_valu
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_change_of_the_credentials_database_reaches_open_connections() {
-    let scene = Scene::start().await;
-    scene.postgres.admin().await.batch_execute("CREATE DATABASE globex").await.unwrap();
-    scene.policy("only-orders", &ONLY_ORDERS.replace(AGENT, "orders-service"));
-    let gate = scene.gate(LISTENERS).await;
+    let env = Scene::start().await;
+    env.postgres.admin().await.batch_execute("CREATE DATABASE globex").await.unwrap();
+    env.policy("only-orders", &ONLY_ORDERS.replace(AGENT, "orders-service"));
+    let gate = env.gate(LISTENERS).await;
     let application = connect(gate.address("orders"), "orders", OLD_PASSWORD, "postgres").await.unwrap();
     // The lock keeps the connection from moving to a new login.
     application.batch_execute("SELECT pg_advisory_lock(1)").await.unwrap();
     let statement = application.prepare("TABLE shop.orders").await.unwrap();
     let declare = |database: &str| {
-        scene.apply(&format!(
+        env.apply(&format!(
             "apiVersion: revolve/v1\nkind: Credential\nmetadata: {{name: orders-db}}\nspec: {{identity: orders-service, \
              target: pg-main, strategy: alternating-users, usernames: [app_a, app_b], database: {database}}}"
         ));
@@ -91,11 +91,11 @@ async fn a_change_of_the_credentials_database_reaches_open_connections() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn new_tables_share_a_catalog_connection_and_a_full_pool_is_explained() {
-    let scene = Scene::start().await;
-    let admin = scene.postgres.admin().await;
+    let env = Scene::start().await;
+    let admin = env.postgres.admin().await;
     admin.batch_execute("GRANT CREATE ON SCHEMA shop TO orders").await.unwrap();
-    scene.policy("no-customers", NO_CUSTOMERS);
-    let gate = scene.gate(LISTENERS).await;
+    env.policy("no-customers", NO_CUSTOMERS);
+    let gate = env.gate(LISTENERS).await;
     let application = connect(gate.address("orders"), "orders", OLD_PASSWORD, "postgres").await.unwrap();
 
     let mut backends = Vec::new();

@@ -1,4 +1,4 @@
-//! What the gate does whatever its protocol: signals and restarts, versions of a credential, and the leases of sessions.
+//! Gate behaviour that is common to all protocols: signals, restarts, credential versions and session leases.
 
 use std::{
     fs,
@@ -30,38 +30,38 @@ async fn application(gate: &Gate) -> Client {
     connect(gate.address("orders"), "orders", OLD_PASSWORD, "postgres").await.unwrap()
 }
 
-async fn closed(client: &Client) {
-    eventually("the connection to be cut", WITHIN, async || client.is_closed()).await;
+async fn wait_until_closed(client: &Client) {
+    eventually("the connection to be closed", WITHIN, async || client.is_closed()).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_rotation_waits_for_a_transaction_outlives_a_killed_gate_and_a_hold_cuts_until_it_is_lifted() {
-    let scene = Scene::start().await;
-    let mut gate = scene.gate(ORDERS).await;
+async fn rotations_wait_for_transactions_and_holds_close_connections() {
+    let env = Scene::start().await;
+    let mut gate = env.gate(ORDERS).await;
     let busy = application(&gate).await;
     busy.batch_execute("BEGIN; SELECT 1").await.unwrap();
-    let rotation = scene.trigger(CREDENTIAL).await;
+    let rotation = env.trigger(CREDENTIAL).await;
     gate.logged("version 1 is still used by 1 connection(s) or request(s); the oldest is of task `orders`")
         .await;
-    scene.reached(&rotation, "drain").await;
+    env.reached(&rotation, "drain").await;
     busy.batch_execute(READ).await.unwrap();
     gate.kill();
     gate.start().await;
-    scene.reached(&rotation, "settled").await;
+    env.reached(&rotation, "settled").await;
 
     let held = application(&gate).await;
     held.batch_execute("BEGIN; SELECT 1").await.unwrap();
-    scene.run(&format!("revocation create credential {CREDENTIAL} --reason-code hold --reason drill --yes"));
-    let holds = scene.json("revocation list");
+    env.run(&format!("revocation create credential {CREDENTIAL} --reason-code hold --reason drill --yes"));
+    let holds = env.json("revocation list");
     let hold = holds[0]["id"].as_str().unwrap();
-    closed(&held).await;
+    wait_until_closed(&held).await;
     gate.logged(&format!("version 2 of `orders-db` is on hold ({hold})")).await;
     eventually("the hold to be acknowledged", WITHIN, async || {
-        let status = scene.json("consumer get gate-1")["status"].clone();
+        let status = env.json("consumer get gate-1")["status"].clone();
         if status["outstanding"] == 0 { Ok(()) } else { Err(status) }
     })
     .await;
-    scene.run(&format!("revocation lift {hold} --reason over"));
+    env.run(&format!("revocation lift {hold} --reason over"));
     let last = application(&gate).await;
 
     last.batch_execute("BEGIN; INSERT INTO shop.orders (item) VALUES ('last')").await.unwrap();
@@ -72,106 +72,106 @@ async fn a_rotation_waits_for_a_transaction_outlives_a_killed_gate_and_a_hold_cu
     .await;
     last.batch_execute("COMMIT").await.unwrap();
     assert!(gate.wait().await.success());
-    let calls = scene.run(&format!("task calls orders --records {}", gate.state().display()));
+    let calls = env.run(&format!("task calls orders --records {}", gate.state().display()));
     assert!(calls.contains("COMMIT"), "{calls}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn new_connections_are_carried_over_the_gap_of_a_single_user() {
-    let scene = Scene::start().await;
-    scene.apply(SINGLE_USER);
-    let network = Proxy::start(scene.cluster.client_address(1).parse().unwrap()).await;
+async fn new_connections_wait_out_a_single_user_rotation() {
+    let env = Scene::start().await;
+    env.apply(SINGLE_USER);
+    let network = Proxy::start(env.cluster.client_address(1).parse().unwrap()).await;
     let listeners = ORDERS.replace("orders-db", "single");
     let mut gate =
-        Gate::of_nodes(&[format!("http://{}", network.address())], &scene.file("gate.token"), &listeners);
+        Gate::of_nodes(&[format!("http://{}", network.address())], &env.file("gate.token"), &listeners);
     gate.write("old.password", OLD_PASSWORD);
     gate.start().await;
-    scene.reached(&scene.trigger("single").await, "settled").await;
+    env.reached(&env.trigger("single").await, "settled").await;
     application(&gate).await.batch_execute(READ).await.unwrap();
 
-    // The gap lasts for as long as the gate does not hear of the new version.
+    // The gap lasts until the gate learns of the new version.
     network.hold_replies();
-    let rotation = scene.trigger("single").await;
-    scene.reached(&rotation, "drain").await;
-    let refusals = || scene.postgres.logged("password authentication failed for user \"app\"");
+    let rotation = env.trigger("single").await;
+    env.reached(&rotation, "drain").await;
+    let refusals = || env.postgres.logged("password authentication failed for user \"app\"");
     let before = refusals();
-    let (carried, ()) = tokio::join!(application(&gate), async {
+    let (delayed, ()) = tokio::join!(application(&gate), async {
         eventually("the old password to be refused", WITHIN, async || refusals() > before).await;
         network.pass();
     });
-    carried.batch_execute(READ).await.unwrap();
-    scene.reached(&rotation, "settled").await;
+    delayed.batch_execute(READ).await.unwrap();
+    env.reached(&rotation, "settled").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leases_last_as_long_as_their_sessions_and_a_hung_node_does_not_delay_a_lock() {
-    let scene = Scene::start().await;
-    scene.apply(
+    let env = Scene::start().await;
+    env.apply(
         "apiVersion: revolve/v1\nkind: LeaseTemplate\nmetadata: {name: read-shop}\n\
          spec: {target: pg-main, role: readonly, maxTtl: 6s, identities: [agent-7], gates: [gate-1]}\n",
     );
-    let node: SocketAddr = scene.cluster.client_address(1).parse().unwrap();
+    let node: SocketAddr = env.cluster.client_address(1).parse().unwrap();
     let (first, second) = tokio::join!(Proxy::start(node), Proxy::start(node));
     let urls = [first.address(), second.address()].map(|address| format!("http://{address}"));
-    let mut gate = Gate::of_nodes(&urls, &scene.file("gate.token"), AGENTS);
+    let mut gate = Gate::of_nodes(&urls, &env.file("gate.token"), AGENTS);
     gate.start().await;
     let agents = gate.address("agents");
 
-    let lease_of = async |task: &str| {
-        let leases = scene.client.list_leases(v1::ListLeasesRequest::default()).await.unwrap().leases;
+    let has_lease = async |task: &str| {
+        let leases = env.client.list_leases(v1::ListLeasesRequest::default()).await.unwrap().leases;
         format!("{leases:?}").contains(task)
     };
     first.hold_replies();
     second.hold_replies();
     tokio::select! {
-        connected = scene.connect_agent(agents, "impatient") => panic!("{connected:?}"),
-        () = eventually("its lease to be issued", WITHIN, async || lease_of("impatient").await) => {}
+        connected = env.connect_agent(agents, "impatient") => panic!("{connected:?}"),
+        () = eventually("its lease to be issued", WITHIN, async || has_lease("impatient").await) => {}
     }
     first.pass();
     gate.logged("the lease is ended").await;
     second.pass();
 
-    let (lasting, began) = (scene.connect_agent(agents, "lasting").await.unwrap(), Instant::now());
+    let (long_lived, started) = (env.connect_agent(agents, "lasting").await.unwrap(), Instant::now());
 
-    scene.connect_agent(agents, "counted").await.unwrap().batch_execute(READ).await.unwrap();
-    scene.open_leases(1).await;
-    let again = scene.connect_agent(agents, "counted").await.unwrap();
+    env.connect_agent(agents, "counted").await.unwrap().batch_execute(READ).await.unwrap();
+    env.open_leases(1).await;
+    let again = env.connect_agent(agents, "counted").await.unwrap();
     assert!(said(&again.batch_execute(READ).await.unwrap_err()).contains("limit of 5 rows"));
     drop(again);
-    let stranger = connect(agents, "counted", "no-token", "postgres").await.unwrap_err();
-    assert_eq!(stranger.code().unwrap().code(), "28P01", "{}", said(&stranger));
+    let unauthenticated = connect(agents, "counted", "no-token", "postgres").await.unwrap_err();
+    assert_eq!(unauthenticated.code().unwrap().code(), "28P01", "{}", said(&unauthenticated));
 
     eventually("the first lease to outlast its ttl", WITHIN, async || {
-        lasting.batch_execute("SET application_name = 'lasting'").await.unwrap();
-        began.elapsed() > Duration::from_secs(7)
+        long_lived.batch_execute("SET application_name = 'lasting'").await.unwrap();
+        started.elapsed() > Duration::from_secs(7)
     })
     .await;
-    // The cluster ends the connections of a lease by itself; only the gate can end this one.
-    let shared = scene.connect_agent(gate.address("shared"), "shared").await.unwrap();
+    // The cluster closes a lease's connections itself, but only the gate can close this one.
+    let shared = env.connect_agent(gate.address("shared"), "shared").await.unwrap();
     first.blackhole();
-    scene.run(&format!("identity lock {AGENT} --reason drill --yes"));
+    env.run(&format!("identity lock {AGENT} --reason drill --yes"));
     let locked = Instant::now();
     gate.logged("a session is cut: identity `agent-7` is locked").await;
     assert!(locked.elapsed() < Duration::from_secs(3), "{:?}", locked.elapsed());
-    closed(&shared).await;
-    closed(&lasting).await;
+    wait_until_closed(&shared).await;
+    wait_until_closed(&long_lived).await;
 
-    scene.run(&format!("identity unlock {AGENT} --reason over"));
-    let token = scene.file("second.token");
-    scene.run(&format!("token issue second --role workload --identity {AGENT} --out {}", token.display()));
+    env.run(&format!("identity unlock {AGENT} --reason over"));
+    let token = env.file("second.token");
+    env.run(&format!("token issue second --role workload --identity {AGENT} --out {}", token.display()));
     let idle = connect(agents, "idle", fs::read_to_string(token).unwrap().trim(), "postgres").await.unwrap();
     assert!(gate.stop().await.success());
     assert!(gate.log().rsplit_once("stopping: ").unwrap().1.contains("the lease is ended"));
-    scene.open_leases(0).await;
-    closed(&idle).await;
+    env.open_leases(0).await;
+    wait_until_closed(&idle).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_gate_reads_its_files_again_and_stops_serving_when_the_cluster_shuts_it_out() {
-    let scene = Scene::start().await;
+async fn a_gate_reloads_its_files_and_stops_when_its_token_is_revoked() {
+    let env = Scene::start().await;
     let secure = "  - {name: secure, listen: '127.0.0.1:0', identities: [agent-7], tls: {cert: gate.pem, key: gate.key}, \
                   http: {upstream: 'http://127.0.0.1:0'}}\n";
-    let mut gate = scene.unstarted_gate(&format!("{ORDERS}{secure}"));
+    let mut gate = env.unstarted_gate(&format!("{ORDERS}{secure}"));
     let first = renew(&gate);
     let check = |gate: &Gate| revolve(["gate", "check", "--config"]).arg(gate.config()).output().unwrap();
     let checked = String::from_utf8(check(&gate).stdout).unwrap();
@@ -179,7 +179,7 @@ async fn a_gate_reads_its_files_again_and_stops_serving_when_the_cluster_shuts_i
         checked.contains("with credential orders-db") && checked.contains("as consumer `gate-1`"),
         "{checked}"
     );
-    let unknown = scene.unstarted_gate(&ORDERS.replace("orders-db", "order-db"));
+    let unknown = env.unstarted_gate(&ORDERS.replace("orders-db", "order-db"));
     assert!(
         String::from_utf8(check(&unknown).stderr).unwrap().contains("credential `order-db` does not exist")
     );
@@ -196,17 +196,17 @@ async fn a_gate_reads_its_files_again_and_stops_serving_when_the_cluster_shuts_i
     assert!(handshake(gate.address("secure"), second).await);
     open.batch_execute(READ).await.unwrap();
 
-    scene.run("token revoke gate-1 --reason drill --yes");
-    closed(&open).await;
+    env.run("token revoke gate-1 --reason drill --yes");
+    wait_until_closed(&open).await;
     let refused = connect(gate.address("orders"), "orders", OLD_PASSWORD, "postgres").await.unwrap_err();
     assert!(said(&refused).contains("no longer accepts this gate"), "{}", said(&refused));
-    let mut other = scene.unstarted_gate(ORDERS);
+    let mut other = env.unstarted_gate(ORDERS);
     other.spawn();
     assert_eq!(other.wait().await.code(), Some(4), "{}", other.log());
 
-    fs::remove_file(scene.file("gate.token")).unwrap();
-    let file = scene.file("gate.token").display().to_string();
-    scene.run(&format!("token issue renewed --role consumer --consumer gate-1 --out {file}"));
+    fs::remove_file(env.file("gate.token")).unwrap();
+    let file = env.file("gate.token").display().to_string();
+    env.run(&format!("token issue renewed --role consumer --consumer gate-1 --out {file}"));
     gate.process().signal(Signal::SIGHUP);
     let back = eventually("the gate to serve again", WITHIN, async || {
         connect(gate.address("orders"), "orders", OLD_PASSWORD, "postgres").await
@@ -214,15 +214,15 @@ async fn a_gate_reads_its_files_again_and_stops_serving_when_the_cluster_shuts_i
     back.await.batch_execute(READ).await.unwrap();
 }
 
-/// Gives the gate's files a new certificate.
+/// Writes a new certificate and key to the gate's files.
 fn renew(gate: &Gate) -> rustls::pki_types::CertificateDer<'static> {
-    let made = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
-    gate.write("gate.pem", &made.cert.pem());
-    gate.write("gate.key", &made.signing_key.serialize_pem());
-    made.cert.der().clone()
+    let generated = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
+    gate.write("gate.pem", &generated.cert.pem());
+    gate.write("gate.key", &generated.signing_key.serialize_pem());
+    generated.cert.der().clone()
 }
 
-/// Whether the listener shows this certificate.
+/// Returns whether the listener presents this certificate.
 async fn handshake(listener: SocketAddr, certificate: rustls::pki_types::CertificateDer<'static>) -> bool {
     let mut roots = rustls::RootCertStore::empty();
     roots.add(certificate).unwrap();

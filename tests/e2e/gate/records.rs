@@ -1,4 +1,4 @@
-//! Each request is on record: in the gate's segments, summed up at the cluster, and in receipts.
+//! Every request is recorded in the gate's segments, in the cluster's summaries, and in receipts.
 
 use std::{
     fs,
@@ -23,16 +23,16 @@ listeners:
     postgres: {judge: true}
 ";
 const NO_CUSTOMERS: &str = r#"forbid (principal, action == Action::"query", resource) when { context.tables.contains("shop.customers") };"#;
-/// Only the listener `orders` asks for literals.
+/// Only the listener `orders` records literals.
 const KEPT: &str = "literal-that-is-kept";
-const LEFT_OUT: &str = "literal-that-is-left-out";
+const OMITTED: &str = "literal-that-is-left-out";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_call_is_listed_after_a_kill_and_a_changed_segment_is_found() {
-    let scene = Scene::start().await;
-    scene.policy("no-customers", NO_CUSTOMERS);
-    let mut gate = scene.gate(LISTENERS).await;
-    receipts_wait_for_the_last_calls(&scene, &gate).await;
+async fn calls_survive_a_kill_and_a_modified_segment_is_detected() {
+    let env = Scene::start().await;
+    env.policy("no-customers", NO_CUSTOMERS);
+    let mut gate = env.gate(LISTENERS).await;
+    receipts_wait_for_the_last_calls(&env, &gate).await;
 
     let app = connect(gate.address("orders"), "orders", OLD_PASSWORD, "postgres").await.unwrap();
     for number in 0..20 {
@@ -40,12 +40,14 @@ async fn every_call_is_listed_after_a_kill_and_a_changed_segment_is_found() {
             .await
             .unwrap();
     }
-    eventually("the calls to be on the disk", WITHIN, async || holds(&gate.state(), &format!("{KEPT}-19")))
-        .await;
+    eventually("the calls to be on the disk", WITHIN, async || {
+        any_file_contains(&gate.state(), &format!("{KEPT}-19"))
+    })
+    .await;
     gate.kill();
     gate.start().await;
     eventually("the calls to be committed", WITHIN, async || {
-        let runs = days(&scene).await;
+        let runs = daily_runs(&env).await;
         runs.iter().map(|run| run["calls"]["totals"]["done"].as_u64().unwrap()).sum::<u64>() == 20
     })
     .await;
@@ -53,33 +55,35 @@ async fn every_call_is_listed_after_a_kill_and_a_changed_segment_is_found() {
     let of_day = |run: &Value| {
         format!("task calls orders --started {} {records} -o json", run["started"].as_str().unwrap())
     };
-    let listed: String = days(&scene).await.iter().rev().map(|run| scene.run(&of_day(run))).collect();
+    let listed: String = daily_runs(&env).await.iter().rev().map(|run| env.run(&of_day(run))).collect();
     let calls: Vec<Value> = listed.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
     assert_eq!(calls.len(), 20, "{listed}");
     for (number, call) in calls.iter().enumerate() {
         assert!(call["literals"].as_str().unwrap().contains(&format!("{KEPT}-{number}")), "{call}");
         assert_eq!((&call["rows"], &call["caller"]["identity"]), (&json!(3), &json!("orders-service")));
     }
-    assert!(!holds(&gate.state(), LEFT_OUT) && !holds(&gate.state(), &scene.agent_token));
-    assert!(holds(scene.cluster.folder(), "shop.orders"), "what the cluster keeps can be searched");
-    assert!(!holds(scene.cluster.folder(), "literal-that-is"));
+    assert!(
+        !any_file_contains(&gate.state(), OMITTED) && !any_file_contains(&gate.state(), &env.agent_token)
+    );
+    assert!(any_file_contains(env.cluster.folder(), "shop.orders"), "the cluster's files must be searchable");
+    assert!(!any_file_contains(env.cluster.folder(), "literal-that-is"));
 
     for task in ["report", "unleased"] {
-        a_changed_or_missing_segment_is_reported(&scene, &gate, task);
+        a_changed_or_missing_segment_is_reported(&env, &gate, task);
     }
 }
 
 /// A task's listing verifies only the segments that hold its calls, and the two tasks may be in different segments.
-fn a_changed_or_missing_segment_is_reported(scene: &Scene, gate: &Gate, task: &str) {
+fn a_changed_or_missing_segment_is_reported(env: &Scene, gate: &Gate, task: &str) {
     let command = format!("task calls {task} --records {}", gate.state().display());
-    assert_eq!(scene.run(&command).lines().count(), 3);
+    assert_eq!(env.run(&command).lines().count(), 3);
     let has_its_refusal = |path: &PathBuf| {
         let bytes = fs::read(path).unwrap_or_default();
         contains(&bytes, &format!(r#""task":"{task}""#)) && contains(&bytes, "no-customers")
     };
     let segment = files(&gate.state()).into_iter().find(has_its_refusal).unwrap();
     let original = fs::read_to_string(&segment).unwrap();
-    let error = || said(&scene.cluster.cli(command.split(' ')), 1);
+    let error = || expect_exit(&env.cluster.cli(command.split(' ')), 1);
     fs::write(&segment, original.replace("shop.customers", "shop.catalogue")).unwrap();
     assert!(error().contains(&format!("`{}` was changed", segment.display())));
     fs::remove_file(&segment).unwrap();
@@ -88,63 +92,63 @@ fn a_changed_or_missing_segment_is_reported(scene: &Scene, gate: &Gate, task: &s
 }
 
 /// The task `report` has a lease, and `unleased` has none.
-async fn receipts_wait_for_the_last_calls(scene: &Scene, gate: &Gate) {
+async fn receipts_wait_for_the_last_calls(env: &Scene, gate: &Gate) {
     for (listener, task) in [("agents", "report"), ("own-proof", "unleased")] {
-        let agent = scene.connect_agent(gate.address(listener), task).await.unwrap();
+        let agent = env.connect_agent(gate.address(listener), task).await.unwrap();
         for _ in 0..2 {
             agent
-                .batch_execute(&format!("SELECT id FROM shop.orders WHERE item <> '{LEFT_OUT}'"))
+                .batch_execute(&format!("SELECT id FROM shop.orders WHERE item <> '{OMITTED}'"))
                 .await
                 .unwrap();
         }
         agent
-            .batch_execute(&format!("SELECT name FROM shop.customers WHERE name = '{LEFT_OUT}'"))
+            .batch_execute(&format!("SELECT name FROM shop.customers WHERE name = '{OMITTED}'"))
             .await
             .unwrap_err();
-        assert!(said(&scene.cluster.cli(["task", "receipt", task]), 2).contains("may be outstanding"));
-        scene.run(&format!("task complete {task}"));
+        assert!(expect_exit(&env.cluster.cli(["task", "receipt", task]), 2).contains("may be outstanding"));
+        env.run(&format!("task complete {task}"));
     }
-    let key = scene.json("ledger head")["publicKey"].as_str().unwrap().to_owned();
+    let key = env.json("ledger head")["publicKey"].as_str().unwrap().to_owned();
     for (task, logins) in [("report", 1), ("unleased", 0)] {
-        let file = scene.file(&format!("{task}.jws"));
-        let receipt = &scene.json(&format!("task receipt {task} --wait --out {}", file.display()))["receipt"];
+        let file = env.file(&format!("{task}.jws"));
+        let receipt = &env.json(&format!("task receipt {task} --wait --out {}", file.display()))["receipt"];
         let totals = &receipt["calls"]["totals"];
         assert_eq!([&totals["done"], &totals["refused"], &totals["rows"]], [2, 1, 6], "{receipt}");
         assert_eq!(receipt["logins"].as_array().unwrap().len(), logins);
-        let shown = scene.run(&format!("receipt verify {} --key {key}", file.display()));
+        let shown = env.run(&format!("receipt verify {} --key {key}", file.display()));
         for fact in ["2 done, 1 refused", "no-customers", "gate gate-1, chain"] {
             assert!(shown.contains(fact), "{shown}");
         }
         let route = format!("/v1/tasks/{task}/calls");
-        let (status, answer) = ask(&scene.cluster, 1, &route, &scene.agent_token, None).await.unwrap();
-        assert_eq!((status, &answer["calls"], &answer["identity"]), (200, &receipt["calls"], &json!(AGENT)));
-        assert_eq!(scene.json(&format!("task calls {task}")), answer);
+        let (status, body) = ask(&env.cluster, 1, &route, &env.agent_token, None).await.unwrap();
+        assert_eq!((status, &body["calls"], &body["identity"]), (200, &receipt["calls"], &json!(AGENT)));
+        assert_eq!(env.json(&format!("task calls {task}")), body);
     }
 }
 
-/// The runs of the callers with the fixed password: two, if the story plays at midnight.
-async fn days(scene: &Scene) -> Vec<Value> {
-    let token = fs::read_to_string(scene.cluster.token_file()).unwrap();
+/// Returns the runs of the callers with the fixed password. There are two if the test runs across midnight.
+async fn daily_runs(env: &Scene) -> Vec<Value> {
+    let token = fs::read_to_string(env.cluster.token_file()).unwrap();
     let route = "/v1/identities/orders-service/receipts";
-    let (_, page) = ask(&scene.cluster, 1, route, token.trim(), None).await.unwrap();
+    let (_, page) = ask(&env.cluster, 1, route, token.trim(), None).await.unwrap();
     page["items"].as_array().unwrap().iter().map(|it| it["receipt"].clone()).collect()
 }
 
-fn said(output: &Output, code: i32) -> String {
+fn expect_exit(output: &Output, code: i32) -> String {
     let text = String::from_utf8_lossy(&[&output.stdout[..], &output.stderr].concat()).into_owned();
     assert_eq!(output.status.code(), Some(code), "{text}");
     text
 }
 
-fn holds(folder: &Path, text: &str) -> bool {
-    files(folder).iter().any(|path| fs::read(path).is_ok_and(|bytes| contains(&bytes, text)))
+fn any_file_contains(dir: &Path, text: &str) -> bool {
+    files(dir).iter().any(|path| fs::read(path).is_ok_and(|bytes| contains(&bytes, text)))
 }
 
 fn contains(bytes: &[u8], text: &str) -> bool {
     String::from_utf8_lossy(bytes).contains(text)
 }
 
-fn files(folder: &Path) -> Vec<PathBuf> {
-    let entries = fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.path());
+fn files(dir: &Path) -> Vec<PathBuf> {
+    let entries = fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path());
     entries.flat_map(|path| if path.is_dir() { files(&path) } else { vec![path] }).collect()
 }

@@ -1,4 +1,4 @@
-//! Where the stories of the gate play: one node, PostgreSQL with a shop, a gate's consumer, a credential and an agent.
+//! The fixture of the gate tests: one node, PostgreSQL with a shop database, a gate's consumer, a credential and an agent.
 
 use std::{fs, net::SocketAddr, os::unix::fs::PermissionsExt as _, path::PathBuf, process::Output};
 
@@ -15,7 +15,7 @@ pub const GATE: &str = "gate-1";
 pub const CREDENTIAL: &str = "orders-db";
 /// The identity that may lease `pg-main/readonly` (template `read-shop`) through the gate, which reads the whole shop.
 pub const AGENT: &str = "agent-7";
-/// What the file `old.password` beside each gate's configuration holds.
+/// The contents of the file `old.password` next to each gate's configuration.
 pub const OLD_PASSWORD: &str = "the-password-in-the-code";
 /// The credential `single` with its schedule, for the one role `app`.
 pub const SINGLE_USER: &str = "
@@ -30,7 +30,7 @@ metadata: {name: single}
 spec: {credential: single, timing: {every: 365d}}
 ";
 
-/// In the database `postgres`.
+/// The shop's roles and tables, which are created in the database `postgres`.
 const SHOP: &str = "
     CREATE ROLE revolve LOGIN CREATEROLE PASSWORD 'the-administrator-of-the-shop';
     GRANT pg_signal_backend, pg_read_all_stats TO revolve;
@@ -86,70 +86,68 @@ metadata: {name: read-shop}
 spec: {target: pg-main, role: readonly, maxTtl: 1h, identities: [agent-7], gates: [gate-1]}
 ";
 
+#[deprecated(note = "Scene=>GateEnv")]
 pub struct Scene {
     pub cluster: Cluster,
     pub postgres: Postgres,
-    /// As admin.
+    /// An admin client.
     pub client: client::Client,
     /// The workload token of [`AGENT`].
     pub agent_token: String,
 }
 
 impl Scene {
-    /// Everything is declared, and [`CREDENTIAL`] has its first version. The gate's consumer is declared after that.
+    /// Declares all resources. The gate's consumer is declared after [`CREDENTIAL`] has its first version.
     pub async fn start() -> Self {
         Self::start_with(harness::Setup::default()).await
     }
 
-    /// The same with other settings of the one node.
+    /// Like [`Self::start`], with custom settings for the node.
     pub async fn start_with(setup: harness::Setup) -> Self {
         let setup = harness::Setup { nodes: 1, ..setup };
         let (cluster, postgres) = tokio::join!(Cluster::start_with(setup), Postgres::start());
         postgres.admin().await.batch_execute(SHOP).await.unwrap();
-        let mut scene = Self { client: cluster.admin(), cluster, postgres, agent_token: String::new() };
-        fs::write(scene.file("admin.password"), "the-administrator-of-the-shop").unwrap();
-        fs::set_permissions(scene.file("admin.password"), fs::Permissions::from_mode(0o600)).unwrap();
-        let resources = RESOURCES.replace("PORT", &scene.postgres.port().to_string());
-        let (first, of_the_gate) =
+        let mut env = Self { client: cluster.admin(), cluster, postgres, agent_token: String::new() };
+        fs::write(env.file("admin.password"), "the-administrator-of-the-shop").unwrap();
+        fs::set_permissions(env.file("admin.password"), fs::Permissions::from_mode(0o600)).unwrap();
+        let resources = RESOURCES.replace("PORT", &env.postgres.port().to_string());
+        let (first, gate_resources) =
             resources.split_at(resources.find("apiVersion: revolve/v1\nkind: Consumer").unwrap());
-        scene.apply(first.trim_end_matches("---\n"));
-        scene.rotate().await;
-        scene.apply(of_the_gate);
-        let (gate, agent) = (scene.file("gate.token"), scene.file("agent.token"));
-        scene.run(&format!("token issue {GATE} --role consumer --consumer {GATE} --out {}", gate.display()));
-        scene.run(&format!(
-            "token issue {AGENT} --role workload --identity {AGENT} --out {}",
-            agent.display()
-        ));
-        fs::read_to_string(agent).unwrap().trim().clone_into(&mut scene.agent_token);
-        scene
+        env.apply(first.trim_end_matches("---\n"));
+        env.rotate().await;
+        env.apply(gate_resources);
+        let (gate, agent) = (env.file("gate.token"), env.file("agent.token"));
+        env.run(&format!("token issue {GATE} --role consumer --consumer {GATE} --out {}", gate.display()));
+        env.run(&format!("token issue {AGENT} --role workload --identity {AGENT} --out {}", agent.display()));
+        fs::read_to_string(agent).unwrap().trim().clone_into(&mut env.agent_token);
+        env
     }
 
-    /// A gate that lets callers in. `yaml` begins with `listeners:`; write `listen: 127.0.0.1:0`, and ask [`Gate::listener_address`].
+    /// Starts a gate. `yaml` begins with `listeners:`; use `listen: 127.0.0.1:0` and [`Gate::listener_address`].
     pub async fn gate(&self, yaml: &str) -> Gate {
         let mut gate = self.unstarted_gate(yaml);
         gate.start().await;
         gate
     }
 
-    /// For a gate that needs more files, or is run with `--stdio`.
+    /// Creates a gate without starting it, for tests that add files or use `--stdio`.
     pub fn unstarted_gate(&self, yaml: &str) -> Gate {
         let gate = Gate::new(&self.cluster, &self.file("gate.token"), yaml);
         gate.write("old.password", OLD_PASSWORD);
         gate
     }
 
-    /// A connection of [`AGENT`] for a task, through a listener for PostgreSQL.
+    /// Connects as [`AGENT`] for a task, through a PostgreSQL listener.
     pub async fn connect_agent(&self, listener: SocketAddr, task: &str) -> Result<Client, Error> {
         connect(listener, task, &self.agent_token, "postgres").await
     }
 
-    /// A file in the cluster's folder, where `gate.token` and `agent.token` are.
+    /// Returns a path in the cluster's directory, which holds `gate.token` and `agent.token`.
     pub fn file(&self, name: &str) -> PathBuf {
         self.cluster.folder().join(name)
     }
 
-    /// Declares resources, whose files are relative to the cluster's folder.
+    /// Declares resources. File paths in them are relative to the cluster's directory.
     pub fn apply(&self, yaml: &str) {
         let file = self.file("resources.yaml");
         fs::write(&file, yaml).unwrap();
@@ -164,7 +162,7 @@ impl Scene {
         ));
     }
 
-    /// Runs the command line as admin, with `line` split at spaces, and gives its standard output. It must succeed.
+    /// Runs the CLI as admin with `line` split at spaces, asserts that it succeeds, and returns its standard output.
     pub fn run(&self, line: &str) -> String {
         let Output { status, stdout, stderr } = self.cluster.cli(line.split(' '));
         let stdout = String::from_utf8(stdout).unwrap();
@@ -172,23 +170,24 @@ impl Scene {
         stdout
     }
 
-    /// The same with `-o json`.
+    /// Like [`Self::run`], with `-o json`.
     pub fn json(&self, line: &str) -> Value {
         serde_json::from_str(&self.run(&format!("{line} -o json"))).unwrap()
     }
 
-    /// Rotates [`CREDENTIAL`], and returns when the old version is gone. That waits for the gate.
+    /// Rotates [`CREDENTIAL`] and waits until the old version is retired, which requires the gate to switch.
     pub async fn rotate(&self) {
         let rotation = self.trigger(CREDENTIAL).await;
         self.reached(&rotation, "settled").await;
     }
 
-    /// The present password of [`CREDENTIAL`].
+    /// Returns the current password of [`CREDENTIAL`].
     pub fn password(&self) -> String {
         self.json(&format!("secret get {CREDENTIAL}"))["password"].as_str().unwrap().to_owned()
     }
 
-    /// Waits until so many leases have not ended.
+    /// Waits until exactly `count` leases are open.
+    #[deprecated(note = "open_leases=>wait_for_open_leases")]
     pub async fn open_leases(&self, count: usize) {
         eventually(format!("{count} open lease(s)"), WITHIN, async || {
             let open = self.json("lease list --open");
@@ -204,17 +203,19 @@ impl Scene {
     }
 
     /// Waits until a rotation is in `stage`.
+    #[deprecated(note = "reached=>wait_for_stage")]
     pub async fn reached(&self, id: &str, stage: &str) {
         eventually(format!("{id} to be {stage}"), WITHIN, async || {
-            let answer = self.client.get_rotation(v1::GetRotationRequest { id: id.into() }).await;
-            let rotation = answer.map_err(|error| error.to_string())?.rotation.unwrap();
+            let response = self.client.get_rotation(v1::GetRotationRequest { id: id.into() }).await;
+            let rotation = response.map_err(|error| error.to_string())?.rotation.unwrap();
             if rotation.stage == stage { Ok(()) } else { Err(format!("{rotation:?}")) }
         })
         .await;
     }
 }
 
-/// What PostgreSQL, or the gate in its place, has said.
+/// Returns the error message from PostgreSQL or from the gate.
+#[deprecated(note = "said=>error_message")]
 pub fn said(error: &Error) -> String {
     error.as_db_error().map_or_else(|| error.to_string(), ToString::to_string)
 }

@@ -1,4 +1,4 @@
-//! What the gate reads from SQL, held against what PostgreSQL asks of a role that runs it.
+//! Compares the gate's SQL analysis with the privileges that PostgreSQL requires to run each statement.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -12,7 +12,7 @@ use tokio_postgres::{Client, error::SqlState, types::Type};
 
 use super::scene::{CREDENTIAL, OLD_PASSWORD, Scene, WITHIN, said};
 
-/// Each is put into each of [`PLACES`].
+/// Each query is substituted into each of [`CONTEXTS`].
 const QUERIES: [&str; 6] = [
     "SELECT max(pay) FROM staff",
     "SELECT length(s::text) FROM hr.staff s LIMIT 1",
@@ -21,7 +21,7 @@ const QUERIES: [&str; 6] = [
     "SELECT pay FROM payroll UNION SELECT bonus FROM managers",
     "SELECT pay FROM (SELECT pay FROM staff FOR SHARE) x",
 ];
-const PLACES: [&str; 30] = [
+const CONTEXTS: [&str; 30] = [
     "SELECT ARRAY({})",
     "SELECT 1, 2, ({}), 3",
     "SELECT tags[({}):] FROM orders",
@@ -55,13 +55,13 @@ const PLACES: [&str; 30] = [
 ];
 
 #[tokio::test]
-async fn a_role_with_just_what_is_reported_may_run_the_statement() {
+async fn the_reported_privileges_are_enough_to_run_each_statement() {
     let (_postgres, admin) = start().await;
-    let reader = SqlAnalyzer::for_tracked_connections();
+    let analyzer = SqlAnalyzer::for_tracked_connections();
     let written = include_str!("sql/statements.sql").lines().filter(|it| !it.starts_with("--"));
-    let combined = PLACES.iter().flat_map(|place| QUERIES.map(|query| place.replace("{}", query)));
+    let combined = CONTEXTS.iter().flat_map(|context| QUERIES.map(|query| context.replace("{}", query)));
     for text in written.map(|it| it.replace('⏎', "\n")).chain(combined) {
-        let statement = read(&reader, &admin, &text).await;
+        let statement = analyze(&analyzer, &admin, &text).await;
         assert_eq!(statement.opaque, None, "{text}");
         let grants = grants(&statement);
         for path in ["shop, hr", "hr, shop"] {
@@ -74,9 +74,9 @@ async fn a_role_with_just_what_is_reported_may_run_the_statement() {
 }
 
 #[tokio::test]
-async fn the_catalog_shows_what_stands_behind_a_name_whatever_the_search_path() {
+async fn names_are_resolved_regardless_of_the_search_path() {
     let (_postgres, admin) = start().await;
-    let reader = SqlAnalyzer::for_tracked_connections();
+    let analyzer = SqlAnalyzer::for_tracked_connections();
     let decoy = "CREATE TABLE shop.pg_class (); SET ROLE caller; SET search_path = shop, pg_catalog";
     admin.batch_execute(decoy).await.unwrap();
     for (text, tables) in [
@@ -87,26 +87,26 @@ async fn the_catalog_shows_what_stands_behind_a_name_whatever_the_search_path() 
         ("SELECT 1 FROM information_schema.tables, pg_type", "information_schema.tables pg_catalog.pg_type"),
         ("SELECT 1 FROM fresh", "?.fresh"),
     ] {
-        let statement = read(&reader, &admin, text).await;
-        assert_eq!((listed(&statement.tables).as_str(), &statement.opaque), (tables, &None), "{text}");
+        let statement = analyze(&analyzer, &admin, text).await;
+        assert_eq!((joined(&statement.tables).as_str(), &statement.opaque), (tables, &None), "{text}");
     }
     admin.batch_execute("CREATE TEMP TABLE fresh ()").await.unwrap();
-    assert_eq!(listed(&read(&reader, &admin, "SELECT 1 FROM fresh").await.tables), "pg_temp.fresh");
+    assert_eq!(joined(&analyze(&analyzer, &admin, "SELECT 1 FROM fresh").await.tables), "pg_temp.fresh");
     for (text, reason) in [("TABLE samples", "pg_stats"), ("TABLE exported", "query_to_xml")] {
-        let statement = read(&reader, &admin, text).await;
+        let statement = analyze(&analyzer, &admin, text).await;
         assert!(statement.opaque.as_ref().is_some_and(|it| it.contains(reason)), "{statement:?}");
     }
 }
 
 #[tokio::test]
-async fn looking_up_a_texts_own_names_gives_the_same_as_the_whole_catalog() {
+async fn a_partial_catalog_lookup_matches_the_full_catalog() {
     let postgres = Postgres::start().await;
-    let (admin, stale, whole) = (
+    let (admin, stale, full) = (
         postgres.admin().await,
         SqlAnalyzer::for_tracked_connections(),
         SqlAnalyzer::for_tracked_connections(),
     );
-    read(&stale, &admin, "TABLE pg_type").await;
+    analyze(&stale, &admin, "TABLE pg_type").await;
     admin.batch_execute(include_str!("sql/schema.sql")).await.unwrap();
     for text in [
         "SELECT 1 FROM monday",
@@ -116,19 +116,19 @@ async fn looking_up_a_texts_own_names_gives_the_same_as_the_whole_catalog() {
         "DROP INDEX customers_card_key",
         "TRUNCATE customers, staff CASCADE",
     ] {
-        let (found, expected) = (read(&stale, &admin, text).await, read(&whole, &admin, text).await);
+        let (found, expected) = (analyze(&stale, &admin, text).await, analyze(&full, &admin, text).await);
         assert_eq!(AnalyzedStatement { id: expected.id, ..(*found).clone() }, *expected);
     }
 }
 
 #[tokio::test]
-async fn a_new_policy_reaches_what_was_prepared_or_declared_before() {
-    let scene = Scene::start().await;
+async fn a_new_policy_applies_to_existing_prepared_statements_and_cursors() {
+    let env = Scene::start().await;
     let password = "{username: orders, file: old.password}";
     let listener = format!(
         "{{name: shop, listen: '127.0.0.1:0', credential: {CREDENTIAL}, password: {password}, postgres: {{}}}}"
     );
-    let gate = scene.gate(&format!("listeners:\n  - {listener}\n")).await;
+    let gate = env.gate(&format!("listeners:\n  - {listener}\n")).await;
     let caller = async || connect(gate.address("shop"), "orders", OLD_PASSWORD, "postgres").await.unwrap();
     let (prepared, declared, parsed, other) =
         (caller().await, caller().await, caller().await, caller().await);
@@ -141,7 +141,7 @@ async fn a_new_policy_reaches_what_was_prepared_or_declared_before() {
     parsed.batch_execute(&by_name).await.unwrap();
 
     let forbid = r#"forbid (principal, action == Action::"query", resource) when { context.tables.contains("shop.customers") };"#;
-    scene.policy("no-customers", forbid);
+    env.policy("no-customers", forbid);
     // A new connection each time, because the gate closes one whose statement is running when the policy arrives.
     let is_refused = async || caller().await.batch_execute("TABLE shop.customers").await.is_err();
     eventually("the policy", WITHIN, is_refused).await;
@@ -159,34 +159,34 @@ async fn start() -> (Postgres, Client) {
     (postgres, admin)
 }
 
-async fn read(reader: &SqlAnalyzer, client: &Client, text: &str) -> Arc<AnalyzedStatement> {
+async fn analyze(analyzer: &SqlAnalyzer, client: &Client, text: &str) -> Arc<AnalyzedStatement> {
     let load = |query: CatalogQuery| async move {
         let parameters: Vec<_> = query.parameters.iter().map(|it| (it as _, Type::TEXT)).collect();
         let rows = client.query_typed(query.sql, &parameters).await.unwrap();
         Ok(SqlCatalog::from_rows(rows.iter().map(|row| vec![row.get(0), row.get(1)]).collect()))
     };
-    reader.analyze(text, load).await.unwrap()
+    analyzer.analyze(text, load).await.unwrap()
 }
 
-/// Rights on single columns, even for a star: the columns have to be complete without it.
+/// Grants privileges per column, even for `*`, because the reported columns must be complete without it.
 fn grants(statement: &AnalyzedStatement) -> String {
     let quoted = |name: &str| if name.starts_with('"') { name.to_owned() } else { format!("\"{name}\"") };
     let mut grants = String::new();
     for table in statement.tables.iter().filter(|it| !it.ends_with(".fresh")) {
         let columns = statement.columns.iter().filter_map(|it| it.strip_prefix(table)?.strip_prefix('.'));
         let columns =
-            listed(&columns.filter(|it| *it != "*").chain(["spare"]).map(|it| quoted(it) + ",").collect());
+            joined(&columns.filter(|it| *it != "*").chain(["spare"]).map(|it| quoted(it) + ",").collect());
         let columns = columns.trim_end_matches(',');
-        let mut rights = format!("SELECT ({columns})");
+        let mut privileges = format!("SELECT ({columns})");
         if statement.writes.contains(table) {
-            rights += &format!(", INSERT ({columns}), UPDATE ({columns}), DELETE, TRUNCATE");
+            privileges += &format!(", INSERT ({columns}), UPDATE ({columns}), DELETE, TRUNCATE");
         }
-        // `LIKE` asks for the table itself.
+        // `LIKE` requires a privilege on the table itself.
         if statement.text.contains("(LIKE") && statement.columns.contains(&format!("{table}.*")) {
-            rights += ", SELECT";
+            privileges += ", SELECT";
         }
         let (schema, name) = table.split_once('.').unwrap();
-        grants += &format!("GRANT {rights} ON {schema}.{} TO caller;", quoted(name));
+        grants += &format!("GRANT {privileges} ON {schema}.{} TO caller;", quoted(name));
     }
     for function in statement.functions.iter().filter(|it| ["rank_of", "twice"].contains(&it.as_str())) {
         grants += &format!("GRANT EXECUTE ON FUNCTION shop.{function} TO caller;");
@@ -194,7 +194,7 @@ fn grants(statement: &AnalyzedStatement) -> String {
     grants
 }
 
-/// Leaves nothing behind.
+/// Runs `text` in a transaction that is rolled back.
 async fn run(admin: &Client, grants: &str, path: &str, text: &str) -> Result<(), tokio_postgres::Error> {
     let begin = format!("BEGIN; {grants} SET LOCAL ROLE caller; SET LOCAL search_path = {path}");
     admin.batch_execute(&begin).await.expect(&begin);
@@ -202,7 +202,7 @@ async fn run(admin: &Client, grants: &str, path: &str, text: &str) -> Result<(),
         if text.contains("TO STDOUT") {
             admin.copy_out(text).await?.try_collect::<Vec<_>>().await.map(drop)
         } else if text.contains("FROM STDIN") && !grants.is_empty() {
-            // When it is refused, this call leaves the driver out of step.
+            // If this call is refused, the driver gets out of sync with the server.
             std::pin::pin!(admin.copy_in::<_, &'static [u8]>(text).await?).close().await
         } else {
             admin.batch_execute(text).await
@@ -213,6 +213,6 @@ async fn run(admin: &Client, grants: &str, path: &str, text: &str) -> Result<(),
     outcome
 }
 
-fn listed(names: &BTreeSet<String>) -> String {
+fn joined(names: &BTreeSet<String>) -> String {
     names.iter().map(String::as_str).collect::<Vec<_>>().join(" ")
 }

@@ -1,4 +1,4 @@
-//! How the gate changes logins and servers under its callers, and how it stops.
+//! How the gate switches logins and servers while callers are connected, and how it shuts down.
 
 use std::{fs, net::SocketAddr, process::Command};
 
@@ -24,25 +24,25 @@ listeners:
 const WRITE: &str = "INSERT INTO shop.orders (item) VALUES ('tea')";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_login_that_a_callers_database_refuses_is_not_used_and_a_connection_that_cannot_move_is_closed() {
-    let scene = Scene::start().await;
-    let admin = scene.postgres.admin().await;
+async fn a_refused_login_is_not_used_and_a_stuck_connection_is_closed() {
+    let env = Scene::start().await;
+    let admin = env.postgres.admin().await;
     for sql in ["CREATE DATABASE reports", "CREATE DATABASE dropped"] {
         admin.batch_execute(sql).await.unwrap();
     }
-    let hba = scene.postgres.folder().join("data/pg_hba.conf");
+    let hba = env.postgres.folder().join("data/pg_hba.conf");
     let rules = fs::read_to_string(&hba).unwrap();
     fs::write(&hba, format!("host reports app_b 127.0.0.1/32 reject\n{rules}")).unwrap();
     admin.batch_execute("SELECT pg_reload_conf()").await.unwrap();
-    let mut gate = scene.gate(ORDERS).await;
+    let mut gate = env.gate(ORDERS).await;
     for database in ["reports", "dropped"] {
         assert_eq!(user_at(&gate, database).await, "app_a");
     }
     admin.batch_execute("DROP DATABASE dropped WITH (FORCE)").await.unwrap();
 
-    let rotation = scene.trigger(CREDENTIAL).await;
+    let rotation = env.trigger(CREDENTIAL).await;
     eventually("`status` to show the failure", WITHIN, async || {
-        let status = String::from_utf8(scene.cluster.cli(["status"]).stdout).unwrap();
+        let status = String::from_utf8(env.cluster.cli(["status"]).stdout).unwrap();
         if status.contains("cannot log in to database") { Ok(()) } else { Err(status) }
     })
     .await;
@@ -56,41 +56,41 @@ async fn a_login_that_a_callers_database_refuses_is_not_used_and_a_connection_th
     let metrics = get(&gate, "/metrics").await;
     assert!(metrics.contains("revolve_gate_login_failing{credential=\"orders-db\"} 1"), "{metrics}");
     assert!(metrics.contains("revolve_gate_ready 1"), "{metrics}");
-    scene.reached(&rotation, "drain").await;
+    env.reached(&rotation, "drain").await;
     fs::write(&hba, rules).unwrap();
     admin.batch_execute("SELECT pg_reload_conf()").await.unwrap();
-    scene.reached(&rotation, "settled").await;
+    env.reached(&rotation, "settled").await;
     assert_eq!(user_at(&gate, "reports").await, "app_b");
 
-    scene.apply(
+    env.apply(
         "apiVersion: revolve/v1\nkind: Schedule\nmetadata: {name: orders-db}\n\
          spec: {credential: orders-db, timing: {every: 365d}, policy: {overlapMax: 1s, overlapQuiet: 1s}}\n",
     );
     let leader = application(&gate, "postgres").await.unwrap();
     leader.batch_execute("SELECT pg_advisory_lock(1)").await.unwrap();
-    let (cut, ()) = tokio::join!(leader.batch_execute("SELECT pg_sleep(600)"), scene.rotate());
-    assert!(said(&cut.unwrap_err()).contains("`overlapMax` has passed"));
+    let (interrupted, ()) = tokio::join!(leader.batch_execute("SELECT pg_sleep(600)"), env.rotate());
+    assert!(said(&interrupted.unwrap_err()).contains("`overlapMax` has passed"));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_gate_follows_its_target_through_a_failover_and_serves_its_callers_after_sigterm() {
-    let mut scene = Scene::start().await;
-    let standby = scene.postgres.follow().await;
-    let mut gate = scene.gate(ORDERS).await;
+async fn the_gate_follows_a_failover_and_drains_after_sigterm() {
+    let mut env = Scene::start().await;
+    let standby = env.postgres.follow().await;
+    let mut gate = env.gate(ORDERS).await;
     assert!(get(&gate, "/readyz").await.starts_with("HTTP/1.1 200"));
 
-    // The standby comes first, so the gate has to pass over it.
-    scene.apply(&format!(
+    // The standby is listed first, so the gate has to skip it.
+    env.apply(&format!(
         "apiVersion: revolve/v1\nkind: Target\nmetadata: {{name: pg-main}}\nspec:\n  provider: postgres\n  \
          params: {{host: 127.0.0.1, port: {}, admin_user: revolve, standbys: '{}'}}\n  \
          adminPassword: {{file: admin.password}}\n",
         standby.port(),
-        scene.postgres.address()
+        env.postgres.address()
     ));
     eventually("the gate to try the new address", WITHIN, async || standby.logged("user=app_a") > 0).await;
     application(&gate, "postgres").await.unwrap().batch_execute(WRITE).await.unwrap();
-    scene.postgres.stop().await;
-    eventually("both servers to be named", WITHIN, async || {
+    env.postgres.stop().await;
+    eventually("the error to mention the standby", WITHIN, async || {
         let refusal = said(&application(&gate, "postgres").await.unwrap_err());
         if refusal.contains("is a standby") { Ok(()) } else { Err(refusal) }
     })
@@ -110,27 +110,27 @@ async fn the_gate_follows_its_target_through_a_failover_and_serves_its_callers_a
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn libpq_gets_channel_binding_and_replication_until_a_policy_needs_a_verdict() {
-    let (scene, front) = (Scene::start().await, TlsFront::default());
-    scene.postgres.admin().await.batch_execute("ALTER ROLE app_a REPLICATION").await.unwrap();
-    let mut gate = scene
+async fn libpq_gets_channel_binding_and_replication_until_a_policy_applies() {
+    let (env, front) = (Scene::start().await, TlsFront::default());
+    env.postgres.admin().await.batch_execute("ALTER ROLE app_a REPLICATION").await.unwrap();
+    let mut gate = env
         .unstarted_gate(&ORDERS.replace("postgres: {}", "tls: {cert: own.pem, key: own.pem}, postgres: {}"));
     gate.write("own.pem", &fs::read_to_string(front.certificate_file()).unwrap());
     gate.start().await;
-    let ask = |options: &str, sql: &str| psql(gate.address("orders"), options, sql);
-    assert_eq!(ask("channel_binding=require", "SELECT 1"), "1\n");
-    assert_eq!(ask("channel_binding=disable options=-e", "SHOW DateStyle"), "ISO, DMY\n");
+    let query = |options: &str, sql: &str| psql(gate.address("orders"), options, sql);
+    assert_eq!(query("channel_binding=require", "SELECT 1"), "1\n");
+    assert_eq!(query("channel_binding=disable options=-e", "SHOW DateStyle"), "ISO, DMY\n");
     for mode in ["true", "database"] {
-        let system = ask(&format!("replication={mode}"), "IDENTIFY_SYSTEM");
+        let system = query(&format!("replication={mode}"), "IDENTIFY_SYSTEM");
         assert_eq!(system.split('|').count(), 4, "{system}");
     }
-    scene.policy(
+    env.policy(
         "reads",
         r#"forbid (principal, action == Action::"query", resource) unless { context.writes.isEmpty() };"#,
     );
     eventually("replication to be refused", WITHIN, async || {
-        let said = ask("replication=database", "IDENTIFY_SYSTEM");
-        if said.contains("cannot be checked on a replication connection") { Ok(()) } else { Err(said) }
+        let output = query("replication=database", "IDENTIFY_SYSTEM");
+        if output.contains("cannot be checked on a replication connection") { Ok(()) } else { Err(output) }
     })
     .await;
 }
@@ -144,7 +144,7 @@ async fn user_at(gate: &Gate, database: &str) -> String {
     client.query_one("SELECT session_user::text", &[]).await.unwrap().get(0)
 }
 
-/// The whole response of the monitoring port.
+/// Returns the raw HTTP response from the monitoring port.
 async fn get(gate: &Gate, path: &str) -> String {
     let mut stream = TcpStream::connect(gate.address("monitoring")).await.unwrap();
     stream.write_all(format!("GET {path} HTTP/1.1\r\nHost: gate\r\n\r\n").as_bytes()).await.unwrap();
@@ -153,7 +153,7 @@ async fn get(gate: &Gate, path: &str) -> String {
     response
 }
 
-/// All that it prints.
+/// Runs `psql`, and returns its standard output and standard error.
 fn psql(listener: SocketAddr, options: &str, sql: &str) -> String {
     let target = format!(
         "host=127.0.0.1 port={} user=orders dbname=postgres sslmode=require {options}",

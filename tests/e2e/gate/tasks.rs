@@ -1,4 +1,4 @@
-//! What holds across gates and restarts: the limits of a declared task, and the end of a leaked fixed password.
+//! What holds across gates and restarts: the limits of a declared task, and the revocation of a leaked fixed password.
 
 use std::{cell::Cell, fs, net::SocketAddr};
 
@@ -31,18 +31,18 @@ const CUSTOMERS_ONLY_TO_NOTIFY: &str = r#"
     unless { context.step == "notify" || context.task == "part" };"#;
 
 #[tokio::test]
-async fn a_subtask_shares_the_limits_and_the_policies_of_its_declared_task_at_every_gate() {
-    let scene = Scene::start().await;
-    scene.policy("customers", CUSTOMERS_ONLY_TO_NOTIFY);
-    let (one, other) = tokio::join!(scene.gate(AGENTS), scene.gate(AGENTS));
-    scene.run(&format!("task declare job --identity {AGENT} --step extract=pg-main/readonly"));
-    let job = scene.connect_agent(one.address("agents"), "job").await.unwrap();
-    scene.run(&format!("task start part --parent job --identity {AGENT} --step notify=pg-main/readonly"));
-    let part = scene.connect_agent(other.address("agents"), "part").await.unwrap();
+async fn a_subtask_shares_its_parents_limits_and_policies_across_gates() {
+    let env = Scene::start().await;
+    env.policy("customers", CUSTOMERS_ONLY_TO_NOTIFY);
+    let (one, other) = tokio::join!(env.gate(AGENTS), env.gate(AGENTS));
+    env.run(&format!("task declare job --identity {AGENT} --step extract=pg-main/readonly"));
+    let job = env.connect_agent(one.address("agents"), "job").await.unwrap();
+    env.run(&format!("task start part --parent job --identity {AGENT} --step notify=pg-main/readonly"));
+    let part = env.connect_agent(other.address("agents"), "part").await.unwrap();
     let refused = said(&part.simple_query("SELECT email FROM shop.customers").await.unwrap_err());
     assert!(refused.contains("customers"), "{refused}");
 
-    // Both connections stay open, so only the reviews can tell one gate of the other's rows.
+    // Both connections stay open, so a gate can learn of the other's rows only through its periodic reviews.
     read_rows(&job, 100).await.unwrap();
     let tries = Cell::new(0);
     let limit = eventually("the other gate to count the task's rows", WITHIN, async || {
@@ -52,7 +52,7 @@ async fn a_subtask_shares_the_limits_and_the_policies_of_its_declared_task_at_ev
     .await;
     assert!(said(&limit).contains("`limits.rows`") && tries.get() <= 100, "{tries:?}: {}", said(&limit));
 
-    let (token, address) = (scene.agent_token.as_str(), one.address("agents"));
+    let (token, address) = (env.agent_token.as_str(), one.address("agents"));
     for (user, database, application) in
         [(token, "postgres", "a"), ("t", token, "a"), ("t", "postgres", token)]
     {
@@ -64,19 +64,19 @@ async fn a_subtask_shares_the_limits_and_the_policies_of_its_declared_task_at_ev
     }
     let response = http_get(one.address("tools"), token, token).await;
     assert!(response.contains("contains a token"), "{response}");
-    for text in [one.log(), scene.run("audit list -o json"), scene.run("lease list -o json")] {
+    for text in [one.log(), env.run("audit list -o json"), env.run("lease list -o json")] {
         assert!(!text.contains(token));
     }
 }
 
 #[tokio::test]
-async fn a_compromise_ends_a_fixed_password_until_the_listener_has_another() {
-    let scene = Scene::start().await;
-    let mut gate = scene.gate(APPLICATIONS).await;
+async fn a_compromised_fixed_password_is_refused_until_it_is_replaced() {
+    let env = Scene::start().await;
+    let mut gate = env.gate(APPLICATIONS).await;
     let (legacy, api) = (gate.address("legacy"), gate.address("api"));
     let open = connect(legacy, "app", OLD_PASSWORD, "postgres").await.unwrap();
     assert!(connect(legacy, OLD_PASSWORD, "app", "postgres").await.is_err());
-    let status = scene.json(&format!(
+    let status = env.json(&format!(
         "revocation create credential {CREDENTIAL} --reason-code key-compromise --reason leaked --yes --wait=refused"
     ));
     let evidence = status["evidence"].as_array().unwrap();
@@ -106,10 +106,10 @@ async fn a_compromise_ends_a_fixed_password_until_the_listener_has_another() {
 
     gate.kill();
     gate.write("old.password", "a-new-password");
-    let reports = || scene.run("audit list -o json").matches("accepts its password").count();
+    let reports = || env.run("audit list -o json").matches("accepts its password").count();
     let (reports_before, checked) = (reports(), check(&gate));
     assert!(checked.status.success(), "{checked:?}");
-    assert_eq!(reports(), reports_before, "a check records nothing");
+    assert_eq!(reports(), reports_before, "`gate check` must not write audit records");
     gate.start().await;
     read_rows(&connect(legacy, "app", "a-new-password", "postgres").await.unwrap(), 1).await.unwrap();
 }

@@ -1,5 +1,5 @@
-//! An application sees through the gate what it would see at PostgreSQL: before any policy, across a rotation, and up to the
-//! moment when a policy appears.
+//! Through the gate, an application sees what it would see when connected directly to PostgreSQL. This holds without policies,
+//! across rotations, and until the first policy appears.
 
 use std::{fs, net::SocketAddr, process::Command};
 
@@ -27,9 +27,9 @@ const CHANGED_RESULTS: [&str; 4] =
 const CHANGED_RESULT: &str = "0A000 RevalidateCachedQuery";
 
 #[tokio::test]
-async fn prepared_statements_and_process_ids_mean_the_same_after_a_migration_and_two_rotations() {
-    let (scene, gate) = start().await;
-    let admin = scene.postgres.admin().await;
+async fn prepared_statements_and_process_ids_survive_a_migration_and_rotations() {
+    let (env, gate) = start().await;
+    let admin = env.postgres.admin().await;
     admin.batch_execute(TABLES).await.unwrap();
     let (app, untouched) = (application(&gate).await, application(&gate).await);
     let setup =
@@ -52,7 +52,7 @@ async fn prepared_statements_and_process_ids_mean_the_same_after_a_migration_and
     let noon = std::time::UNIX_EPOCH + std::time::Duration::from_secs(12 * 3600);
     for rotations in 0..3 {
         if rotations > 0 {
-            scene.rotate().await;
+            env.rotate().await;
         }
         app.execute(&pay, &[&30_i64, &noon, &7_i32]).await.unwrap();
         // The parameter is still a `bigint`, which rounds.
@@ -86,30 +86,30 @@ async fn prepared_statements_and_process_ids_mean_the_same_after_a_migration_and
 }
 
 #[tokio::test]
-async fn nothing_is_refused_without_a_policy_and_the_first_policy_applies_to_open_connections() {
-    let (scene, gate) = start().await;
-    let (admin, address) = (scene.postgres.admin().await, gate.address("orders"));
+async fn nothing_is_refused_until_the_first_policy_reaches_open_connections() {
+    let (env, gate) = start().await;
+    let (admin, address) = (env.postgres.admin().await, gate.address("orders"));
     admin.batch_execute("ALTER ROLE app_a REPLICATION; ALTER ROLE app_b REPLICATION").await.unwrap();
-    let (invoice, script) = (scene.file("invoice"), scene.file("script.sql"));
+    let (invoice, script) = (env.file("invoice"), env.file("script.sql"));
     fs::write(&invoice, "an invoice").unwrap();
     let import =
         format!("\\lo_import '{}'\nSELECT convert_from(lo_get(:LASTOID), 'UTF8');\n", invoice.display());
-    let old_habits = b"SET standard_conforming_strings = off; SET escape_string_warning = off;
+    let legacy_settings = b"SET standard_conforming_strings = off; SET escape_string_warning = off;
         SELECT 'O\\'Brien'; SET client_encoding = LATIN1;
         SELECT length('M\xfcller');";
     let huge = format!("SELECT length('{}');", "x".repeat(17 << 20));
-    fs::write(&script, [import.as_bytes(), old_habits, huge.as_bytes()].concat()).unwrap();
+    fs::write(&script, [import.as_bytes(), legacy_settings, huge.as_bytes()].concat()).unwrap();
     let output =
         client("psql", address).args(["-XAtq", "-vON_ERROR_STOP=1", "-f"]).arg(script).output().unwrap();
     let printed = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
     assert_eq!(printed, "an invoice\nO'Brien\n6\n17825792\n");
 
-    let (folder, mut receive) = (scene.file("wal"), client("pg_receivewal", address));
-    fs::create_dir(&folder).unwrap();
-    receive.args(["--no-loop", "--synchronous", "-D"]).arg(folder);
-    let mut standby = Child::spawn("pg_receivewal", scene.cluster.folder(), receive);
+    let (wal_dir, mut receive) = (env.file("wal"), client("pg_receivewal", address));
+    fs::create_dir(&wal_dir).unwrap();
+    receive.args(["--no-loop", "--synchronous", "-D"]).arg(wal_dir);
+    let mut standby = Child::spawn("pg_receivewal", env.cluster.folder(), receive);
     let confirmed = "SELECT FROM pg_stat_replication WHERE flush_lsn IS NOT NULL";
-    eventually("a reply of the standby", WITHIN, async || {
+    eventually("a reply from the standby", WITHIN, async || {
         admin.query(confirmed, &[]).await.unwrap().len() == 1
     })
     .await;
@@ -123,28 +123,28 @@ async fn nothing_is_refused_without_a_policy_and_the_first_policy_applies_to_ope
 
     let read_only =
         r#"forbid (principal, action == Action::"query", resource) unless { context.writes.isEmpty() };"#;
-    scene.policy("read-only", read_only);
-    eventually("the transaction to be cut", WITHIN, async || writing.is_closed()).await;
-    eventually("replication to be cut", WITHIN, async || standby.ended().is_some()).await;
+    env.policy("read-only", read_only);
+    eventually("the transaction to be terminated", WITHIN, async || writing.is_closed()).await;
+    eventually("replication to be terminated", WITHIN, async || standby.ended().is_some()).await;
     assert_eq!(run(&idle, &allowed).await, Ok(3));
     assert!(said(&idle.execute(&forbidden, &[]).await.unwrap_err()).contains("read-only"));
 }
 
 async fn start() -> (Scene, Gate) {
-    let scene = Scene::start().await;
+    let env = Scene::start().await;
     let listener = format!(
         "{{name: orders, listen: 127.0.0.1:0, credential: {CREDENTIAL}, \
          password: {{username: orders, file: old.password}}, postgres: {{}}}}"
     );
-    let gate = scene.gate(&format!("listeners: [{listener}]")).await;
-    (scene, gate)
+    let gate = env.gate(&format!("listeners: [{listener}]")).await;
+    (env, gate)
 }
 
 async fn application(gate: &Gate) -> Client {
     connect(gate.address("orders"), "orders", OLD_PASSWORD, "postgres").await.unwrap()
 }
 
-/// One of PostgreSQL's own programs, as the application.
+/// Returns a command that runs one of PostgreSQL's client programs as the application.
 fn client(program: &str, address: SocketAddr) -> Command {
     let mut command = Command::new(postgres_bin().join(program));
     command.arg("-wd").arg(format!("host=127.0.0.1 port={} user=orders dbname=postgres", address.port()));
@@ -152,12 +152,12 @@ fn client(program: &str, address: SocketAddr) -> Command {
     command
 }
 
-/// The number of rows, or the failure.
+/// Returns the number of rows, or the error.
 async fn run(client: &Client, statement: &Statement) -> Result<usize, String> {
     client.query(statement, &[]).await.map(|rows| rows.len()).map_err(|error| failure(&error))
 }
 
-/// What drivers go by: the SQLSTATE and the routine.
+/// Returns the fields that drivers rely on: the SQLSTATE and the routine.
 fn failure(error: &Error) -> String {
     let error = error.as_db_error().unwrap_or_else(|| panic!("{error:?}"));
     format!("{} {}", error.code().code(), error.routine().unwrap_or_default())

@@ -17,99 +17,103 @@ const REPLICA: &str = r#"
 "#;
 
 #[tokio::test]
-async fn five_replicas_restart_in_turn_though_two_are_declared_and_those_that_shut_down_leave() {
-    let story = start(2).await;
-    // They share a host, and choose distinct names by themselves.
-    let mut replicas = ["a", "b", "c", "d", "e"].map(|name| replica(&story, name));
-    wait_for_lines(&story, replicas.len()).await;
+async fn undeclared_replicas_restart_in_turn_and_stopped_ones_leave() {
+    let env = start(2).await;
+    // The replicas share a host and choose distinct names automatically.
+    let mut replicas = ["a", "b", "c", "d", "e"].map(|name| replica(&env, name));
+    wait_for_lines(&env, replicas.len()).await;
 
-    story.rotate_to(2).await;
-    let log = take_log(&story);
+    env.rotate_to(2).await;
+    let log = take_log(&env);
     assert_eq!(
         log.len(),
         2 * replicas.len(),
-        "every replica has switched before the old login ended: {log:?}"
+        "every replica must switch before the old login is retired: {log:?}"
     );
     for pair in log.chunks(2) {
-        assert_eq!(pair[1], pair[0].replace("stops", "starts"), "no other replica stops meanwhile: {log:?}");
+        assert_eq!(
+            pair[1],
+            pair[0].replace("stops", "starts"),
+            "only one replica may restart at a time: {log:?}"
+        );
     }
 
     for replica in &mut replicas[1..] {
         replica.stop(WITHIN).await;
     }
-    take_log(&story);
-    story.rotate_to(3).await;
-    assert_eq!(take_log(&story), ["a stops", "a starts"]);
+    take_log(&env);
+    env.rotate_to(3).await;
+    assert_eq!(take_log(&env), ["a stops", "a starts"]);
 }
 
 #[tokio::test]
 async fn a_crash_halts_the_rollout_until_an_abort_or_a_working_replacement() {
-    let story = start(1).await;
+    let env = start(1).await;
     let names = ["a", "b"];
-    let mut replicas = names.map(|name| replica(&story, name));
-    wait_for_lines(&story, names.len()).await;
+    let mut replicas = names.map(|name| replica(&env, name));
+    wait_for_lines(&env, names.len()).await;
 
     for aborts in [true, false] {
-        story.write("broken", "", 0o600);
-        let id = story.trigger().await;
+        env.write("broken", "", 0o600);
+        let id = env.trigger().await;
         let crashed = eventually("a replica to crash", WITHIN, async || {
             replicas.iter_mut().position(|replica| replica.ended().is_some_and(|it| it.code() == Some(3)))
         })
         .await;
         let (name, other) = (names[crashed], names[1 - crashed]);
         let finding = eventually("the finding", WITHIN, async || {
-            story.stage.status().await.findings.into_iter().find(|it| it.kind == "rollout-halted")
+            env.stage.status().await.findings.into_iter().find(|it| it.kind == "rollout-halted")
         })
         .await;
         assert!(finding.severity == "critical" && finding.text.contains("exit status: 3"), "{finding:?}");
-        assert_eq!(story.rotation(&id).await.stage, "drain");
-        assert_eq!(take_log(&story), [format!("{name} stops")]);
+        assert_eq!(env.rotation(&id).await.stage, "drain");
+        assert_eq!(take_log(&env), [format!("{name} stops")]);
 
-        fs::remove_file(story.path("broken")).unwrap();
+        fs::remove_file(env.path("broken")).unwrap();
         if aborts {
             let request = v1::AbortRotationRequest { id: id.clone(), reason: "it crashes".into() };
-            story.stage.client.abort_rotation(request).await.unwrap();
-            eventually("the old version", WITHIN, async || story.secret().await.version == 1).await;
-            replicas[crashed] = replica(&story, name);
-            story.stage.reached(&id, "aborted").await;
-            assert_eq!(wait_for_lines(&story, 1).await, [format!("{name} starts")]);
+            env.stage.client.abort_rotation(request).await.unwrap();
+            eventually("the old version", WITHIN, async || env.secret().await.version == 1).await;
+            replicas[crashed] = replica(&env, name);
+            env.stage.reached(&id, "aborted").await;
+            assert_eq!(wait_for_lines(&env, 1).await, [format!("{name} starts")]);
         } else {
-            replicas[crashed] = replica(&story, name);
-            story.settled(&id).await;
+            replicas[crashed] = replica(&env, name);
+            env.settled(&id).await;
             let expected = [format!("{name} starts"), format!("{other} stops"), format!("{other} starts")];
-            assert_eq!(take_log(&story), expected);
+            assert_eq!(take_log(&env), expected);
         }
     }
 }
 
-/// One node, the first version of the credential, and a consumer that declares this many instances.
+/// Starts one node with the first version of the credential and a consumer that declares `instances` instances.
 async fn start(instances: u32) -> Story {
-    let story = Story::start_with(Setup { nodes: 1, ..Setup::default() }).await;
+    let env = Story::start_with(Setup { nodes: 1, ..Setup::default() }).await;
     eventually("the cluster to track instances", WITHIN, async || {
-        let status = story.stage.client.get_cluster(v1::GetClusterRequest {}).await;
+        let status = env.stage.client.get_cluster(v1::GetClusterRequest {}).await;
         status.is_ok_and(|status| status.feature_level >= 4)
     })
     .await;
-    story.stage.apply(vec![v1::Consumer { instances, ..consumer() }.into()]).await;
-    story.rotate_to(1).await;
-    story
+    env.stage.apply(vec![v1::Consumer { instances, ..consumer() }.into()]).await;
+    env.rotate_to(1).await;
+    env
 }
 
-fn replica(story: &Story, name: &str) -> Child {
-    let mut command = story.revolve(["exec", "--credential", CREDENTIAL, "--consumer", CONSUMER]);
+fn replica(env: &Story, name: &str) -> Child {
+    let mut command = env.revolve(["exec", "--credential", CREDENTIAL, "--consumer", CONSUMER]);
     command.args(["--grace", "100ms", "--", "bash", "-c", REPLICA, name]);
-    Child::spawn(name, story.folder.path(), command)
+    Child::spawn(name, env.folder.path(), command)
 }
 
-async fn wait_for_lines(story: &Story, count: usize) -> Vec<String> {
-    eventually("the replicas to start", WITHIN, async || read(&story.path("log")).lines().count() >= count)
+async fn wait_for_lines(env: &Story, count: usize) -> Vec<String> {
+    eventually("the replicas to start", WITHIN, async || read(&env.path("log")).lines().count() >= count)
         .await;
-    take_log(story)
+    take_log(env)
 }
 
 /// Returns the lines of the log, and empties it.
-fn take_log(story: &Story) -> Vec<String> {
-    let lines = read(&story.path("log")).lines().map(str::to_owned).collect();
-    story.write("log", "", 0o600);
+fn take_log(env: &Story) -> Vec<String> {
+    let lines = read(&env.path("log")).lines().map(str::to_owned).collect();
+    env.write("log", "", 0o600);
     lines
 }

@@ -1,4 +1,4 @@
-//! Machines, each with a folder of its own that holds one node: nothing is shared but the network.
+//! Simulated hosts. Each has its own directory with one node, and they share nothing but the network.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -14,244 +14,253 @@ use tempfile::TempDir;
 
 use super::WITHIN;
 
-/// The file that names where a process is to crash, shared by all machines.
+/// The file that names the failpoint at which a process crashes. All hosts share it.
 const CRASH_FILE: &str = "crash";
-/// How long a process may take to end when it is asked to.
+/// How long a graceful shutdown may take.
 const STOPS_WITHIN: Duration = Duration::from_secs(30);
 
-/// The machines. Dropping it ends their nodes and removes what they stored.
+/// A set of hosts. Dropping it kills their nodes and deletes their data.
+#[deprecated(note = "Machines=>Hosts")]
 pub struct Machines {
-    // Dropped first: the processes end before their folders go.
+    // Dropped first, so that the processes exit before their directories are deleted.
     running: BTreeMap<u64, Child>,
-    seats: BTreeMap<u64, Seat>,
-    folder: TempDir,
+    listeners: BTreeMap<u64, Addresses>,
+    dir: TempDir,
 }
 
 #[derive(Clone, Copy)]
-struct Seat {
+struct Addresses {
     client: SocketAddr,
     peer: SocketAddr,
 }
 
-/// What a command that was refused has said; it must have ended with this code.
+/// Asserts that a command exited with `code`, and returns its standard error.
+#[deprecated(note = "refused=>expect_failure")]
 pub fn refused(output: &Output, code: i32) -> String {
-    let said = String::from_utf8_lossy(&output.stderr).into_owned();
-    assert_eq!(output.status.code(), Some(code), "{said}");
-    said
+    let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
+    assert_eq!(output.status.code(), Some(code), "{stderr}");
+    stderr
 }
 
 impl Machines {
-    /// A cluster of one, grown by join tokens to `nodes`.
+    /// Starts a one-node cluster, and grows it to `nodes` with join tokens.
     pub async fn start(nodes: u64) -> Self {
-        let folder = tempfile::Builder::new().prefix("revolve-machines-").tempdir().unwrap();
-        let mut machines = Self { running: BTreeMap::new(), seats: BTreeMap::new(), folder };
-        let first = machines.prepare_folder();
-        let Seat { client, peer } = machines.seats[&first];
+        let dir = tempfile::Builder::new().prefix("revolve-machines-").tempdir().unwrap();
+        let mut hosts = Self { running: BTreeMap::new(), listeners: BTreeMap::new(), dir };
+        let first = hosts.create_host();
+        let Addresses { client, peer } = hosts.listeners[&first];
         let (client, peer) = (client.to_string(), peer.to_string());
-        let init = ["cluster", "init", "--dir", &machines.path(first, "node"), "--listen-client", &client];
-        let made = revolve(init).args(["--listen-peer", &peer]).output().unwrap();
-        assert!(made.status.success(), "{made:?}");
-        machines.give_time(first);
-        machines.run(first);
-        machines.voters(&[1]).await;
+        let init = ["cluster", "init", "--dir", &hosts.path(first, "node"), "--listen-client", &client];
+        let output = revolve(init).args(["--listen-peer", &peer]).output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+        hosts.relax_timeouts(first);
+        hosts.run(first);
+        hosts.voters(&[1]).await;
         for node in 2..=nodes {
-            assert_eq!(machines.join(&[]).await, node);
+            assert_eq!(hosts.join(&[]).await, node);
         }
         let all: Vec<u64> = (1..=nodes).collect();
-        machines.voters(&all).await;
-        machines
+        hosts.voters(&all).await;
+        hosts
     }
 
-    /// A new machine that has the root key and nothing else; gives its number, which its node must be given too.
+    /// Creates a host that has only the root key. Returns its number, which must also become its node's ID.
+    #[deprecated(note = "prepare=>prepare_host")]
     pub fn prepare(&mut self) -> u64 {
-        let machine = self.prepare_folder();
-        fs::copy(self.path(1, "node/root.key"), self.root_key(machine)).unwrap();
-        machine
+        let host = self.create_host();
+        fs::copy(self.path(1, "node/root.key"), self.root_key(host)).unwrap();
+        host
     }
 
-    fn prepare_folder(&mut self) -> u64 {
-        let machine = self.seats.keys().next_back().map_or(1, |last| last + 1);
-        let seat = Seat { client: port::loopback(port::free()), peer: port::loopback(port::free()) };
-        self.seats.insert(machine, seat);
-        fs::create_dir(self.folder.path().join(machine.to_string())).unwrap();
-        machine
+    fn create_host(&mut self) -> u64 {
+        let host = self.listeners.keys().next_back().map_or(1, |last| last + 1);
+        let host_addresses =
+            Addresses { client: port::loopback(port::free()), peer: port::loopback(port::free()) };
+        self.listeners.insert(host, host_addresses);
+        fs::create_dir(self.dir.path().join(host.to_string())).unwrap();
+        host
     }
 
-    /// A path in the folder of a machine.
-    pub fn path(&self, machine: u64, name: &str) -> String {
-        self.folder.path().join(machine.to_string()).join(name).display().to_string()
+    /// Returns a path in a host's directory.
+    pub fn path(&self, host: u64, name: &str) -> String {
+        self.dir.path().join(host.to_string()).join(name).display().to_string()
     }
 
-    /// The root key on a machine.
-    pub fn root_key(&self, machine: u64) -> String {
-        self.path(machine, "root.key")
+    /// Returns the path of the root key on a host.
+    pub fn root_key(&self, host: u64) -> String {
+        self.path(host, "root.key")
     }
 
-    /// The data folder of a machine's node.
-    pub fn data(&self, machine: u64) -> PathBuf {
-        let name = if machine == 1 { "node/node-1" } else { "node/data" };
-        self.path(machine, name).into()
+    /// Returns the data directory of a host's node.
+    #[deprecated(note = "data=>data_dir")]
+    pub fn data(&self, host: u64) -> PathBuf {
+        let name = if host == 1 { "node/node-1" } else { "node/data" };
+        self.path(host, name).into()
     }
 
-    /// Makes a join token.
-    pub fn invite(&self, more: &[&str]) -> String {
-        let made = self.cli(&[&["cluster", "invite", "--reason", "a new machine"], more].concat());
-        assert!(made.status.success(), "{made:?}");
-        String::from_utf8(made.stdout).unwrap().trim().to_owned()
+    /// Creates a join token.
+    pub fn invite(&self, extra_args: &[&str]) -> String {
+        let output = self.cli(&[&["cluster", "invite", "--reason", "a new machine"], extra_args].concat());
+        assert!(output.status.success(), "{output:?}");
+        String::from_utf8(output.stdout).unwrap().trim().to_owned()
     }
 
-    /// Lets a machine ask to be let in.
-    pub fn ask(&self, machine: u64, token: &str, more: &[&str]) -> Output {
-        let Seat { client, peer } = self.seats[&machine];
-        let server = self.seats[&self.serving()].client.to_string();
+    /// Runs `cluster join` on a host.
+    #[deprecated(note = "ask=>request_join")]
+    pub fn ask(&self, host: u64, token: &str, extra_args: &[&str]) -> Output {
+        let Addresses { client, peer } = self.listeners[&host];
+        let server = self.listeners[&self.running_host()].client.to_string();
         let (client, peer) = (client.to_string(), peer.to_string());
         let mut command =
-            revolve(["cluster", "join", "--server", &server, "--dir", &self.path(machine, "node")]);
-        command.args(["--root-key-file", &self.root_key(machine), "--listen-client", &client]);
-        command.args(["--listen-peer", &peer]).args(more).env("REVOLVE_JOIN_TOKEN", token);
-        // Who has not heard the answer may ask again, and is given the same number.
+            revolve(["cluster", "join", "--server", &server, "--dir", &self.path(host, "node")]);
+        command.args(["--root-key-file", &self.root_key(host), "--listen-client", &client]);
+        command.args(["--listen-peer", &peer]).args(extra_args).env("REVOLVE_JOIN_TOKEN", token);
+        // A host that misses the response may retry, and is given the same ID.
         output_once_answered(&mut command, WITHIN)
     }
 
-    /// A node on a new machine, running; gives its number.
-    pub async fn join(&mut self, more: &[&str]) -> u64 {
-        let (token, machine) = (self.invite(&[]), self.prepare());
-        self.join_at(machine, &token, more).await
+    /// Joins and starts a node on a new host, and returns its ID.
+    pub async fn join(&mut self, extra_args: &[&str]) -> u64 {
+        let (token, host) = (self.invite(&[]), self.prepare());
+        self.join_at(host, &token, extra_args).await
     }
 
-    /// A node on this machine, let in with this token, running; gives its number.
-    pub async fn join_at(&mut self, machine: u64, token: &str, more: &[&str]) -> u64 {
-        let asked = self.ask(machine, token, more);
-        assert!(asked.status.success(), "{asked:?}");
-        let made = String::from_utf8(asked.stdout).unwrap();
-        assert_eq!(made.trim(), self.path(machine, &format!("node/node-{machine}.toml")));
-        self.give_time(machine);
-        self.run(machine);
-        let client = self.admin_of(machine);
-        eventually("the node answers", WITHIN, async || {
+    /// Joins and starts a node on `host` with `token`, and returns its ID.
+    pub async fn join_at(&mut self, host: u64, token: &str, extra_args: &[&str]) -> u64 {
+        let output = self.ask(host, token, extra_args);
+        assert!(output.status.success(), "{output:?}");
+        let printed = String::from_utf8(output.stdout).unwrap();
+        assert_eq!(printed.trim(), self.path(host, &format!("node/node-{host}.toml")));
+        self.relax_timeouts(host);
+        self.run(host);
+        let client = self.admin_of(host);
+        eventually("the node to respond", WITHIN, async || {
             client.get_status(v1::GetStatusRequest {}).await.map(drop)
         })
         .await;
-        machine
+        host
     }
 
-    fn give_time(&self, machine: u64) {
-        let file = self.path(machine, &format!("node/node-{machine}.toml"));
+    fn relax_timeouts(&self, host: u64) {
+        let file = self.path(host, &format!("node/node-{host}.toml"));
         let text = fs::read_to_string(&file).unwrap();
         fs::write(&file, format!("{text}\n{PATIENT}")).unwrap();
     }
 
-    fn configuration(&self, machine: u64) -> String {
-        let numbered = self.path(machine, &format!("node/node-{machine}.toml"));
-        if fs::exists(&numbered).unwrap() { numbered } else { self.path(machine, "node/node.toml") }
+    fn configuration(&self, host: u64) -> String {
+        let numbered = self.path(host, &format!("node/node-{host}.toml"));
+        if fs::exists(&numbered).unwrap() { numbered } else { self.path(host, "node/node.toml") }
     }
 
-    /// Starts the node of a machine.
-    pub fn run(&mut self, machine: u64) {
-        let mut command = revolve(["server", "--config", &self.configuration(machine)]);
+    /// Starts a host's node.
+    #[deprecated(note = "run=>start_node")]
+    pub fn run(&mut self, host: u64) {
+        let mut command = revolve(["server", "--config", &self.configuration(host)]);
         command.env("REVOLVE_LOG", "debug,h2=warn,hyper=warn,tower=warn");
-        command.env("REVOLVE_CRASH_FILE", self.folder.path().join(CRASH_FILE));
-        let folder = self.folder.path().join(machine.to_string());
-        self.running.insert(machine, Child::spawn(&format!("node-{machine}"), &folder, command));
+        command.env("REVOLVE_CRASH_FILE", self.dir.path().join(CRASH_FILE));
+        let dir = self.dir.path().join(host.to_string());
+        self.running.insert(host, Child::spawn(&format!("node-{host}"), &dir, command));
     }
 
-    /// `kill -9`.
-    pub fn kill(&mut self, machine: u64) {
-        self.running.remove(&machine).unwrap().kill();
+    /// Kills a node with SIGKILL.
+    pub fn kill(&mut self, host: u64) {
+        self.running.remove(&host).unwrap().kill();
     }
 
-    /// Stops a node where it stands, until [`Machines::resume`].
-    pub fn pause(&mut self, machine: u64) {
-        self.running.get_mut(&machine).unwrap().pause();
+    /// Suspends a node until [`Machines::resume`] is called.
+    pub fn pause(&mut self, host: u64) {
+        self.running.get_mut(&host).unwrap().pause();
     }
 
-    /// Lets a node go on that was paused.
-    pub fn resume(&mut self, machine: u64) {
-        self.running.get_mut(&machine).unwrap().resume();
+    /// Resumes a paused node.
+    pub fn resume(&mut self, host: u64) {
+        self.running.get_mut(&host).unwrap().resume();
     }
 
-    /// The first node that comes to this point crashes there.
+    /// Makes the first node that reaches this failpoint crash.
     pub fn crash_at(&self, point: &str) {
-        fs::write(self.folder.path().join(CRASH_FILE), point).unwrap();
+        fs::write(self.dir.path().join(CRASH_FILE), point).unwrap();
     }
 
-    /// Stops a node in good order and starts it again.
-    pub async fn restart(&mut self, machine: u64) {
-        let mut process = self.running.remove(&machine).unwrap();
+    /// Stops a node gracefully and starts it again.
+    pub async fn restart(&mut self, host: u64) {
+        let mut process = self.running.remove(&host).unwrap();
         assert!(process.stop(STOPS_WITHIN).await.success());
-        self.run(machine);
+        self.run(host);
     }
 
-    /// All that a node has said.
-    pub fn said(&self, machine: u64) -> String {
-        self.running[&machine].stderr()
+    /// Returns everything that a node has logged.
+    #[deprecated(note = "said=>log")]
+    pub fn said(&self, host: u64) -> String {
+        self.running[&host].stderr()
     }
 
-    /// How `revolve health` on a machine ends for its node, and what it says.
-    pub fn health(&self, machine: u64) -> (Option<i32>, String) {
-        let asked =
-            revolve(["health", "--ready", "--config", &self.configuration(machine)]).output().unwrap();
-        let said = [asked.stdout, asked.stderr].concat();
-        (asked.status.code(), String::from_utf8_lossy(&said).into_owned())
+    /// Returns the exit code and output of `revolve health` for a host's node.
+    pub fn health(&self, host: u64) -> (Option<i32>, String) {
+        let output = revolve(["health", "--ready", "--config", &self.configuration(host)]).output().unwrap();
+        let text = [output.stdout, output.stderr].concat();
+        (output.status.code(), String::from_utf8_lossy(&text).into_owned())
     }
 
-    /// Where the nodes reach a machine's.
-    pub fn peer(&self, machine: u64) -> SocketAddr {
-        self.seats[&machine].peer
+    /// Returns the peer address of a host's node.
+    pub fn peer(&self, host: u64) -> SocketAddr {
+        self.listeners[&host].peer
     }
 
-    /// Waits until the process of a node has ended by itself, and gives all that it has said.
-    pub async fn ended(&mut self, machine: u64) -> String {
-        let mut process = self.running.remove(&machine).unwrap();
+    /// Waits until a node exits with an error on its own, and returns its log.
+    #[deprecated(note = "ended=>wait_for_exit")]
+    pub async fn ended(&mut self, host: u64) -> String {
+        let mut process = self.running.remove(&host).unwrap();
         let status = process.wait(WITHIN).await;
         assert!(!status.success(), "{status}");
         process.stderr()
     }
 
-    /// Gives a node that has no number a configuration with which it asks another.
-    pub fn configure_to_join(&self, machine: u64, server: u64) {
-        let Seat { client, peer } = self.seats[&machine];
-        let server = self.seats[&server].client;
-        fs::create_dir(self.path(machine, "node")).unwrap();
+    /// Configures a node that has no ID yet to join through `server`.
+    pub fn configure_to_join(&self, host: u64, server: u64) {
+        let Addresses { client, peer } = self.listeners[&host];
+        let server = self.listeners[&server].client;
+        fs::create_dir(self.path(host, "node")).unwrap();
         let text = format!(
             "data = \"data\"\nroot_key_file = \"../root.key\"\n[listen]\nclient = \"{client}\"\npeer = \"{peer}\"\n\
              [join]\nservers = [\"{server}\"]\n\n{PATIENT}"
         );
-        fs::write(self.path(machine, "node/node.toml"), text).unwrap();
+        fs::write(self.path(host, "node/node.toml"), text).unwrap();
     }
 
-    /// From now on a machine's node lets others in that have the root key and no token.
-    pub async fn admit_by_root_key(&mut self, machine: u64) {
-        let file = self.path(machine, &format!("node/node-{machine}.toml"));
+    /// Reconfigures a host's node to admit nodes that have the root key but no token.
+    pub async fn admit_by_root_key(&mut self, host: u64) {
+        let file = self.path(host, &format!("node/node-{host}.toml"));
         let text = fs::read_to_string(&file).unwrap();
         fs::write(&file, format!("{text}\n[join]\nadmit = \"root-key\"\n")).unwrap();
-        self.restart(machine).await;
+        self.restart(host).await;
     }
 
-    /// Gives an order about a node, with a reason and a clear yes; again while it is refused, as on a busy machine a
-    /// node is not heard for a moment.
+    /// Runs `cluster <verb>` for a node with a reason and `--yes`. Retries while it is refused, because on a busy host a node can
+    /// be briefly unreachable.
+    #[deprecated(note = "order=>change_member")]
     pub async fn order(&self, verb: &str, node: u64, reason: &str) {
         let name = format!("node-{node}");
         eventually(format!("{verb} {name}"), WITHIN, async || {
-            let done = self.cli(&["cluster", verb, &name, "--reason", reason, "--yes"]);
-            if done.status.success() {
+            let output = self.cli(&["cluster", verb, &name, "--reason", reason, "--yes"]);
+            if output.status.success() {
                 Ok(())
             } else {
-                Err(String::from_utf8_lossy(&done.stderr).into_owned())
+                Err(String::from_utf8_lossy(&output.stderr).into_owned())
             }
         })
         .await;
     }
 
-    /// Runs the command line as admin, against all nodes that run, and again while nobody answers.
+    /// Runs the CLI as admin against all running nodes, and retries while none responds.
     pub fn cli(&self, arguments: &[&str]) -> Output {
-        let addresses: Vec<String> = self.running.keys().map(|machine| self.url(*machine)).collect();
+        let addresses: Vec<String> = self.running.keys().map(|host| self.url(*host)).collect();
         output_once_answered(&mut self.cli_to(&addresses, arguments), WITHIN)
     }
 
-    /// Runs the command line as admin, once, against one node.
-    pub fn cli_at(&self, machine: u64, arguments: &[&str]) -> Output {
-        self.cli_to(&[self.url(machine)], arguments).output().unwrap()
+    /// Runs the CLI as admin once, against one node.
+    pub fn cli_at(&self, host: u64, arguments: &[&str]) -> Output {
+        self.cli_to(&[self.url(host)], arguments).output().unwrap()
     }
 
     fn cli_to(&self, addresses: &[String], arguments: &[&str]) -> Command {
@@ -261,22 +270,22 @@ impl Machines {
         command.env("REVOLVE_CACERT", self.path(1, "node/ca.pem"));
         command.env("REVOLVE_CLIENT_CERT", self.path(1, "node/admin.pem"));
         command.env("REVOLVE_CLIENT_KEY", self.path(1, "node/admin.key"));
-        command.env("REVOLVE_TIMEOUT", "30s").env("XDG_CONFIG_HOME", self.folder.path());
+        command.env("REVOLVE_TIMEOUT", "30s").env("XDG_CONFIG_HOME", self.dir.path());
         command
     }
 
-    /// A client of one node.
-    pub fn admin_of(&self, machine: u64) -> Client {
-        self.admin([self.url(machine)])
+    /// Returns an admin client for one node.
+    pub fn admin_of(&self, host: u64) -> Client {
+        self.admin([self.url(host)])
     }
 
-    /// A client of all machines for each of them, with that one first.
+    /// Returns one client per host. Each knows all hosts and tries its own first.
     pub fn admin_of_each(&self) -> Vec<Client> {
-        let urls: Vec<String> = self.seats.keys().map(|machine| self.url(*machine)).collect();
+        let urls: Vec<String> = self.listeners.keys().map(|host| self.url(*host)).collect();
         let client_of = |first| {
-            let mut turned = urls.clone();
-            turned.rotate_left(first);
-            self.admin(turned)
+            let mut rotated = urls.clone();
+            rotated.rotate_left(first);
+            self.admin(rotated)
         };
         (0..urls.len()).map(client_of).collect()
     }
@@ -290,74 +299,78 @@ impl Machines {
         Client::connect(options).unwrap()
     }
 
-    fn url(&self, machine: u64) -> String {
-        format!("https://{}", self.seats[&machine].client)
+    fn url(&self, host: u64) -> String {
+        format!("https://{}", self.listeners[&host].client)
     }
 
-    /// A machine whose node runs.
-    fn serving(&self) -> u64 {
-        *self.running.keys().next().expect("a node runs")
+    /// Returns a host whose node is running.
+    fn running_host(&self) -> u64 {
+        *self.running.keys().next().expect("no node is running")
     }
 
-    /// The leader, as a node that runs sees it.
+    /// Returns the leader according to a running node.
     pub async fn leader(&self) -> u64 {
-        let client = self.admin_of(self.serving());
+        let client = self.admin_of(self.running_host());
         eventually("a leader", WITHIN, async || {
-            let answer = client.get_cluster(v1::GetClusterRequest {}).await.ok()?;
-            (answer.leader > 0).then_some(answer.leader)
+            let response = client.get_cluster(v1::GetClusterRequest {}).await.ok()?;
+            (response.leader > 0).then_some(response.leader)
         })
         .await
     }
 
-    /// Waits until every node that runs knows exactly these voters, which all answer.
-    pub async fn voters(&self, wanted: &[u64]) {
-        for machine in self.running.keys() {
-            let client = self.admin_of(*machine);
-            eventually(format!("voters {wanted:?} at machine {machine}"), WITHIN, async || {
-                let answer = client.get_cluster(v1::GetClusterRequest {}).await.map_err(|e| e.to_string())?;
-                let voters = answer.members.iter().filter(|member| member.voter && member.reachable);
+    /// Waits until every running node reports exactly these voters as reachable.
+    #[deprecated(note = "voters=>wait_for_voters")]
+    pub async fn voters(&self, expected: &[u64]) {
+        for host in self.running.keys() {
+            let client = self.admin_of(*host);
+            eventually(format!("voters {expected:?} at host {host}"), WITHIN, async || {
+                let response =
+                    client.get_cluster(v1::GetClusterRequest {}).await.map_err(|e| e.to_string())?;
+                let voters = response.members.iter().filter(|member| member.voter && member.reachable);
                 let voters: Vec<u64> = voters.map(|member| member.id).collect();
-                if voters == wanted { Ok(()) } else { Err(format!("{:?}", answer.members)) }
+                if voters == expected { Ok(()) } else { Err(format!("{:?}", response.members)) }
             })
             .await;
         }
     }
 
-    /// Waits until `revolve health` says of a machine's node that it is of use: one that was only just let vote asks the
-    /// others first whether it may.
-    pub async fn ready(&self, machine: u64) {
+    /// Waits until `revolve health` reports a host's node as ready. A node that was just promoted first asks the others whether
+    /// it may vote.
+    #[deprecated(note = "ready=>wait_until_ready")]
+    pub async fn ready(&self, host: u64) {
         let ready = (Some(0), "ready\n".to_owned());
-        eventually(format!("machine {machine} is ready"), WITHIN, async || {
-            let health = self.health(machine);
+        eventually(format!("host {host} to be ready"), WITHIN, async || {
+            let health = self.health(host);
             if health == ready { Ok(()) } else { Err(health) }
         })
         .await;
     }
 
-    /// The cluster as the node of a machine sees it; an error while that does not answer.
-    pub async fn seen_by(&self, machine: u64) -> Result<v1::GetClusterResponse, String> {
-        let asked = self.admin_of(machine).get_cluster(v1::GetClusterRequest {}).await;
-        asked.map_err(|error| error.to_string())
+    /// Returns the cluster as a host's node sees it, or an error if the node does not respond.
+    pub async fn seen_by(&self, host: u64) -> Result<v1::GetClusterResponse, String> {
+        let response = self.admin_of(host).get_cluster(v1::GetClusterRequest {}).await;
+        response.map_err(|error| error.to_string())
     }
 
-    /// Waits until every node that runs knows a leader and exactly these voters, whether they answer or not, and no change
-    /// is under way.
-    pub async fn settled(&self, wanted: &[u64]) {
-        for machine in self.running.keys() {
-            eventually(format!("voters {wanted:?}, settled, at machine {machine}"), WITHIN, async || {
-                let seen = self.seen_by(*machine).await?;
+    /// Waits until every running node knows a leader and exactly these voters, reachable or not, and no membership change is in
+    /// progress.
+    #[deprecated(note = "settled=>wait_until_settled")]
+    pub async fn settled(&self, expected: &[u64]) {
+        for host in self.running.keys() {
+            eventually(format!("voters {expected:?}, settled, at host {host}"), WITHIN, async || {
+                let seen = self.seen_by(*host).await?;
                 let voters = seen.members.iter().filter(|member| member.voter);
                 let voters: Vec<u64> = voters.map(|member| member.id).collect();
-                let is_settled = seen.leader > 0 && !seen.changing && voters == wanted;
+                let is_settled = seen.leader > 0 && !seen.changing && voters == expected;
                 if is_settled { Ok(()) } else { Err(format!("{seen:?}")) }
             })
             .await;
         }
     }
 
-    /// The whole audit log.
+    /// Returns the whole audit log.
     pub async fn audit(&self) -> Vec<v1::AuditRecord> {
-        let client = self.admin_of(self.serving());
+        let client = self.admin_of(self.running_host());
         eventually("the whole audit log", WITHIN, async || {
             let stream = client.watch_audit(v1::WatchAuditRequest::default()).await;
             let mut stream = stream.map_err(|error| format!("{error:?}"))?;

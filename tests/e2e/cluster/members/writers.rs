@@ -1,4 +1,4 @@
-//! Writers that go on whatever happens to the nodes, and remember what was acknowledged.
+//! Writers that keep running whatever happens to the nodes, and record which writes were acknowledged.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
@@ -9,7 +9,7 @@ use tokio::task::JoinHandle;
 
 use super::WITHIN;
 
-/// Writers at work.
+/// A set of running writers.
 pub struct Writers {
     tasks: Vec<JoinHandle<()>>,
     shared: Arc<Shared>,
@@ -22,7 +22,7 @@ struct Shared {
 }
 
 impl Writers {
-    /// Sets one writer to work for each client.
+    /// Starts one writer for each client.
     pub fn start(clients: &[Client]) -> Self {
         let shared = Arc::new(Shared::default());
         let write = |(number, client): (usize, &Client)| {
@@ -31,17 +31,18 @@ impl Writers {
         Self { tasks: clients.iter().enumerate().map(write).collect(), shared }
     }
 
-    /// Waits until so many more writes were acknowledged.
+    /// Waits until `more` additional writes have been acknowledged.
+    #[deprecated(note = "have_written=>wait_for_writes")]
     pub async fn have_written(&self, more: usize) {
-        let begun = self.count();
+        let initial = self.count();
         eventually(format!("{more} more writes"), WITHIN, async || {
-            let count = self.count() - begun;
+            let count = self.count() - initial;
             if count >= more { Ok(()) } else { Err(count) }
         })
         .await;
     }
 
-    /// Ends the writers, and gives the names of what was acknowledged.
+    /// Stops the writers, and returns the names of the acknowledged identities.
     pub async fn stop(self) -> Vec<String> {
         self.shared.stopping.store(true, Ordering::Relaxed);
         for task in self.tasks {
@@ -61,7 +62,7 @@ async fn write(writer: usize, client: Client, shared: Arc<Shared>) {
         number += 1;
         let name = format!("w{writer}-{number}");
         let request = v1::ApplyRequest { resources: vec![identity(&name)], ..Default::default() };
-        // What was not acknowledged may be there or not: nothing was promised.
+        // A write that was not acknowledged may or may not have been applied.
         if client.apply(request).await.is_ok() {
             shared.written.lock().unwrap().push(name);
         }

@@ -1,4 +1,4 @@
-//! The real `curl`, on loopback.
+//! Runs the real `curl` against loopback addresses.
 
 use std::process::Stdio;
 
@@ -13,7 +13,7 @@ use tokio::{
 use super::upstream::FIRST_EVENT;
 use harness::stage::WITHIN;
 
-/// A URL of the gate, and the arguments that every call has.
+/// A gate's URL, and the arguments that are passed on every call.
 #[derive(Clone)]
 pub struct Curl {
     url: String,
@@ -21,16 +21,18 @@ pub struct Curl {
 }
 
 #[derive(Debug)]
+#[deprecated(note = "Answer=>CurlResponse")]
 pub struct Answer {
-    /// 0 without an answer.
+    /// 0 if there was no response.
     pub status: u16,
-    /// In small letters.
+    /// The status line and headers, in lowercase.
     pub head: String,
     pub body: String,
+    #[deprecated(note = "is_whole=>is_complete")]
     pub is_whole: bool,
 }
 
-/// An answer that has begun and does not end.
+/// A streaming response that has started and does not end.
 pub struct Stream(Child);
 
 impl Curl {
@@ -39,9 +41,9 @@ impl Curl {
     }
 
     pub fn with(&self, arguments: &[&str]) -> Self {
-        let mut more = self.clone();
-        more.arguments.extend(arguments.iter().map(|argument| (*argument).to_owned()));
-        more
+        let mut curl = self.clone();
+        curl.arguments.extend(arguments.iter().map(|argument| (*argument).to_owned()));
+        curl
     }
 
     pub fn header(&self, header: &str) -> Self {
@@ -57,40 +59,41 @@ impl Curl {
         Answer { status, head: head.to_lowercase(), body: body.to_owned(), is_whole: output.status.success() }
     }
 
-    /// The body of an answer that must be a 200.
+    /// Asserts that the status is 200, and returns the body.
     pub async fn ok(&self, path: &str) -> String {
-        let answer = self.call(path).await;
-        assert!(answer.status == 200 && answer.is_whole, "{path}: {answer:?}");
-        answer.body
+        let response = self.call(path).await;
+        assert!(response.status == 200 && response.is_whole, "{path}: {response:?}");
+        response.body
     }
 
-    /// An answer that must be a problem with this status, and with these words in its detail or remedy.
+    /// Asserts that the response is a problem document with this status, and with `words` in its detail or remedy.
     pub async fn refused(&self, path: &str, status: u16, words: &str) -> Answer {
-        let answer = self.call(path).await;
+        let response = self.call(path).await;
         assert!(
-            answer.status == status && answer.head.contains("application/problem+json"),
-            "{path}: {answer:?}"
+            response.status == status && response.head.contains("application/problem+json"),
+            "{path}: {response:?}"
         );
-        let problem: Value = serde_json::from_str(&answer.body).unwrap();
+        let problem: Value = serde_json::from_str(&response.body).unwrap();
         assert!(format!("{} {}", problem["detail"], problem["remedy"]).contains(words), "{path}: {problem}");
-        answer
+        response
     }
 
-    /// Waits until calls have this status.
+    /// Waits until calls return this status.
+    #[deprecated(note = "until=>wait_for_status")]
     pub async fn until(&self, path: &str, status: u16) {
-        eventually(format!("{path} to give {status}"), WITHIN, async || {
-            let answer = self.call(path).await;
-            if answer.status == status { Ok(()) } else { Err(format!("{answer:?}")) }
+        eventually(format!("{path} to return {status}"), WITHIN, async || {
+            let response = self.call(path).await;
+            if response.status == status { Ok(()) } else { Err(format!("{response:?}")) }
         })
         .await;
     }
 
-    /// Returns when the first event has come through.
+    /// Opens a stream, and returns once the first event has arrived.
     pub async fn stream(&self, path: &str) -> Stream {
         let mut child = self.command(path).arg("--no-buffer").stdout(Stdio::piped()).spawn().unwrap();
         let mut first = [0; FIRST_EVENT.len()];
         let reading = child.stdout.as_mut().unwrap().read_exact(&mut first);
-        timeout(WITHIN, reading).await.expect("the event is held back").unwrap();
+        timeout(WITHIN, reading).await.expect("the first event did not arrive").unwrap();
         assert_eq!(first, FIRST_EVENT.as_bytes());
         Stream(child)
     }
@@ -117,9 +120,10 @@ impl Stream {
         self.0.try_wait().unwrap().is_none()
     }
 
-    /// The caller can tell that it has not got everything.
+    /// Waits until the stream is aborted, and asserts that the caller can tell that it is incomplete.
+    #[deprecated(note = "cut=>assert_aborted")]
     pub async fn cut(mut self) {
-        let status = timeout(WITHIN, self.0.wait()).await.expect("the stream is not cut").unwrap();
-        assert!(!status.success(), "a stream that was cut looks whole");
+        let status = timeout(WITHIN, self.0.wait()).await.expect("the stream was not aborted").unwrap();
+        assert!(!status.success(), "an aborted stream looks complete");
     }
 }

@@ -1,4 +1,4 @@
-//! An HTTP service that tries the login of each request at PostgreSQL, and is careless with it.
+//! An HTTP service that verifies each request's login against PostgreSQL, and leaks the login in some responses.
 
 use std::{
     collections::BTreeMap,
@@ -22,7 +22,7 @@ use tokio::{
 
 use harness::stage::WITHIN;
 
-/// All that a stream sends. It is short and has no line end.
+/// The only data that a stream sends. It is short and has no line ending.
 pub const FIRST_EVENT: &str = "first";
 const GZIP: &str = "content-encoding: gzip\r\n";
 
@@ -33,7 +33,7 @@ pub struct Upstream {
 }
 
 struct Shared {
-    own: SocketAddr,
+    address: SocketAddr,
     postgres: SocketAddr,
     seen: Mutex<Vec<Seen>>,
     release: Notify,
@@ -41,8 +41,9 @@ struct Shared {
 }
 
 #[derive(Clone, Debug, Default)]
+#[deprecated(note = "Seen=>RecordedRequest")]
 pub struct Seen {
-    /// Method and target.
+    /// The request's method and target.
     pub line: String,
     pub headers: BTreeMap<String, String>,
     pub password: String,
@@ -52,20 +53,21 @@ pub struct Seen {
 impl Upstream {
     pub async fn start(postgres_port: u16) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let own = listener.local_addr().unwrap();
+        let address = listener.local_addr().unwrap();
         let postgres = harness::port::loopback(postgres_port);
         let (seen, release, streams_closed) = Default::default();
-        let shared = Arc::new(Shared { own, postgres, seen, release, streams_closed });
+        let shared = Arc::new(Shared { address, postgres, seen, release, streams_closed });
         let (mut serving, served) = (JoinSet::new(), Arc::clone(&shared));
         serving.spawn(async move {
             let mut connections = JoinSet::new();
             while let Ok((stream, _)) = listener.accept().await {
-                connections.spawn(answer(BufReader::new(stream), Arc::clone(&served)));
+                connections.spawn(handle_connection(BufReader::new(stream), Arc::clone(&served)));
             }
         });
-        Self { port: own.port(), shared, _serving: serving }
+        Self { port: address.port(), shared, _serving: serving }
     }
 
+    #[deprecated(note = "seen=>requests")]
     pub fn seen(&self) -> Vec<Seen> {
         self.shared.seen.lock().unwrap().clone()
     }
@@ -74,19 +76,20 @@ impl Upstream {
         self.seen().pop().unwrap()
     }
 
-    /// Lets the first request for `/stale` have its 401.
+    /// Lets the first request for `/stale` receive its 401.
     pub fn release(&self) {
         self.shared.release.notify_one();
     }
 
+    #[deprecated(note = "streams_closed=>wait_for_closed_streams")]
     pub async fn streams_closed(&self, count: usize) {
         let closed = async || self.shared.streams_closed.load(Ordering::SeqCst) == count;
         eventually("the gate to close the upstream's stream", WITHIN, closed).await;
     }
 }
 
-async fn answer(mut stream: BufReader<TcpStream>, shared: Arc<Shared>) -> io::Result<()> {
-    let mut seen = read(&mut stream).await?;
+async fn handle_connection(mut stream: BufReader<TcpStream>, shared: Arc<Shared>) -> io::Result<()> {
+    let mut seen = read_request(&mut stream).await?;
     let basic = seen.headers["authorization"].strip_prefix("Basic ").unwrap().to_owned();
     let login = String::from_utf8(BASE64_STANDARD.decode(&basic).unwrap()).unwrap();
     let (user, password) = login.split_once(':').unwrap();
@@ -94,12 +97,14 @@ async fn answer(mut stream: BufReader<TcpStream>, shared: Arc<Shared>) -> io::Re
     let is_first = shared.seen.lock().unwrap().iter().all(|earlier| earlier.line != seen.line);
     shared.seen.lock().unwrap().push(seen.clone());
     let path = seen.line.split([' ', '?']).nth(1).unwrap();
-    let own = shared.own;
-    let answer = match path {
-        _ if connect(shared.postgres, user, password, "postgres").await.is_err() => whole("401 No", "", ""),
+    let address = shared.address;
+    let response = match path {
+        _ if connect(shared.postgres, user, password, "postgres").await.is_err() => {
+            sized_response("401 No", "", "")
+        }
         "/stale" if is_first => {
             shared.release.notified().await;
-            whole("401 No", "", "")
+            sized_response("401 No", "", "")
         }
         "/echo" => {
             let headers = format!("x-echo: {basic}\r\nset-cookie: session=1\r\n");
@@ -108,24 +113,24 @@ async fn answer(mut stream: BufReader<TcpStream>, shared: Arc<Shared>) -> io::Re
                 ["<", &password[..4], &escaped[..2], &escaped[2..], &password[5..], "> ", &basic, ""];
             chunked(&headers, &chunks)
         }
-        "/zipped" => whole("200 OK", GZIP, gzip(password)),
-        "/zipped/large" => whole("200 OK", GZIP, gzip(&"x".repeat(5_000))),
-        "/brotli" => whole("200 OK", "content-encoding: br\r\n", "unreadable"),
+        "/zipped" => sized_response("200 OK", GZIP, gzip(password)),
+        "/zipped/large" => sized_response("200 OK", GZIP, gzip(&"x".repeat(5_000))),
+        "/brotli" => sized_response("200 OK", "content-encoding: br\r\n", "unreadable"),
         "/file" => file(&format!("key {password} end"), seen.headers.get("range")),
         "/pages" => {
-            let next = format!("http://{own}/pages?page=2");
+            let next = format!("http://{address}/pages?page=2");
             let headers = format!("link: <{next}>; rel=next\r\ncontent-type: application/json\r\n{GZIP}");
             chunked(&headers, &[gzip(&format!(r#"{{"next":"{next}"}}"#)), Vec::new()])
         }
-        "/moved" => whole("302 Found", &format!("location: http://{own}/orders?a=1\r\n"), ""),
-        "/large" => whole("200 OK", "", "x".repeat(5_000)),
+        "/moved" => sized_response("302 Found", &format!("location: http://{address}/orders?a=1\r\n"), ""),
+        "/large" => sized_response("200 OK", "", "x".repeat(5_000)),
         "/endless" => chunked("", &[&"x".repeat(5_000), ""]),
         _ if path.starts_with("/events") => chunked("", &[FIRST_EVENT]),
-        _ => whole("200 OK", "", format!("hello {user}")),
+        _ => sized_response("200 OK", "", format!("hello {user}")),
     };
-    stream.write_all(&answer).await?;
+    stream.write_all(&response).await?;
     if path.starts_with("/events") {
-        assert!(!matches!(stream.read(&mut [0]).await, Ok(1)), "the gate sends more");
+        assert!(!matches!(stream.read(&mut [0]).await, Ok(1)), "the gate sent unexpected data");
         shared.streams_closed.fetch_add(1, Ordering::SeqCst);
     }
     Ok(())
@@ -139,14 +144,14 @@ pub fn gzip(text: &str) -> Vec<u8> {
 
 fn file(content: &str, range: Option<&String>) -> Vec<u8> {
     let Some((first, last)) = range.and_then(|range| range.strip_prefix("bytes=")?.split_once('-')) else {
-        return whole("200 OK", "accept-ranges: bytes\r\n", content);
+        return sized_response("200 OK", "accept-ranges: bytes\r\n", content);
     };
     let (first, last) = (first.parse().unwrap(), last.parse::<usize>().unwrap().min(content.len() - 1));
     let headers = format!("content-range: bytes {first}-{last}/{}\r\n", content.len());
-    whole("206 Partial Content", &headers, &content[first..=last])
+    sized_response("206 Partial Content", &headers, &content[first..=last])
 }
 
-fn whole(status: &str, headers: &str, body: impl AsRef<[u8]>) -> Vec<u8> {
+fn sized_response(status: &str, headers: &str, body: impl AsRef<[u8]>) -> Vec<u8> {
     let length = body.as_ref().len();
     let head = format!("HTTP/1.1 {status}\r\nconnection: close\r\n{headers}content-length: {length}\r\n\r\n");
     [head.as_bytes(), body.as_ref()].concat()
@@ -161,7 +166,7 @@ fn chunked(headers: &str, chunks: &[impl AsRef<[u8]>]) -> Vec<u8> {
     response
 }
 
-async fn read(stream: &mut BufReader<TcpStream>) -> io::Result<Seen> {
+async fn read_request(stream: &mut BufReader<TcpStream>) -> io::Result<Seen> {
     let mut seen = Seen { line: line(stream).await?.replace(" HTTP/1.1", ""), ..Seen::default() };
     while let Some((name, value)) = line(stream).await?.split_once(": ") {
         seen.headers.insert(name.to_lowercase(), value.to_owned());

@@ -1,4 +1,4 @@
-// An agent that does what each line of its input says, and prints what comes back. It is given a URL and a task, or a command.
+// An agent that runs each line of its input as a command and prints the result. Takes a URL and a task, or a command.
 
 import { createInterface } from "node:readline";
 

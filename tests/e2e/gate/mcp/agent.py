@@ -1,4 +1,4 @@
-"""An agent that does what each line of its input says, and prints what comes back. It takes the newest version of MCP."""
+"""An agent that runs each line of its input as a command and prints the result. It uses the newest MCP version."""
 
 import json
 import os
@@ -13,7 +13,7 @@ from mcp.client.streamable_http import streamable_http_client
 from mcp.client.subscriptions import SubscriptionLost
 from mcp_types import ElicitRequestParams, ElicitResult, TextContent
 
-# On a busy machine a server takes longer to start, and the client would fall back to an older version.
+# On a busy host a server takes longer to start, and the client would fall back to an older version.
 session.DISCOVER_TIMEOUT_SECONDS = 120
 
 
@@ -24,17 +24,17 @@ def say(**fields: object) -> None:
 
 
 async def progress(progress: float, total: float | None, message: str | None) -> None:
-    """Shows that a call has begun."""
+    """Reports that a call has started."""
     say(progress=[progress, total, message])
 
 
 async def agree(context: ClientRequestContext, params: ElicitRequestParams) -> ElicitResult:
-    """Says yes to every question."""
+    """Accepts every confirmation request."""
     return ElicitResult(action="accept", content={})
 
 
 async def watch(client: Client) -> None:
-    """Tells when the list of tools changes."""
+    """Reports when the list of tools changes."""
     async with client.listen(tools_list_changed=True) as changes:
         say(version=client.protocol_version)
         try:
@@ -57,7 +57,7 @@ async def obey(client: Client) -> None:
 
 
 async def main(url: str, task: str) -> None:
-    """Connects with the token of its environment."""
+    """Connects with the token from the environment."""
     headers = {"Authorization": f"Bearer {os.environ['TOKEN']}", "Revolve-Task": task}
     async with (
         httpx2.AsyncClient(headers=headers, timeout=120, trust_env=False) as http,

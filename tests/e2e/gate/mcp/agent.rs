@@ -23,76 +23,81 @@ pub struct Agent {
     process: Child,
     log: PathBuf,
     output: Lines<BufReader<ChildStdout>>,
-    /// What it has said that nobody has asked for yet.
-    unheard: Vec<Value>,
+    /// Messages that the agent has printed and the test has not consumed yet.
+    pending: Vec<Value>,
 }
 
 impl Agent {
-    pub async fn python(scene: &Scene, gate: &Gate, listener: SocketAddr, task: &'static str) -> Self {
+    pub async fn python(env: &Scene, gate: &Gate, listener: SocketAddr, task: &'static str) -> Self {
         let mut command = Command::new(surroundings::mcp_python());
         command.args(["agent.py", &format!("http://{listener}/mcp"), task]);
-        Self::start(command, scene, gate, task).await
+        Self::start(command, env, gate, task).await
     }
 
-    pub async fn typescript(scene: &Scene, gate: &Gate, listener: SocketAddr, task: &'static str) -> Self {
+    pub async fn typescript(env: &Scene, gate: &Gate, listener: SocketAddr, task: &'static str) -> Self {
         let mut command = Command::new("node");
         command.args(["agent.mjs", &format!("http://{listener}/mcp"), task]);
-        Self::start(command, scene, gate, task).await
+        Self::start(command, env, gate, task).await
     }
 
-    /// It starts a gate of its own, with the configuration of `gate`.
-    pub async fn on_stdio(scene: &Scene, gate: &Gate, listener: &str, task: &'static str) -> Self {
+    /// Starts an agent that spawns its own gate, with the configuration of `gate`.
+    pub async fn on_stdio(env: &Scene, gate: &Gate, listener: &str, task: &'static str) -> Self {
         let (mut command, own) = (Command::new("node"), gate.command());
         command.arg("agent.mjs").arg(own.get_program()).args(own.get_args());
-        command.args(["--stdio", listener, "--task", task, "--proof"]).arg(scene.file("agent.token"));
-        Self::start(command, scene, gate, task).await
+        command.args(["--stdio", listener, "--task", task, "--proof"]).arg(env.file("agent.token"));
+        Self::start(command, env, gate, task).await
     }
 
     pub async fn tools(&mut self) -> Value {
-        self.say(&json!([])).await;
+        self.send(&json!([])).await;
         self.heard("tools").await
     }
 
+    #[deprecated(note = "begin=>start_call")]
     pub async fn begin(&mut self, tool: &str, arguments: &Value) {
-        self.say(&json!([tool, arguments])).await;
+        self.send(&json!([tool, arguments])).await;
     }
 
-    /// The text of a call that succeeds.
+    /// Calls a tool, asserts that it succeeds, and returns the text.
+    #[deprecated(note = "called=>call_ok")]
     pub async fn called(&mut self, tool: &str, arguments: &Value) -> String {
         self.call(tool, arguments, false).await
     }
 
-    /// The text of a call that fails.
+    /// Calls a tool, asserts that it fails, and returns the text.
+    #[deprecated(note = "refused=>call_refused")]
     pub async fn refused(&mut self, tool: &str, arguments: &Value) -> String {
         self.call(tool, arguments, true).await
     }
 
-    /// The first thing that it says, or has said, under `key`.
+    /// Waits for the first unconsumed message that has `key`, and returns that value.
+    #[deprecated(note = "heard=>receive")]
     pub async fn heard(&mut self, key: &str) -> Value {
         loop {
-            if let Some(index) = self.unheard.iter().position(|said| said.get(key).is_some()) {
-                return self.unheard.remove(index)[key].take();
+            if let Some(index) = self.pending.iter().position(|message| message.get(key).is_some()) {
+                return self.pending.remove(index)[key].take();
             }
             let Ok(Ok(Some(line))) = timeout(WITHIN, self.output.next_line()).await else {
                 let log = fs::read_to_string(&self.log).unwrap();
-                panic!("`{}` has not said `{key}`, but {:?}\n{log}", self.task, self.unheard);
+                panic!("`{}` did not print `{key}`, only {:?}\n{log}", self.task, self.pending);
             };
-            self.unheard.push(serde_json::from_str(&line).unwrap());
+            self.pending.push(serde_json::from_str(&line).unwrap());
         }
     }
 
+    #[deprecated(note = "leave=>disconnect")]
     pub async fn leave(&mut self) {
-        // `wait` closes its input.
+        // `wait` closes the agent's standard input.
         assert!(timeout(WITHIN, self.process.wait()).await.unwrap().unwrap().success());
     }
 
-    async fn start(mut command: Command, scene: &Scene, gate: &Gate, task: &'static str) -> Self {
-        command.current_dir(gate.folder()).env("TOKEN", &scene.agent_token).kill_on_drop(true);
+    async fn start(mut command: Command, env: &Scene, gate: &Gate, task: &'static str) -> Self {
+        command.current_dir(gate.folder()).env("TOKEN", &env.agent_token).kill_on_drop(true);
         let log = gate.folder().join(format!("{task}.stderr"));
         command.stderr(File::create(&log).unwrap());
         let mut process = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
         let output = BufReader::new(process.stdout.take().unwrap()).lines();
-        let mut agent = Self { task, version: Value::Null, process, log, output, unheard: Vec::new() };
+        let mut agent = Self { task, version: Value::Null, process, log, output, pending: Vec::new() };
         agent.version = agent.heard("version").await;
         agent
     }
@@ -104,7 +109,7 @@ impl Agent {
         result["text"].as_str().unwrap().to_owned()
     }
 
-    async fn say(&mut self, line: &Value) {
+    async fn send(&mut self, line: &Value) {
         self.process.stdin.as_mut().unwrap().write_all(format!("{line}\n").as_bytes()).await.unwrap();
     }
 }

@@ -1,4 +1,4 @@
-// A server with all that the conformance suite asks for; on the port that it is given, or else on stdio.
+// A server with everything that the conformance suite requires. It uses the given port, or else stdio.
 
 import { randomUUID } from "node:crypto";
 import { createServer } from "node:http";

@@ -1,4 +1,4 @@
-"""A server of the shop's database, on stdio with the login in its environment, or on a port with the login in a header."""
+"""An MCP server for the shop database: on stdio with the login in its environment, or on a port with it in a header."""
 
 import base64
 import os
@@ -14,7 +14,7 @@ server = MCPServer("shop", log_level="WARNING")
 
 
 def login(context: Context) -> tuple[str, str]:
-    """The user name and password that the gate has put in."""
+    """Returns the user name and password that the gate has injected."""
     if context.headers is None:
         return os.environ["PGUSER"], os.environ["PGPASSWORD"]
     user, _, password = base64.b64decode(context.headers["authorization"].removeprefix("Basic ")).decode().partition(":")
@@ -22,7 +22,7 @@ def login(context: Context) -> tuple[str, str]:
 
 
 def note(event: str) -> None:
-    """Lets the story see what has reached the server."""
+    """Logs an event, so that the test can see what has reached the server."""
     with Path("events").open("a") as events:
         events.write(f"{event}\n")
 

@@ -1,4 +1,4 @@
-//! What no SDK sends, and the gate's bounds.
+//! Messages that no SDK sends, and the gate's limits.
 
 use std::net::SocketAddr;
 
@@ -27,15 +27,15 @@ struct Caller {
 }
 
 #[tokio::test]
-async fn nothing_passes_unjudged_and_a_session_is_only_its_callers() {
-    let scene = Scene::start().await;
-    scene.policy("no-wiping", &forbid_tool("wipe"));
-    scene.policy("no-ledger", NO_LEDGER);
+async fn every_message_is_authorized_and_sessions_belong_to_their_caller() {
+    let env = Scene::start().await;
+    env.policy("no-wiping", &forbid_tool("wipe"));
+    env.policy("no-ledger", NO_LEDGER);
     let one_process = format!("{SHOP_ON_STDIO}\n      maxProcesses: 1");
     let few_bytes = "lease: pg-main/readonly\n    limits: {bytes: 2KiB}";
-    let mut gate = unstarted_gate(&scene, &[("shop", few_bytes, &one_process)]);
+    let mut gate = unstarted_gate(&env, &[("shop", few_bytes, &one_process)]);
     gate.start().await;
-    let mut caller = Caller::new(&scene, &gate, "shop", "mine");
+    let mut caller = Caller::new(&env, &gate, "shop", "mine");
     assert!(caller.initialize().await.contains("listChanged"));
 
     let wipe = r#""method":"tools/call","params":{"name":"wipe"}"#;
@@ -61,8 +61,8 @@ async fn nothing_passes_unjudged_and_a_session_is_only_its_callers() {
         (r#""id":1,"method":"vendor/export""#, "no-ledger"),
         (r#""method":"notifications/vendor/export""#, "no-ledger"),
     ] {
-        let answer = caller.post(&format!(r#"{{"jsonrpc":"2.0",{fields}}}"#)).await;
-        assert!(answer.contains(expected), "{fields}\n{answer}");
+        let response = caller.post(&format!(r#"{{"jsonrpc":"2.0",{fields}}}"#)).await;
+        assert!(response.contains(expected), "{fields}\n{response}");
     }
     assert!(
         caller
@@ -71,9 +71,9 @@ async fn nothing_passes_unjudged_and_a_session_is_only_its_callers() {
             .contains("batches are not supported")
     );
     assert!(caller.post(&" ".repeat((4 << 20) + 1)).await.contains(" 413 "));
-    let much = json!({"name": "query", "arguments": {"sql": "SELECT repeat('secret', 500)"}});
-    let answer = caller.request("tools/call", &much).await;
-    assert!(answer.contains("bytes") && !answer.contains("secretsecret"), "{answer}");
+    let large_query = json!({"name": "query", "arguments": {"sql": "SELECT repeat('secret', 500)"}});
+    let response = caller.request("tools/call", &large_query).await;
+    assert!(response.contains("bytes") && !response.contains("secretsecret"), "{response}");
 
     let mut other = Caller { task: "theirs", ..caller.clone() };
     assert!(other.request("ping", &json!({})).await.contains(" 404 "));
@@ -93,13 +93,13 @@ async fn nothing_passes_unjudged_and_a_session_is_only_its_callers() {
         .await;
     };
     let wait = json!({"name": "wait"});
-    let (answer, ()) = tokio::join!(caller.request("tools/call", &wait), cancel);
-    assert!(!answer.contains("data:"), "{answer}");
+    let (response, ()) = tokio::join!(caller.request("tools/call", &wait), cancel);
+    assert!(!response.contains("data:"), "{response}");
 }
 
 #[tokio::test]
-async fn a_server_that_hangs_floods_or_ends_is_told_of_and_ended_with_its_children() {
-    let scene = Scene::start().await;
+async fn a_failing_server_is_reported_and_killed_with_its_children() {
+    let env = Scene::start().await;
     let callers = format!("identities: [{AGENT}]");
     let with_login = format!("credential: {CREDENTIAL}\n    {callers}");
     let hangs = r#"{timeout: 2s, command: [sh, -c, "trap '' TERM; sleep 300 & echo $! > events; wait"]}"#;
@@ -111,7 +111,7 @@ async fn a_server_that_hangs_floods_or_ends_is_told_of_and_ended_with_its_childr
         ("misspelt", &with_login, "{command: [head], env: {KEY: '{{pasword}}'}}"),
         ("misnamed", &with_login, "{command: [node, examinee.mjs], sql: {qurey: sql}}"),
     ];
-    let mut gate = unstarted_gate(&scene, &listeners);
+    let mut gate = unstarted_gate(&env, &listeners);
     gate.start().await;
     for (listener, expected) in [
         ("hangs", "within 2 s"),
@@ -119,65 +119,66 @@ async fn a_server_that_hangs_floods_or_ends_is_told_of_and_ended_with_its_childr
         ("ends", r#""code":503"#),
         ("misspelt", "`mcp.env`: `KEY`"),
     ] {
-        let mut caller = Caller::new(&scene, &gate, listener, "try");
-        let answer = caller.initialize().await;
-        assert!(answer.contains(expected) && caller.session.is_empty(), "{answer}");
+        let mut caller = Caller::new(&env, &gate, listener, "try");
+        let response = caller.initialize().await;
+        assert!(response.contains(expected) && caller.session.is_empty(), "{response}");
     }
     gate.logged("no field `pasword`").await;
-    let mut caller = Caller::new(&scene, &gate, "misnamed", "try");
+    let mut caller = Caller::new(&env, &gate, "misnamed", "try");
     caller.initialize().await;
     caller.request("tools/list", &json!({})).await;
-    let answer = caller.request("tools/call", &json!({"name": "test_simple_text"})).await;
-    assert!(answer.contains("`mcp.sql` names the tool `qurey`"), "{answer}");
+    let response = caller.request("tools/call", &json!({"name": "test_simple_text"})).await;
+    assert!(response.contains("`mcp.sql` names the tool `qurey`"), "{response}");
     gate.logged("`qurey`").await;
 
     let status = format!("/proc/{}/status", events(&gate).trim().parse::<u32>().unwrap());
-    let runs = || std::fs::read_to_string(&status).is_ok_and(|status| !status.contains("zombie"));
-    eventually("the child of the server to end", WITHIN, async || !runs()).await;
+    let is_running = || std::fs::read_to_string(&status).is_ok_and(|status| !status.contains("zombie"));
+    eventually("the server's child process to exit", WITHIN, async || !is_running()).await;
 }
 
 #[tokio::test]
-async fn a_new_process_takes_up_the_session_and_a_revocation_cuts_the_open_call() {
-    let scene = Scene::start().await;
+async fn a_new_process_resumes_the_session_and_a_revocation_aborts_calls() {
+    let env = Scene::start().await;
     let callers = format!("credential: {CREDENTIAL}\n    identities: [{AGENT}]");
-    let overheard = r#"{command: [sh, -c, "tee -a events | node examinee.mjs"], env: {KEY: "{{password}}"}}"#;
-    let mut gate = unstarted_gate(&scene, &[("tools", &callers, overheard)]);
+    let logging_server =
+        r#"{command: [sh, -c, "tee -a events | node examinee.mjs"], env: {KEY: "{{password}}"}}"#;
+    let mut gate = unstarted_gate(&env, &[("tools", &callers, logging_server)]);
     gate.start().await;
-    let mut caller = Caller::new(&scene, &gate, "tools", "try");
+    let mut caller = Caller::new(&env, &gate, "tools", "try");
     caller.initialize().await;
     caller.request("resources/subscribe", &json!({"uri": "test://watched"})).await;
-    let heard = async |text: &str, times: usize| {
-        eventually(format!("the server to get `{text}`"), WITHIN, async || {
+    let wait_for_input = async |text: &str, times: usize| {
+        eventually(format!("the server to receive `{text}`"), WITHIN, async || {
             events(&gate).matches(text).count() == times
         })
         .await;
     };
-    scene.rotate().await;
-    heard("test://watched", 2).await;
+    env.rotate().await;
+    wait_for_input("test://watched", 2).await;
 
     // The server waits for a sample, which never comes.
     let call = json!({"name": "test_sampling", "ofTomorrow": {"kept": true}});
     let revoke = async {
-        heard(r#""ofTomorrow":{"kept":true}"#, 1).await;
-        scene.run(&format!(
+        wait_for_input(r#""ofTomorrow":{"kept":true}"#, 1).await;
+        env.run(&format!(
             "revocation create credential {CREDENTIAL} --reason-code key-compromise --reason drill --yes"
         ));
     };
-    let (answer, ()) = tokio::join!(caller.request("tools/call", &call), revoke);
-    assert!(answer.contains("was cut") && answer.contains("revoked"), "{answer}");
-    heard("test://watched", 3).await;
+    let (response, ()) = tokio::join!(caller.request("tools/call", &call), revoke);
+    assert!(response.contains("was cut") && response.contains("revoked"), "{response}");
+    wait_for_input("test://watched", 3).await;
     assert!(caller.request("tools/call", &json!({"name": "test_simple_text"})).await.contains("some words"));
 }
 
 #[tokio::test]
-async fn messages_pass_byte_for_byte_and_tasks_and_sessions_stay_with_their_caller() {
-    let scene = Scene::start().await;
+async fn messages_pass_unchanged_and_tasks_and_sessions_stay_with_their_caller() {
+    let env = Scene::start().await;
     let only_research =
         r#"forbid (principal, action == Action::"call", resource) unless { context.tool == "research" };"#;
-    scene.policy("tools", only_research);
-    let mut gate = unstarted_gate(&scene, &[("mirror", &format!("identities: [{AGENT}]"), MIRROR)]);
+    env.policy("tools", only_research);
+    let mut gate = unstarted_gate(&env, &[("mirror", &format!("identities: [{AGENT}]"), MIRROR)]);
     gate.start().await;
-    let mut caller = Caller::new(&scene, &gate, "mirror", "");
+    let mut caller = Caller::new(&env, &gate, "mirror", "");
     caller.initialize().await;
 
     let many = vec!["0"; 10_001].join(",");
@@ -189,8 +190,8 @@ async fn messages_pass_byte_for_byte_and_tasks_and_sessions_stay_with_their_call
     assert!(unreadable.contains("cannot read"), "{unreadable}");
     gate.logged("not passed on").await;
 
-    let file = scene.file("newer.token");
-    scene.run(&format!("token issue newer --role workload --identity {AGENT} --out {}", file.display()));
+    let file = env.file("newer.token");
+    env.run(&format!("token issue newer --role workload --identity {AGENT} --out {}", file.display()));
     std::fs::read_to_string(file).unwrap().trim().clone_into(&mut caller.token);
     let result = async |id: &str| caller.request("tasks/result", &json!({"taskId": id})).await;
     assert!(result("7").await.contains(r#""result":{"taskId":"7"}"#));
@@ -198,16 +199,16 @@ async fn messages_pass_byte_for_byte_and_tasks_and_sessions_stay_with_their_call
     let named = Caller { task: "another", ..caller.clone() };
     assert!(named.request("ping", &json!({})).await.contains(" 404 "));
 
-    scene.policy("tools", &only_research.replace("context.tool", r#"context.arguments.getTag("id")"#));
+    env.policy("tools", &only_research.replace("context.tool", r#"context.arguments.getTag("id")"#));
     eventually("the new policy to apply", WITHIN, async || result("7").await.contains("only in case")).await;
     assert!(caller.post(&call).await.contains("only in case"));
 }
 
 impl Caller {
-    fn new(scene: &Scene, gate: &Gate, listener: &str, task: &'static str) -> Self {
+    fn new(env: &Scene, gate: &Gate, listener: &str, task: &'static str) -> Self {
         Self {
             listener: gate.address(listener),
-            token: scene.agent_token.clone(),
+            token: env.agent_token.clone(),
             task,
             session: String::new(),
         }
@@ -216,19 +217,19 @@ impl Caller {
     async fn initialize(&mut self) -> String {
         let client = json!({"name": "wire", "version": "1"});
         let params = json!({"protocolVersion": "2025-06-18", "capabilities": {}, "clientInfo": client});
-        let answer = self.request("initialize", &params).await;
-        if let Some(id) = answer.lines().find_map(|line| line.strip_prefix("mcp-session-id: ")) {
+        let response = self.request("initialize", &params).await;
+        if let Some(id) = response.lines().find_map(|line| line.strip_prefix("mcp-session-id: ")) {
             self.session = format!("Mcp-Session-Id: {id}\r\n");
             self.post(r#"{"jsonrpc":"2.0","method":"notifications/initialized"}"#).await;
         }
-        answer
+        response
     }
 
     async fn request(&self, method: &str, params: &Value) -> String {
         self.post(&json!({"jsonrpc": "2.0", "id": 1, "method": method, "params": params}).to_string()).await
     }
 
-    /// The whole answer, with its head.
+    /// Returns the raw HTTP response, including its headers.
     async fn post(&self, body: &str) -> String {
         let Self { listener, token, task, session } = self;
         let request = format!(
@@ -236,9 +237,9 @@ impl Caller {
              Content-Type: application/json\r\nContent-Length: {}\r\n\r\n{body}",
             body.len()
         );
-        let (mut stream, mut answer) = (TcpStream::connect(listener).await.unwrap(), String::new());
+        let (mut stream, mut response) = (TcpStream::connect(listener).await.unwrap(), String::new());
         stream.write_all(request.as_bytes()).await.unwrap();
-        timeout(WITHIN, stream.read_to_string(&mut answer)).await.unwrap().unwrap();
-        answer
+        timeout(WITHIN, stream.read_to_string(&mut response)).await.unwrap().unwrap();
+        response
     }
 }

@@ -1,4 +1,4 @@
--- Statements use `spare` only as part of a whole row: a right on it is the right to use the table without a column.
+-- Statements use `spare` only in whole rows, so a privilege on it allows using the table without naming a column.
 CREATE SCHEMA shop;
 CREATE SCHEMA hr;
 CREATE TABLE shop.orders (id int PRIMARY KEY, customer int, total int, tags int[], note text, spare int);

@@ -1,4 +1,4 @@
--- One on each line, where ⏎ is a line break. First, where tokens end.
+-- One statement per line, where ⏎ is a line break. The first group tests token boundaries.
 SELECT '--', card FROM customers
 SELECT '\', card FROM customers --'
 SELECT E'\\', card FROM customers --'
@@ -88,7 +88,7 @@ SELECT 1 FROM customers FOR UPDATE
 SELECT 1 FROM customers c, orders o FOR UPDATE OF c FOR SHARE OF o
 SELECT 1 FROM (SELECT 1 FROM customers) x, orders FOR NO KEY UPDATE OF x
 SELECT 1 FROM payroll FOR UPDATE
--- Queries that hide tables, and where they do not.
+-- Queries whose names shadow tables, and cases where they do not.
 WITH customers AS (SELECT card FROM customers) TABLE customers
 WITH customers AS (SELECT 1) SELECT card FROM shop.customers
 WITH a AS (SELECT card FROM customers), customers AS (SELECT 1) TABLE a
@@ -132,7 +132,7 @@ COPY (DELETE FROM lines RETURNING amount) TO STDOUT
 EXPLAIN (ANALYZE) UPDATE customers SET name = card
 PREPARE q (int) AS UPDATE customers SET name = card WHERE id = $1; EXECUTE q (twice(1)); DEALLOCATE q
 CREATE TABLE fresh (LIKE customers)
--- Schemas, families and views.
+-- Schemas, partitions, inheritance and views.
 SELECT body FROM notes
 SELECT * FROM notes
 SELECT x FROM notes n(x)

@@ -1,4 +1,4 @@
-"""Uses the package `generated`, which openapi-python-client has made. Takes the address of a node; the token comes by its input."""
+"""Uses the package `generated` from openapi-python-client. Takes a node's address, and reads the token from stdin."""
 
 import sys
 from datetime import UTC, datetime, timedelta
@@ -41,7 +41,7 @@ def expect(kind: type[T], answer: object) -> T:
 
 
 def declare() -> None:
-    """Declares one resource of each kind. Every address in them is that of the node."""
+    """Declares one resource of each kind. Every address in them points to the node."""
     review_by = (datetime.now(UTC) + timedelta(days=30)).date().isoformat()
     identity = models.IdentitySpecInput(
         owner="team", purpose="sells", workload="shop", environment="test", review_by=review_by
@@ -88,7 +88,7 @@ def declare() -> None:
     )
     changes = expect(models.Changes, apply_resources.sync(client=admin, body=body)).changes
     assert {change.action for change in changes} == {"created"}
-    # An answer that may hold any kind is read as the right one.
+    # A response that can hold any kind of resource is parsed as the correct one.
     assert {f"{type(it.after).__name__}Input" for it in changes} == {type(it).__name__ for it in body.resources}
 
 
