@@ -1,6 +1,5 @@
-// Uses the dashboard of `revolve dev --nodes 3` as a person does, in Chromium. Any fault ends it with an error.
-// Takes the folder with its packages, a link that is signed in, the address of a node that follows, the process that leads, and a folder
-// for pictures.
+// Drives the dashboard of `revolve dev --nodes 3` in Chromium as a user would, and throws if it finds any problem. Arguments: the
+// package directory, a sign-in link, a follower's address, the leader's process id, and a screenshot directory.
 import { onAPhone, watchLeader } from "./live.mjs";
 import { open } from "./page.mjs";
 
@@ -32,7 +31,7 @@ step("pictures taken");
 await visit(home, PAGES);
 step(`${PAGES.length} pages examined`);
 
-// Another site cannot send a change with the cookie of a person.
+// Another site must not be able to submit a change with the user's cookie (CSRF).
 const forged = await context.request.post(`${home}/do/pause`, {
   form: { name: "demo", text: "forged" },
   headers: { origin: "https://elsewhere.example" },
@@ -56,7 +55,7 @@ await turnsGrey();
 step("leader killed");
 await page.locator(`main a[href="/ui/consumers/demo-reports"]`).first().click();
 await seen("Unacknowledged events");
-// Until there is another leader, the change is refused with a reason, and somebody would try again.
+// Until a new leader is elected, the change is refused with a reason. Retry, as a user would.
 for (const until = Date.now() + WITHIN; ; ) {
   await page.getByRole("button", { name: "Resend events" }).click();
   await page.waitForLoadState();

@@ -1,5 +1,5 @@
 // Signs in to the dashboard of an empty cluster with a token, and checks every page.
-// Takes the folder with its packages and the address of a node; the token comes by its input.
+// Arguments: the package directory and a node's address. The token is read from stdin.
 import { readFileSync } from "node:fs";
 import { open } from "./page.mjs";
 

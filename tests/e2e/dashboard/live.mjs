@@ -1,10 +1,10 @@
-// What an open page promises: it keeps what the reader is doing, and says when it cannot be trusted.
+// Checks that an open page preserves the user's input across refreshes and warns when its content is stale.
 import assert from "node:assert/strict";
 
-/** Refreshes at once, as a tab does when it is looked at again. */
+/** Triggers an immediate refresh, as happens when a tab becomes visible again. */
 const refresh = (page) => page.evaluate(() => document.dispatchEvent(new Event("visibilitychange")));
 
-/** Opens the page of the node that leads. Call the result after that node was killed. */
+/** Opens the leader's page. Call the returned function after the leader has been killed. */
 export async function watchLeader({ context, examine }, home) {
   const page = await context.newPage();
   await page.goto(`${home}/cluster`);
@@ -23,7 +23,7 @@ export async function watchLeader({ context, examine }, home) {
   };
 }
 
-/** Uses a phone in Tokyo. It leaves the cluster as it was. */
+/** Uses the dashboard on an emulated phone in Tokyo's time zone, without changing the cluster. */
 export async function onAPhone({ browser, context, examine }, home) {
   const storageState = await context.storageState();
   const phone = await browser.newContext({ storageState, timezoneId: "Asia/Tokyo", viewport: { width: 360, height: 640 } });
@@ -53,7 +53,7 @@ async function formComesBack(page, home, cookies) {
   assert.equal(await reason.inputValue(), "typed before the end");
 }
 
-/** The answers are made here, so that exactly the parts around the reader change. */
+/** The responses are mocked, so that only the content around the user's input changes. */
 async function refreshKeepsWhatTheReaderDoes(page) {
   const row = (name, tries) => `<li><a id="to-${name}" href="/ui">${name}</a><p>${tries} tries: no space left at ${name}</p>
     <details><summary>Act</summary><form action="/ui/do/pause"><input type="hidden" name="name" value="${name}">

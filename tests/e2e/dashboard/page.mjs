@@ -1,11 +1,11 @@
-// A page in Chromium, and what is wrong with what it shows.
+// Opens a page in Chromium and collects the problems found on it.
 import { readFileSync } from "node:fs";
 import { createRequire } from "node:module";
 
-/** 640 px is what 1280 px leave at 200 % zoom. */
+/** 640 px is the effective width of a 1280 px screen at 200 % zoom. */
 const SCREENS = [1280, 360, 768, 640].flatMap((width) => ["light", "dark"].map((colorScheme) => ({ width, colorScheme })));
 
-/** Opens one, with packages of this folder. `examine` looks at what it shows now; `finish` ends with an error if anything was wrong. */
+/** Opens a page with the modules in `packages`. `examine` checks the current view; `finish` throws if any check failed. */
 export async function open(packages, within) {
   const require = createRequire(`${packages}/`);
   const { chromium } = require("playwright-core");
@@ -17,11 +17,11 @@ export async function open(packages, within) {
   const faults = [];
   page.on("pageerror", (error) => faults.push(`${page.url()}: ${error.message}`));
   page.on("console", (message) => {
-    // A node that was killed does not answer, and that is said here.
+    // Requests to a killed node are expected to fail, so those console errors are ignored.
     if (message.type() === "error" && !/Failed to load resource/.test(message.text())) faults.push(`${page.url()}: ${message.text()}`);
   });
 
-  /** What axe-core finds, and whether the page is wider than the screen. The policy of the page would refuse its script, so it comes from outside. */
+  /** Records axe-core violations and horizontal overflow. The page's CSP would block axe-core, so CDP injects it. */
   async function examine(shown = page) {
     const where = `${shown.url()} at ${shown.viewportSize().width} px`;
     const session = await shown.context().newCDPSession(shown);
@@ -38,7 +38,7 @@ export async function open(packages, within) {
     await page.emulateMedia({ colorScheme });
   }
 
-  /** Opens each of them, and examines it on the next of the screens; with `REVOLVE_TEST_ALL_SCREENS`, on all. */
+  /** Opens each path and checks it on the next screen in turn, or on all of them if `REVOLVE_TEST_ALL_SCREENS` is set. */
   async function visit(home, paths) {
     for (const [at, path] of paths.entries()) {
       const answer = await page.goto(home + path);

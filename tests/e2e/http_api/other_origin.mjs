@@ -1,5 +1,5 @@
-// A page of another origin in Chromium. It follows the event stream by the example of the manual, and tries what else it may read.
-// Takes the folder with its packages, the address of a node and the page of the manual; the token comes by its input.
+// Runs the manual's event stream example on a cross-origin page in Chromium, and checks which other endpoints that page can read.
+// Arguments: the package directory, a node's address and the path of the manual page. The token is read from stdin.
 import assert from "node:assert/strict";
 import { once } from "node:events";
 import { readFileSync } from "node:fs";

@@ -1,4 +1,4 @@
-//! People are told of what needs them, whoever leads, and whichever server is away.
+//! Notifications are delivered despite leader changes and unavailable servers.
 
 use std::{fs, os::unix::fs::PermissionsExt as _, path::Path};
 
@@ -10,27 +10,27 @@ use serde_json::Value;
 use harness::stage::WITHIN;
 
 #[tokio::test]
-async fn an_approver_gets_a_mail_with_the_next_command_although_the_leader_is_killed_before_it_is_sent() {
+async fn an_approver_is_mailed_the_next_command_despite_a_leader_crash() {
     let mut cluster = Cluster::start().await;
-    let (folder, slack) = (tempfile::tempdir().unwrap(), Hook::start().await);
-    // Nobody takes mail there yet.
+    let (dir, slack) = (tempfile::tempdir().unwrap(), Hook::start().await);
+    // No mail server listens on this port yet.
     let mail_port = port::free();
-    declare(&cluster, folder.path(), mail_port, &slack);
+    declare(&cluster, dir.path(), mail_port, &slack);
     let alice = cluster.client(cluster.token("alice", "alice", "operator").await);
-    let asked = v1::RequestGrantRequest {
+    let request = v1::RequestGrantRequest {
         target: "orders".into(),
         role: "reader".into(),
         duration_ms: 60_000,
         ticket: "INC-4711".into(),
         reason: "orders are stuck\r\nBcc: eve@example.com <!channel>".replace('\r', ""),
     };
-    let grant = alice.request_grant(asked).await.unwrap().id;
+    let grant = alice.request_grant(request).await.unwrap().id;
 
-    eventually("Slack to be told", WITHIN, async || slack.posted().len() == 1).await;
+    eventually("the Slack notification", WITHIN, async || slack.posted().len() == 1).await;
     let posted = slack.posted()[0].to_string();
     assert!(posted.contains("orders are stuck Bcc: eve@example.com &lt;!channel&gt;"), "{posted}");
-    eventually("the status to say that mail does not arrive", WITHIN, async || {
-        let status = text(&cluster, &["status"]);
+    eventually("the status to report the mail delivery failure", WITHIN, async || {
+        let status = run_cli(&cluster, &["status"]);
         if status.contains("notification `mail` fails to deliver its messages: ") {
             Ok(())
         } else {
@@ -49,33 +49,37 @@ async fn an_approver_gets_a_mail_with_the_next_command_although_the_leader_is_ki
     let body = message["text"].as_str().unwrap();
     let next =
         body.lines().find_map(|line| line.trim().strip_prefix("next")?.trim().strip_prefix("revolve "));
-    let next = next.unwrap_or_else(|| panic!("a next command: {body}"));
+    let next = next.unwrap_or_else(|| panic!("no next command in: {body}"));
     assert_eq!(next, format!("breakglass approve {grant}"));
 
     let token: SecretString = cluster.token("bob", "bob", "approver").await;
-    let token_file = private(folder.path(), "bob.token", token.expose_secret());
+    let token_file = write_private(dir.path(), "bob.token", token.expose_secret());
     let approved = cluster.cli_as(&token_file, next.split(' '));
     assert!(approved.status.success(), "{}", String::from_utf8_lossy(&approved.stderr));
-    eventually("what is over to be forgotten", WITHIN, async || {
+    eventually("the resolved finding to be cleared", WITHIN, async || {
         let all: Value =
-            serde_json::from_str(&text(&cluster, &["notification", "list", "-o", "json"])).unwrap();
-        let holding = |row: &Value| row["status"]["holding"] == 0 && row["status"]["failure"].is_null();
-        if all.as_array().unwrap().iter().all(holding) { Ok(()) } else { Err(all.to_string()) }
+            serde_json::from_str(&run_cli(&cluster, &["notification", "list", "-o", "json"])).unwrap();
+        let is_clear = |row: &Value| row["status"]["holding"] == 0 && row["status"]["failure"].is_null();
+        if all.as_array().unwrap().iter().all(is_clear) { Ok(()) } else { Err(all.to_string()) }
     })
     .await;
-    assert_eq!((slack.posted().len(), mail.messages().len()), (1, 1), "each was told once");
+    assert_eq!(
+        (slack.posted().len(), mail.messages().len()),
+        (1, 1),
+        "each channel is notified exactly once"
+    );
 
-    let tested = text(&cluster, &["notification", "test", "mail"]);
+    let tested = run_cli(&cluster, &["notification", "test", "mail"]);
     assert_eq!(tested, "delivered, the server answered: 250 kept\n");
 }
 
 #[tokio::test]
-async fn of_many_findings_a_chat_shows_the_first_and_links_to_the_others() {
+async fn a_chat_message_shows_the_first_findings_and_links_to_the_rest() {
     let cluster = Cluster::start_with(Setup { nodes: 1, ..Setup::default() }).await;
-    let (folder, slack) = (tempfile::tempdir().unwrap(), Hook::start().await);
-    private(folder.path(), "slack.url", &slack.url());
+    let (dir, slack) = (tempfile::tempdir().unwrap(), Hook::start().await);
+    write_private(dir.path(), "slack.url", &slack.url());
     let apply = async |declared: &str| {
-        let file = private(folder.path(), "one.yaml", &format!("apiVersion: revolve/v1\n{declared}"));
+        let file = write_private(dir.path(), "one.yaml", &format!("apiVersion: revolve/v1\n{declared}"));
         eventually("the declaration", WITHIN, async || {
             let output = cluster.cli(["apply", "-f", file.to_str().unwrap()]);
             if output.status.success() { Ok(()) } else { Err(String::from_utf8(output.stderr)) }
@@ -92,26 +96,26 @@ async fn of_many_findings_a_chat_shows_the_first_and_links_to_the_others() {
     for number in 0..30 {
         let (target, role, reason) = ("orders".into(), "reader".into(), "stuck".into());
         let ticket = format!("INC-{number}");
-        let asked = v1::RequestGrantRequest { target, role, duration_ms: 60_000, ticket, reason };
-        admin.request_grant(asked).await.unwrap();
+        let request = v1::RequestGrantRequest { target, role, duration_ms: 60_000, ticket, reason };
+        admin.request_grant(request).await.unwrap();
     }
     apply(
         "kind: Notification\nmetadata: {name: chat}\nspec: {owner: ops, events: [grant-waiting], kind: slack, \
          access: {url: {file: slack.url}}}",
     )
     .await;
-    let posted = eventually("Slack to be told", WITHIN, async || slack.posted().pop()).await;
+    let posted = eventually("the Slack notification", WITHIN, async || slack.posted().pop()).await;
     let last = posted["blocks"].as_array().unwrap().last().unwrap();
     let link = format!("<http://{}/ui/findings|and 10 others: revolve status>", cluster.client_address(1));
     assert_eq!(last["text"]["text"], link);
 }
 
-fn declare(cluster: &Cluster, folder: &Path, mail_port: u16, slack: &Hook) {
-    private(folder, "slack.url", &slack.url());
-    let (closed, file) = (port::free(), folder.join("all.yaml"));
+fn declare(cluster: &Cluster, dir: &Path, mail_port: u16, slack: &Hook) {
+    write_private(dir, "slack.url", &slack.url());
+    let (closed_port, file) = (port::free(), dir.join("all.yaml"));
     let yaml = format!(
         "apiVersion: revolve/v1\nkind: Target\nmetadata: {{name: orders}}\nspec:\n  provider: postgres\n  \
-         params: {{host: 127.0.0.1, port: {closed}, admin_user: revolve}}\n  breakGlassRoles: [reader]\n---\n\
+         params: {{host: 127.0.0.1, port: {closed_port}, admin_user: revolve}}\n  breakGlassRoles: [reader]\n---\n\
          apiVersion: revolve/v1\nkind: Notification\nmetadata: {{name: mail}}\nspec:\n  owner: ops\n  \
          events: [grant-waiting]\n  kind: smtp\n  params: {{host: 127.0.0.1, port: {mail_port}, \
          from: revolve@example.com, to: bob@example.com}}\n---\n\
@@ -119,21 +123,21 @@ fn declare(cluster: &Cluster, folder: &Path, mail_port: u16, slack: &Hook) {
          events: [grant-waiting]\n  kind: slack\n  access: {{url: {{file: slack.url}}}}\n"
     );
     fs::write(&file, yaml).unwrap();
-    text(cluster, &["apply", "-f", file.to_str().unwrap()]);
+    run_cli(cluster, &["apply", "-f", file.to_str().unwrap()]);
 }
 
-/// A file that its owner alone may read.
-fn private(folder: &Path, name: &str, content: &str) -> std::path::PathBuf {
-    let path = folder.join(name);
+/// Writes a file that only its owner can read.
+fn write_private(dir: &Path, name: &str, content: &str) -> std::path::PathBuf {
+    let path = dir.join(name);
     fs::write(&path, content).unwrap();
     fs::set_permissions(&path, fs::Permissions::from_mode(0o600)).unwrap();
     path
 }
 
-/// What a command prints, whether it ends with 0 or with 2 because something needs attention.
-fn text(cluster: &Cluster, arguments: &[&str]) -> String {
+/// Runs a command and returns its stdout. Exit code 2, which means that something needs attention, is accepted too.
+fn run_cli(cluster: &Cluster, arguments: &[&str]) -> String {
     let output = cluster.cli(arguments.iter().copied());
-    let errors = String::from_utf8_lossy(&output.stderr);
-    assert!(matches!(output.status.code(), Some(0 | 2)), "{arguments:?}: {errors}");
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert!(matches!(output.status.code(), Some(0 | 2)), "{arguments:?}: {stderr}");
     String::from_utf8(output.stdout).unwrap()
 }

@@ -1,4 +1,4 @@
-//! The declarations of docs/guides/pipelines.md let the right jobs in, however many begin at once, and no others.
+//! The declarations in docs/guides/pipelines.md authenticate the intended jobs, even many at once, and reject all others.
 
 mod publisher;
 mod spiffe;
@@ -30,43 +30,51 @@ const EXCHANGE: &str = "grant_type=urn:ietf:params:oauth:grant-type:token-exchan
     &subject_token_type=urn:ietf:params:oauth:token-type:jwt&subject_token=";
 
 #[tokio::test]
-async fn each_declaration_of_the_guide_lets_its_own_pipeline_in_and_no_other() {
+async fn each_declaration_in_the_guide_accepts_only_its_own_pipeline() {
     let (web, signer) = (Web::start().await, Signer::rsa("one"));
     let cluster = Cluster::start_with(web.setup()).await;
     for platform in &PIPELINES {
-        let public = (platform.claims)("", "")["iss"].as_str().unwrap().to_owned();
-        let here = web.site.host(&public, &signer);
-        declare(&cluster, &identity_of(platform), &from_guide(platform.name, 0, &[(&public, &here)])).await;
-        examine(&cluster, platform, |claims| signer.sign(&with(claims, &json!({ "iss": here })))).await;
+        let public_issuer = (platform.claims)("", "")["iss"].as_str().unwrap().to_owned();
+        let local_issuer = web.site.host(&public_issuer, &signer);
+        declare(
+            &cluster,
+            &identity_name(platform),
+            &from_guide(platform.name, 0, &[(&public_issuer, &local_issuer)]),
+        )
+        .await;
+        check_platform(&cluster, platform, |claims| {
+            signer.sign(&with(claims, &json!({ "iss": local_issuer })))
+        })
+        .await;
     }
 }
 
 #[tokio::test]
-async fn kubernetes_is_asked_for_its_keys_with_its_own_authority_and_token() {
+async fn kubernetes_keys_are_fetched_with_its_own_ca_and_token() {
     let (web, signer, authority) = (Web::start().await, Signer::rsa("one"), Authority::new("kubernetes"));
     let cluster = Cluster::start_with(web.setup()).await;
     let api = Publisher::start(authority.issue("127.0.0.1")).await;
-    let folder = web.folder.path().to_str().unwrap();
+    let dir = web.folder.path().to_str().unwrap();
     let publish = |signer: &Signer| {
-        let own = signer.sign(&json!({ "sub": "system:serviceaccount:revolve:revolve" }));
-        fs::write(format!("{folder}/token"), &own).unwrap();
-        api.site().token = Some(own);
+        let node_token = signer.sign(&json!({ "sub": "system:serviceaccount:revolve:revolve" }));
+        fs::write(format!("{dir}/token"), &node_token).unwrap();
+        api.site().token = Some(node_token);
         api.publish("/openid/v1/jwks", json!({ "keys": [signer.jwk("sig")] }));
     };
     publish(&signer);
     let changes = [
         ("https://kubernetes.default.svc/", &*format!("{}/", api.url)),
-        ("/var/run/secrets/kubernetes.io/serviceaccount", folder),
+        ("/var/run/secrets/kubernetes.io/serviceaccount", dir),
     ];
     let declaration = from_guide("Kubernetes", 0, &changes);
     declare(&cluster, "kubernetes", &declaration).await;
     let claims = (KUBERNETES.claims)(KUBERNETES.ids[0], "reports");
 
-    fs::write(format!("{folder}/ca.crt"), Authority::new("another").root.pem()).unwrap();
+    fs::write(format!("{dir}/ca.crt"), Authority::new("another").root.pem()).unwrap();
     assert_says(&exchange(&cluster, &signer.sign(&claims)).await, 503, "certificate");
-    assert!(api.site().asked.is_empty(), "the token went to a server of another authority");
-    fs::write(format!("{folder}/ca.crt"), authority.root.pem()).unwrap();
-    examine(&cluster, &KUBERNETES, |claims| signer.sign(claims)).await;
+    assert!(api.site().asked.is_empty(), "the token was sent to a server with an untrusted CA");
+    fs::write(format!("{dir}/ca.crt"), authority.root.pem()).unwrap();
+    check_platform(&cluster, &KUBERNETES, |claims| signer.sign(claims)).await;
 
     let next = Signer::ec("two");
     publish(&next);
@@ -81,19 +89,19 @@ async fn kubernetes_is_asked_for_its_keys_with_its_own_authority_and_token() {
     );
     let file = write_identity(&cluster, "kubernetes", &declaration.replace(&api.url, &web.site.url));
     let moved = cluster.cli_as(&operator, ["apply", "-f", &file]);
-    let said = String::from_utf8_lossy(&moved.stderr);
-    assert!(said.contains("an admin has to declare it"), "an operator sends the token elsewhere: {said}");
+    let stderr = String::from_utf8_lossy(&moved.stderr);
+    assert!(stderr.contains("an admin has to declare it"), "an operator redirected the token: {stderr}");
 }
 
 #[tokio::test]
-async fn jobs_that_begin_together_all_get_in_and_wait_for_an_issuer_that_is_down() {
+async fn concurrent_jobs_all_authenticate_and_wait_out_an_issuer_outage() {
     let (web, signer) = (Web::start().await, Signer::rsa("one"));
     let stage = Stage::bare(Setup { cluster: web.setup(), ..Setup::default() }).await;
-    let (cluster, here) = (&stage.cluster, web.site.host(GITHUB, &signer));
+    let (cluster, local_issuer) = (&stage.cluster, web.site.host(GITHUB, &signer));
     for name in ["report", "twin"] {
-        declare(cluster, name, &from_guide("GitHub Actions", 0, &[(GITHUB, &here)])).await;
+        declare(cluster, name, &from_guide("GitHub Actions", 0, &[(GITHUB, &local_issuer)])).await;
     }
-    let claims = with(&github("456789", "reports"), &json!({ "iss": here }));
+    let claims = with(&github("456789", "reports"), &json!({ "iss": local_issuer }));
     let proof = signer.sign(&claims);
 
     web.site.site().delay = Duration::from_millis(300);
@@ -123,54 +131,57 @@ async fn jobs_that_begin_together_all_get_in_and_wait_for_an_issuer_that_is_down
     let resources = vec![stage.target(ROTATOR_PASSWORD).into(), template.into()];
     let request = v1::ApplyRequest { resources, ..Default::default() };
     stage.asked("the template", async || stage.client.apply_resources(request.clone()).await).await;
-    let (file, asked) = (cluster.folder().join("proof"), web.site.site().asked.len());
+    let (file, request_count) = (cluster.folder().join("proof"), web.site.site().asked.len());
     fs::write(&file, next.sign(&claims)).unwrap();
-    let jobs = join_all((0..3).map(|number| job(cluster, &file, number)));
-    let (ended, ()) = tokio::join!(jobs, async {
-        eventually("the issuer to fail the jobs", WITHIN, async || web.site.site().asked.len() > asked).await;
+    let jobs = join_all((0..3).map(|number| run_job(cluster, &file, number)));
+    let (outputs, ()) = tokio::join!(jobs, async {
+        eventually("the jobs to reach the unavailable issuer", WITHIN, async || {
+            web.site.site().asked.len() > request_count
+        })
+        .await;
         web.site.host(GITHUB, &next);
         web.site.site().is_down = false;
     });
-    for output in ended {
+    for output in outputs {
         assert!(output.stdout.starts_with(b"revolve_"), "{}", String::from_utf8_lossy(&output.stderr));
     }
 }
 
 #[tokio::test]
-async fn explain_says_why_a_token_is_refused_and_never_repeats_it() {
+async fn explain_reports_why_a_token_is_refused_without_printing_it() {
     let (web, signer) = (Web::start().await, Signer::ec("one"));
-    let (cluster, here) = (Cluster::start_with(web.setup()).await, web.site.host(GITHUB, &signer));
+    let (cluster, local_issuer) = (Cluster::start_with(web.setup()).await, web.site.host(GITHUB, &signer));
     let sign = |changes: Value| {
-        signer.sign(&with(&with(&github("456789", "reports"), &json!({ "iss": here })), &changes))
+        signer.sign(&with(&with(&github("456789", "reports"), &json!({ "iss": local_issuer })), &changes))
     };
     assert!(explain(&cluster, &sign(json!({}))).1.contains("no identity declares"));
-    let declaration = from_guide("GitHub Actions", 0, &[(GITHUB, &here)]);
+    let declaration = from_guide("GitHub Actions", 0, &[(GITHUB, &local_issuer)]);
     declare(&cluster, "report", &declaration).await;
     declare(&cluster, "billing", &declaration.replace("456789", "111")).await;
-    for (changes, said) in [
+    for (changes, expected_text) in [
         (json!({ "exp": get_current_timestamp() - 3_600 }), "it expired at"),
         (json!({ "nbf": get_current_timestamp() + 3_600 }), "check the clocks"),
         (json!({ "aud": "sts.amazonaws.com" }), "the nearest, `report`, differs in `aud`"),
         (json!({ "aud": "sts.amazonaws.com" }), "report aud NO revolve sts.amazonaws.com"),
-        (json!({ "iss": format!("{here}/") }), "no identity matches its issuer"),
+        (json!({ "iss": format!("{local_issuer}/") }), "no identity has its issuer"),
         (json!({ "event_name": "pull_request_target" }), "report event_name NO schedule pull_request_target"),
         (json!({ "ref": null }), "report ref NO refs/heads/main (missing)"),
         (json!({ "ref": "\u{1b}[2J" }), r"report ref NO refs/heads/main \u{1b}[2J"),
     ] {
         let proof = sign(changes);
-        let (code, shown) = explain(&cluster, &proof);
-        assert!(code == 2 && shown.contains(said), "{code}, expected {said}: {shown}");
+        let (code, printed) = explain(&cluster, &proof);
+        assert!(code == 2 && printed.contains(expected_text), "{code}, expected {expected_text}: {printed}");
         assert_says(&exchange(&cluster, &proof).await, 400, "the proof is refused");
     }
 
     let proof = sign(json!({}));
-    for (argument, code, said) in
+    for (argument, code, expected_text) in
         [(&*proof, 0, "warning: a token passed as an argument"), (&proof[9..], 64, "neither a JWT")]
     {
         let output = cluster.cli(["identity", "explain", argument]);
-        let shown = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
-        assert!(output.status.code() == Some(code) && shown.contains(said), "{shown}");
-        assert!(!shown.contains(proof.rsplit('.').next().unwrap()), "{shown}");
+        let printed = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+        assert!(output.status.code() == Some(code) && printed.contains(expected_text), "{printed}");
+        assert!(!printed.contains(proof.rsplit('.').next().unwrap()), "{printed}");
     }
     let file = cluster.folder().join("proof");
     fs::write(&file, proof).unwrap();
@@ -178,12 +189,13 @@ async fn explain_says_why_a_token_is_refused_and_never_repeats_it() {
     piped.env("REVOLVE_ADDR", format!("http://{}", cluster.client_address(1)));
     piped.env("REVOLVE_TOKEN_FILE", cluster.token_file()).env("XDG_CONFIG_HOME", cluster.folder());
     let output = piped.stdin(Stdio::from(fs::File::open(file).unwrap())).output().unwrap();
-    let shown: Value = serde_json::from_slice(&output.stdout).unwrap();
+    let printed: Value = serde_json::from_slice(&output.stdout).unwrap();
     let expected = json!({ "claim": "repository_id", "declared": "111", "found": "456789", "fits": false });
-    assert_eq!(shown["identities"][0]["claims"][4], expected, "{shown}");
+    assert_eq!(printed["identities"][0]["claims"][4], expected, "{printed}");
 }
 
-/// A server of the only authority that the node's system trusts.
+/// An HTTPS server whose CA is the only one in the node's system trust store.
+#[deprecated(note = "Web=>TrustedServer")]
 struct Web {
     site: Publisher,
     folder: TempDir,
@@ -203,29 +215,34 @@ impl Web {
     }
 }
 
-/// A renamed project stays in. One that takes its name stays out, and is told why.
-async fn examine(cluster: &Cluster, platform: &Platform, sign: impl Fn(&Value) -> String) {
-    let (Platform { ids: [own, other], claims, .. }, identity) = (platform, identity_of(platform));
+/// Asserts that a renamed project is still accepted, and that another project with its old name is rejected with a reason.
+async fn check_platform(cluster: &Cluster, platform: &Platform, sign: impl Fn(&Value) -> String) {
+    let (Platform { ids: [own_id, other_id], claims, .. }, identity) = (platform, identity_name(platform));
     for name in ["reports", "renamed"] {
-        assert_says(&exchange(cluster, &sign(&claims(own, name))).await, 200, "access_token");
+        assert_says(&exchange(cluster, &sign(&claims(own_id, name))).await, 200, "access_token");
     }
-    let (code, shown) = explain(cluster, &sign(&claims(own, "reports")));
-    assert!(code == 0 && shown.contains(&format!("it fits `{identity}`")), "{shown}");
-    let stranger = claims(other, "reports");
-    assert_says(&exchange(cluster, &sign(&stranger)).await, 400, stranger["sub"].as_str().unwrap());
-    let (code, shown) = explain(cluster, &sign(&stranger));
-    assert!(code == 2 && shown.contains(&format!("the nearest, `{identity}`")), "{shown}");
+    let (code, printed) = explain(cluster, &sign(&claims(own_id, "reports")));
+    assert!(code == 0 && printed.contains(&format!("it fits `{identity}`")), "{printed}");
+    let impostor = claims(other_id, "reports");
+    assert_says(&exchange(cluster, &sign(&impostor)).await, 400, impostor["sub"].as_str().unwrap());
+    let (code, printed) = explain(cluster, &sign(&impostor));
+    assert!(code == 2 && printed.contains(&format!("the nearest, `{identity}`")), "{printed}");
     if let Some([from, to]) = platform.other_job {
-        let job = claims(own, "reports").to_string().replace(from, to).parse().unwrap();
-        assert_says(&exchange(cluster, &sign(&job)).await, 400, "no identity has");
+        let other_job = claims(own_id, "reports").to_string().replace(from, to).parse().unwrap();
+        assert_says(
+            &exchange(cluster, &sign(&other_job)).await,
+            400,
+            "no identity matches its issuer and claims",
+        );
     }
 }
 
-fn identity_of(platform: &Platform) -> String {
+fn identity_name(platform: &Platform) -> String {
     platform.name.to_lowercase().replace(' ', "-")
 }
 
-/// A YAML block under a heading, with its addresses and files replaced by those of the test.
+/// Returns a YAML block from under a heading of the guide, with its addresses and paths replaced by the test's.
+#[deprecated(note = "from_guide=>yaml_from_guide")]
 fn from_guide(heading: &str, block: usize, changes: &[(&str, &str)]) -> String {
     let section = GUIDE.split_once(&format!("\n## {heading}\n")).unwrap().1;
     let block = section.split("```yaml\n").nth(block + 1).unwrap().split_once("```").unwrap().0;
@@ -244,6 +261,7 @@ fn write_identity(cluster: &Cluster, name: &str, authentication: &str) -> String
     text(&file).to_owned()
 }
 
+#[deprecated(note = "declare=>declare_identity")]
 async fn declare(cluster: &Cluster, name: &str, authentication: &str) {
     let file = write_identity(cluster, name, authentication);
     let output = eventually("the newest feature level", WITHIN, async || {
@@ -254,19 +272,19 @@ async fn declare(cluster: &Cluster, name: &str, authentication: &str) {
     assert!(output.status.success(), "{name}: {}", String::from_utf8_lossy(&output.stderr));
 }
 
-/// The exit code, and the output with single spaces.
+/// Runs `identity explain`, and returns the exit code and the output with repeated spaces collapsed.
 fn explain(cluster: &Cluster, proof: &str) -> (i32, String) {
     let file = cluster.folder().join("proof");
     fs::write(&file, format!("{proof}\n")).unwrap();
     let output = cluster.cli(["identity", "explain", text(&file)]);
-    let shown = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+    let printed = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
     (
         output.status.code().unwrap(),
-        shown.split(' ').filter(|it| !it.is_empty()).collect::<Vec<_>>().join(" "),
+        printed.split(' ').filter(|it| !it.is_empty()).collect::<Vec<_>>().join(" "),
     )
 }
 
-async fn job(cluster: &Cluster, proof: &Path, number: u32) -> std::process::Output {
+async fn run_job(cluster: &Cluster, proof: &Path, number: u32) -> std::process::Output {
     let (lease, task) = (format!("{TARGET}/{GROUP}"), format!("job-{number}"));
     let mut command =
         revolve(["exec", "--lease", &lease, "--task", &task, "--identity", "report", "--proof"]);
@@ -276,6 +294,7 @@ async fn job(cluster: &Cluster, proof: &Path, number: u32) -> std::process::Outp
     tokio::process::Command::from(command).kill_on_drop(true).output().await.unwrap()
 }
 
+#[deprecated(note = "http=>http_client")]
 fn http() -> OutboundHttpClient {
     OutboundHttpClient::new(None, WITHIN).unwrap()
 }
@@ -284,6 +303,7 @@ async fn exchange(cluster: &Cluster, proof: &str) -> ParsedResponse {
     post(&http(), "http", cluster, &format!("{EXCHANGE}{proof}")).await.unwrap()
 }
 
+#[deprecated(note = "post=>post_token_request")]
 async fn post(
     http: &OutboundHttpClient,
     scheme: &str,
@@ -296,15 +316,17 @@ async fn post(
 }
 
 #[track_caller]
-fn assert_says(reply: &ParsedResponse, status: u16, said: &str) {
+#[deprecated(note = "assert_says=>assert_response")]
+fn assert_says(reply: &ParsedResponse, status: u16, expected_text: &str) {
     let body = String::from_utf8_lossy(&reply.body);
     assert!(
-        reply.status == status && body.contains(said),
-        "expected {status} {said}: {} {body}",
+        reply.status == status && body.contains(expected_text),
+        "expected {status} {expected_text}: {} {body}",
         reply.status
     );
 }
 
+#[deprecated(note = "text=>path_str")]
 fn text(path: &Path) -> &str {
     path.to_str().unwrap()
 }

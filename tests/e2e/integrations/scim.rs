@@ -1,4 +1,4 @@
-//! SCIM as an independent conformance checker sees it, and what `owner leave` reports.
+//! Runs an independent SCIM conformance checker, and checks the output of `owner leave`.
 
 use std::time::Duration;
 
@@ -7,8 +7,8 @@ use harness::{Cluster, eventually, stage::WITHIN, surroundings};
 use secrecy::ExposeSecret as _;
 use tokio::process::Command;
 
-const CHECK: &str = include_str!("scim/check.py");
-const CHECK_WITHIN: Duration = Duration::from_secs(300);
+const CHECK_SCRIPT: &str = include_str!("scim/check.py");
+const CHECK_TIMEOUT: Duration = Duration::from_secs(300);
 
 #[tokio::test]
 async fn scim2_tester_passes_every_check() {
@@ -16,24 +16,27 @@ async fn scim2_tester_passes_every_check() {
     let token = cluster.token("directory", "directory", "operator").await;
     let url = format!("http://{}/v1/scim", cluster.client_address(cluster.leader().await));
     let mut command = Command::new(surroundings::scim_python());
-    command.args(["-c", CHECK, &url]).env("SCIM_TOKEN", token.expose_secret()).kill_on_drop(true);
-    let output = tokio::time::timeout(CHECK_WITHIN, command.output()).await.expect("it finishes").unwrap();
+    command.args(["-c", CHECK_SCRIPT, &url]).env("SCIM_TOKEN", token.expose_secret()).kill_on_drop(true);
+    let output = tokio::time::timeout(CHECK_TIMEOUT, command.output())
+        .await
+        .expect("the checker finishes in time")
+        .unwrap();
     let report = String::from_utf8_lossy(&output.stdout);
     assert!(output.status.success(), "{report}{}", String::from_utf8_lossy(&output.stderr));
-    assert!(report.contains("SUCCESS check_replace_attribute"), "it did not reach the users: {report}");
+    assert!(report.contains("SUCCESS check_replace_attribute"), "the user checks did not run: {report}");
 }
 
 #[tokio::test]
-async fn owner_leave_names_the_tokens_that_it_revoked_and_those_that_it_left_alone() {
+async fn owner_leave_lists_revoked_and_retained_tokens() {
     let cluster = start_at_level_4().await;
     cluster.token("billing", "billing", "backup").await;
     cluster.token("laptop", "billing", "operator").await;
     let output = cluster.cli(["owner", "leave", "billing", "--reason", "left"]);
-    let notes = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "{notes}");
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "{stderr}");
     assert!(
-        notes.contains("revoked tokens: laptop\n") && notes.contains("spare tokens: billing;"),
-        "{notes}"
+        stderr.contains("revoked tokens: laptop\n") && stderr.contains("spare tokens: billing;"),
+        "{stderr}"
     );
 }
 

@@ -1,4 +1,4 @@
-//! Shared signals: a partner's receiver makes its own stream, verifies what it is sent with the libraries that it has, and loses nothing when
+//! Shared signals: a partner's receiver creates its own stream, verifies events with third-party libraries, and loses none when
 //! the leader is killed.
 
 mod two_clusters;
@@ -17,11 +17,11 @@ const GUIDE: &str = include_str!("../../../docs/guides/shared-signals.md");
 const LOOPBACK: &str = "[webhooks]\nallow = [\"127.0.0.0/8\"]\n";
 const STREAMS: &str = "/v1/signals/streams";
 const CREDENTIAL: &str = "orders";
-/// Holds that are stated and lifted: two events each.
+/// The number of holds that are created and lifted. Each produces two events.
 const HOLDS: usize = 6;
 
-/// A receiver in JavaScript that events are pushed to. It says what it has verified.
-const PUSHED: &str = r#"
+/// A push receiver in JavaScript, which prints every event that it has verified.
+const PUSH_RECEIVER: &str = r#"
 import { createServer } from "node:http";
 import { createRemoteJWKSet, jwtVerify } from "jose";
 const { ISSUER, KEYS, PORT } = process.env;
@@ -47,8 +47,8 @@ createServer(async (request, response) => {
 }).listen(Number(PORT), "127.0.0.1");
 "#;
 
-/// Reads a status list as the draft says, with a library for the signature and one for the rest.
-const STATUS: &str = r#"
+/// Reads a status list as the IETF draft specifies, with one library for the signature and another for the list.
+const STATUS_IN_JAVASCRIPT: &str = r#"
 import { createRemoteJWKSet, jwtVerify } from "jose";
 import { getListFromStatusListJWT } from "@sd-jwt/jwt-status-list";
 const { KEYS, LIST, TOKEN } = process.env;
@@ -73,77 +73,79 @@ bits = claims["status_list"]["bits"]
 print(json.dumps({"sub": claims["sub"], "first": packed[bits // 8] >> bits % 8 & (1 << bits) - 1}))
 "#;
 
-// Programs are waited for while nodes are asked.
+// A worker thread keeps requests to the nodes running while the test blocks on subprocesses.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn receivers_are_told_everything_in_order_while_the_leader_dies_and_another_is_away() {
-    let mut story = Story::start().await;
-    let (node, port) = (story.node().await, port::free());
-    let away = Receiver::start("").await;
-    away.answer_with(503, "");
-    story.push_to(node, &story.consumer("away").await, &away.url()).await;
-    let pushed_token = story.consumer("pushed").await;
-    let stream = story.push_to(node, &pushed_token, &format!("http://127.0.0.1:{port}/events")).await;
-    let pushed = story.receiver_in_javascript(node, port);
-    let polled = story.receiver_of_the_guide(node, &story.consumer("polled").await);
+async fn receivers_get_all_events_in_order_despite_leader_and_receiver_failures() {
+    let mut fixture = Story::start().await;
+    let (node, port) = (fixture.follower().await, port::free());
+    let unavailable = Receiver::start("").await;
+    unavailable.answer_with(503, "");
+    fixture.push_to(node, &fixture.consumer("away").await, &unavailable.url()).await;
+    let pushed_token = fixture.consumer("pushed").await;
+    let stream = fixture.push_to(node, &pushed_token, &format!("http://127.0.0.1:{port}/events")).await;
+    let pushed = fixture.spawn_push_receiver(node, port);
+    let polled = fixture.spawn_guide_receiver(node, &fixture.consumer("polled").await);
 
     for hold in 0..HOLDS {
         if hold == HOLDS / 2 {
-            let leader = story.cluster.leader().await;
-            assert_ne!(leader, node, "another one leads by now");
-            story.cluster.kill_node(leader);
+            let leader = fixture.cluster.leader().await;
+            assert_ne!(leader, node, "the receivers' node must not be the leader");
+            fixture.cluster.kill_node(leader);
         }
-        story.hold_and_lift().await;
+        fixture.hold_and_lift().await;
     }
-    let last = story.revision().await;
+    let last = fixture.revision().await;
     for receiver in [&pushed, &polled] {
-        let told = eventually("all events", WITHIN, async || {
-            let told = told_first(receiver);
-            if told.last() == Some(&last) { Ok(told) } else { Err((told, receiver.tail())) }
+        let revisions = eventually("all events", WITHIN, async || {
+            let revisions = first_deliveries(receiver);
+            if revisions.last() == Some(&last) { Ok(revisions) } else { Err((revisions, receiver.tail())) }
         });
-        assert_eq!(told.await, (1..=last).collect::<Vec<u64>>());
+        assert_eq!(revisions.await, (1..=last).collect::<Vec<u64>>());
     }
 
-    let asked = json!({ "stream_id": stream, "state": "are you there?" });
-    let answer =
-        http::ask(&story.cluster, node, "/v1/signals/verifications", &pushed_token, Some(&asked)).await;
-    assert_eq!(answer.unwrap().0, 204);
+    let verification = json!({ "stream_id": stream, "state": "are you there?" });
+    let response =
+        http::ask(&fixture.cluster, node, "/v1/signals/verifications", &pushed_token, Some(&verification))
+            .await;
+    assert_eq!(response.unwrap().0, 204);
     eventually("the verification", WITHIN, async || pushed.stdout().contains("are you there?")).await;
-    eventually("what was received to be known", WITHIN, async || {
-        let output = story.cluster.cli(["consumer", "list", "-o", "json"]);
+    eventually("the receipts to be recorded", WITHIN, async || {
+        let output = fixture.cluster.cli(["consumer", "list", "-o", "json"]);
         let text = String::from_utf8_lossy(&output.stdout).into_owned();
         let received = format!("\"receivedUpTo\":{last}");
         let found = text.replace(char::is_whitespace, "").matches(&received).count();
         if found == 2 { Ok(()) } else { Err(text) }
     })
     .await;
-    assert!(away.count() > 0);
+    assert!(unavailable.count() > 0);
 }
 
 #[tokio::test]
-async fn a_status_list_says_of_each_version_whether_it_is_valid() {
-    let story = Story::start().await;
-    let address = story.address(story.cluster.leader().await);
+async fn a_status_list_reports_whether_each_version_is_valid() {
+    let fixture = Story::start().await;
+    let address = fixture.address(fixture.cluster.leader().await);
     let list = format!("{address}/v1/status-lists/{CREDENTIAL}");
     let environment = [
         ("KEYS", format!("{address}/.well-known/jwks.json")),
         ("LIST", list.clone()),
-        ("TOKEN", story.consumer("reader").await),
+        ("TOKEN", fixture.consumer("reader").await),
     ];
     let read = || {
         let mut python = Command::new(surroundings::webhooks_python());
         python.args(["-c", STATUS_IN_PYTHON]);
-        [python, story.javascript(STATUS)].map(|mut program| {
+        [python, fixture.javascript(STATUS_IN_JAVASCRIPT)].map(|mut program| {
             let output = program.envs(environment.clone()).output().unwrap();
             assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
             serde_json::from_slice::<Value>(&output.stdout).unwrap()
         })
     };
     assert_eq!(read(), [0, 0].map(|valid| json!({ "sub": list, "first": valid })));
-    story.hold().await;
+    fixture.hold().await;
     assert_eq!(read(), [2, 2].map(|suspended| json!({ "sub": list, "first": suspended })));
 }
 
-/// A cluster with a credential `orders` of which there is news.
+/// A cluster with a credential `orders` that the tests generate events for.
+#[deprecated(note = "Story=>SignalsFixture")]
 struct Story {
     cluster: Cluster,
     client: Client,
@@ -159,14 +161,14 @@ impl Story {
         let setup = Setup { nodes, configuration: LOOPBACK.to_owned(), ..Setup::default() };
         let cluster = Cluster::start_with(setup).await;
         let folder = tempfile::tempdir().unwrap();
-        // Where programs in JavaScript look for their libraries.
+        // The JavaScript programs load their libraries from here.
         symlink(surroundings::node_modules(), folder.path().join("node_modules")).unwrap();
-        let story = Self { client: cluster.admin(), cluster, folder };
-        let words = ["assignee", "install", "retire"].map(|name| (name.to_owned(), "ask ann".to_owned()));
+        let fixture = Self { client: cluster.admin(), cluster, folder };
+        let params = ["assignee", "install", "retire"].map(|name| (name.to_owned(), "ask ann".to_owned()));
         let target = v1::Target {
             name: "shop".into(),
             provider: "manual".into(),
-            params: words.into(),
+            params: params.into(),
             ..v1::Target::default()
         };
         let identity = v1::Identity { workload: CREDENTIAL.into(), ..identity() };
@@ -179,16 +181,17 @@ impl Story {
             adopt_password: "something".into(),
             ..v1::Credential::default()
         };
-        story.apply(vec![identity.into(), target.into(), credential.into()]).await;
-        story
+        fixture.apply(vec![identity.into(), target.into(), credential.into()]).await;
+        fixture
     }
 
     async fn apply(&self, resources: Vec<v1::Resource>) {
         let request = || v1::ApplyRequest { resources: resources.clone(), ..Default::default() };
-        granted("what is declared", WITHIN, async || self.client.apply(request()).await).await;
+        granted("the resources to be applied", WITHIN, async || self.client.apply(request()).await).await;
     }
 
     /// Registers a consumer and returns its token.
+    #[deprecated(note = "consumer=>register_consumer")]
     async fn consumer(&self, name: &str) -> String {
         let consumer = v1::Consumer {
             name: name.into(),
@@ -204,25 +207,26 @@ impl Story {
         format!("http://{}", self.cluster.client_address(node))
     }
 
-    /// The node that receivers know. It is not the one that is killed.
-    async fn node(&self) -> u64 {
+    /// Returns the node that receivers connect to. It is a follower, so it survives when the leader is killed.
+    async fn follower(&self) -> u64 {
         let leader = self.cluster.leader().await;
         self.cluster.running().into_iter().find(|node| *node != leader).unwrap()
     }
 
-    /// Makes a stream that is pushed, and returns its id.
+    /// Creates a push stream and returns its id.
+    #[deprecated(note = "push_to=>create_push_stream")]
     async fn push_to(&self, node: u64, token: &str, url: &str) -> String {
         let delivery = json!({
             "method": "urn:ietf:rfc:8935", "endpoint_url": url, "authorization_header": "Bearer of-the-partner",
         });
-        let wanted = json!({ "delivery": delivery });
-        let made = eventually("a stream", WITHIN, async || {
-            match http::ask(&self.cluster, node, STREAMS, token, Some(&wanted)).await {
-                Ok((201, made)) => Ok(made),
+        let body = json!({ "delivery": delivery });
+        let stream = eventually("a stream", WITHIN, async || {
+            match http::ask(&self.cluster, node, STREAMS, token, Some(&body)).await {
+                Ok((201, created)) => Ok(created),
                 other => Err(other),
             }
         });
-        made.await["stream_id"].as_str().unwrap().to_owned()
+        stream.await["stream_id"].as_str().unwrap().to_owned()
     }
 
     fn javascript(&self, program: &str) -> Command {
@@ -233,17 +237,19 @@ impl Story {
         node
     }
 
-    fn receiver_in_javascript(&self, node: u64, port: u16) -> Child {
-        let mut command = self.javascript(PUSHED);
+    fn spawn_push_receiver(&self, node: u64, port: u16) -> Child {
+        let mut command = self.javascript(PUSH_RECEIVER);
         let issuer = self.address(node);
         command.env("KEYS", format!("{issuer}/.well-known/jwks.json")).env("ISSUER", issuer);
         command.env("PORT", port.to_string());
         Child::spawn("pushed", self.folder.path(), command)
     }
 
-    /// What a partner has copied from the guide.
-    fn receiver_of_the_guide(&self, node: u64, token: &str) -> Child {
-        let [program] = console::blocks(GUIDE, "receiver")[..] else { panic!("one block is a receiver") };
+    /// Starts the receiver from the guide, as a partner would copy it.
+    fn spawn_guide_receiver(&self, node: u64, token: &str) -> Child {
+        let [program] = console::blocks(GUIDE, "receiver")[..] else {
+            panic!("expected exactly one `receiver` block")
+        };
         let mut command = Command::new(surroundings::webhooks_python());
         command.args(["-c", program]).env("REVOLVE", self.address(node)).env("TOKEN", token);
         Child::spawn("polled", self.folder.path(), command)
@@ -264,9 +270,15 @@ impl Story {
     async fn hold_and_lift(&self) {
         let id = self.hold().await;
         let lift = || v1::LiftRevocationRequest { id: id.clone(), reason: "over".into() };
-        let lifted = harness::answered("its end", WITHIN, async || self.client.lift_revocation(lift()).await);
+        let lifted = harness::answered("the hold to be lifted", WITHIN, async || {
+            self.client.lift_revocation(lift()).await
+        });
         if let Err(error) = lifted.await {
-            assert_eq!(error.refused().unwrap().code, "already_lifted", "the answer was lost");
+            assert_eq!(
+                error.refused().unwrap().code,
+                "already_lifted",
+                "only a retry after a lost response may fail"
+            );
         }
     }
 
@@ -276,8 +288,8 @@ impl Story {
     }
 }
 
-/// The revisions that a receiver was told, in the order in which they first came.
-fn told_first(receiver: &Child) -> Vec<u64> {
+/// Returns the revisions that a receiver got, in order of first delivery.
+fn first_deliveries(receiver: &Child) -> Vec<u64> {
     let mut order = Vec::new();
     for line in receiver.stdout().lines() {
         let Ok(claims) = serde_json::from_str::<Value>(line) else { continue };
@@ -290,7 +302,7 @@ fn told_first(receiver: &Child) -> Vec<u64> {
 }
 
 #[tokio::test]
-async fn a_token_for_reading_reads_its_stream_and_nothing_else() {
+async fn a_read_scoped_token_can_only_read_its_stream() {
     let node = harness::stage::SingleNode::init();
     let _child = node.start("").await;
     node.run("revolve consumer register p --owner o --all; revolve token issue p --role consumer --consumer p --out p");
@@ -298,14 +310,14 @@ async fn a_token_for_reading_reads_its_stream_and_nothing_else() {
     let grant = format!(
         "{curl} $REVOLVE_ADDR/oauth/token -u p:$(cat p) -d grant_type=client_credentials -d scope=ssf.read"
     );
-    let answer: serde_json::Value = serde_json::from_str(&node.run(&grant)).unwrap();
-    assert_eq!(answer["scope"], "ssf.read");
-    let token = answer["access_token"].as_str().unwrap();
-    let ask =
+    let response: serde_json::Value = serde_json::from_str(&node.run(&grant)).unwrap();
+    assert_eq!(response["scope"], "ssf.read");
+    let token = response["access_token"].as_str().unwrap();
+    let call =
         |request: &str| node.run(&format!("{curl} -i --oauth2-bearer {token} $REVOLVE_ADDR/v1/{request}"));
-    assert!(ask("signals/streams").contains(" 200"));
-    assert!(ask("signals/streams -d {}").contains("insufficient_scope"));
+    assert!(call("signals/streams").contains(" 200"));
+    assert!(call("signals/streams -d {}").contains("insufficient_scope"));
     node.assert_refused(&format!("REVOLVE_TOKEN={token} revolve secret get any"), "only the scope");
     node.run("revolve token revoke p --reason r --yes");
-    assert!(ask("signals/streams").contains("invalid_token"));
+    assert!(call("signals/streams").contains("invalid_token"));
 }

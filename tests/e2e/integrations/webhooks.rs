@@ -1,5 +1,5 @@
-//! Webhooks: a partner with nothing but a URL is told everything in order, whoever leads and whoever else is away, and verifies it with
-//! the libraries that it has.
+//! Webhooks: a partner that only provides a URL receives every event in order, despite leader changes and other failing
+//! receivers, and can verify the events with third-party libraries.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -22,37 +22,37 @@ use harness::stage::WITHIN;
 const GUIDE: &str = include_str!("../../../docs/guides/webhooks.md");
 const EXAMPLE: &str = include_str!("../../../examples/webhook.yaml");
 const LOOPBACK: &str = "[webhooks]\nallow = [\"127.0.0.0/8\"]\n";
-/// What partners in JavaScript do.
-const VERIFY: &str = r#"
+/// Verifies a webhook as a partner would in JavaScript.
+const VERIFY_SCRIPT: &str = r#"
 const { Webhook } = require("standardwebhooks");
 const { secret, headers, body } = JSON.parse(require("fs").readFileSync(0, "utf8"));
 new Webhook(secret).verify(body, headers);
 "#;
 
 #[tokio::test]
-async fn a_partner_is_told_everything_in_order_while_the_leader_dies_and_others_are_away() {
+async fn a_partner_gets_all_events_in_order_despite_leader_and_receiver_failures() {
     let (partner, busy) = (Receiver::start("").await, Receiver::start("").await);
     busy.answer_with(503, "");
-    // It takes connections, and never answers.
+    // This listener accepts connections and never responds.
     let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let mut story = Story::start(&partner.url()).await;
-    story.register("busy", &busy.url()).await;
-    story.register("silent", &format!("http://{}/", silent.local_addr().unwrap())).await;
+    let mut fixture = WebhookFixture::start(&partner.url()).await;
+    fixture.register("busy", &busy.url()).await;
+    fixture.register("silent", &format!("http://{}/", silent.local_addr().unwrap())).await;
 
-    let first = story.hold_and_lift().await;
+    let first = fixture.hold_and_lift().await;
     for round in 0..12 {
         if round == 5 {
-            let leader = story.cluster.leader().await;
-            story.cluster.kill_node(leader);
+            let leader = fixture.cluster.leader().await;
+            fixture.cluster.kill_node(leader);
         }
-        story.hold_and_lift().await;
+        fixture.hold_and_lift().await;
     }
-    let last = story.revision().await;
-    story.told(&partner, last).await;
-    assert_eq!(told_first(&partner.requests()), (1..=last).collect::<Vec<u64>>());
+    let last = fixture.revision().await;
+    fixture.wait_for_event(&partner, last).await;
+    assert_eq!(first_deliveries(&partner.requests()), (1..=last).collect::<Vec<u64>>());
 
     eventually("the reason to be shown", WITHIN, async || {
-        let output = story.cluster.cli(["revocation", "status", &first]);
+        let output = fixture.cluster.cli(["revocation", "status", &first]);
         let text = String::from_utf8_lossy(&output.stdout).into_owned();
         if text.contains("failed: HTTP 503") { Ok(()) } else { Err(text) }
     })
@@ -61,97 +61,100 @@ async fn a_partner_is_told_everything_in_order_while_the_leader_dies_and_others_
 
     let before = partner.count();
     let after = (last - 2).to_string();
-    story.succeeds(&["consumer", "replay", "partner", "--after", &after]).await;
-    eventually("the last two again", WITHIN, async || {
-        let again: Vec<String> =
+    fixture.run_until_success(&["consumer", "replay", "partner", "--after", &after]).await;
+    eventually("the last two events to be redelivered", WITHIN, async || {
+        let redelivered: Vec<String> =
             partner.requests()[before..].iter().map(|request| request.id().to_owned()).collect();
-        let wanted = [last - 1, last].map(|revision| format!("event-{revision}"));
-        if again == wanted { Ok(()) } else { Err(again) }
+        let expected = [last - 1, last].map(|revision| format!("event-{revision}"));
+        if redelivered == expected { Ok(()) } else { Err(redelivered) }
     })
     .await;
 }
 
-// Commands are waited for while receivers answer them.
+// The receivers need a worker thread, because the test blocks on CLI commands that call them.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn both_secrets_sign_during_a_change_and_the_libraries_of_partners_verify() {
+async fn both_secrets_sign_during_a_rotation_and_partner_libraries_verify() {
     let (recorder, port) = (Receiver::start(r#"{"stage": "enforced"}"#).await, port::free());
-    let story = Story::start(&format!("http://127.0.0.1:{port}/hook")).await;
-    story.register("recorder", &recorder.url()).await;
-    let (old, new) = (story.secret("partner-hook.secret"), story.secret("new.secret"));
+    let fixture = WebhookFixture::start(&format!("http://127.0.0.1:{port}/hook")).await;
+    fixture.register("recorder", &recorder.url()).await;
+    let (old, new) = (fixture.secret("partner-hook.secret"), fixture.secret("new.secret"));
 
-    // The receiver of the guide, with the old secret.
-    let mut partner = story.receiver_of_the_guide(port, &old);
-    story.hold_and_lift().await;
+    // Run the guide's receiver with the old secret.
+    let mut partner = fixture.spawn_guide_receiver(port, &old);
+    fixture.hold_and_lift().await;
     eventually("both events", WITHIN, async || {
-        let said = partner.stdout();
-        if said.contains("hold-lifted") { Ok(()) } else { Err(partner.stderr()) }
+        let stdout = partner.stdout();
+        if stdout.contains("hold-lifted") { Ok(()) } else { Err(partner.stderr()) }
     })
     .await;
 
-    story.succeeds(&["schedule", "trigger", "partner-hook"]).await;
-    let file = story.path("new.secret").display().to_string();
+    fixture.run_until_success(&["schedule", "trigger", "partner-hook"]).await;
+    let file = fixture.path("new.secret").display().to_string();
     let confirm =
         ["rotation", "confirm", "rot-1", "--evidence", "sent to the partner", "--secret-file", &file];
-    story.succeeds(&confirm).await;
+    fixture.run_until_success(&confirm).await;
     eventually("two signatures", WITHIN, async || recorder.requests().iter().any(|it| it.signatures() == 2))
         .await;
 
-    // The same receiver with the new one.
+    // Restart the receiver with the new secret.
     partner.kill();
     let seen = partner.stdout().lines().count();
-    let partner = story.receiver_of_the_guide(port, &new);
-    story.hold_and_lift().await;
-    let last = story.revision().await;
-    eventually("the partner to go on with the new secret", WITHIN, async || {
-        let said = partner.stdout();
-        let is_there = said.lines().skip(seen).any(|line| line.contains(&format!("'revision': {last},")));
-        if is_there { Ok(()) } else { Err(partner.stderr()) }
+    let partner = fixture.spawn_guide_receiver(port, &new);
+    fixture.hold_and_lift().await;
+    let last = fixture.revision().await;
+    eventually("the partner to receive events with the new secret", WITHIN, async || {
+        let stdout = partner.stdout();
+        let has_last_event =
+            stdout.lines().skip(seen).any(|line| line.contains(&format!("'revision': {last},")));
+        if has_last_event { Ok(()) } else { Err(partner.stderr()) }
     })
     .await;
 
-    story.told(&recorder, last).await;
+    fixture.wait_for_event(&recorder, last).await;
     let request = recorder.requests().pop().unwrap();
     assert_eq!(request.signatures(), 2);
     let other = BASE64_STANDARD.encode([9; 32]);
     assert_eq!([&old, &new, &other].map(|secret| verifies(&request, secret)), [true, true, false]);
 
-    // The same requests on a developer's machine, acknowledged by its answers.
+    // `revolve listen` forwards the same requests to a developer's local server, whose responses acknowledge them.
     let program = Receiver::start("").await;
-    let token = story.path("recorder.token");
-    fs::write(&token, story.cluster.consumer_token("recorder").await.expose_secret()).unwrap();
+    let token = fixture.path("recorder.token");
+    fs::write(&token, fixture.cluster.consumer_token("recorder").await.expose_secret()).unwrap();
     fs::set_permissions(&token, fs::Permissions::from_mode(0o600)).unwrap();
     let after = (last - 2).to_string();
     let listen =
         ["listen", "--forward", &program.url(), "--secret-file", &file, "--after", &after, "-n", "2"];
-    let output = story.cluster.cli_as(&token, listen);
+    let output = fixture.cluster.cli_as(&token, listen);
     assert!(output.status.success(), "{output:?}");
-    assert_eq!(told_first(&program.requests()), [last - 1, last]);
+    assert_eq!(first_deliveries(&program.requests()), [last - 1, last]);
     assert!(verifies(&program.requests()[0], &new));
 }
 
-/// A cluster with what the example declares, and a credential `orders` of which there is news.
-struct Story {
+/// A cluster with the example's resources and a credential `orders` that the tests generate events for.
+struct WebhookFixture {
     cluster: Cluster,
     client: Client,
-    folder: TempDir,
+    dir: TempDir,
 }
 
-impl Story {
+impl WebhookFixture {
     async fn start(url: &str) -> Self {
-        let [declared] = console::blocks(GUIDE, "declared")[..] else { panic!("one block is declared") };
-        assert!(EXAMPLE.contains(declared), "the guide and the example say the same");
+        let [declared] = console::blocks(GUIDE, "declared")[..] else {
+            panic!("expected exactly one `declared` block")
+        };
+        assert!(EXAMPLE.contains(declared), "the guide and the example must match");
         let setup = Setup { configuration: LOOPBACK.to_owned(), ..Setup::default() };
         let cluster = Cluster::start_with(setup).await;
-        let folder = tempfile::tempdir().unwrap();
-        let story = Self { client: cluster.admin(), cluster, folder };
+        let dir = tempfile::tempdir().unwrap();
+        let fixture = Self { client: cluster.admin(), cluster, dir };
         for (byte, name) in (1..).zip(["partner-hook.secret", "new.secret"]) {
-            let path = story.path(name);
+            let path = fixture.path(name);
             fs::write(&path, BASE64_STANDARD.encode([byte; 32])).unwrap();
             fs::set_permissions(path, fs::Permissions::from_mode(0o600)).unwrap();
         }
-        let file = story.path("webhook.yaml");
+        let file = fixture.path("webhook.yaml");
         fs::write(&file, EXAMPLE.replace("https://partner.example/revolve", url)).unwrap();
-        story.succeeds(&["apply", "-f", &file.display().to_string()]).await;
+        fixture.run_until_success(&["apply", "-f", &file.display().to_string()]).await;
         let credential = v1::Credential {
             name: "orders".into(),
             identity: "partner-hook".into(),
@@ -161,20 +164,20 @@ impl Story {
             adopt_password: "something".into(),
             ..v1::Credential::default()
         };
-        story.apply(credential.into()).await;
-        story
+        fixture.apply(credential.into()).await;
+        fixture
     }
 
     fn path(&self, name: &str) -> PathBuf {
-        self.folder.path().join(name)
+        self.dir.path().join(name)
     }
 
     fn secret(&self, name: &str) -> String {
         fs::read_to_string(self.path(name)).unwrap()
     }
 
-    /// Types a command until it succeeds: the cluster may have no leader, or not yet its feature level.
-    async fn succeeds(&self, arguments: &[&str]) -> Output {
+    /// Retries a command until it succeeds, because the cluster may lack a leader or the required feature level.
+    async fn run_until_success(&self, arguments: &[&str]) -> Output {
         eventually(arguments.join(" "), WITHIN, async || {
             let output = self.cluster.cli(arguments.iter().copied());
             if output.status.success() { Ok(output) } else { Err(String::from_utf8(output.stderr)) }
@@ -198,7 +201,7 @@ impl Story {
         self.apply(consumer.into()).await;
     }
 
-    /// Two events, or more when an answer was lost. Returns the revocation.
+    /// Creates and lifts a hold, and returns its id. This produces two events, or more if a response was lost.
     async fn hold_and_lift(&self) -> String {
         let version = v1::VersionRef { credential: "orders".into(), version: 1 };
         let subject = v1::revocation_subject::Subject::Version(version);
@@ -208,12 +211,18 @@ impl Story {
             reason: "drill".into(),
             ..Default::default()
         };
-        let held = async || self.client.create_revocation(request.clone()).await;
-        let id = granted("a hold", WITHIN, held).await.id;
+        let create_hold = async || self.client.create_revocation(request.clone()).await;
+        let id = granted("a hold", WITHIN, create_hold).await.id;
         let lift = || v1::LiftRevocationRequest { id: id.clone(), reason: "over".into() };
-        let lifted = harness::answered("its end", WITHIN, async || self.client.lift_revocation(lift()).await);
+        let lifted = harness::answered("the hold to be lifted", WITHIN, async || {
+            self.client.lift_revocation(lift()).await
+        });
         if let Err(error) = lifted.await {
-            assert_eq!(error.refused().unwrap().code, "already_lifted", "the answer was lost");
+            assert_eq!(
+                error.refused().unwrap().code,
+                "already_lifted",
+                "only a retry after a lost response may fail"
+            );
         }
         id
     }
@@ -224,7 +233,7 @@ impl Story {
     }
 
     /// Waits until `receiver` was sent the event `revision`.
-    async fn told(&self, receiver: &Receiver, revision: u64) {
+    async fn wait_for_event(&self, receiver: &Receiver, revision: u64) {
         let id = format!("event-{revision}");
         eventually(&id, WITHIN, async || {
             let ids: Vec<String> = receiver.requests().iter().map(|it| it.id().to_owned()).collect();
@@ -233,17 +242,19 @@ impl Story {
         .await;
     }
 
-    /// What a partner has copied from the guide.
-    fn receiver_of_the_guide(&self, port: u16, secret: &str) -> Child {
-        let [program] = console::blocks(GUIDE, "receiver")[..] else { panic!("one block is a receiver") };
+    /// Starts the receiver from the guide, as a partner would copy it.
+    fn spawn_guide_receiver(&self, port: u16, secret: &str) -> Child {
+        let [program] = console::blocks(GUIDE, "receiver")[..] else {
+            panic!("expected exactly one `receiver` block")
+        };
         let mut command = Command::new(surroundings::webhooks_python());
         command.args(["-c", &program.replace("8000", &port.to_string())]).env("SECRET", secret);
-        Child::spawn("partner", self.folder.path(), command)
+        Child::spawn("partner", self.dir.path(), command)
     }
 }
 
-/// The revisions in the order in which they first came. What came again was the same.
-fn told_first(requests: &[Request]) -> Vec<u64> {
+/// Returns the revisions in order of first delivery, and asserts that redeliveries have the same body.
+fn first_deliveries(requests: &[Request]) -> Vec<u64> {
     let mut bodies = BTreeMap::new();
     let mut order = Vec::new();
     for request in requests {
@@ -258,16 +269,16 @@ fn told_first(requests: &[Request]) -> Vec<u64> {
     order
 }
 
-/// Whether the library for JavaScript takes the request for genuine.
+/// Returns whether the JavaScript library accepts the request's signature.
 fn verifies(request: &Request, secret: &str) -> bool {
     let mut command = Command::new("node");
-    command.args(["-e", VERIFY]).env("NODE_PATH", surroundings::node_modules());
+    command.args(["-e", VERIFY_SCRIPT]).env("NODE_PATH", surroundings::node_modules());
     command.stdin(Stdio::piped()).stderr(Stdio::piped());
     let mut node = command.spawn().unwrap();
     let input = json!({ "secret": secret, "headers": request.headers, "body": request.body });
     node.stdin.take().unwrap().write_all(input.to_string().as_bytes()).unwrap();
-    let ended = node.wait_with_output().unwrap();
-    let said = String::from_utf8_lossy(&ended.stderr).into_owned();
-    assert!(ended.status.success() || said.contains("No matching signature found"), "{said}");
-    ended.status.success()
+    let result = node.wait_with_output().unwrap();
+    let stderr = String::from_utf8_lossy(&result.stderr).into_owned();
+    assert!(result.status.success() || stderr.contains("No matching signature found"), "{stderr}");
+    result.status.success()
 }

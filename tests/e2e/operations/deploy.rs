@@ -1,6 +1,6 @@
-//! What stands in deploy/ works: the image's layout holds all that the program needs, and the configurations of compose
-//! and Kubernetes, one for all nodes, form a cluster. `cargo xtask deploy` checks the rest with the tools of those who
-//! run it, and tests/packages runs the image and the units.
+//! Tests the files in deploy/: the image layout contains everything that the binary needs, and the Compose and Kubernetes
+//! configurations, each shared by all nodes, form a cluster. `cargo xtask deploy` checks the rest with each platform's own tools,
+//! and tests/packages runs the image and the systemd units.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -15,82 +15,91 @@ use tempfile::TempDir;
 const WITHIN: Duration = Duration::from_secs(120);
 
 #[test]
-fn the_layout_of_the_image_runs_with_nothing_else() {
-    let folder = tempfile::tempdir().unwrap();
-    let root = folder.path().join("rootfs");
-    let laid = Command::new(deploy().join("container/rootfs.sh"))
+fn the_image_layout_is_self_contained() {
+    let dir = tempfile::tempdir().unwrap();
+    let root = dir.path().join("rootfs");
+    let built_rootfs = Command::new(deploy_dir().join("container/rootfs.sh"))
         .arg(surroundings::revolve_bin())
         .arg(&root)
         .output()
         .unwrap();
-    assert!(laid.status.success(), "{}", String::from_utf8_lossy(&laid.stderr));
-    // Only root may change its root as it is; others are root in a user namespace of their own.
-    let mut inside = if nix::unistd::geteuid().is_root() {
+    assert!(built_rootfs.status.success(), "{}", String::from_utf8_lossy(&built_rootfs.stderr));
+    // Only root can call chroot directly; other users become root in a new user namespace.
+    let mut in_rootfs = if nix::unistd::geteuid().is_root() {
         let mut chroot = Command::new("chroot");
         chroot.arg("--userspec=65532:65532").arg(&root);
-        // Nothing above it may keep user 65532 out.
+        // User 65532 must be able to enter the parent directory.
         let open = std::os::unix::fs::PermissionsExt::from_mode(0o755);
-        fs::set_permissions(folder.path(), open).unwrap();
+        fs::set_permissions(dir.path(), open).unwrap();
         chroot
     } else {
         let mut unshare = Command::new("unshare");
         unshare.args(["--map-root-user", "--root"]).arg(&root);
         unshare
     };
-    let output =
-        inside.args(["/usr/bin/revolve", "version"]).env_clear().env("PATH", path()).output().unwrap();
-    let said = String::from_utf8_lossy(&output.stdout).into_owned();
-    assert!(output.status.success(), "{said}{}", String::from_utf8_lossy(&output.stderr));
-    assert!(said.starts_with("revolve "), "{said}");
+    let output = in_rootfs
+        .args(["/usr/bin/revolve", "version"])
+        .env_clear()
+        .env("PATH", search_path())
+        .output()
+        .unwrap();
+    let printed = String::from_utf8_lossy(&output.stdout).into_owned();
+    assert!(output.status.success(), "{printed}{}", String::from_utf8_lossy(&output.stderr));
+    assert!(printed.starts_with("revolve "), "{printed}");
     for missing in ["bin/sh", "usr/bin/sh", "bin/bash"] {
         assert!(!root.join(missing).exists(), "the image has no shell");
     }
 }
 
 #[test]
-fn a_node_has_a_place_for_its_members_outside_its_data_in_every_way_to_run_it() {
-    let unit = read("systemd/revolve.service");
-    let data = one(&unit, "Environment=REVOLVE_DATA=");
+fn every_deployment_stores_the_member_list_outside_the_data_directory() {
+    let unit = read_deploy_file("systemd/revolve.service");
+    let data = only_value(&unit, "Environment=REVOLVE_DATA=");
     let state: Vec<String> =
-        one(&unit, "StateDirectory=").split(' ').map(|folder| format!("/var/lib/{folder}")).collect();
+        only_value(&unit, "StateDirectory=").split(' ').map(|dir| format!("/var/lib/{dir}")).collect();
     assert_eq!(state, [data.to_owned(), format!("{data}-members")]);
 
-    let image = read("container/Containerfile");
-    let data = one(&image, "ENV REVOLVE_DATA=");
-    let compose = read("compose/compose.yaml");
-    for place in [data.to_owned(), format!("{data}-members")] {
-        let volumes = compose.lines().filter(|line| line.ends_with(&format!(":{place}"))).count();
-        assert_eq!(volumes, 3, "each node of compose has a volume at {place}");
+    let image = read_deploy_file("container/Containerfile");
+    let data = only_value(&image, "ENV REVOLVE_DATA=");
+    let compose = read_deploy_file("compose/compose.yaml");
+    for mount_path in [data.to_owned(), format!("{data}-members")] {
+        let volumes = compose.lines().filter(|line| line.ends_with(&format!(":{mount_path}"))).count();
+        assert_eq!(volumes, 3, "each Compose node has a volume at {mount_path}");
     }
 
-    let pod = read("kubernetes/base/statefulset.yaml");
+    let pod = read_deploy_file("kubernetes/base/statefulset.yaml");
     let volume =
         pod.split("{name: data, mountPath: ").nth(1).and_then(|rest| rest.split('}').next()).unwrap();
-    let data = one(&read("kubernetes/base/node.toml"), "data = ").trim_matches('"').to_owned();
-    assert_eq!(Path::new(&data).parent(), Some(Path::new(volume)), "beside the data, in the volume");
+    let data =
+        only_value(&read_deploy_file("kubernetes/base/node.toml"), "data = ").trim_matches('"').to_owned();
+    assert_eq!(
+        Path::new(&data).parent(),
+        Some(Path::new(volume)),
+        "the data directory is directly below the volume"
+    );
 }
 
 #[test]
-fn the_unit_lets_work_in_the_background_stand_back() {
-    let unit = read("systemd/revolve.service");
-    // Each line adds to what is allowed or takes from it; `setpriority` is among `@resources`.
+fn the_systemd_unit_allows_lowering_the_priority_of_background_work() {
+    let unit = read_deploy_file("systemd/revolve.service");
+    // Each line allows or denies system calls, and the last one wins. `setpriority` belongs to `@resources`.
     let filters = unit.lines().filter_map(|line| line.strip_prefix("SystemCallFilter="));
-    let mut about = filters.filter(|calls| calls.contains("@resources") || calls.contains("setpriority"));
-    assert_eq!(about.next_back(), Some("setpriority"));
+    let mut relevant = filters.filter(|calls| calls.contains("@resources") || calls.contains("setpriority"));
+    assert_eq!(relevant.next_back(), Some("setpriority"));
 }
 
 #[test]
-fn no_machine_takes_a_majority_of_the_pods_with_it() {
-    let pods = read("kubernetes/base/statefulset.yaml");
-    let number = |name: &str| -> u16 { one(&pods, name).parse().unwrap() };
-    // With fewer machines than `minDomains`, a pod goes only where there is none.
+fn losing_one_host_never_loses_a_majority_of_pods() {
+    let pods = read_deploy_file("kubernetes/base/statefulset.yaml");
+    let number = |name: &str| -> u16 { only_value(&pods, name).parse().unwrap() };
+    // With fewer hosts than `minDomains`, a pod is only scheduled on a host that has none yet.
     assert_eq!((number("- maxSkew: "), number("minDomains: ")), (1, number("replicas: ")));
 }
 
 #[test]
 fn the_image_is_built_with_its_health_check() {
-    let page = fs::read_to_string(deploy().join("../docs/operate/deploy.md")).unwrap();
-    for text in [page, read("container/Containerfile")] {
+    let page = fs::read_to_string(deploy_dir().join("../docs/operate/deploy.md")).unwrap();
+    for text in [page, read_deploy_file("container/Containerfile")] {
         let built: Vec<&str> = text.lines().filter(|line| line.contains("podman build ")).collect();
         assert!(
             !built.is_empty() && built.iter().all(|line| line.contains(" --format docker ")),
@@ -100,81 +109,83 @@ fn the_image_is_built_with_its_health_check() {
 }
 
 #[tokio::test]
-async fn the_configuration_of_compose_forms_a_cluster() {
-    Formed::from("compose/node.toml", |id| format!("node-{id}")).await;
+async fn the_compose_configuration_forms_a_cluster() {
+    SharedConfigCluster::start("compose/node.toml", |id| format!("node-{id}")).await;
 }
 
 #[tokio::test]
-async fn the_configuration_of_kubernetes_forms_a_cluster_and_a_further_pod_joins_it() {
-    let mut formed = Formed::from("kubernetes/base/node.toml", |id| format!("revolve-{id}.revolve")).await;
-    formed.run(4);
-    formed.has(4).await;
-    formed.is_ready(4).await;
+async fn the_kubernetes_configuration_forms_a_cluster_that_another_pod_can_join() {
+    let mut cluster =
+        SharedConfigCluster::start("kubernetes/base/node.toml", |id| format!("revolve-{id}.revolve")).await;
+    cluster.spawn_node(4);
+    cluster.wait_for_members(4).await;
+    cluster.wait_until_ready(4).await;
 }
 
-/// Nodes that run from one configuration, told apart by their environment alone, where only names and ports are changed
-/// to those of this machine, and patience is added, for it is busy.
-struct Formed {
-    // Dropped first: the processes end before their folder goes.
+/// Nodes that share one configuration and differ only in their environment. Host names and ports are replaced with local ones,
+/// and timeouts are raised because the test host is busy.
+struct SharedConfigCluster {
+    // Dropped first, so that the processes exit before their directory is removed.
     nodes: Vec<Child>,
     text: String,
     host: fn(u16) -> String,
     first_port: u16,
-    folder: TempDir,
+    dir: TempDir,
 }
 
-impl Formed {
-    /// Three of them.
-    async fn from(file: &str, host: fn(u16) -> String) -> Self {
-        let text = fs::read_to_string(deploy().join(file)).unwrap();
-        let folder = tempfile::tempdir().unwrap();
-        let made = revolve(["server", "init", "--nodes", "1", "--dir"]).arg(folder.path()).output().unwrap();
-        assert!(made.status.success(), "{}", String::from_utf8_lossy(&made.stderr));
-        Authorities::of(folder.path()).write_client("admin", folder.path());
-        let mut formed = Self { nodes: Vec::new(), text, host, first_port: port::free_range(8), folder };
+impl SharedConfigCluster {
+    /// Starts three nodes from the configuration in `file`.
+    async fn start(file: &str, host: fn(u16) -> String) -> Self {
+        let text = fs::read_to_string(deploy_dir().join(file)).unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        let init_output =
+            revolve(["server", "init", "--nodes", "1", "--dir"]).arg(dir.path()).output().unwrap();
+        assert!(init_output.status.success(), "{}", String::from_utf8_lossy(&init_output.stderr));
+        Authorities::of(dir.path()).write_client("admin", dir.path());
+        let mut cluster = Self { nodes: Vec::new(), text, host, first_port: port::free_range(8), dir };
         for id in 1..=3 {
-            formed.run(id);
+            cluster.spawn_node(id);
         }
-        formed.has(3).await;
-        formed.is_ready(1).await;
-        formed
+        cluster.wait_for_members(3).await;
+        cluster.wait_until_ready(1).await;
+        cluster
     }
 
-    fn run(&mut self, id: u16) {
-        let own = here(&self.text, &self.folder, self.first_port, id, self.host);
-        fs::write(self.configuration(id), format!("{own}\n{PATIENT}")).unwrap();
+    fn spawn_node(&mut self, id: u16) {
+        let local_config = localize_config(&self.text, &self.dir, self.first_port, id, self.host);
+        fs::write(self.configuration(id), format!("{local_config}\n{PATIENT}")).unwrap();
         let mut command = revolve(["server", "--config"]);
         command.arg(self.configuration(id)).envs(self.environment(id));
-        self.nodes.push(Child::spawn(&format!("node-{id}"), self.folder.path(), command));
+        self.nodes.push(Child::spawn(&format!("node-{id}"), self.dir.path(), command));
     }
 
     fn configuration(&self, id: u16) -> PathBuf {
-        self.folder.path().join(format!("shared-{id}.toml"))
+        self.dir.path().join(format!("shared-{id}.toml"))
     }
 
     fn environment(&self, id: u16) -> [(&'static str, String); 4] {
         [
             ("REVOLVE_NODE", id.to_string()),
-            ("REVOLVE_DATA", self.folder.path().join(format!("data-{id}")).display().to_string()),
+            ("REVOLVE_DATA", self.dir.path().join(format!("data-{id}")).display().to_string()),
             ("REVOLVE_ADVERTISE", format!("{}:7800", (self.host)(id))),
             ("REVOLVE_ADVERTISE_PEER", port::loopback(self.first_port + (id - 1) * 2 + 1).to_string()),
         ]
     }
 
-    /// Waits until a node is ready, asked as its container asks.
-    async fn is_ready(&self, id: u16) {
-        eventually(format!("node-{id} is ready"), WITHIN, async || {
+    /// Waits until a node passes the readiness check that its container uses.
+    async fn wait_until_ready(&self, id: u16) {
+        eventually(format!("node-{id} to be ready"), WITHIN, async || {
             let mut command = revolve(["health", "--ready", "--config"]);
-            let asked = command.arg(self.configuration(id)).envs(self.environment(id)).output().unwrap();
-            if asked.status.success() { Ok(()) } else { Err(asked) }
+            let health = command.arg(self.configuration(id)).envs(self.environment(id)).output().unwrap();
+            if health.status.success() { Ok(()) } else { Err(health) }
         })
         .await;
     }
 
-    /// Waits for a cluster of so many nodes that says where they are.
-    async fn has(&self, nodes: u16) {
-        let file = |name: &str| self.folder.path().join(name);
-        eventually(format!("a cluster of {nodes} that says where its nodes are"), WITHIN, async || {
+    /// Waits until the cluster status lists the advertised addresses of `nodes` nodes.
+    async fn wait_for_members(&self, nodes: u16) {
+        let file = |name: &str| self.dir.path().join(name);
+        eventually(format!("the status to list the addresses of {nodes} nodes"), WITHIN, async || {
             let output = revolve(["cluster", "status"])
                 .env("REVOLVE_ADDR", format!("https://{}", port::loopback(self.first_port)))
                 .env("REVOLVE_TOKEN_FILE", file("admin.token"))
@@ -183,24 +194,24 @@ impl Formed {
                 .env("REVOLVE_CLIENT_KEY", file("admin.key"))
                 .output()
                 .unwrap();
-            let said = [output.stdout, output.stderr].concat();
-            let said = String::from_utf8_lossy(&said).into_owned();
-            let all_told = (1..=nodes).all(|id| said.contains(&format!("{}:7800", (self.host)(id))));
-            if output.status.success() && all_told { Ok(()) } else { Err(said) }
+            let printed = [output.stdout, output.stderr].concat();
+            let printed = String::from_utf8_lossy(&printed).into_owned();
+            let all_listed = (1..=nodes).all(|id| printed.contains(&format!("{}:7800", (self.host)(id))));
+            if output.status.success() && all_listed { Ok(()) } else { Err(printed) }
         })
         .await;
     }
 }
 
-/// The configuration with the names, ports and folders of this machine.
-fn here(text: &str, folder: &TempDir, first: u16, own: u16, host: fn(u16) -> String) -> String {
+/// Returns the configuration with local host names, ports and directories.
+fn localize_config(text: &str, dir: &TempDir, first: u16, node_id: u16, host: fn(u16) -> String) -> String {
     let client = |id: u16| port::loopback(first + (id - 1) * 2).to_string();
     let peer = |id: u16| port::loopback(first + (id - 1) * 2 + 1).to_string();
     let mut text = text
-        .replace("0.0.0.0:7800", &client(own))
-        .replace("0.0.0.0:7801", &peer(own))
-        .replace("/run/secrets/revolve/", &format!("{}/", folder.path().display()))
-        .replace("/run/secrets/", &format!("{}/", folder.path().display()));
+        .replace("0.0.0.0:7800", &client(node_id))
+        .replace("0.0.0.0:7801", &peer(node_id))
+        .replace("/run/secrets/revolve/", &format!("{}/", dir.path().display()))
+        .replace("/run/secrets/", &format!("{}/", dir.path().display()));
     for id in 1..=3 {
         text = text
             .replace(&format!("{}:7800", host(id)), &client(id))
@@ -209,21 +220,21 @@ fn here(text: &str, folder: &TempDir, first: u16, own: u16, host: fn(u16) -> Str
     text
 }
 
-fn read(file: &str) -> String {
-    fs::read_to_string(deploy().join(file)).unwrap()
+fn read_deploy_file(file: &str) -> String {
+    fs::read_to_string(deploy_dir().join(file)).unwrap()
 }
 
-/// What follows `begin` in the only line that begins with it.
-fn one<'a>(text: &'a str, begin: &str) -> &'a str {
-    let found: Vec<&str> = text.lines().filter_map(|line| line.trim().strip_prefix(begin)).collect();
-    assert_eq!(found.len(), 1, "`{begin}`: {found:?}");
+/// Returns the rest of the only line that starts with `prefix`.
+fn only_value<'a>(text: &'a str, prefix: &str) -> &'a str {
+    let found: Vec<&str> = text.lines().filter_map(|line| line.trim().strip_prefix(prefix)).collect();
+    assert_eq!(found.len(), 1, "`{prefix}`: {found:?}");
     found[0]
 }
 
-fn path() -> String {
+fn search_path() -> String {
     std::env::var("PATH").unwrap_or_default()
 }
 
-fn deploy() -> PathBuf {
+fn deploy_dir() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy")
 }

@@ -1,4 +1,4 @@
-//! Break-glass without a quorum, with real age and GnuPG keys: sealed ahead, opened while no node runs, and found out.
+//! Break-glass without a quorum, with real age and GnuPG keys: an envelope is opened offline, and the cluster detects it.
 
 use std::{
     fs,
@@ -18,48 +18,58 @@ use harness::{
 };
 
 #[tokio::test]
-async fn two_of_three_open_an_envelope_without_any_node_and_the_cluster_tells_and_replaces_it() {
-    let (mut stage, safe, slack) = (Stage::bare(Setup::default()).await, Safe::new(), Hook::start().await);
-    let approver = safe.seal(&stage).await;
+async fn an_envelope_opened_offline_by_two_holders_is_reported_and_replaced() {
+    let (mut stage, holders, slack) =
+        (Stage::bare(Setup::default()).await, HolderKeys::new(), Hook::start().await);
+    let approver = holders.seal(&stage).await;
     let chat = "apiVersion: revolve/v1\nkind: Notification\nmetadata: {name: chat}\n\
                 spec: {owner: ops, kind: slack, access: {url: {env: SLACK}}}";
-    fs::write(safe.at("chat.yaml"), chat).unwrap();
-    done(&safe.online(&stage, "apply -f chat.yaml").env("SLACK", slack.url()).output().unwrap());
+    fs::write(holders.path("chat.yaml"), chat).unwrap();
+    expect_success(&holders.online(&stage, "apply -f chat.yaml").env("SLACK", slack.url()).output().unwrap());
     assert!(
-        refused(&stage.cluster.cli(["breakglass", "reveal", "bg-1"])).contains("only 2 of ann, bob, carol")
+        expect_failure(&stage.cluster.cli(["breakglass", "reveal", "bg-1"]))
+            .contains("only 2 of ann, bob, carol")
     );
 
-    fs::write(safe.at("drill.share"), done(&safe.offline("share paper --holder bob=bob --drill"))).unwrap();
+    fs::write(
+        holders.path("drill.share"),
+        expect_success(&holders.offline("share paper --holder bob=bob --drill")),
+    )
+    .unwrap();
     let drill = "breakglass drill paper --holder carol=carol.key --share drill.share";
-    done(&safe.online(&stage, drill).output().unwrap());
+    expect_success(&holders.online(&stage, drill).output().unwrap());
     let grant: Value =
-        serde_json::from_str(&done(&stage.cluster.cli(["breakglass", "get", "bg-1", "-ojson"]))).unwrap();
+        serde_json::from_str(&expect_success(&stage.cluster.cli(["breakglass", "get", "bg-1", "-ojson"])))
+            .unwrap();
     assert!(grant["stage"] == "sealed" && grant["drilled"].is_string(), "{grant}");
 
     for node in stage.cluster.running() {
         stage.cluster.kill_node(node);
     }
-    for (who, why) in [
+    for (holder_args, expected) in [
         ("--holder ann=ann.key", "needs 2 of ann, bob, carol, and has 1"),
         ("--holder ann=ann.key --holder ann=ann.key", "and has 1"),
         ("--holder ann=ann.key --holder carol=ann.key", "the key of `carol`"),
         ("--holder ann=ann.key --share drill.share", "opens nothing"),
     ] {
-        let said = refused(&safe.offline(&format!("open paper {who}")));
-        assert!(said.contains(why), "{said}");
+        let stderr = expect_failure(&holders.offline(&format!("open paper {holder_args}")));
+        assert!(stderr.contains(expected), "{stderr}");
     }
-    let paper = fs::read_to_string(safe.at("paper")).unwrap();
+    let paper = fs::read_to_string(holders.path("paper")).unwrap();
     let needed = paper.lines().filter(|line| !line.starts_with('#') && !line.starts_with("3."));
     let typed = needed.collect::<Vec<_>>().join("\r\n").to_uppercase();
-    fs::write(safe.at("typed"), typed.replace("1.04 ", "1.04 X")).unwrap();
-    assert!(refused(&safe.offline("share typed --holder bob=bob")).contains("typo: compare `1.04`"));
-    fs::write(safe.at("typed"), typed).unwrap();
-    fs::write(safe.at("bob.share"), done(&safe.offline("share typed --holder bob=bob"))).unwrap();
+    fs::write(holders.path("typed"), typed.replace("1.04 ", "1.04 X")).unwrap();
+    assert!(
+        expect_failure(&holders.offline("share typed --holder bob=bob")).contains("typo: compare `1.04`")
+    );
+    fs::write(holders.path("typed"), typed).unwrap();
+    fs::write(holders.path("bob.share"), expect_success(&holders.offline("share typed --holder bob=bob")))
+        .unwrap();
     assert_eq!(stage.postgres.logged("_envelope_opened"), 0);
 
     let open = "open typed --holder ann=ann.key --share bob.share -ojson";
-    let login = login_of(&safe.offline(open));
-    assert_eq!(login_of(&safe.offline(open)).password, login.password, "opening can be repeated");
+    let login = parse_login(&holders.offline(open));
+    assert_eq!(parse_login(&holders.offline(open)).password, login.password, "opening can be repeated");
     let session = login.session(&stage.postgres).await;
     session.batch_execute(&format!("SET ROLE {GROUP}")).await.unwrap();
     drop(session);
@@ -70,31 +80,33 @@ async fn two_of_three_open_an_envelope_without_any_node_and_the_cluster_tells_an
     for node in 1..=3 {
         stage.cluster.start_node(node);
     }
-    let is_told = |posted: &Value| posted.to_string().contains("was opened");
-    eventually("the chat to be told", WITHIN, async || slack.posted().iter().any(is_told)).await;
-    assert!(login.works(&stage.postgres).await, "the repair may go on");
-    end_opened(&stage, &approver).await;
+    let reports_opening = |posted: &Value| posted.to_string().contains("was opened");
+    eventually("the Slack notification", WITHIN, async || slack.posted().iter().any(reports_opening)).await;
+    assert!(login.works(&stage.postgres).await, "the login keeps working during the repair");
+    end_opened_envelope(&stage, &approver).await;
     assert!(!login.works(&stage.postgres).await && !stage.postgres.roles().await.contains(&login.username));
-    assert!(refused(&safe.offline(open)).contains("the target refused the login of bg-1"));
+    assert!(expect_failure(&holders.offline(open)).contains("the target refused the login of bg-1"));
     let review = client::v1::ReviewGrantRequest { id: "bg-1".into(), note: "as told".into() };
     approver.review_grant(review).await.unwrap();
 
-    fs::write(safe.at("paper"), done(&stage.cluster.cli(["breakglass", "print", "bg-2"]))).unwrap();
-    let next = login_of(&safe.offline("open paper --holder ann=ann.key --holder carol=carol.key -ojson"));
+    fs::write(holders.path("paper"), expect_success(&stage.cluster.cli(["breakglass", "print", "bg-2"])))
+        .unwrap();
+    let next =
+        parse_login(&holders.offline("open paper --holder ann=ann.key --holder carol=carol.key -ojson"));
     assert!(next.username != login.username && next.password != login.password);
 }
 
 #[tokio::test]
 async fn a_holders_key_that_expires_before_the_envelope_is_reported() {
-    let (stage, safe) = (Stage::bare(Setup::default()).await, Safe::new());
-    safe.run("gpg --homedir bob --batch --passphrase= --quick-generate-key dan@example.com future-default default 1d");
-    safe.run("gpg --homedir bob --armor --output dan.pub --export dan@example.com");
+    let (stage, holders) = (Stage::bare(Setup::default()).await, HolderKeys::new());
+    holders.run("gpg --homedir bob --batch --passphrase= --quick-generate-key dan@example.com future-default default 1d");
+    holders.run("gpg --homedir bob --armor --output dan.pub --export dan@example.com");
     stage.apply(vec![stage.target(ROTATOR_PASSWORD).into()]).await;
     let seal = format!(
         "breakglass seal --target {TARGET} --role {GROUP} --reason outages --holder ann=ann.pub --holder dan=dan.pub"
     );
-    let sealed = safe.online(&stage, &seal).output().unwrap();
-    assert_eq!(done(&sealed), "bg-1\n");
+    let sealed = holders.online(&stage, &seal).output().unwrap();
+    assert_eq!(expect_success(&sealed), "bg-1\n");
     assert!(String::from_utf8_lossy(&sealed.stderr).contains("warning: the key of `dan` expires at"));
 
     let approver = stage.cluster.client(stage.cluster.token("dora", "dora", "approver").await);
@@ -107,67 +119,70 @@ async fn a_holders_key_that_expires_before_the_envelope_is_reported() {
 }
 
 #[tokio::test]
-async fn an_envelope_opened_at_a_standby_leaves_no_mark_and_is_found_by_its_session() {
+async fn an_envelope_opened_at_a_standby_is_detected_by_its_session() {
     let limits = vec![("watch_every_ms".to_owned(), 1_000)];
     let cluster = harness::Setup { nodes: 1, limits, ..harness::Setup::default() };
-    let (stage, safe) = (Stage::bare(Setup { cluster, ..Setup::default() }).await, Safe::new());
-    let approver = safe.seal(&stage).await;
+    let (stage, holders) = (Stage::bare(Setup { cluster, ..Setup::default() }).await, HolderKeys::new());
+    let approver = holders.seal(&stage).await;
     let standby = stage.postgres.follow().await;
 
     let open = "open paper --holder ann=ann.key --holder bob=bob -ojson";
-    let opened = safe.offline(&format!("{open} --param port={}", standby.port()));
+    let opened = holders.offline(&format!("{open} --param port={}", standby.port()));
     assert!(String::from_utf8_lossy(&opened.stderr).contains("was not recorded at the target"), "{opened:?}");
     assert!(standby.logged("_envelope_opened") > 0);
-    let login = login_of(&opened);
+    let login = parse_login(&opened);
     let session = stage.postgres.client(&login.username, &login.password, "postgres").await.unwrap();
-    let is_noticed = async || grant(&approver, "bg-1").await.is_ok_and(|it| it.stage == "active");
-    eventually("the opening to be noticed", WITHIN, is_noticed).await;
-    assert!(alive(&session).await, "the repair goes on");
-    let over = end_opened(&stage, &approver).await;
-    assert!(over.notes[0].contains("was used"), "{over:?}");
+    let is_detected = async || grant(&approver, "bg-1").await.is_ok_and(|it| it.stage == "active");
+    eventually("the opening to be detected", WITHIN, is_detected).await;
+    assert!(alive(&session).await, "the session stays open during the repair");
+    let ended_grant = end_opened_envelope(&stage, &approver).await;
+    assert!(ended_grant.notes[0].contains("was used"), "{ended_grant:?}");
     assert!(!alive(&session).await);
 }
 
-async fn end_opened(stage: &Stage, approver: &Client) -> client::v1::Grant {
-    done(&stage.cluster.cli(["breakglass", "end", "bg-1", "--reason", "repaired", "--yes"]));
+async fn end_opened_envelope(stage: &Stage, approver: &Client) -> client::v1::Grant {
+    expect_success(&stage.cluster.cli(["breakglass", "end", "bg-1", "--reason", "repaired", "--yes"]));
     ended(stage, approver, "bg-1").await
 }
 
-/// A folder with the keys of three holders. Ann and Carol use age, Bob uses GnuPG.
-struct Safe(TempDir);
+/// A directory with the keys of three holders. Ann and Carol use age, and Bob uses GnuPG.
+struct HolderKeys(TempDir);
 
-impl Safe {
+impl HolderKeys {
     fn new() -> Self {
-        let safe = Self(tempfile::tempdir().unwrap());
+        let holders = Self(tempfile::tempdir().unwrap());
         for name in ["ann", "carol"] {
-            safe.run(&format!("age-keygen -o {name}.key"));
-            safe.run(&format!("age-keygen -y -o {name}.pub {name}.key"));
+            holders.run(&format!("age-keygen -o {name}.key"));
+            holders.run(&format!("age-keygen -y -o {name}.pub {name}.key"));
         }
-        fs::DirBuilder::new().mode(0o700).create(safe.at("bob")).unwrap();
-        safe.run(
+        fs::DirBuilder::new().mode(0o700).create(holders.path("bob")).unwrap();
+        holders.run(
             "gpg --homedir bob --batch --passphrase= --quick-generate-key bob@example.com future-default",
         );
-        safe.run("gpg --homedir bob --armor --output bob.pub --export");
-        safe
+        holders.run("gpg --homedir bob --armor --output bob.pub --export");
+        holders
     }
 
-    /// Seals bg-1 and prints it into `paper`. Returns the person who approved it.
+    /// Seals bg-1 and prints it to the file `paper`. Returns the approver's client.
     async fn seal(&self, stage: &Stage) -> Client {
         stage.apply(vec![stage.target(ROTATOR_PASSWORD).into()]).await;
         let approver = stage.cluster.client(stage.cluster.token("dora", "dora", "approver").await);
         let seal =
             format!("breakglass seal --target {TARGET} --role {GROUP} --reason outages --holder ann=ann.pub");
         let seal = |others: &str| self.online(stage, &format!("{seal} {others}")).output().unwrap();
-        fs::write(self.at("broken.pub"), "age1broken").unwrap();
-        assert!(refused(&seal("--holder carol=broken.pub")).contains("the key of `carol`: `age` failed"));
-        assert!(refused(&seal("--holder carol=carol.key")).contains("it is a secret key"));
-        assert_eq!(done(&seal("--holder bob=bob.pub --holder carol=carol.pub")), "bg-1\n");
+        fs::write(self.path("broken.pub"), "age1broken").unwrap();
+        assert!(
+            expect_failure(&seal("--holder carol=broken.pub")).contains("the key of `carol`: `age` failed")
+        );
+        assert!(expect_failure(&seal("--holder carol=carol.key")).contains("it is a secret key"));
+        assert_eq!(expect_success(&seal("--holder bob=bob.pub --holder carol=carol.pub")), "bg-1\n");
         approver.approve_grant(client::v1::ApproveGrantRequest { id: "bg-1".into() }).await.unwrap();
-        fs::write(self.at("paper"), done(&stage.cluster.cli(["breakglass", "print", "bg-1"]))).unwrap();
+        fs::write(self.path("paper"), expect_success(&stage.cluster.cli(["breakglass", "print", "bg-1"])))
+            .unwrap();
         approver
     }
 
-    /// A verb of `revolve breakglass`, without an address or a token.
+    /// Runs a `revolve breakglass` subcommand without an address or a token.
     fn offline(&self, line: &str) -> Output {
         let mut command = revolve(["breakglass"].into_iter().chain(line.split(' ')));
         command.current_dir(self.0.path()).env("XDG_CONFIG_HOME", self.0.path()).output().unwrap()
@@ -187,40 +202,42 @@ impl Safe {
 
     fn run(&self, line: &str) {
         let words: Vec<&str> = line.split(' ').collect();
-        done(&Command::new(words[0]).args(&words[1..]).current_dir(self.0.path()).output().unwrap());
+        expect_success(
+            &Command::new(words[0]).args(&words[1..]).current_dir(self.0.path()).output().unwrap(),
+        );
     }
 
-    fn at(&self, name: &str) -> PathBuf {
+    fn path(&self, name: &str) -> PathBuf {
         self.0.path().join(name)
     }
 }
 
-impl Drop for Safe {
+impl Drop for HolderKeys {
     fn drop(&mut self) {
-        // Bob's agent also ends by itself once its folder is gone.
+        // Errors are ignored, because Bob's gpg-agent also exits by itself once its directory is removed.
         let _ = Command::new("gpgconf")
             .arg("--homedir")
-            .arg(self.at("bob"))
+            .arg(self.path("bob"))
             .args(["--kill", "gpg-agent"])
             .output();
     }
 }
 
 #[track_caller]
-fn done(output: &Output) -> String {
+fn expect_success(output: &Output) -> String {
     assert!(output.status.success(), "{output:?}");
     String::from_utf8_lossy(&output.stdout).into_owned()
 }
 
 #[track_caller]
-fn refused(output: &Output) -> String {
+fn expect_failure(output: &Output) -> String {
     assert!(!output.status.success() && output.stdout.is_empty(), "{output:?}");
     String::from_utf8_lossy(&output.stderr).into_owned()
 }
 
 #[track_caller]
-fn login_of(output: &Output) -> Login {
-    let shown: Value = serde_json::from_str(&done(output)).unwrap();
-    let field = |name: &str| shown[name].as_str().unwrap().to_owned();
+fn parse_login(output: &Output) -> Login {
+    let json: Value = serde_json::from_str(&expect_success(output)).unwrap();
+    let field = |name: &str| json[name].as_str().unwrap().to_owned();
     Login { version: 0, username: field("username"), password: field("password") }
 }

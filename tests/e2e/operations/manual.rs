@@ -1,5 +1,5 @@
-//! The pages for operators tell today's truth: what stands in their console blocks is typed at machines with real
-//! nodes, in that order, and is answered as written; and the alerts, the runbook and the figures of a node fit together.
+//! Keeps the operator docs accurate. The commands in their console blocks run in order on hosts with real nodes and must print
+//! the documented output. The alerts, the runbook and a node's metrics must be consistent with each other.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -15,9 +15,9 @@ use snapbox::IntoData;
 
 /// How long one command may take.
 const WITHIN: Duration = Duration::from_secs(90);
-/// How long it may take until a command is answered as written, when it may be typed again.
-const ANSWERED_WITHIN: Duration = Duration::from_secs(180);
-/// What changes nothing and says how things stand, or changes nothing more when it is typed again.
+/// How long a repeatable command may be retried until it prints the documented output.
+const RETRY_WITHIN: Duration = Duration::from_secs(180);
+/// Commands that are read-only or idempotent.
 const REPEATABLE: [&str; 8] = [
     "revolve status",
     "revolve cluster status",
@@ -28,13 +28,13 @@ const REPEATABLE: [&str; 8] = [
     "revolve rotation list",
     "revolve certificate list",
 ];
-/// How a command ends that nobody has answered.
-const UNANSWERED: i32 = 3;
+/// The exit code of a command that got no response from any node.
+const EXIT_NO_RESPONSE: i32 = 3;
 
-/// Pages without commands for the nodes here.
-const PROSE: &[&str] = &["alerts", "deploy", "sizes", "troubleshooting"];
-/// Pages that are played.
-const PLAYED: &[&str] = &[
+/// Pages that have no commands to run against the test nodes.
+const PROSE_PAGES: &[&str] = &["alerts", "deploy", "sizes", "troubleshooting"];
+/// Pages whose commands are run.
+const TESTED_PAGES: &[&str] = &[
     "certificates",
     "do-not-panic",
     "first-cluster",
@@ -49,99 +49,100 @@ const PLAYED: &[&str] = &[
 
 #[tokio::test]
 async fn a_first_cluster_on_three_machines() {
-    play("first-cluster", Machines::bare).await;
+    run_page("first-cluster", Machines::bare).await;
 }
 
 #[tokio::test]
 async fn leadership_is_transferred_and_a_wiped_node_comes_back() {
-    play("members", Machines::with_cluster).await;
+    run_page("members", Machines::with_cluster).await;
 }
 
 #[tokio::test]
 async fn prometheus_gets_a_token_of_its_own() {
-    play("monitoring", Machines::with_cluster).await;
+    run_page("monitoring", Machines::with_cluster).await;
 }
 
 #[tokio::test]
-async fn the_quorum_is_gone_and_comes_back() {
-    play("do-not-panic", Machines::with_cluster).await;
+async fn a_lost_quorum_is_recovered() {
+    run_page("do-not-panic", Machines::with_cluster).await;
 }
 
 #[tokio::test]
 async fn the_root_key_recovers_admin_access() {
-    play("recover", Machines::with_cluster).await;
+    run_page("recover", Machines::with_cluster).await;
 }
 
 #[tokio::test]
 async fn a_node_is_replaced() {
-    play("replace-a-node", Machines::with_cluster).await;
+    run_page("replace-a-node", Machines::with_cluster).await;
 }
 
 #[tokio::test]
 async fn a_backup_is_restored() {
-    play("restore", Machines::with_cluster).await;
+    run_page("restore", Machines::with_cluster).await;
 }
 
 #[tokio::test]
 async fn the_keys_are_rotated() {
-    play("rotate-keys", Machines::with_cluster).await;
+    run_page("rotate-keys", Machines::with_cluster).await;
 }
 
 #[tokio::test]
 async fn certificates_are_issued_and_revoked() {
-    play("certificates", Machines::with_cluster).await;
+    run_page("certificates", Machines::with_cluster).await;
 }
 
 #[tokio::test]
 async fn an_upgrade_goes_one_node_at_a_time() {
-    play("upgrade", Machines::with_cluster).await;
+    run_page("upgrade", Machines::with_cluster).await;
 }
 
 #[test]
-fn every_page_for_operators_is_played_and_listed() {
-    let summary = fs::read_to_string(docs().join("SUMMARY.md")).unwrap();
+fn every_operator_page_is_tested_and_listed() {
+    let summary = fs::read_to_string(docs_dir().join("SUMMARY.md")).unwrap();
     let mut pages = BTreeSet::new();
-    for entry in fs::read_dir(docs().join("operate")).unwrap() {
+    for entry in fs::read_dir(docs_dir().join("operate")).unwrap() {
         let path = entry.unwrap().path();
         let name = path.file_stem().unwrap().to_str().unwrap().to_owned();
         assert!(summary.contains(&format!("(operate/{name}.md)")), "`{name}` is not in docs/SUMMARY.md");
         let typed = console::page(&fs::read_to_string(&path).unwrap());
-        assert_eq!(typed.is_empty(), PROSE.contains(&name.as_str()), "console blocks of `{name}`");
+        assert_eq!(typed.is_empty(), PROSE_PAGES.contains(&name.as_str()), "console blocks of `{name}`");
         pages.insert(name);
     }
-    let known: BTreeSet<String> = [PLAYED, PROSE].concat().into_iter().map(ToOwned::to_owned).collect();
+    let known: BTreeSet<String> =
+        [TESTED_PAGES, PROSE_PAGES].concat().into_iter().map(ToOwned::to_owned).collect();
     assert_eq!(pages, known);
 }
 
 #[test]
-fn every_alert_has_its_place_in_the_runbook_and_the_other_way_round() {
-    let read = |name: &str| fs::read_to_string(deploy().join("prometheus").join(name)).unwrap();
+fn alerts_and_runbook_sections_match_one_to_one() {
+    let read = |name: &str| fs::read_to_string(deploy_dir().join("prometheus").join(name)).unwrap();
     let rules = read("rules.yaml");
     let tests = read("rules.test.yaml") + &read("rules.days.test.yaml");
-    let runbook = fs::read_to_string(docs().join("operate/alerts.md")).unwrap();
-    let named = |text: &str, mark: &str| -> Vec<String> {
-        text.lines().filter_map(|line| line.trim().strip_prefix(mark)).map(ToOwned::to_owned).collect()
+    let runbook = fs::read_to_string(docs_dir().join("operate/alerts.md")).unwrap();
+    let values_after = |text: &str, prefix: &str| -> Vec<String> {
+        text.lines().filter_map(|line| line.trim().strip_prefix(prefix)).map(ToOwned::to_owned).collect()
     };
-    let alerts = named(&rules, "- alert: ");
+    let alerts = values_after(&rules, "- alert: ");
     assert!(alerts.len() >= 12, "{alerts:?}");
-    assert_eq!(alerts, named(&runbook, "## "), "the runbook has them in the same order");
-    let places: Vec<String> = alerts.iter().map(|alert| format!("revolve help {alert}")).collect();
-    assert_eq!(places, named(&rules, "runbook: "));
+    assert_eq!(alerts, values_after(&runbook, "## "), "the runbook lists the alerts in the same order");
+    let runbook_links: Vec<String> = alerts.iter().map(|alert| format!("revolve help {alert}")).collect();
+    assert_eq!(runbook_links, values_after(&rules, "runbook: "));
     for alert in &alerts {
-        let asked = tests.split(&format!("alertname: {alert}\n")).skip(1).collect::<Vec<_>>();
-        let fires = asked.iter().any(|rest| rest.trim_start().starts_with("exp_alerts:\n"));
-        let is_silent = asked.iter().any(|rest| rest.trim_start().starts_with("exp_alerts: []"));
-        assert!(fires && is_silent, "{alert} is tested to fire and not to: {fires}, {is_silent}");
+        let cases = tests.split(&format!("alertname: {alert}\n")).skip(1).collect::<Vec<_>>();
+        let fires = cases.iter().any(|rest| rest.trim_start().starts_with("exp_alerts:\n"));
+        let is_silent = cases.iter().any(|rest| rest.trim_start().starts_with("exp_alerts: []"));
+        assert!(fires && is_silent, "{alert} needs a firing and a silent test: {fires}, {is_silent}");
     }
 }
 
 #[tokio::test]
-async fn prometheus_takes_the_figures_of_a_node_and_every_alert_finds_its_own() {
+async fn metrics_pass_promtool_and_cover_every_alert_and_dashboard() {
     let cluster = Cluster::start().await;
     let registered = cluster.cli(["consumer", "register", "gateway", "--owner", "team-edge", "--all"]);
     assert!(registered.status.success(), "{}", String::from_utf8_lossy(&registered.stderr));
     let (leader, token) = (cluster.leader().await, cluster.admin_token());
-    let figures = eventually("figures of a leader that hears the others", WITHIN, async || {
+    let metrics = eventually("the leader's metrics to include its peers", WITHIN, async || {
         let (_, text) = get(&cluster, leader, "/metrics", Some(token.expose_secret())).await;
         if text.contains("\nrevolve_raft_peer_reachable{") { Ok(text) } else { Err(text) }
     })
@@ -153,25 +154,25 @@ async fn prometheus_takes_the_figures_of_a_node_and_every_alert_finds_its_own() 
         .stderr(Stdio::piped())
         .spawn()
         .unwrap();
-    std::io::Write::write_all(&mut check.stdin.take().unwrap(), figures.as_bytes()).unwrap();
+    std::io::Write::write_all(&mut check.stdin.take().unwrap(), metrics.as_bytes()).unwrap();
     let checked = check.wait_with_output().unwrap();
-    assert!(checked.status.success(), "{}{figures}", String::from_utf8_lossy(&checked.stderr));
+    assert!(checked.status.success(), "{}{metrics}", String::from_utf8_lossy(&checked.stderr));
 
-    let shown = ["prometheus/rules.yaml", "grafana/overview.json", "grafana/node.json"];
-    let rules = shown.map(|file| fs::read_to_string(deploy().join(file)).unwrap()).concat();
+    let files = ["prometheus/rules.yaml", "grafana/overview.json", "grafana/node.json"];
+    let rules = files.map(|file| fs::read_to_string(deploy_dir().join(file)).unwrap()).concat();
     let is_name = |c: char| c.is_ascii_lowercase() || c == '_';
-    let wanted: BTreeSet<&str> =
+    let referenced: BTreeSet<&str> =
         rules.split(|c| !is_name(c)).filter(|word| word.starts_with("revolve_")).collect();
     let missing: Vec<&str> =
-        wanted.into_iter().filter(|name| !figures.contains(&format!("# TYPE {name} "))).collect();
-    assert_eq!(missing, [""; 0], "figures that alerts and dashboards are written for");
+        referenced.into_iter().filter(|name| !metrics.contains(&format!("# TYPE {name} "))).collect();
+    assert_eq!(missing, [""; 0], "alerts or dashboards use metrics that do not exist");
 }
 
-/// Types what stands on a page, and compares what is answered.
-async fn play(page: &str, begin: fn() -> Machines) {
-    let text = fs::read_to_string(docs().join(format!("operate/{page}.md"))).unwrap();
+/// Runs the commands of a page and compares their output with the documented output.
+async fn run_page(page: &str, start_hosts: fn() -> Machines) {
+    let text = fs::read_to_string(docs_dir().join(format!("operate/{page}.md"))).unwrap();
     let script = console::page(&text);
-    let mut machines = begin();
+    let mut machines = start_hosts();
     if page != "first-cluster" {
         eventually("the cluster", WITHIN, async || {
             let status = machines.type_at("you", "revolve cluster status", WITHIN).await;
@@ -184,46 +185,46 @@ async fn play(page: &str, begin: fn() -> Machines) {
         .await;
     }
     for typed in script {
-        let what = format!("{page}: {}$ {}", typed.machine, typed.command);
-        // Between two leaders nobody answers, and on a busy machine a node is not heard for a moment: whoever sits before
-        // the screen would type it again.
+        let context = format!("{page}: {}$ {}", typed.machine, typed.command);
+        // No node responds during a leader change, and on a busy host a node can be briefly unreachable. An operator would retry
+        // the command.
         let is_repeatable = REPEATABLE.iter().any(|command| typed.command.contains(command));
-        eventually(format!("the answer to `{what}`"), ANSWERED_WITHIN, async || {
+        eventually(format!("the documented output of `{context}`"), RETRY_WITHIN, async || {
             let output = machines.type_at(&typed.machine, &typed.command, WITHIN).await;
-            let answer = is_as_written(&output, &typed);
-            let may_repeat = is_repeatable || output.status.code() == Some(UNANSWERED);
-            assert!(answer.is_ok() || may_repeat, "`{what}`\n{}", answer.unwrap_err());
-            answer
+            let comparison = compare_with_page(&output, &typed);
+            let may_repeat = is_repeatable || output.status.code() == Some(EXIT_NO_RESPONSE);
+            assert!(comparison.is_ok() || may_repeat, "`{context}`\n{}", comparison.unwrap_err());
+            comparison
         })
         .await;
     }
 }
 
-/// Whether a command has ended and was answered as its page shows; else what is different.
-fn is_as_written(output: &Output, typed: &Typed) -> Result<(), String> {
+/// Checks a command's exit code and output against its page, and returns the difference as an error.
+fn compare_with_page(output: &Output, typed: &Typed) -> Result<(), String> {
     let (stdout, stderr) = (
         String::from_utf8_lossy(&output.stdout).into_owned(),
         String::from_utf8_lossy(&output.stderr).into_owned(),
     );
     if output.status.code() != Some(typed.code) {
         return Err(format!(
-            "it ended with {:?} in place of {}\n{stdout}\n{stderr}",
+            "the command exited with {:?} instead of {}\n{stdout}\n{stderr}",
             output.status, typed.code
         ));
     }
     if typed.output.is_empty() {
         return Ok(());
     }
-    // Where a block shows an error it is stderr that is shown.
-    let shown = if typed.code > 2 { stderr } else { stdout };
-    let same = snapbox::Assert::new().try_eq(None, shown.into_data(), typed.output.clone().into_data());
+    // A block that documents an error shows stderr.
+    let actual = if typed.code > 2 { stderr } else { stdout };
+    let same = snapbox::Assert::new().try_eq(None, actual.into_data(), typed.output.clone().into_data());
     same.map(drop).map_err(|difference| difference.to_string())
 }
 
-fn docs() -> PathBuf {
+fn docs_dir() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs")
 }
 
-fn deploy() -> PathBuf {
+fn deploy_dir() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy")
 }

@@ -1,4 +1,4 @@
-//! A target that no node can reach is served by the workers of its network, and by nobody else.
+//! A target that no node can reach is served by the workers of its network, and by no other worker.
 
 mod enrollment;
 
@@ -25,42 +25,50 @@ use harness::{
     },
 };
 
-/// The time limit of a step: the other worker must not have to wait for it.
+/// The timeout of a step. When a worker dies, the other one must take over without waiting for it.
 const STEP_TIMEOUT: Duration = Duration::from_secs(60);
-/// The exit code of a worker whose access has ended.
+/// The exit code of a worker whose access was revoked.
 const DENIED: i32 = 4;
 
-struct Scene {
+struct Fixture {
     stage: Stage,
     network: PrivateNetwork,
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn a_server_with_no_way_in_is_rotated_by_its_workers_while_one_is_killed() {
-    let scene = Scene::start().await;
-    let stage = &scene.stage;
-    let _stranger = scene.worker("stranger", "office").await;
-    assert!(scene.said(&["target", "check", TARGET]).contains("no worker of network `dmz`"));
-    assert!(scene.said(&["finding", "list", "-o", "json"]).contains("network `dmz` has no worker"));
-    assert_eq!(stage.postgres.logged(&format!("user={ROTATOR}")), 0, "nobody has been there");
+async fn workers_rotate_an_unreachable_target_even_when_one_is_killed() {
+    let fixture = Fixture::start().await;
+    let stage = &fixture.stage;
+    let _other_network_worker = fixture.worker("stranger", "office").await;
+    assert!(fixture.run_cli(&["target", "check", TARGET]).contains("no worker of network `dmz`"));
+    assert!(fixture.run_cli(&["finding", "list", "-o", "json"]).contains("network `dmz` has no worker"));
+    assert_eq!(
+        stage.postgres.logged(&format!("user={ROTATOR}")),
+        0,
+        "nothing has logged in to the target yet"
+    );
 
-    let (mut one, mut two) = tokio::join!(scene.worker("one", "dmz"), scene.worker("two", "dmz"));
-    assert!(!scene.said(&["finding", "list", "-o", "json"]).contains("worker-missing"));
-    let mut thief = scene.spawn("thief", "one");
-    assert_eq!(thief.wait(WITHIN).await.code(), Some(DENIED), "an invitation admits one worker");
-    let unspent =
+    let (mut one, mut two) = tokio::join!(fixture.worker("one", "dmz"), fixture.worker("two", "dmz"));
+    assert!(!fixture.run_cli(&["finding", "list", "-o", "json"]).contains("worker-missing"));
+    let mut duplicate = fixture.spawn("thief", "one");
+    assert_eq!(duplicate.wait(WITHIN).await.code(), Some(DENIED), "an invitation admits one worker");
+    let unused_invitation =
         v1::InviteWorkerRequest { name: "idle".into(), network: "dmz".into(), ..Default::default() };
-    let unspent = stage.cluster.client(stage.client.invite_worker(unspent).await.unwrap().token.into());
-    assert!(matches!(unspent.attach_worker().await, Err(client::Error::PermissionDenied(_))));
+    let unused_invitation =
+        stage.cluster.client(stage.client.invite_worker(unused_invitation).await.unwrap().token.into());
+    assert!(matches!(unused_invitation.attach_worker().await, Err(client::Error::PermissionDenied(_))));
     assert!(stage.cluster.cli(["target", "check", TARGET]).status.success());
     stage.rotate().await;
     let first = stage.secret().await;
-    assert!(scene.works(&first));
-    assert!([&one, &two].iter().all(|worker| worker.stderr().contains("calling")), "they share the work");
+    assert!(fixture.works(&first));
+    assert!(
+        [&one, &two].iter().all(|worker| worker.stderr().contains("calling")),
+        "both workers handle calls"
+    );
 
-    // Frozen first, so that it dies with a call of the step.
+    // Pause the worker first, so that it dies while it holds one of the step's calls.
     one.pause();
-    let (begun, id) = (Instant::now(), stage.trigger().await);
+    let (started, id) = (Instant::now(), stage.trigger().await);
     stage
         .seen(&id, "a step at the target", |it| {
             it.stage != "prepare" && !it.attempt_node.is_empty() || it.stage == "settled"
@@ -68,29 +76,30 @@ async fn a_server_with_no_way_in_is_rotated_by_its_workers_while_one_is_killed()
         .await;
     one.kill();
     stage.settled(&id).await;
-    assert!(begun.elapsed() < STEP_TIMEOUT);
+    assert!(started.elapsed() < STEP_TIMEOUT);
     let second = stage.secret().await;
-    assert!(scene.works(&second) && !scene.works(&first));
+    assert!(fixture.works(&second) && !fixture.works(&first));
 
-    let (emergency, leased) = (scene.break_glass().await, scene.lease().await);
+    let (emergency, leased) = (fixture.break_glass().await, fixture.lease().await);
 
-    // It starts again with what it has kept, and takes over from one that is revoked.
-    std::fs::remove_file(scene.invitation("one")).unwrap();
-    let _one = scene.spawn("one", "one");
-    scene.said(&["token", "revoke", "two", "--reason", "replaced", "--yes"]);
+    // The worker restarts from its saved state, without the invitation, and takes over from a revoked worker.
+    std::fs::remove_file(fixture.invitation("one")).unwrap();
+    let _one = fixture.spawn("one", "one");
+    fixture.run_cli(&["token", "revoke", "two", "--reason", "replaced", "--yes"]);
     assert_eq!(two.wait(WITHIN).await.code(), Some(DENIED));
-    scene.connected("one").await;
+    fixture.wait_until_connected("one").await;
     let leaked = ["--reason-code", "key-compromise", "--reason", "leaked", "--yes"];
-    scene.said(&[&["revocation", "create", "credential", CREDENTIAL], &leaked[..]].concat());
-    eventually("the revoked login to be refused", WITHIN, async || !scene.works(&second)).await;
+    fixture.run_cli(&[&["revocation", "create", "credential", CREDENTIAL], &leaked[..]].concat());
+    eventually("the revoked login to be refused", WITHIN, async || !fixture.works(&second)).await;
 
     let secrets =
         [ROTATOR_PASSWORD, &first.password, &second.password, &emergency.password, &leased.password];
-    let found = canary::search(&secrets.map(|secret| Canary::new("a password", secret)), &scene.folder());
+    let found =
+        canary::search(&secrets.map(|secret| Canary::new("a password", secret)), &fixture.workers_dir());
     assert!(found.as_ref().unwrap().is_empty(), "{found:?}");
 }
 
-impl Scene {
+impl Fixture {
     async fn start() -> Self {
         let mut network = PrivateNetwork::make();
         let postgres = network.inside(async || {
@@ -114,12 +123,12 @@ impl Scene {
         let policy = v1::RotationPolicy { step_timeout_ms: STEP_TIMEOUT.as_secs() * 1_000, ..no_overlap() };
         let credential = credential(&alternating_users());
         stage.apply(vec![identity().into(), target.into(), credential.into(), schedule(policy).into()]).await;
-        let scene = Self { stage, network };
-        std::fs::create_dir(scene.folder()).unwrap();
-        scene
+        let fixture = Self { stage, network };
+        std::fs::create_dir(fixture.workers_dir()).unwrap();
+        fixture
     }
 
-    /// The login of a grant that has worked, and has ended.
+    /// Checks that a grant's login works until the grant is ended, and returns the login.
     async fn break_glass(&self) -> Login {
         let people = People::of(&self.stage).await;
         let (id, login) = people.granted(SHORT_GRANT_MS).await;
@@ -130,7 +139,7 @@ impl Scene {
         login
     }
 
-    /// The same of a lease.
+    /// Checks that a lease's login works until the lease is ended, and returns the login.
     async fn lease(&self) -> Login {
         let template = v1::LeaseTemplate {
             name: "read-orders".into(),
@@ -142,27 +151,29 @@ impl Scene {
         };
         let request = api::v1::ApplyRequest { resources: vec![template.into()], ..Default::default() };
         self.stage.client.apply_resources(request).await.unwrap();
-        let wanted = v1::IssueLeaseRequest {
+        let lease_request = v1::IssueLeaseRequest {
             identity: identity().name,
             target: TARGET.into(),
             role: GROUP.into(),
             task: "report".into(),
             ..Default::default()
         };
-        let lease =
-            self.stage.asked("a lease", async || self.stage.client.issue_lease(wanted.clone()).await).await;
+        let lease = self
+            .stage
+            .asked("a lease", async || self.stage.client.issue_lease(lease_request.clone()).await)
+            .await;
         let login = Login { version: 0, username: lease.username, password: lease.password };
         assert!(self.works(&login));
-        self.said(&["lease", "end", &lease.id]);
-        eventually("the end of the lease", WITHIN, async || !self.works(&login)).await;
+        self.run_cli(&["lease", "end", &lease.id]);
+        eventually("the lease's login to stop working", WITHIN, async || !self.works(&login)).await;
         login
     }
 
-    /// Invites and starts a worker. It is told of one node, and finds the others.
+    /// Invites and starts a worker. It is given one node's address and discovers the others.
     async fn worker(&self, name: &str, network: &str) -> Child {
         let (out, via) = (self.invitation(name), format!("https://{}", self.stage.cluster.client_address(1)));
         let out = out.to_str().unwrap();
-        let said = self.said(&[
+        let output = self.run_cli(&[
             "worker",
             "invite",
             name,
@@ -175,32 +186,32 @@ impl Scene {
             "--reason",
             "new",
         ]);
-        assert!(said.contains("admits one worker"), "{said}");
+        assert!(output.contains("admits one worker"), "{output}");
         let worker = self.spawn(name, name);
-        self.connected(name).await;
+        self.wait_until_connected(name).await;
         worker
     }
 
     fn spawn(&self, name: &str, invited_as: &str) -> Child {
-        let (folder, mut command) = (self.folder(), revolve(["worker", "--invitation"]));
-        command.arg(self.invitation(invited_as)).arg("--dir").arg(folder.join(name));
-        command.env("REVOLVE_LOG", "info,workers=debug,provider=debug").env("XDG_CONFIG_HOME", &folder);
-        self.network.inside(async move || Child::spawn(name, &folder, command))
+        let (dir, mut command) = (self.workers_dir(), revolve(["worker", "--invitation"]));
+        command.arg(self.invitation(invited_as)).arg("--dir").arg(dir.join(name));
+        command.env("REVOLVE_LOG", "info,workers=debug,provider=debug").env("XDG_CONFIG_HOME", &dir);
+        self.network.inside(async move || Child::spawn(name, &dir, command))
     }
 
-    async fn connected(&self, name: &str) {
-        eventually(format!("worker `{name}` at all nodes"), WITHIN, async || {
+    async fn wait_until_connected(&self, name: &str) {
+        eventually(format!("worker `{name}` to connect to all nodes"), WITHIN, async || {
             let workers = self.stage.client.workers().await.map_err(|error| error.to_string())?;
-            let is_there = workers.iter().any(|worker| worker.name == name && worker.nodes == [1, 2, 3]);
-            if is_there { Ok(()) } else { Err(format!("{workers:?}")) }
+            let is_connected = workers.iter().any(|worker| worker.name == name && worker.nodes == [1, 2, 3]);
+            if is_connected { Ok(()) } else { Err(format!("{workers:?}")) }
         })
         .await;
-        let listed: Value = serde_json::from_str(&self.said(&["worker", "list", "-o", "json"])).unwrap();
+        let listed: Value = serde_json::from_str(&self.run_cli(&["worker", "list", "-o", "json"])).unwrap();
         assert!(listed.as_array().unwrap().iter().any(|it| it["name"] == name && it["state"] == "connected"));
     }
 
-    /// Both outputs of a command.
-    fn said(&self, arguments: &[&str]) -> String {
+    /// Runs a command and returns its stdout and stderr.
+    fn run_cli(&self, arguments: &[&str]) -> String {
         let output = self.stage.cluster.cli(arguments.iter().copied());
         String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
     }
@@ -211,11 +222,11 @@ impl Scene {
     }
 
     fn invitation(&self, name: &str) -> PathBuf {
-        self.folder().join(format!("{name}.invitation"))
+        self.workers_dir().join(format!("{name}.invitation"))
     }
 
-    /// Where workers keep their files and logs.
-    fn folder(&self) -> PathBuf {
+    /// Returns the directory in which workers keep their files and logs.
+    fn workers_dir(&self) -> PathBuf {
         self.stage.cluster.folder().join("workers")
     }
 }

@@ -1,4 +1,4 @@
-//! The harness keeps its own promises: what a story concludes rests on them.
+//! Tests the harness itself, because the end-to-end tests depend on its guarantees.
 
 use std::path::Path;
 use std::process::Command;
@@ -11,24 +11,24 @@ use serde_json::{Value, json};
 use tokio_postgres::Client;
 use tokio_postgres::error::SqlState;
 
-const SOON: Duration = Duration::from_secs(60);
-/// Long enough that bytes which are let through by mistake arrive.
-const A_WHILE: Duration = Duration::from_millis(200);
+const WITHIN: Duration = Duration::from_secs(60);
+/// Long enough for any bytes that are forwarded by mistake to arrive.
+const DELIVERY_WAIT: Duration = Duration::from_millis(200);
 
-/// A server with one role `app`, and a session of the superuser through a proxy.
-async fn behind_a_proxy() -> (Postgres, Proxy, Client) {
+/// Starts PostgreSQL with one role, `app`, and opens a superuser session through a proxy.
+async fn start_behind_proxy() -> (Postgres, Proxy, Client) {
     let postgres = Postgres::start().await;
     postgres.admin().await.batch_execute("CREATE ROLE app LOGIN PASSWORD 'first'").await.unwrap();
     let proxy = Proxy::start(postgres.address()).await;
-    let client = through(&proxy, &postgres).await.unwrap();
+    let client = connect_through(&proxy, &postgres).await.unwrap();
     (postgres, proxy, client)
 }
 
-async fn through(proxy: &Proxy, postgres: &Postgres) -> Result<Client, tokio_postgres::Error> {
+async fn connect_through(proxy: &Proxy, postgres: &Postgres) -> Result<Client, tokio_postgres::Error> {
     postgres::connect(proxy.address(), postgres.superuser(), postgres.password(), "postgres").await
 }
 
-/// The processes, other than this one, whose command line mentions `text`.
+/// Returns the other processes whose command line contains `text`.
 fn processes_mentioning(text: &str) -> Vec<u32> {
     let entries = std::fs::read_dir("/proc").unwrap().flatten();
     let pids = entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
@@ -39,7 +39,7 @@ fn command_line(pid: u32) -> String {
     std::fs::read_to_string(format!("/proc/{pid}/cmdline")).unwrap_or_default()
 }
 
-/// The letter under which the kernel lists the process: S sleeping, T stopped, …
+/// Returns the kernel's state letter for the process, such as S (sleeping) or T (stopped).
 fn process_state(pid: u32) -> Option<char> {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
     stat.rsplit_once(") ")?.1.chars().next()
@@ -66,7 +66,7 @@ async fn postgresql_accepts_the_right_password_and_refuses_a_wrong_one() {
     let session = postgres.client("app", "right", "postgres").await.unwrap();
     assert_eq!(postgres.sessions("app").await, 1);
     drop(session);
-    eventually("the session's end", SOON, async || postgres.sessions("app").await == 0).await;
+    eventually("the session to close", WITHIN, async || postgres.sessions("app").await == 0).await;
 }
 
 #[tokio::test]
@@ -86,7 +86,7 @@ async fn postgresql_comes_back_on_the_same_port_with_the_same_data() {
 
 #[tokio::test]
 async fn the_proxy_loses_the_reply_of_a_committed_statement() {
-    let (postgres, proxy, client) = behind_a_proxy().await;
+    let (postgres, proxy, client) = start_behind_proxy().await;
     proxy.lose_reply("ALTER ROLE", Reply::Committed);
     client.batch_execute("SELECT 'before'").await.unwrap();
 
@@ -97,9 +97,9 @@ async fn the_proxy_loses_the_reply_of_a_committed_statement() {
     postgres.try_login("app", "second").await.unwrap();
     postgres.try_login("app", "first").await.unwrap_err();
 
-    let again = through(&proxy, &postgres).await.unwrap();
+    let again = connect_through(&proxy, &postgres).await.unwrap();
     again.batch_execute("ALTER ROLE app PASSWORD 'third'").await.unwrap();
-    assert_eq!(proxy.lost(), 1, "a trap springs once");
+    assert_eq!(proxy.lost(), 1, "the reply is dropped only once");
 
     // The simple protocol.
     proxy.lose_reply("ALTER ROLE", Reply::Committed);
@@ -110,7 +110,7 @@ async fn the_proxy_loses_the_reply_of_a_committed_statement() {
 
 #[tokio::test]
 async fn the_proxy_loses_the_reply_to_commit_of_a_transaction() {
-    let (postgres, proxy, mut client) = behind_a_proxy().await;
+    let (postgres, proxy, mut client) = start_behind_proxy().await;
     proxy.lose_reply("ALTER ROLE", Reply::Committed);
 
     let transaction = client.transaction().await.unwrap();
@@ -128,7 +128,7 @@ async fn the_proxy_loses_the_reply_to_commit_of_a_transaction() {
 
 #[tokio::test]
 async fn the_proxy_delivers_the_reply_of_a_failed_statement() {
-    let (_postgres, proxy, client) = behind_a_proxy().await;
+    let (_postgres, proxy, client) = start_behind_proxy().await;
     proxy.lose_reply("ALTER ROLE", Reply::Committed);
     let failed = client.execute("ALTER ROLE unknown PASSWORD 'x'", &[]).await.unwrap_err();
     assert_eq!(failed.code(), Some(&SqlState::UNDEFINED_OBJECT), "{failed:?}");
@@ -136,23 +136,23 @@ async fn the_proxy_delivers_the_reply_of_a_failed_statement() {
 }
 
 #[tokio::test]
-async fn the_proxy_cuts_refuses_and_swallows() {
-    let (postgres, proxy, client) = behind_a_proxy().await;
+async fn the_proxy_cuts_refuses_and_blackholes_connections() {
+    let (postgres, proxy, client) = start_behind_proxy().await;
     assert_eq!((proxy.open(), proxy.accepted()), (1, 1));
 
     proxy.refuse();
-    assert!(through(&proxy, &postgres).await.is_err());
+    assert!(connect_through(&proxy, &postgres).await.is_err());
     client.batch_execute("SELECT 'an open connection goes on'").await.unwrap();
     proxy.cut_all();
     client.batch_execute("SELECT 'cut'").await.unwrap_err();
-    eventually("the connection's end", SOON, async || proxy.open() == 0).await;
+    eventually("the connection to close", WITHIN, async || proxy.open() == 0).await;
 
     proxy.pass();
-    let client = through(&proxy, &postgres).await.unwrap();
+    let client = connect_through(&proxy, &postgres).await.unwrap();
     proxy.blackhole();
     let mut query = Box::pin(client.batch_execute("ALTER ROLE app PASSWORD 'delayed'"));
-    tokio::time::timeout(A_WHILE, &mut query).await.expect_err("nothing comes out of a black hole");
-    postgres.try_login("app", "first").await.expect("nothing went into it");
+    tokio::time::timeout(DELIVERY_WAIT, &mut query).await.expect_err("a blackholed query gets no response");
+    postgres.try_login("app", "first").await.expect("the blackholed query did not reach the server");
     proxy.pass();
     query.await.unwrap();
     postgres.try_login("app", "delayed").await.unwrap();
@@ -197,7 +197,7 @@ async fn the_proxy_loses_the_reply_of_an_http_server() {
     client.env("AWS_ENDPOINT_URL", through_proxy(moto.endpoint()));
 
     let output = client.output().await.unwrap();
-    assert!(!output.status.success(), "the client saw an answer");
+    assert!(!output.status.success(), "the client received a response");
     assert_eq!(proxy.lost(), 1);
     assert_eq!(moto.secret("lost").await["stages"]["AWSCURRENT"]["value"], "x");
 }
@@ -207,13 +207,11 @@ async fn no_process_and_no_file_is_left_behind() {
     let postgres = Postgres::start().await;
     let session = postgres.admin().await;
     let moto = Moto::start().await;
-    let folders = [postgres.folder().to_path_buf(), moto.folder().to_path_buf()];
+    let dirs = [postgres.folder().to_path_buf(), moto.folder().to_path_buf()];
     let pids = [postgres.pid().unwrap(), moto.pid()];
     let servers = || {
-        let by_folder = processes_mentioning(folders[0].to_str().unwrap());
-        by_folder
-            .into_iter()
-            .chain(pids.into_iter().filter(|pid| Path::new(&format!("/proc/{pid}")).exists()))
+        let by_dir = processes_mentioning(dirs[0].to_str().unwrap());
+        by_dir.into_iter().chain(pids.into_iter().filter(|pid| Path::new(&format!("/proc/{pid}")).exists()))
     };
     assert!(servers().count() >= pids.len());
     let backend: i32 = session.query_one("SELECT pg_backend_pid()", &[]).await.unwrap().get(0);
@@ -221,8 +219,8 @@ async fn no_process_and_no_file_is_left_behind() {
     drop(postgres);
     drop(moto);
     assert_eq!(servers().collect::<Vec<_>>(), Vec::<u32>::new());
-    assert!(!Path::new(&format!("/proc/{backend}")).exists(), "a session's process is left");
-    assert!(folders.iter().all(|folder| !folder.exists()));
+    assert!(!Path::new(&format!("/proc/{backend}")).exists(), "a backend process is still running");
+    assert!(dirs.iter().all(|dir| !dir.exists()));
 }
 
 #[tokio::test]
@@ -230,20 +228,20 @@ async fn a_child_is_paused_resumed_and_killed_by_its_id() {
     let logs = tempfile::tempdir().unwrap();
     let mut child = Child::spawn("sleeper", logs.path(), shell("echo out; echo err >&2; exec sleep 600"));
     let pid = child.pid();
-    eventually("its output", SOON, async || child.stdout() == "out\n" && child.stderr() == "err\n").await;
+    eventually("its output", WITHIN, async || child.stdout() == "out\n" && child.stderr() == "err\n").await;
     assert!(child.tail().contains("--- sleeper stderr\nerr"), "{}", child.tail());
 
     child.pause();
-    eventually("a stopped process", SOON, async || process_state(pid) == Some('T')).await;
+    eventually("a stopped process", WITHIN, async || process_state(pid) == Some('T')).await;
     child.resume();
-    eventually("a running process", SOON, async || process_state(pid) == Some('S')).await;
+    eventually("a running process", WITHIN, async || process_state(pid) == Some('S')).await;
     assert_eq!(child.ended(), None);
     child.kill();
     assert_eq!(process_state(pid), None);
     child.pause();
 
     let mut restarted = Child::spawn("sleeper", logs.path(), shell("echo again; exit 7"));
-    assert_eq!(restarted.wait(SOON).await.code(), Some(7));
+    assert_eq!(restarted.wait(WITHIN).await.code(), Some(7));
     assert_eq!(restarted.stdout(), "out\nagain\n");
 
     let forgotten = Child::spawn("forgotten", logs.path(), shell("exec sleep 600"));
@@ -258,21 +256,21 @@ async fn a_child_does_not_inherit_the_settings_of_the_tests() {
     let mut command = shell("env");
     command.env("REVOLVE_ADDR", "chosen");
     let mut child = Child::spawn("env", logs.path(), command);
-    child.wait(SOON).await;
+    child.wait(WITHIN).await;
     let output = child.stdout();
     let settings: Vec<&str> = output.lines().filter(|line| line.starts_with("REVOLVE_")).collect();
     assert_eq!(settings, ["REVOLVE_ADDR=chosen"]);
 }
 
 #[tokio::test]
-async fn a_canary_in_a_servers_log_is_sighted() {
+async fn a_canary_in_a_server_log_is_found() {
     let postgres = Postgres::start().await;
     let canary = [Canary::new("a password in a statement", "correct-horse-battery")];
     assert_eq!(canary::search(&canary, postgres.folder()).unwrap(), []);
 
     let statement = "CREATE ROLE leaky PASSWORD 'correct-horse-battery'";
     postgres.admin().await.batch_execute(statement).await.unwrap();
-    let sightings = canary::search(&canary, postgres.folder()).unwrap();
-    assert!(sightings.iter().any(|sighting| sighting.place.ends_with("postgres.stderr")), "{sightings:?}");
-    assert!(!format!("{sightings:?}").contains("correct-horse"), "a report does not leak it again");
+    let matches = canary::search(&canary, postgres.folder()).unwrap();
+    assert!(matches.iter().any(|found| found.place.ends_with("postgres.stderr")), "{matches:?}");
+    assert!(!format!("{matches:?}").contains("correct-horse"), "the report must not contain the secret");
 }

@@ -1,11 +1,11 @@
-"""When crontabs fire around a change of the clock, by Python's own time zones.
+"""Computes when cron lines fire around a clock change, using Python's zoneinfo.
 
-A line fires at the first minute at which the wall clock of its zone shows the written time or a later one, and once
-for each written time; one for every hour fires whenever the time is shown. This walks minute by minute and knows nothing
-of Revolve.
+A line fires at the first minute at which the wall clock of its zone reaches or passes the scheduled time, once per
+scheduled time. A line whose hour is `*` also fires in a repeated hour. The script steps through time minute by minute
+and is independent of Revolve.
 
     oracle.py change ZONE gap|repeat YEAR       {"at_ms", "before", "after"}: the first such change of the year, with the
-                                                wall clock just before it and at it; midnight of 15 June without one
+                                                wall clock just before it and at it; midnight on 15 June if there is none
     oracle.py fires ZONE FROM_MS TO_MS CRON…    for each line, the instants in the half-open range
 """
 
@@ -53,7 +53,7 @@ def is_written(line, shown):
 
 
 def fires(zone, start, end, line):
-    # A day earlier, so that times which the clock shows again are known to have been shown.
+    # Start a day earlier, so that repeated wall clock times are recognized as repeats.
     instant = (start - timedelta(days=1)).replace(second=0, microsecond=0)
     shown_last = wall(zone, instant - MINUTE)
     found = []

@@ -1,4 +1,4 @@
-//! What a platform has on loopback: an authority, a key for tokens, and an HTTPS server that publishes documents.
+//! The parts of a mock platform on loopback: a CA, a token signing key, and an HTTPS server that publishes documents.
 
 use std::{
     collections::BTreeMap,
@@ -37,7 +37,7 @@ impl Authority {
         Self { root: params.self_signed(&key).unwrap(), issuer: Issuer::new(params, key) }
     }
 
-    /// For an IP address or a SPIFFE ID.
+    /// Issues a certificate for an IP address or a SPIFFE ID.
     pub fn issue(&self, name: &str) -> (Certificate, KeyPair) {
         let (key, mut params) = (KeyPair::generate().unwrap(), CertificateParams::default());
         let uri = |_| SanType::URI(name.try_into().unwrap());
@@ -45,7 +45,7 @@ impl Authority {
         (params.signed_by(&key, &self.issuer).unwrap(), key)
     }
 
-    /// Its entry in a SPIFFE bundle.
+    /// Returns this CA's entry for a SPIFFE bundle.
     pub fn jwk(&self) -> Value {
         let mut jwk = ec_jwk(self.issuer.key());
         jwk["use"] = "x509-svid".into();
@@ -60,19 +60,19 @@ pub struct Signer {
 }
 
 impl Signer {
-    /// RS256, as all pipelines and Kubernetes sign.
+    /// Creates an RS256 signer, the algorithm that all CI platforms and Kubernetes use.
     pub fn rsa(name: &'static str) -> Self {
         Self { name, key: KeyPair::generate_for(&PKCS_RSA_SHA256).unwrap() }
     }
 
-    /// ES256, as SPIRE signs.
+    /// Creates an ES256 signer, the algorithm that SPIRE uses.
     pub fn ec(name: &'static str) -> Self {
         Self { name, key: KeyPair::generate().unwrap() }
     }
 
     pub fn jwk(&self, usage: &str) -> Value {
         let mut jwk = if self.is_rsa() {
-            // The DER of a 2048-bit key has its modulus here.
+            // These bytes of a 2048-bit key's DER encoding are its modulus.
             json!({ "kty": "RSA", "alg": "RS256", "e": "AQAB", "n": url_safe(&self.key.public_key_raw()[9..265]) })
         } else {
             ec_jwk(&self.key)
@@ -81,7 +81,7 @@ impl Signer {
         jwk
     }
 
-    /// Adds the times, unless `claims` has them.
+    /// Signs a JWT. Adds `iat`, `nbf` and `exp` unless `claims` has them.
     pub fn sign(&self, claims: &Value) -> String {
         let now = get_current_timestamp();
         let claims = with(&json!({ "iat": now, "nbf": now - 5, "exp": now + 600 }), claims);
@@ -99,7 +99,8 @@ impl Signer {
     }
 }
 
-/// `claims` with the members of `changes`.
+/// Returns `claims` with the members of `changes` added or replaced.
+#[deprecated(note = "with=>merge_claims")]
 pub fn with(claims: &Value, changes: &Value) -> Value {
     let mut all = claims.as_object().unwrap().clone();
     all.extend(changes.as_object().unwrap().clone());
@@ -124,22 +125,23 @@ pub struct Publisher {
 pub struct Site {
     tls: TlsAcceptor,
     documents: BTreeMap<String, Value>,
-    /// Where requests for each path are redirected to.
+    /// The redirect target for each path.
     pub redirects: BTreeMap<&'static str, String>,
-    /// The bearer token that requests need.
+    /// The bearer token that requests must carry.
     pub token: Option<String>,
     pub is_down: bool,
     pub delay: Duration,
-    /// The paths that were asked for.
+    /// The paths that were requested.
+    #[deprecated(note = "asked=>requested_paths")]
     pub asked: Vec<String>,
 }
 
 impl Publisher {
-    pub async fn start(own: (Certificate, KeyPair)) -> Self {
+    pub async fn start(certified_key: (Certificate, KeyPair)) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("https://{}", listener.local_addr().unwrap());
         let site = Arc::new(Mutex::new(Site {
-            tls: acceptor(own),
+            tls: acceptor(certified_key),
             documents: BTreeMap::new(),
             redirects: BTreeMap::new(),
             token: None,
@@ -161,22 +163,24 @@ impl Publisher {
         self.site.lock().unwrap()
     }
 
-    pub fn show_certificate(&self, own: (Certificate, KeyPair)) {
-        self.site().tls = acceptor(own);
+    #[deprecated(note = "show_certificate=>set_certificate")]
+    pub fn show_certificate(&self, certified_key: (Certificate, KeyPair)) {
+        self.site().tls = acceptor(certified_key);
     }
 
     pub fn publish(&self, path: &str, document: Value) {
         self.site().documents.insert(path.to_owned(), document);
     }
 
-    /// Stands in for a public issuer with OpenID discovery, and returns the `iss` that it has here.
+    /// Mocks a public issuer with OpenID discovery, and returns its local `iss`.
+    #[deprecated(note = "host=>mock_issuer")]
     pub fn host(&self, issuer: &str, signer: &Signer) -> String {
         let path = issuer.strip_prefix("https:/").unwrap();
-        let here = format!("{}{path}", self.url);
-        let metadata = json!({ "issuer": here, "jwks_uri": format!("{here}/keys") });
+        let local_issuer = format!("{}{path}", self.url);
+        let metadata = json!({ "issuer": local_issuer, "jwks_uri": format!("{local_issuer}/keys") });
         self.publish(&format!("{path}/.well-known/openid-configuration"), metadata);
         self.publish(&format!("{path}/keys"), json!({ "keys": [signer.jwk("sig")] }));
-        here
+        local_issuer
     }
 }
 
@@ -216,9 +220,9 @@ async fn serve(stream: TcpStream, site: Arc<Mutex<Site>>) -> Option<()> {
     };
     tokio::time::sleep(delay).await;
     let (location, length) = (location.unwrap_or_default(), body.len());
-    let answer = format!(
+    let response = format!(
         "HTTP/1.1 {status} X\r\n{location}Connection: close\r\nContent-Length: {length}\r\n\r\n{body}"
     );
-    stream.write_all(answer.as_bytes()).await.ok()?;
+    stream.write_all(response.as_bytes()).await.ok()?;
     stream.shutdown().await.ok()
 }

@@ -9,13 +9,13 @@ const RUN: &str = "0c6b3d9e-84f2-47a1-b5c8-d19e0f7a2364";
 const COMMIT: &str = "4d1f7be09a2c35e8b6d40f1a97c2e5b83a60d7f4";
 
 pub struct Platform {
-    /// Its heading in the guide.
+    /// The platform's heading in the guide.
     pub name: &'static str,
-    /// The id of the project in the guide, and that of another.
+    /// The project id that the guide uses, and the id of another project.
     pub ids: [&'static str; 2],
-    /// For the id and the name of a project.
+    /// Builds the claims from a project's id and name.
     pub claims: fn(&str, &str) -> Value,
-    /// What to replace in the claims to get a job that must stay out, such as one on another branch.
+    /// A replacement in the claims that yields a job that must be rejected, such as one on another branch.
     pub other_job: Option<[&'static str; 2]>,
 }
 

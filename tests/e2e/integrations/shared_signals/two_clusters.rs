@@ -1,4 +1,4 @@
-//! A partner hears from staging and production, by webhook and by shared signals. Production reaches it through a proxy that fails.
+//! A partner receives webhooks and shared signals from staging and production. Production reaches it through a flaky proxy.
 
 use std::{collections::BTreeSet, io, net::SocketAddr};
 
@@ -12,7 +12,7 @@ use tokio::{
 
 use super::{CREDENTIAL, Story, WITHIN};
 
-/// Verifies each message with its sender's published keys, and acts once on each id, whoever has sent it.
+/// Verifies each message with its sender's published keys, and handles each id once, regardless of the sender.
 const PARTNER: &str = r#"
 import { createPublicKey, verify } from "node:crypto";
 import { createServer } from "node:http";
@@ -48,9 +48,9 @@ createServer(async (request, response) => {
 }).listen(Number(process.env.PORT), "127.0.0.1", () => console.error("listening"));
 "#;
 
-// Commands are waited for while the proxy works.
+// The proxy needs a worker thread, because the test blocks on CLI commands.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn a_partner_of_two_clusters_misses_nothing_though_a_proxy_fails_and_a_key_is_replaced() {
+async fn a_partner_of_two_clusters_survives_proxy_failures_and_key_rotation() {
     let (staging, production) = tokio::join!(Story::with_nodes(1), Story::with_nodes(1));
     let direct = SocketAddr::from(([127, 0, 0, 1], port::free()));
     let mut command = staging.javascript(PARTNER);
@@ -62,42 +62,52 @@ async fn a_partner_of_two_clusters_misses_nothing_though_a_proxy_fails_and_a_key
 
     let mut expected = BTreeSet::new();
     let through_proxies = [proxies[0].address, proxies[1].address];
-    for (name, story, [hook, signal]) in
+    for (name, fixture, [hook, signal]) in
         [("staging", &staging, [direct; 2]), ("production", &production, through_proxies)]
     {
         let url = format!("http://{hook}/{name}/hook");
-        succeeds(story, &["consumer", "register", "hook", "--owner", "partners", "--all", "--webhook", &url])
+        run_until_success(
+            fixture,
+            &["consumer", "register", "hook", "--owner", "partners", "--all", "--webhook", &url],
+        )
+        .await;
+        fixture
+            .push_to(1, &fixture.consumer("signals").await, &format!("http://{signal}/{name}/signal"))
             .await;
-        story.push_to(1, &story.consumer("signals").await, &format!("http://{signal}/{name}/signal")).await;
-        story.hold_and_lift().await;
-        succeeds(story, &["key", "rotate", "signing", "--immediately", "--reason", "leaked", "--yes"]).await;
-        story.hold_and_lift().await;
-        let leak = leak(story).await;
+        fixture.hold_and_lift().await;
+        run_until_success(
+            fixture,
+            &["key", "rotate", "signing", "--immediately", "--reason", "leaked", "--yes"],
+        )
+        .await;
+        fixture.hold_and_lift().await;
+        let last_revision = revoke_as_compromised(fixture).await;
         expected.extend(
-            (1..=leak).flat_map(|revision| ["hook", "caep"].map(|kind| format!("{name} {kind} {revision}"))),
+            (1..=last_revision)
+                .flat_map(|revision| ["hook", "caep"].map(|kind| format!("{name} {kind} {revision}"))),
         );
-        expected.insert(format!("{name} risc {leak}"));
+        expected.insert(format!("{name} risc {last_revision}"));
     }
-    let acted = eventually("every event of both clusters", WITHIN, async || {
-        let acted: Vec<String> = partner.stdout().lines().map(str::to_owned).collect();
-        if acted.len() >= expected.len() { Ok(acted) } else { Err((acted, partner.stderr())) }
+    let handled = eventually("every event of both clusters", WITHIN, async || {
+        let handled: Vec<String> = partner.stdout().lines().map(str::to_owned).collect();
+        if handled.len() >= expected.len() { Ok(handled) } else { Err((handled, partner.stderr())) }
     });
-    let mut acted = acted.await;
-    acted.sort();
-    assert_eq!(acted, Vec::from_iter(expected));
+    let mut handled = handled.await;
+    handled.sort();
+    assert_eq!(handled, Vec::from_iter(expected));
 }
 
-/// The cluster may not have its feature level yet.
-async fn succeeds(story: &Story, arguments: &[&str]) {
+/// Retries a command until it succeeds, because the cluster may not have reached the required feature level yet.
+async fn run_until_success(fixture: &Story, arguments: &[&str]) {
     eventually(arguments.join(" "), WITHIN, async || {
-        let output = story.cluster.cli(arguments.iter().copied());
+        let output = fixture.cluster.cli(arguments.iter().copied());
         if output.status.success() { Ok(()) } else { Err(String::from_utf8(output.stderr)) }
     })
     .await;
 }
 
-/// Returns the revision of its event.
-async fn leak(story: &Story) -> u64 {
+/// Revokes the first version as compromised, and returns the revision of the event.
+async fn revoke_as_compromised(fixture: &Story) -> u64 {
     let version = v1::VersionRef { credential: CREDENTIAL.into(), version: 1 };
     let request = v1::CreateRevocationRequest {
         subject: Some(v1::RevocationSubject {
@@ -107,12 +117,14 @@ async fn leak(story: &Story) -> u64 {
         reason: "found in a log".into(),
         ..Default::default()
     };
-    harness::granted("a revocation", WITHIN, async || story.client.create_revocation(request.clone()).await)
-        .await;
-    story.revision().await
+    harness::granted("a revocation", WITHIN, async || {
+        fixture.client.create_revocation(request.clone()).await
+    })
+    .await;
+    fixture.revision().await
 }
 
-/// Fails every other request, in one way after another.
+/// A proxy that fails every other request, cycling through the failure modes.
 struct Proxy {
     address: SocketAddr,
     serving: JoinHandle<()>,
@@ -121,21 +133,22 @@ struct Proxy {
 #[derive(Clone, Copy)]
 enum Handling {
     Forward,
-    /// Answers with a page of its own.
-    Page(u16),
+    /// Responds with the proxy's own error page.
+    ErrorPage(u16),
     HangUp,
-    LoseAnswer,
+    DropResponse,
 }
 
 impl Proxy {
     async fn start(partner: SocketAddr) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
-        let failures = [Handling::Page(400), Handling::LoseAnswer, Handling::Page(502), Handling::HangUp];
+        let failures =
+            [Handling::ErrorPage(400), Handling::DropResponse, Handling::ErrorPage(502), Handling::HangUp];
         let serving = tokio::spawn(async move {
             for handling in failures.into_iter().flat_map(|failure| [failure, Handling::Forward]).cycle() {
                 let (client, _) = listener.accept().await.unwrap();
-                // A connection that breaks is one more failure.
+                // A broken connection is just another failure.
                 let _ = handle(client, partner, handling).await;
             }
         });
@@ -157,18 +170,18 @@ async fn handle(mut client: TcpStream, partner: SocketAddr, handling: Handling) 
         }
     }
     let forward = async {
-        let (mut upstream, mut answer) = (TcpStream::connect(partner).await?, Vec::new());
+        let (mut upstream, mut response) = (TcpStream::connect(partner).await?, Vec::new());
         upstream.write_all(&request).await?;
-        upstream.read_to_end(&mut answer).await?;
-        io::Result::Ok(answer)
+        upstream.read_to_end(&mut response).await?;
+        io::Result::Ok(response)
     };
     match handling {
         Handling::Forward => client.write_all(&forward.await?).await,
-        Handling::Page(status) => {
+        Handling::ErrorPage(status) => {
             let head = format!("HTTP/1.1 {status} X\r\nConnection: close\r\nContent-Type: text/html");
             client.write_all(format!("{head}\r\n\r\n<html>proxy</html>").as_bytes()).await
         }
         Handling::HangUp => Ok(()),
-        Handling::LoseAnswer => forward.await.map(drop),
+        Handling::DropResponse => forward.await.map(drop),
     }
 }

@@ -1,5 +1,5 @@
-// Follows redirects and sends forms until a page has neither, and prints that page.
-// Arguments: the first address, the claims of the person, and the code to enter where one is asked for.
+// Follows redirects and submits forms until a page has neither, and prints that page.
+// Arguments: the start URL, the user's claims, and the code to enter if a form asks for one.
 const [first, person, code] = process.argv.slice(2);
 const cookies = new Map();
 let [url, form] = [new URL(first), undefined];

@@ -1,5 +1,5 @@
-// A certified OpenID provider that behaves as one of the big ones does, set up as the guide says.
-// Arguments: the folder of packages, who to play, the issuer, the redirect URI.
+// A certified OpenID provider that imitates one of the major providers, configured as in the guide.
+// Arguments: the package directory, the provider to imitate, the issuer, the redirect URI.
 import { generateKeyPairSync } from "node:crypto";
 import { createServer } from "node:http";
 import { createRequire } from "node:module";
@@ -15,7 +15,7 @@ const open = (id) => ({ ...both, client_id: id, token_endpoint_auth_method: "non
 const closed = (id, method) => ({ client_id: id, client_secret: `${id}: +secret%`, token_endpoint_auth_method: method });
 const email = ["email", "email_verified"];
 
-// `claims` has the scopes that each knows, and what they put into the ID token.
+// `claims` maps each scope that the provider supports to the claims that it adds to the ID token.
 const { afterwards, ...configuration } = {
   keycloak: {
     clients: [open("revolve")],
@@ -49,7 +49,7 @@ const { afterwards, ...configuration } = {
       ctx.body.grant_types_supported = ["authorization_code", "device_code"];
     },
   },
-  // Takes a secret in the header alone, quotes a wrong one, and does have the scope `groups`.
+  // Accepts the client secret only in the header, echoes a wrong one, and supports the `groups` scope.
   other: {
     clients: [{ ...both, ...closed("revolve", "client_secret_basic") }],
     claims: { openid: ["sub"], email, groups: ["groups"] },
@@ -84,7 +84,7 @@ provider.use(async (ctx, next) => {
   if (ctx.body?.error) console.log(ctx.body.error);
 });
 
-/** The browser says in a header who it is, and consents to everything. */
+/** Signs in the user named in the `x-person` header, and consents to everything. */
 async function signIn(request, response) {
   const person = JSON.parse(request.headers["x-person"]);
   people.set(person.sub, person);
