@@ -1,4 +1,4 @@
-//! Checks that the kinds with a network address and an administrative user share.
+//! Checks shared by the target kinds that have a network address and an administrative user.
 
 use std::path::Path;
 
@@ -10,19 +10,19 @@ use secrecy::SecretString;
 
 use crate::exam::Examined;
 
-/// Each TLS mode verifies what it promises, and an error names the mode that works. The server's certificate must be from
-/// `ca_file`, and name `127.0.0.1` but not `localhost`.
-pub async fn tls_modes(examined: &Examined<'_>, access: &Material, ca_file: &Path) {
+/// Checks that each TLS mode verifies what it should, and that an error names the mode that would work. The server's certificate
+/// must be issued by `ca_file` and be valid for `127.0.0.1` but not for `localhost`.
+pub async fn tls_modes(subject: &Examined<'_>, access: &Material, ca_file: &Path) {
     let ca = std::fs::read_to_string(ca_file).unwrap().replace('\n', "\r\n  ");
     let other_ca = Client::named("other").authority;
     let connect = |host: &str, mode: &str, ca: Option<&str>| {
-        let mut target = examined.target();
+        let mut target = subject.target();
         target.params.remove("ca_file");
         let params = [("host", host), ("tls", mode)].into_iter().chain(ca.map(|pem| ("ca_cert", pem)));
         target.params.extend(params.map(|(name, value)| (name.to_owned(), value.to_owned())));
         target::connect(&target, Some(access), &NodeSettings::default()).unwrap()
     };
-    let wrong = Login::new(examined.strategy.usernames()[0], SecretString::from("a wrong password"));
+    let wrong = Login::new(subject.strategy.usernames()[0], SecretString::from("a wrong password"));
 
     for (host, mode, ca) in [
         ("127.0.0.1", "verify-full", Some(ca.as_str())),
@@ -30,11 +30,11 @@ pub async fn tls_modes(examined: &Examined<'_>, access: &Material, ca_file: &Pat
         ("localhost", "require", None),
     ] {
         let provider = connect(host, mode, ca);
-        let found = provider.check(Requirements::default()).await.unwrap();
-        let warns = found
+        let issues = provider.check(Requirements::default()).await.unwrap();
+        let warns = issues
             .iter()
             .any(|it| it.severity == IssueSeverity::Notice && it.message.contains("`tls: require`"));
-        assert_eq!(warns, mode == "require", "{mode}: {found:?}");
+        assert_eq!(warns, mode == "require", "{mode}: {issues:?}");
         let probe = provider.probe(&wrong).await;
         assert!(matches!(probe, Probe::Refused(_)), "{mode}: {probe:?}");
     }

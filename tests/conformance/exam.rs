@@ -1,4 +1,4 @@
-//! Holds a target against what every kind promises, and README's table of coverage against what came of it.
+//! Runs the conformance suite against a target, and compares the results with the coverage table in the README.
 
 use std::{collections::BTreeMap, fmt::Write as _, sync::Arc, time::Duration};
 
@@ -15,19 +15,20 @@ use workers::RealTools;
 const README: &str = include_str!("../../README.md");
 
 /// The kinds whose users can be listed.
-const TELLING: [&str; 4] = ["mysql", "postgres", "rabbitmq", "redis"];
+const KINDS_THAT_LIST_USERS: [&str; 4] = ["mysql", "postgres", "rabbitmq", "redis"];
 
-/// A target to be examined.
+/// A target to run the conformance suite against.
+#[deprecated(note = "Examined=>TestTarget")]
 pub struct Examined<'a> {
     pub kind: &'static str,
     pub params: BTreeMap<&'static str, String>,
     pub password: Option<&'a str>,
     pub strategy: Strategy,
-    /// What break-glass lends.
+    /// The role that break-glass grants use.
     pub role: Option<&'a str>,
     pub application: Option<&'a dyn TestApplication>,
     pub node: NodeSettings,
-    /// A server that can be taken away.
+    /// A server that the suite may stop and restart.
     pub outage: Option<&'a dyn ServerOutage>,
 }
 
@@ -46,37 +47,37 @@ impl Examined<'_> {
         }
     }
 
-    /// Where a kind can tell its users, those to be rotated are among them, and the administrator is not.
-    async fn find_accounts(&self, exam: &ConformanceSuite<'_>) {
-        if !TELLING.contains(&self.kind) {
+    /// If the kind can list its users, checks that the list includes the rotated users and excludes the admin.
+    async fn check_listed_users(&self, suite: &ConformanceSuite<'_>) {
+        if !KINDS_THAT_LIST_USERS.contains(&self.kind) {
             return;
         }
-        let provider = exam.tools.provider(&exam.target, exam.access.as_ref()).unwrap();
-        let found = provider.inspector().list_logins().await.unwrap();
+        let provider = suite.tools.provider(&suite.target, suite.access.as_ref()).unwrap();
+        let logins = provider.inspector().list_logins().await.unwrap();
         for name in self.strategy.usernames() {
-            assert!(found.iter().any(|login| login == name), "`{name}` is not in {found:?}");
+            assert!(logins.iter().any(|login| login == name), "`{name}` is not in {logins:?}");
         }
         let admin = self.params.get("admin_user");
-        assert!(!found.iter().any(|login| Some(login) == admin), "{found:?}");
+        assert!(!logins.iter().any(|login| Some(login) == admin), "{logins:?}");
     }
 
-    /// A login is seen with its session and rights, which no new password changes, and it is closed by somebody who lacks its password.
-    async fn watch_and_close(&self, exam: &ConformanceSuite<'_>, rights_before: &RightsByName) {
-        let provider = exam.tools.provider(&exam.target, exam.access.as_ref()).unwrap();
+    /// Checks that a login's session and rights are listed, that rotation kept the rights, and that closing needs no password.
+    async fn check_sessions_and_close_user(&self, suite: &ConformanceSuite<'_>, rights_before: &RightsByName) {
+        let provider = suite.tools.provider(&suite.target, suite.access.as_ref()).unwrap();
         let user = self.strategy.usernames()[0];
-        let random = |name: &str| Login::new(name, exam.tools.generate_password(&exam.target.secrets));
+        let random = |name: &str| Login::new(name, suite.tools.generate_password(&suite.target.secrets));
         let login = random(user);
         provider.install(&InstallRequest::initial(&login)).await.unwrap();
-        eventually("the login to work", exam.step_timeout, async || {
+        eventually("the login to work", suite.step_timeout, async || {
             provider.probe(&login).await == Probe::Live
         })
         .await;
-        if let Some(application) = self.application.filter(|_| TELLING.contains(&self.kind)) {
+        if let Some(application) = self.application.filter(|_| KINDS_THAT_LIST_USERS.contains(&self.kind)) {
             let mut open =
-                eventually("a session", exam.step_timeout, async || application.open(&login).await).await;
+                eventually("a session to open", suite.step_timeout, async || application.open(&login).await).await;
             // A pooler connects to the server at the first query.
             assert!(open.is_alive().await);
-            eventually("the session to show", exam.step_timeout, async || {
+            eventually("the session to be listed", suite.step_timeout, async || {
                 provider
                     .inspector()
                     .list_sessions()
@@ -88,20 +89,20 @@ impl Examined<'_> {
             })
             .await;
             assert!(!rights_before[user].is_empty());
-            assert_eq!(&self.rights(exam).await, rights_before);
+            assert_eq!(&self.rights(suite).await, rights_before);
         }
         provider.accounts().close_user(&random(user)).await.unwrap();
-        eventually("its refusal", exam.step_timeout, async || {
+        eventually("the login to be refused", suite.step_timeout, async || {
             matches!(provider.probe(&login).await, Probe::Refused(_))
         })
         .await;
         provider.accounts().close_user(&random(&self.params["admin_user"])).await.unwrap_err();
     }
 
-    async fn rights(&self, exam: &ConformanceSuite<'_>) -> RightsByName {
+    async fn rights(&self, suite: &ConformanceSuite<'_>) -> RightsByName {
         let names = self.strategy.usernames().into_iter().chain(self.role).map(str::to_owned).collect();
-        exam.tools
-            .provider(&exam.target, exam.access.as_ref())
+        suite.tools
+            .provider(&suite.target, suite.access.as_ref())
             .unwrap()
             .inspector()
             .list_rights(&names)
@@ -109,18 +110,20 @@ impl Examined<'_> {
             .unwrap()
     }
 
-    /// Runs the examination, and fails with everything that was found when one check fails.
+    /// Runs the conformance suite, and panics with all reports if any check fails.
+    #[deprecated(note = "pass=>run_suite")]
     pub async fn pass(&self) -> Vec<CheckReport> {
         self.pass_with(self.password.map(|password| SecretString::from(password).into())).await
     }
 
-    /// The same for a kind that is opened by more than a password.
+    /// Runs the conformance suite for a kind whose admin credentials are more than a password.
+    #[deprecated(note = "pass_with=>run_suite_with_access")]
     pub async fn pass_with(&self, access: Option<Material>) -> Vec<CheckReport> {
         let kind = provider_sdk::target::find_target_kind(self.kind).unwrap();
         let target = self.target();
         assert_eq!(kind.check(&target), Ok(()));
         assert_eq!(kind.check_strategy(&target, &self.strategy), Ok(()));
-        let exam = ConformanceSuite {
+        let suite = ConformanceSuite {
             target,
             access,
             strategy: self.strategy.clone(),
@@ -129,33 +132,33 @@ impl Examined<'_> {
             outage: self.outage,
             step_timeout: Duration::from_secs(30),
         };
-        self.find_accounts(&exam).await;
-        let rights = self.rights(&exam).await;
-        let found = exam.run(&mut |finding| println!("{finding:?}")).await;
-        let failed = |finding: &CheckReport| matches!(finding.verdict, CheckVerdict::Failed(_));
-        assert!(!found.iter().any(failed), "{found:#?}");
-        if TELLING.contains(&self.kind) || self.kind == "ldap" {
-            self.watch_and_close(&exam, &rights).await;
+        self.check_listed_users(&suite).await;
+        let rights = self.rights(&suite).await;
+        let reports = suite.run(&mut |report| println!("{report:?}")).await;
+        let failed = |report: &CheckReport| matches!(report.verdict, CheckVerdict::Failed(_));
+        assert!(!reports.iter().any(failed), "{reports:#?}");
+        if KINDS_THAT_LIST_USERS.contains(&self.kind) || self.kind == "ldap" {
+            self.check_sessions_and_close_user(&suite, &rights).await;
         }
-        found
+        reports
     }
 }
 
-/// Holds README's table of coverage against what was found. `server` is what it was found on, with its version.
-pub fn assert_covered(kind: &str, server: &str, found: &[CheckReport]) {
-    let held = |check: &str| {
-        let finding = found.iter().find(|finding| finding.check.contains(check)).unwrap();
-        match &finding.verdict {
-            CheckVerdict::Passed(said) if said.contains("not checked") => "not seen",
+/// Asserts that the README's coverage table matches the reports. `server` is the name and version of the tested server.
+pub fn assert_covered(kind: &str, server: &str, reports: &[CheckReport]) {
+    let coverage = |check: &str| {
+        let report = reports.iter().find(|report| report.check.contains(check)).unwrap();
+        match &report.verdict {
+            CheckVerdict::Passed(note) if note.contains("not checked") => "not seen",
             CheckVerdict::Passed(_) => "yes",
             CheckVerdict::Failed(_) | CheckVerdict::Skipped(_) => "no",
         }
     };
-    // The program of the guide makes the accounts that it is asked for.
-    assert!(kind == "exec" || held("missing account") == "yes");
+    // The example program from the guide creates missing accounts on demand.
+    assert!(kind == "exec" || coverage("missing account") == "yes");
     let mut row = format!("| `{kind}` |");
     for check in ["until it is retired", "sessions are closed", "temporary user"] {
-        write!(row, " {} |", held(check)).unwrap();
+        write!(row, " {} |", coverage(check)).unwrap();
     }
     write!(row, " {server} |").unwrap();
     assert!(README.contains(&row), "README.md lacks this row in \"What it covers\":\n{row}");

@@ -1,4 +1,4 @@
-//! The kinds of target that need no server of another project.
+//! The target kinds that need no third-party server.
 
 mod demo;
 mod exec;

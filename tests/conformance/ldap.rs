@@ -1,5 +1,5 @@
-//! OpenLDAP, with several passwords for one entry and with two entries in turn, under password policies and with a replica; 389
-//! Directory Server; and a domain controller of Active Directory.
+//! Tests against OpenLDAP (several passwords per entry, alternating entries, password policies and a replica), 389 Directory
+//! Server, and an Active Directory domain controller.
 
 use std::collections::BTreeMap;
 
@@ -85,17 +85,17 @@ const ACCESS: &str = "\
 access to attrs=userPassword by dn.exact=cn=revolve,dc=example,dc=com write by anonymous auth
 access to * by dn.exact=cn=revolve,dc=example,dc=com write by users read";
 
-fn examined(server: &Slapd, strategy: Strategy) -> Examined<'static> {
+fn test_target(server: &Slapd, strategy: Strategy) -> Examined<'static> {
     let params = [
         ("host", "127.0.0.1".to_owned()),
         ("port", server.port().to_string()),
         ("admin_user", ADMIN.to_owned()),
         ("people", "ou=people,dc=example,dc=com".to_owned()),
     ];
-    directory(params.into(), "administrator", strategy, OPERATORS)
+    ldap_target(params.into(), "administrator", strategy, OPERATORS)
 }
 
-fn directory<'a>(
+fn ldap_target<'a>(
     params: BTreeMap<&'static str, String>,
     password: &'a str,
     strategy: Strategy,
@@ -113,41 +113,41 @@ fn directory<'a>(
     }
 }
 
-fn provider(examined: &Examined<'_>) -> Box<dyn Provider> {
-    let access = SecretString::from(examined.password.unwrap()).into();
-    target::connect(&examined.target(), Some(&access), &NodeSettings::default()).unwrap()
+fn provider(subject: &Examined<'_>) -> Box<dyn Provider> {
+    let access = SecretString::from(subject.password.unwrap()).into();
+    target::connect(&subject.target(), Some(&access), &NodeSettings::default()).unwrap()
 }
 
-/// What is said before a rotation whose values have to work for `lifetime`.
-async fn said_before(examined: &Examined<'_>, lifetime: Span) -> Vec<String> {
-    let wanted = Requirements { lifetime: Some(lifetime), ..Requirements::rotation(&examined.strategy) };
-    provider(examined).check(wanted).await.unwrap().into_iter().map(|obstacle| obstacle.message).collect()
+/// Returns the preflight messages for a rotation whose passwords must stay valid for `lifetime`.
+async fn preflight_messages(subject: &Examined<'_>, lifetime: Span) -> Vec<String> {
+    let requirements = Requirements { lifetime: Some(lifetime), ..Requirements::rotation(&subject.strategy) };
+    provider(subject).check(requirements).await.unwrap().into_iter().map(|issue| issue.message).collect()
 }
 
 fn overlapping() -> Strategy {
     Strategy::Overlapping { username: "uid=orders,ou=people,dc=example,dc=com".into() }
 }
 
-fn in_turn(first: &str, second: &str) -> Strategy {
+fn alternating(first: &str, second: &str) -> Strategy {
     Strategy::AlternatingUsers { usernames: [first.into(), second.into()] }
 }
 
 #[tokio::test]
-async fn openldap_keeps_every_promise_of_a_target() {
+async fn openldap_passes_the_conformance_suite() {
     let server = Slapd::start(ENTRIES, ACCESS).await;
-    examined(&server, in_turn("shop_a", "shop_b")).pass().await;
-    examined(&server, Strategy::SingleUser { username: "lonely".into() }).pass().await;
-    let found = examined(&server, overlapping()).pass().await;
+    test_target(&server, alternating("shop_a", "shop_b")).pass().await;
+    test_target(&server, Strategy::SingleUser { username: "lonely".into() }).pass().await;
+    let reports = test_target(&server, overlapping()).pass().await;
     let admin = Login::new("CN=Revolve, dc=example,dc=com", SecretString::from("administrator"));
-    checks::admin_is_never_disabled(&*provider(&examined(&server, overlapping())), &admin).await;
-    assert_covered("ldap", "OpenLDAP 2.5", &found);
+    checks::admin_is_never_disabled(&*provider(&test_target(&server, overlapping())), &admin).await;
+    assert_covered("ldap", "OpenLDAP 2.5", &reports);
 }
 
 #[tokio::test]
-async fn a_password_is_removed_alone_and_only_where_it_was_looked_at_a_login_is_refused() {
+async fn retiring_keeps_other_passwords_and_an_inconclusive_probe_is_no_refusal() {
     let mut server = Slapd::start(ENTRIES, ACCESS).await;
-    let mut examined = examined(&server, overlapping());
-    let directory = provider(&examined);
+    let mut subject = test_target(&server, overlapping());
+    let directory = provider(&subject);
     let login = |password: &str| Login::new("orders", SecretString::from(password));
     let [foreign, old, new] = ["known to somebody", "the older password", "the newer password"].map(login);
 
@@ -164,47 +164,47 @@ async fn a_password_is_removed_alone_and_only_where_it_was_looked_at_a_login_is_
     for login in [&foreign, &new] {
         assert_eq!(directory.probe(login).await, Probe::Live);
     }
-    assert!(matches!(directory.probe(&login("")).await, Probe::Unknown(_)), "the server lets nobody in");
+    assert!(matches!(directory.probe(&login("")).await, Probe::Unknown(_)), "an empty password binds anonymously");
 
     server.stop().await;
     assert!(matches!(directory.probe(&old).await, Probe::Unknown(_)));
     server.start_again().await;
     directory.verify(&new).await.unwrap();
 
-    examined.params.insert("ca_file", server.certificate().display().to_string());
-    examined.params.insert("starttls", "yes".into());
-    provider(&examined).verify(&new).await.unwrap();
-    examined.params.insert("starttls", "no".into());
-    examined.params.insert("port", server.tls_port().to_string());
-    provider(&examined).verify(&new).await.unwrap();
-    checks::tls_modes(&examined, &SecretString::from("administrator").into(), &server.certificate()).await;
+    subject.params.insert("ca_file", server.certificate().display().to_string());
+    subject.params.insert("starttls", "yes".into());
+    provider(&subject).verify(&new).await.unwrap();
+    subject.params.insert("starttls", "no".into());
+    subject.params.insert("port", server.tls_port().to_string());
+    provider(&subject).verify(&new).await.unwrap();
+    checks::tls_modes(&subject, &SecretString::from("administrator").into(), &server.certificate()).await;
 }
 
 #[tokio::test]
-async fn what_is_missing_in_a_directory_is_named() {
+async fn preflight_reports_group_and_permission_problems() {
     let server = Slapd::start(ENTRIES, ACCESS).await;
-    let mut examined = examined(&server, overlapping());
-    let differing = in_turn("shop_a", "lonely");
+    let mut subject = test_target(&server, overlapping());
+    let differing = alternating("shop_a", "lonely");
     let keepers = ["cn=keepers,ou=groups,dc=example,dc=com".to_owned()];
-    let wanted = Requirements { break_glass_roles: &keepers, ..Requirements::rotation(&differing) };
-    let found = provider(&examined).check(wanted).await.unwrap();
-    assert!(found.len() == 2 && found[1].message.contains("outlive a grant"), "{found:?}");
-    let mend = found[0].fix.as_deref().unwrap();
-    assert!(mend.contains("uid=lonely,ou=people,dc=example,dc=com") && mend.contains(OPERATORS), "{mend}");
+    let requirements = Requirements { break_glass_roles: &keepers, ..Requirements::rotation(&differing) };
+    let issues = provider(&subject).check(requirements).await.unwrap();
+    assert!(issues.len() == 2 && issues[1].message.contains("outlive a grant"), "{issues:?}");
+    let suggested_fix = issues[0].fix.as_deref().unwrap();
+    assert!(suggested_fix.contains("uid=lonely,ou=people,dc=example,dc=com") && suggested_fix.contains(OPERATORS), "{suggested_fix}");
 
-    examined.params.insert("admin_user", "cn=guest,dc=example,dc=com".into());
+    subject.params.insert("admin_user", "cn=guest,dc=example,dc=com".into());
     let strategy = overlapping();
-    let wanted = Requirements::rotation(&strategy);
-    let found = provider(&examined).check(wanted).await.unwrap();
-    assert!(found[0].message.contains("may not change the password"), "{found:?}");
+    let requirements = Requirements::rotation(&strategy);
+    let issues = provider(&subject).check(requirements).await.unwrap();
+    assert!(issues[0].message.contains("may not change the password"), "{issues:?}");
 }
 
-/// A directory that demands a policy of all entries, as `limits` say.
-async fn under_policy(limits: &str) -> Slapd {
-    under_policy_with(limits, ACCESS).await
+/// Starts a directory with a default password policy that has the attributes in `limits`.
+async fn start_with_policy(limits: &str) -> Slapd {
+    start_with_policy_and_access(limits, ACCESS).await
 }
 
-async fn under_policy_with(limits: &str, access: &str) -> Slapd {
+async fn start_with_policy_and_access(limits: &str, access: &str) -> Slapd {
     let policy = format!(
         "{ENTRIES}\ndn: cn=policy,dc=example,dc=com\nobjectClass: organizationalRole\nobjectClass: pwdPolicy\ncn: policy\n\
          pwdAttribute: userPassword\n{limits}\n"
@@ -213,17 +213,17 @@ async fn under_policy_with(limits: &str, access: &str) -> Slapd {
         .await
 }
 
-/// Hashes are refused, few wrong passwords lock an entry, and former ones are remembered: then a single user cannot be taken back.
+/// The policies reject hashes and lock out quickly. A password history prevents a rollback, so the single user has none.
 pub async fn openldap_with_policies() {
     let limits = "pwdCheckQuality: 2\npwdMinLength: 8\npwdMaxAge: 7776000\npwdMinAge: 3600\npwdLockout: TRUE\npwdMaxFailure: 3";
     let with_history = format!("{limits}\npwdInHistory: 2");
-    let (forgets, remembers) = tokio::join!(under_policy(limits), under_policy(&with_history));
-    tokio::join!(async { examined(&remembers, in_turn("shop_a", "shop_b")).pass().await }, async {
-        examined(&forgets, Strategy::SingleUser { username: "lonely".into() }).pass().await
+    let (no_history_server, history_server) = tokio::join!(start_with_policy(limits), start_with_policy(&with_history));
+    tokio::join!(async { test_target(&history_server, alternating("shop_a", "shop_b")).pass().await }, async {
+        test_target(&no_history_server, Strategy::SingleUser { username: "lonely".into() }).pass().await
     },);
 }
 
-/// A replica that goes away and comes back.
+/// A replica that the suite stops and restarts.
 struct Replica(Mutex<Slapd>);
 
 #[async_trait(?Send)]
@@ -242,27 +242,27 @@ impl ServerOutage for Replica {
 pub async fn openldap_with_a_replica() {
     let provider = Slapd::with(ENTRIES, ACCESS, "overlay syncprov").await;
     let source = format!("ldap://127.0.0.1:{}", provider.port());
-    let follows = format!(
+    let syncrepl = format!(
         "syncrepl rid=001 provider={source} type=refreshAndPersist retry=\"1 +\" searchbase=dc=example,dc=com bindmethod=simple \
          binddn={ADMIN} credentials=administrator\nupdateref {source}"
     );
-    let replica = Slapd::with("", ACCESS, &follows).await;
+    let replica = Slapd::with("", ACCESS, &syncrepl).await;
     let endpoints = format!("127.0.0.1:{}", replica.port());
     let replica = Replica(Mutex::new(replica));
-    for strategy in [in_turn("shop_a", "shop_b"), overlapping()] {
-        let mut examined = Examined { outage: Some(&replica), ..examined(&provider, strategy) };
-        examined.params.insert("endpoints", endpoints.clone());
-        examined.pass().await;
+    for strategy in [alternating("shop_a", "shop_b"), overlapping()] {
+        let mut subject = Examined { outage: Some(&replica), ..test_target(&provider, strategy) };
+        subject.params.insert("endpoints", endpoints.clone());
+        subject.pass().await;
     }
 }
 
-/// As its makers deliver it: it hashes passwords itself, and refuses hashes.
+/// Tests 389 Directory Server with its default settings: it hashes passwords itself and rejects hashed ones.
 pub async fn directory_server_389() {
-    const RIGHTS: &str = "objectClass: domain\n\
+    const ACCESS_CONTROLS: &str = "objectClass: domain\n\
         aci: (targetattr=\"*\")(version 3.0; acl \"read\"; allow (read, search, compare) userdn=\"ldap:///all\";)\n\
         aci: (targetattr=\"*\")(version 3.0; acl \"rotate\"; allow (all) userdn=\"ldap:///cn=revolve,dc=example,dc=com\";)";
-    let server = DirectoryServer::start(&ENTRIES.replacen("objectClass: domain", RIGHTS, 1)).await;
-    let examined = |strategy| {
+    let server = DirectoryServer::start(&ENTRIES.replacen("objectClass: domain", ACCESS_CONTROLS, 1)).await;
+    let test_target = |strategy| {
         let params = [
             ("host", "127.0.0.1".to_owned()),
             ("port", server.tls_port().to_string()),
@@ -270,11 +270,11 @@ pub async fn directory_server_389() {
             ("admin_user", ADMIN.to_owned()),
             ("people", "ou=people,dc=example,dc=com".to_owned()),
         ];
-        directory(params.into(), "administrator", strategy, OPERATORS)
+        ldap_target(params.into(), "administrator", strategy, OPERATORS)
     };
     let single = || Strategy::SingleUser { username: "lonely".into() };
-    for strategy in [overlapping(), in_turn("shop_a", "shop_b"), single()] {
-        examined(strategy).pass().await;
+    for strategy in [overlapping(), alternating("shop_a", "shop_b"), single()] {
+        test_target(strategy).pass().await;
     }
     // Changes by a password administrator count as resets, and Revolve cannot read this policy.
     let reset = format!(
@@ -283,7 +283,7 @@ pub async fn directory_server_389() {
          dn: uid=lonely,ou=people,dc=example,dc=com\nchangetype: modify\nreplace: userPassword\nuserPassword: was reset\n"
     );
     server.change("ldapmodify", &reset);
-    a_must_change_mark_is_cleared(&examined(single()), "was reset").await;
+    assert_must_change_flag_is_cleared(&test_target(single()), "was reset").await;
 }
 
 pub async fn active_directory() {
@@ -292,7 +292,7 @@ pub async fn active_directory() {
         server.add("user", name);
     }
     server.add("group", "operators");
-    let examined = |strategy| {
+    let test_target = |strategy| {
         let params = [
             ("host", server.host()),
             ("port", "636".to_owned()),
@@ -301,14 +301,14 @@ pub async fn active_directory() {
             ("admin_user", "CN=Administrator,CN=Users,DC=example,DC=com".to_owned()),
             ("people", "CN=Users,DC=example,DC=com".to_owned()),
         ];
-        directory(params.into(), server.password(), strategy, "CN=operators,CN=Users,DC=example,DC=com")
+        ldap_target(params.into(), server.password(), strategy, "CN=operators,CN=Users,DC=example,DC=com")
     };
     let single = || Strategy::SingleUser { username: "lonely".into() };
-    for strategy in [in_turn("shop_a", "shop_b"), single()] {
-        let examined = examined(strategy);
-        let told = said_before(&examined, Span::days(90)).await;
-        assert!(told.iter().any(|told| told.contains("expires after 42d (`maxPwdAge`")), "{told:?}");
-        examined.pass().await;
+    for strategy in [alternating("shop_a", "shop_b"), single()] {
+        let subject = test_target(strategy);
+        let messages = preflight_messages(&subject, Span::days(90)).await;
+        assert!(messages.iter().any(|message| message.contains("expires after 42d (`maxPwdAge`")), "{messages:?}");
+        subject.pass().await;
     }
     server.tool(&[
         "user",
@@ -317,25 +317,25 @@ pub async fn active_directory() {
         "--newpassword=Was reset 0nce",
         "--must-change-at-next-login",
     ]);
-    a_must_change_mark_is_cleared(&examined(single()), "Was reset 0nce").await;
+    assert_must_change_flag_is_cleared(&test_target(single()), "Was reset 0nce").await;
 
     // Nothing listens at this loopback address.
     let branch = server.host().replacen("127.9.", "127.10.", 1);
     server.add_read_only_controller(&branch);
-    let places = provider(&examined(single())).places().await.unwrap();
+    let places = provider(&test_target(single())).places().await.unwrap();
     assert!(places.iter().any(|place| place.name == format!("{branch}:636")), "{places:?}");
 }
 
 #[tokio::test]
-async fn a_password_that_somebody_else_stored_ends_alone() {
+async fn externally_hashed_password_is_retired_without_affecting_others() {
     let entries = ENTRIES.replacen(
         "uid: orders\nuserPassword: known to somebody",
-        // Of `the older password`, with a salt of its own; and of another one, in the clear.
+        // A hash of `the older password` with its own salt, and another password in plain text.
         "uid: orders\nuserPassword: {SSHA}nTOl2IAR+0Yg0Dk7EkT7FO9KjdXRJDkV\nuserPassword: known to somebody",
         1,
     );
     let server = Slapd::start(&entries, ACCESS).await;
-    let directory = provider(&examined(&server, overlapping()));
+    let directory = provider(&test_target(&server, overlapping()));
     let login = |password: &str| Login::new("orders", SecretString::from(password));
     let [foreign, old, new] = ["known to somebody", "the older password", "the newer password"].map(login);
     assert_eq!(directory.probe(&old).await, Probe::Live);
@@ -352,19 +352,19 @@ async fn a_password_that_somebody_else_stored_ends_alone() {
 }
 
 #[tokio::test]
-async fn what_a_password_policy_means_for_a_rotation_is_told_before() {
+async fn preflight_reports_how_a_password_policy_affects_rotation() {
     let limits = "pwdMaxAge: 3600\npwdMinAge: 600\npwdLockout: TRUE\npwdMaxFailure: 1";
-    let server = under_policy(limits).await;
-    let examined = examined(&server, Strategy::SingleUser { username: "lonely".into() });
-    let told = said_before(&examined, Span::days(30)).await;
-    for (told, expected) in
-        told.iter().zip(["expires after 1h (`pwdMaxAge`", "cannot be changed for 10m", "one wrong password"])
+    let server = start_with_policy(limits).await;
+    let subject = test_target(&server, Strategy::SingleUser { username: "lonely".into() });
+    let messages = preflight_messages(&subject, Span::days(30)).await;
+    for (message, expected) in
+        messages.iter().zip(["expires after 1h (`pwdMaxAge`", "cannot be changed for 10m", "one wrong password"])
     {
-        assert!(told.contains(expected), "{told}");
+        assert!(message.contains(expected), "{message}");
     }
-    assert_eq!(told.len(), 3, "{told:?}");
-    assert!(!said_before(&examined, Span::minutes(30)).await[0].contains("expires"), "it lasts long enough");
-    let fault = provider(&examined).preflight(Requirements::rotation(&examined.strategy)).await.unwrap_err();
+    assert_eq!(messages.len(), 3, "{messages:?}");
+    assert!(!preflight_messages(&subject, Span::minutes(30)).await[0].contains("expires"), "the maximum age is sufficient");
+    let fault = provider(&subject).preflight(Requirements::rotation(&subject.strategy)).await.unwrap_err();
     assert!(fault.message.contains("one wrong password") && !fault.message.contains("expires"), "{fault}");
 }
 
@@ -374,66 +374,66 @@ async fn a_rotated_entry_does_not_have_to_change_its_password() {
     let manages = ACCESS.replacen(" write ", " manage ", 1);
     let cannot_clear = format!("access to attrs=pwdReset by users read\n{manages}");
     let (server, restricted) = tokio::join!(
-        under_policy_with("pwdMustChange: TRUE", &manages),
-        under_policy_with("pwdMustChange: TRUE", &cannot_clear)
+        start_with_policy_and_access("pwdMustChange: TRUE", &manages),
+        start_with_policy_and_access("pwdMustChange: TRUE", &cannot_clear)
     );
     let login = |password: &str| Login::new("orders", SecretString::from(password));
     let [old, new] = ["known to somebody", "the newer password"].map(login);
     let add = InstallRequest { overlaps: true, ..InstallRequest::initial(&new) };
 
-    let directory = provider(&examined(&server, overlapping()));
-    assert_eq!(said_before(&examined(&server, overlapping()), Span::days(1)).await, [""; 0]);
+    let directory = provider(&test_target(&server, overlapping()));
+    assert_eq!(preflight_messages(&test_target(&server, overlapping()), Span::days(1)).await, [""; 0]);
     directory.install(&add).await.unwrap();
     assert_eq!((directory.probe(&old).await, directory.probe(&new).await), (Probe::Live, Probe::Live));
     directory.retire(&RetireRequest { login: &old, survivor: Some(&new) }).await.unwrap();
     assert_eq!(directory.probe(&new).await, Probe::Live);
 
-    let examined = examined(&restricted, overlapping());
-    assert!(said_before(&examined, Span::days(1)).await[0].contains("let it write `pwdReset`"));
-    let directory = provider(&examined);
+    let subject = test_target(&restricted, overlapping());
+    assert!(preflight_messages(&subject, Span::days(1)).await[0].contains("let it write `pwdReset`"));
+    let directory = provider(&subject);
     directory.install(&add).await.unwrap();
     let fault = directory.verify(&new).await.unwrap_err();
     assert!(fault.message.contains("must change its password"), "{fault}");
-    let wanted = Requirements { current: Some(&old), ..Requirements::rotation(&examined.strategy) };
-    assert!(directory.check(wanted).await.unwrap().iter().any(|it| it.severity == IssueSeverity::LockedOut));
+    let requirements = Requirements { current: Some(&old), ..Requirements::rotation(&subject.strategy) };
+    assert!(directory.check(requirements).await.unwrap().iter().any(|it| it.severity == IssueSeverity::LockedOut));
 }
 
-/// The entry `lonely` has been marked by an administrator. A check reports that, and a new password works.
-async fn a_must_change_mark_is_cleared(examined: &Examined<'_>, current: &str) {
-    let directory = provider(examined);
+/// Expects `lonely` to be marked as having to change its password. Preflight reports that, and a new password works.
+async fn assert_must_change_flag_is_cleared(subject: &Examined<'_>, current: &str) {
+    let directory = provider(subject);
     let [current, new] =
         [current, "The newer passw0rd"].map(|it| Login::new("lonely", SecretString::from(it)));
     let fault = directory.verify(&current).await.unwrap_err();
     assert!(fault.message.contains("must change its password"), "{fault}");
-    let wanted = Requirements { current: Some(&current), ..Requirements::rotation(&examined.strategy) };
-    let found = directory.check(wanted).await.unwrap();
+    let requirements = Requirements { current: Some(&current), ..Requirements::rotation(&subject.strategy) };
+    let issues = directory.check(requirements).await.unwrap();
     assert!(
-        found.iter().any(|it| it.severity == IssueSeverity::LockedOut && it.message.contains("must change")),
-        "{found:?}"
+        issues.iter().any(|it| it.severity == IssueSeverity::LockedOut && it.message.contains("must change")),
+        "{issues:?}"
     );
     directory.install(&InstallRequest::initial(&new)).await.unwrap();
     assert_eq!(directory.probe(&new).await, Probe::Live);
 }
 
 #[tokio::test]
-async fn a_locked_account_is_not_taken_for_an_ended_login() {
-    let server = under_policy("pwdLockout: TRUE\npwdMaxFailure: 2").await;
-    let directory = provider(&examined(&server, Strategy::SingleUser { username: "lonely".into() }));
+async fn locked_account_is_not_mistaken_for_a_retired_login() {
+    let server = start_with_policy("pwdLockout: TRUE\npwdMaxFailure: 2").await;
+    let directory = provider(&test_target(&server, Strategy::SingleUser { username: "lonely".into() }));
     let login = |password: &str| Login::new("lonely", SecretString::from(password));
     let [old, new] = ["known to somebody", "the newer password"].map(login);
     for _ in 0..2 {
         assert!(matches!(directory.probe(&login("wrong")).await, Probe::Refused(_)));
     }
-    assert!(matches!(directory.probe(&old).await, Probe::Admitted(_)), "it is right");
+    assert!(matches!(directory.probe(&old).await, Probe::Admitted(_)), "the password is correct");
     assert!(matches!(directory.probe(&login("wrong")).await, Probe::Refused(_)));
     directory.install(&InstallRequest::initial(&new)).await.unwrap();
     directory.verify(&new).await.unwrap();
 }
 
 #[tokio::test]
-async fn who_logs_in_is_known_where_a_directory_notes_it() {
-    let server = under_policy("pwdMaxFailure: 0").await;
-    let directory = provider(&examined(&server, Strategy::SingleUser { username: "lonely".into() }));
+async fn login_activity_is_reported_when_the_directory_records_binds() {
+    let server = start_with_policy("pwdMaxFailure: 0").await;
+    let directory = provider(&test_target(&server, Strategy::SingleUser { username: "lonely".into() }));
     let login = Login::new("lonely", SecretString::from("known to somebody"));
     let now =
         || model::time::Time(u64::try_from(std::time::UNIX_EPOCH.elapsed().unwrap().as_millis()).unwrap());
@@ -448,26 +448,26 @@ async fn who_logs_in_is_known_where_a_directory_notes_it() {
 }
 
 #[tokio::test]
-async fn a_server_that_asks_for_a_certificate_is_shown_one() {
+async fn client_certificate_is_presented_when_the_server_requires_one() {
     let server = Slapd::start_asking_for_certificates(ENTRIES, ACCESS).await;
-    let mut examined = examined(&server, overlapping());
-    examined.params.insert("ca_file", server.certificate().display().to_string());
-    examined.params.insert("port", server.tls_port().to_string());
+    let mut subject = test_target(&server, overlapping());
+    subject.params.insert("ca_file", server.certificate().display().to_string());
+    subject.params.insert("port", server.tls_port().to_string());
     let login = Login::new("orders", SecretString::from("known to somebody"));
     assert!(
-        matches!(provider(&examined).probe(&login).await, Probe::Unknown(_)),
-        "without one nobody gets in"
+        matches!(provider(&subject).probe(&login).await, Probe::Unknown(_)),
+        "the server requires a client certificate"
     );
 
     let read = |path| SecretString::from(std::fs::read_to_string(path).unwrap());
     let certificate =
         [("client_certificate", read(server.certificate())), ("client_key", read(server.key()))];
     let password = ("password", "administrator".into());
-    // The directory takes the certificate for the administrative entry, which then needs no password.
+    // The directory maps the certificate to the admin entry, which then needs no password.
     for secrets in [[&certificate[..], &[password]].concat(), certificate.to_vec()] {
         let access = Material::new(secrets.into_iter().map(|(name, secret)| (name.to_owned(), secret)));
-        let directory = target::connect(&examined.target(), Some(&access), &NodeSettings::default()).unwrap();
+        let directory = target::connect(&subject.target(), Some(&access), &NodeSettings::default()).unwrap();
         assert_eq!(directory.probe(&login).await, Probe::Live);
-        assert_eq!(directory.check(Requirements::rotation(&examined.strategy)).await, Ok(Vec::new()));
+        assert_eq!(directory.check(Requirements::rotation(&subject.strategy)).await, Ok(Vec::new()));
     }
 }

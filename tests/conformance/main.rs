@@ -1,9 +1,9 @@
-//! Every kind of target and store against its real server: one conformance suite for all, and what is particular to each.
+//! Tests every kind of target and store against a real server, with a shared conformance suite and kind-specific tests.
 //!
 //! A test belongs to the suite that its top-level module is named after, unless it is in a nested module `suite_NAME`.
 //! `cargo xtask test --list` describes the suites.
-#![expect(clippy::print_stdout, reason = "each finding is shown when a check fails")]
-#![expect(clippy::unwrap_used, reason = "in the functions that tests share, as in the tests themselves")]
+#![expect(clippy::print_stdout, reason = "each check's report is shown when a test fails")]
+#![expect(clippy::unwrap_used, reason = "test helpers may panic, like the tests themselves")]
 
 mod aws;
 mod checks;

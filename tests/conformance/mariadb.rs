@@ -1,4 +1,4 @@
-//! MariaDB with two passwords for a user, with two users in turn, and with what may be in the way there.
+//! Tests against MariaDB: two passwords per user, alternating users, and the problems that can block a rotation.
 
 pub mod may;
 pub mod second_user;
@@ -29,26 +29,28 @@ pub const SETUP: &str = "CREATE USER revolve@'%' IDENTIFIED BY 'administrator'; 
     CREATE USER app@'%' ACCOUNT LOCK; GRANT SELECT ON shop.* TO app@'%'; \
     CREATE USER app_a@'%' ACCOUNT LOCK; GRANT orders TO app_a@'%'; SET DEFAULT ROLE orders FOR app_a@'%'; \
     CREATE USER app_b@'%' ACCOUNT LOCK; GRANT orders TO app_b@'%'; SET DEFAULT ROLE orders FOR app_b@'%'";
+#[deprecated(note = "WITHIN=>TIMEOUT")]
 pub const WITHIN: Duration = Duration::from_secs(30);
 
 pub struct App<'a>(pub &'a MySql);
-struct Open(Client);
+struct OpenSession(Client);
 
 #[async_trait]
 impl TestApplication for App<'_> {
     async fn open(&self, login: &Login) -> Result<Box<dyn ApplicationSession>, BoxError> {
         let client = self.0.open(&login.principal, login.password()).await?;
-        Ok(Box::new(Open(client)))
+        Ok(Box::new(OpenSession(client)))
     }
 }
 
 #[async_trait]
-impl ApplicationSession for Open {
+impl ApplicationSession for OpenSession {
     async fn is_alive(&mut self) -> bool {
         self.0.ask("SELECT 1").await.is_ok()
     }
 }
 
+#[deprecated(note = "examined=>test_target")]
 pub fn examined<'a>(server: &MySql, strategy: Strategy, application: &'a App<'a>) -> Examined<'a> {
     Examined {
         kind: "mysql",
@@ -68,15 +70,16 @@ pub fn examined<'a>(server: &MySql, strategy: Strategy, application: &'a App<'a>
     }
 }
 
-pub fn connect(examined: &Examined<'_>) -> Box<dyn Provider> {
+pub fn connect(subject: &Examined<'_>) -> Box<dyn Provider> {
     let access = SecretString::from("administrator").into();
-    target::connect(&examined.target(), Some(&access), &NodeSettings::default()).unwrap()
+    target::connect(&subject.target(), Some(&access), &NodeSettings::default()).unwrap()
 }
 
 pub fn overlapping() -> Strategy {
     Strategy::Overlapping { username: "app".into() }
 }
 
+#[deprecated(note = "in_turn=>alternating")]
 pub fn in_turn() -> Strategy {
     Strategy::AlternatingUsers { usernames: ["app_a".into(), "app_b".into()] }
 }
@@ -86,11 +89,11 @@ pub fn login(user: &str, password: &str) -> Login {
 }
 
 #[tokio::test]
-async fn mariadb_keeps_every_promise_of_a_target() {
+async fn mariadb_passes_the_conformance_suite() {
     let server = MySql::mariadb(&[]).await;
     server.run(SETUP).await;
     let application = App(&server);
-    let found = examined(&server, overlapping(), &application).pass().await;
+    let reports = examined(&server, overlapping(), &application).pass().await;
     for strategy in [in_turn(), Strategy::SingleUser { username: "app".into() }] {
         examined(&server, strategy, &application).pass().await;
     }
@@ -100,11 +103,11 @@ async fn mariadb_keeps_every_promise_of_a_target() {
         &login("revolve", "administrator"),
     )
     .await;
-    assert_covered("mysql", "MariaDB 10.11, MySQL 9.6", &found);
+    assert_covered("mysql", "MariaDB 10.11, MySQL 9.6", &reports);
 }
 
 #[tokio::test]
-async fn all_that_is_missing_at_mariadb_is_named_with_the_grants_that_mend_it() {
+async fn missing_privileges_are_reported_with_the_grants_that_fix_them() {
     let server = MySql::mariadb(&[]).await;
     server.run(SETUP).await;
     server
@@ -112,26 +115,26 @@ async fn all_that_is_missing_at_mariadb_is_named_with_the_grants_that_mend_it() 
         .await;
     server.run("REVOKE ADMIN OPTION FOR orders FROM revolve@'%'").await;
     let application = App(&server);
-    let examined = examined(&server, in_turn(), &application);
-    let provider = connect(&examined);
+    let subject = examined(&server, in_turn(), &application);
+    let provider = connect(&subject);
     let strategy = in_turn();
-    let wanted =
+    let requirements =
         Requirements { break_glass_roles: &["orders".to_owned()], ..Requirements::rotation(&strategy) };
-    let found = provider.check(wanted).await.unwrap();
+    let issues = provider.check(requirements).await.unwrap();
     assert_eq!(
         provider.inspector().list_sessions().await.unwrap_err().class,
         model::process::attempt::FailureClass::RejectedByTarget
     );
-    let mends: Vec<String> = found.into_iter().filter_map(|one| one.fix).collect();
-    for mend in &mends {
-        server.run(mend).await;
+    let fixes: Vec<String> = issues.into_iter().filter_map(|issue| issue.fix).collect();
+    for statement in &fixes {
+        server.run(statement).await;
     }
-    assert_eq!(mends.len(), 4, "{mends:#?}");
-    assert_eq!(provider.check(wanted).await.unwrap(), []);
+    assert_eq!(fixes.len(), 4, "{fixes:#?}");
+    assert_eq!(provider.check(requirements).await.unwrap(), []);
 }
 
 #[tokio::test]
-async fn a_full_mariadb_is_rotated_and_its_old_sessions_are_cut() {
+async fn server_at_its_connection_limit_is_rotated_and_old_sessions_closed() {
     let server = MySql::mariadb(&["--max-connections=10"]).await;
     server.run(SETUP).await;
     let application = App(&server);
@@ -144,15 +147,15 @@ async fn a_full_mariadb_is_rotated_and_its_old_sessions_are_cut() {
     }
     assert!(sessions.len() > 5, "{}", sessions.len());
 
-    // One connection is left for administrators: it may take a moment until the last one is gone.
-    eventually("the new password", WITHIN, async || provider.install(&InstallRequest::initial(&new)).await)
+    // Only one connection is reserved for admins, and the previous admin session may take a moment to close.
+    eventually("the new password to be installed", WITHIN, async || provider.install(&InstallRequest::initial(&new)).await)
         .await;
     let probe = provider.probe(&new).await;
-    assert!(matches!(probe, Probe::Unknown(_)), "a full server says nothing of a password: {probe:?}");
-    let ending = RetireRequest { login: &old, survivor: Some(&new) };
-    eventually("the end of the old one", WITHIN, async || provider.retire(&ending).await).await;
-    let cut = eventually("the end of its sessions", WITHIN, async || provider.sever(&ending).await).await;
-    assert_eq!(usize::try_from(cut.count).unwrap(), sessions.len());
+    assert!(matches!(probe, Probe::Unknown(_)), "a probe of a full server is inconclusive: {probe:?}");
+    let retirement = RetireRequest { login: &old, survivor: Some(&new) };
+    eventually("the old password to be retired", WITHIN, async || provider.retire(&retirement).await).await;
+    let closed = eventually("the old sessions to be closed", WITHIN, async || provider.sever(&retirement).await).await;
+    assert_eq!(usize::try_from(closed.count).unwrap(), sessions.len());
     for client in &mut sessions {
         assert!(client.ask("SELECT 1").await.is_err());
     }
@@ -161,7 +164,7 @@ async fn a_full_mariadb_is_rotated_and_its_old_sessions_are_cut() {
 }
 
 #[tokio::test]
-async fn a_password_against_the_policy_of_mariadb_changes_nothing_and_is_not_told() {
+async fn password_rejected_by_policy_changes_nothing_and_is_not_leaked() {
     let server = MySql::mariadb(&[]).await;
     server.run(SETUP).await;
     server.run("INSTALL SONAME 'simple_password_check'").await;
@@ -169,10 +172,10 @@ async fn a_password_against_the_policy_of_mariadb_changes_nothing_and_is_not_tol
     let provider = connect(&examined(&server, in_turn(), &application));
 
     let overlapping = overlapping();
-    let found = provider.check(Requirements::rotation(&overlapping)).await.unwrap();
+    let issues = provider.check(Requirements::rotation(&overlapping)).await.unwrap();
     let refused: Vec<&PreflightIssue> =
-        found.iter().filter(|one| one.severity == IssueSeverity::Refused).collect();
-    assert!(refused.len() == 1 && refused[0].message.contains("simple_password_check"), "{found:?}");
+        issues.iter().filter(|issue| issue.severity == IssueSeverity::Refused).collect();
+    assert!(refused.len() == 1 && refused[0].message.contains("simple_password_check"), "{issues:?}");
 
     provider.preflight(Requirements::rotation(&in_turn())).await.unwrap();
     let weak = login("app_a", "OnlyLettersAnd1Digit");
@@ -191,7 +194,7 @@ async fn a_password_against_the_policy_of_mariadb_changes_nothing_and_is_not_tol
 }
 
 #[tokio::test]
-async fn a_login_ends_at_replicas_that_nobody_declared() {
+async fn login_is_retired_on_undeclared_replicas() {
     let (primary, replica) = tokio::join!(
         MySql::mariadb(&["--server-id=1", "--log-bin=changes"]),
         MySql::mariadb(&["--server-id=2", "--read-only"]),
@@ -199,12 +202,12 @@ async fn a_login_ends_at_replicas_that_nobody_declared() {
     follow_mariadb(&replica, &primary).await;
     primary.run(SETUP).await;
     let application = App(&primary);
-    let mut examined = examined(&primary, overlapping(), &application);
-    let provider = connect(&examined);
-    let there = format!("127.0.0.1:{}", replica.port());
-    eventually("the replica", WITHIN, async || {
+    let mut subject = examined(&primary, overlapping(), &application);
+    let provider = connect(&subject);
+    let replica_address = format!("127.0.0.1:{}", replica.port());
+    eventually("the replica to be discovered", WITHIN, async || {
         let places = provider.places().await.unwrap();
-        places.iter().any(|place| place.name == there && place.hindrance.is_none())
+        places.iter().any(|place| place.name == replica_address && place.hindrance.is_none())
     })
     .await;
     assert_eq!(provider.inspector().hidden_sessions().await.unwrap(), None);
@@ -213,7 +216,7 @@ async fn a_login_ends_at_replicas_that_nobody_declared() {
     provider.install(&InstallRequest::initial(&old)).await.unwrap();
     let verified = provider.verify(&old).await.unwrap();
     assert!(
-        verified.places.iter().any(|(place, probe)| *place == there && *probe == Probe::Live),
+        verified.places.iter().any(|(place, probe)| *place == replica_address && *probe == Probe::Live),
         "{verified:?}"
     );
     let mut session = replica.open("app", old.password()).await.unwrap();
@@ -221,33 +224,33 @@ async fn a_login_ends_at_replicas_that_nobody_declared() {
     provider.install(&InstallRequest::initial(&new)).await.unwrap();
     let at_replica = async || {
         let places = provider.verify(&new).await.unwrap().places;
-        places.into_iter().find(|(place, _)| *place == there).unwrap().1
+        places.into_iter().find(|(place, _)| *place == replica_address).unwrap().1
     };
     assert!(at_replica().await.is_lagging());
     replica.run("START SLAVE SQL_THREAD").await;
     eventually("the new password at the replica", WITHIN, async || at_replica().await == Probe::Live).await;
-    let ending = RetireRequest { login: &old, survivor: Some(&new) };
-    provider.retire(&ending).await.unwrap();
-    assert_eq!(provider.sever(&ending).await.unwrap(), ClosedSessions { count: 1, missed: Vec::new() });
+    let retirement = RetireRequest { login: &old, survivor: Some(&new) };
+    provider.retire(&retirement).await.unwrap();
+    assert_eq!(provider.sever(&retirement).await.unwrap(), ClosedSessions { count: 1, missed: Vec::new() });
     assert!(session.ask("SELECT 1").await.is_err());
-    eventually("the end of the old login everywhere", WITHIN, async || {
-        let seen = provider.probe_everywhere(&old).await;
-        seen.len() == 2 && seen.iter().all(|(_, probe)| matches!(probe, Probe::Refused(_)))
+    eventually("every server to refuse the old login", WITHIN, async || {
+        let probes = provider.probe_everywhere(&old).await;
+        probes.len() == 2 && probes.iter().all(|(_, probe)| matches!(probe, Probe::Refused(_)))
     })
     .await;
 
-    // Who may not ask for the addresses still learns that there is somebody.
+    // An admin that may not list the replicas' addresses can still detect that there are replicas.
     primary.run("REVOKE REPLICATION MASTER ADMIN ON *.* FROM revolve@'%'").await;
     assert!(provider.inspector().hidden_sessions().await.unwrap().unwrap().contains("endpoints"));
-    examined.params.insert("endpoints", there);
-    assert_eq!(connect(&examined).inspector().hidden_sessions().await.unwrap(), None);
+    subject.params.insert("endpoints", replica_address);
+    assert_eq!(connect(&subject).inspector().hidden_sessions().await.unwrap(), None);
     let follower = Strategy::SingleUser { username: "replica".into() };
-    let told = connect(&examined).check(Requirements::rotation(&follower)).await.unwrap();
-    assert!(told.iter().any(|one| one.message.contains("replicas log in as")), "{told:?}");
+    let issues = connect(&subject).check(Requirements::rotation(&follower)).await.unwrap();
+    assert!(issues.iter().any(|issue| issue.message.contains("replicas log in as")), "{issues:?}");
 }
 
 #[tokio::test]
-async fn accounts_of_one_name_get_and_lose_a_password_together_and_keep_their_plugin() {
+async fn accounts_with_the_same_name_rotate_together_and_keep_their_plugin() {
     let server = MySql::mariadb(&["--plugin-load-add=auth_ed25519"]).await;
     server.run(SETUP).await;
     let with = "IDENTIFIED VIA ed25519 USING PASSWORD('leaked')";
@@ -270,27 +273,27 @@ async fn accounts_of_one_name_get_and_lose_a_password_together_and_keep_their_pl
         .await
         .unwrap();
     provider.verify(&new).await.unwrap();
-    let seen = provider.probe_everywhere(&new).await;
-    assert!(matches!(&seen[..], [(_, Probe::Live), (_, Probe::Admitted(_))]), "{seen:?}");
+    let probes = provider.probe_everywhere(&new).await;
+    assert!(matches!(&probes[..], [(_, Probe::Live), (_, Probe::Admitted(_))]), "{probes:?}");
     provider.retire(&RetireRequest { login: &leaked, survivor: Some(&new) }).await.unwrap();
-    let seen = provider.probe_everywhere(&leaked).await;
-    assert!(matches!(&seen[..], [(_, Probe::Refused(_)), (_, Probe::Refused(_))]), "{seen:?}");
+    let probes = provider.probe_everywhere(&leaked).await;
+    assert!(matches!(&probes[..], [(_, Probe::Refused(_)), (_, Probe::Refused(_))]), "{probes:?}");
 
     provider.retire(&RetireRequest { login: &new, survivor: None }).await.unwrap();
     assert!(matches!(provider.probe(&new).await, Probe::Refused(_)));
     let last = login("far", "the last one");
     provider.install(&InstallRequest::initial(&last)).await.unwrap();
-    let seen = provider.probe_everywhere(&last).await;
-    assert!(matches!(&seen[..], [(_, Probe::Live), (_, Probe::Admitted(_))]), "opened together: {seen:?}");
+    let probes = provider.probe_everywhere(&last).await;
+    assert!(matches!(&probes[..], [(_, Probe::Live), (_, Probe::Admitted(_))]), "both should be unlocked: {probes:?}");
     let plugins =
         "SELECT Host, JSON_VALUE(Priv, '$.plugin') FROM mysql.global_priv WHERE User = 'far' ORDER BY Host";
     let plugins = server.run(plugins).await;
     assert_eq!(plugins, "%\ted25519\n10.%\ted25519\n10.1.%\tmysql_native_password");
 }
 
-/// As Amazon RDS has it: nobody may cut the sessions of others, and a procedure does it.
+/// On Amazon RDS, no user may kill other users' sessions directly. A stored procedure does it instead.
 #[tokio::test]
-async fn sessions_are_cut_by_the_procedure_of_amazon_rds() {
+async fn sessions_are_closed_with_the_amazon_rds_procedure() {
     let server = MySql::mariadb(&[]).await;
     server.run(SETUP).await;
     server.run("REVOKE CONNECTION ADMIN ON *.* FROM revolve@'%'").await;
@@ -308,14 +311,14 @@ async fn sessions_are_cut_by_the_procedure_of_amazon_rds() {
     provider.preflight(Requirements::rotation(&strategy)).await.unwrap();
     provider.install(&InstallRequest::initial(&old)).await.unwrap();
     let mut session = server.open("app", old.password()).await.unwrap();
-    let ending = RetireRequest { login: &old, survivor: None };
-    provider.retire(&ending).await.unwrap();
-    assert_eq!(provider.sever(&ending).await.unwrap().count, 1);
+    let retirement = RetireRequest { login: &old, survivor: None };
+    provider.retire(&retirement).await.unwrap();
+    assert_eq!(provider.sever(&retirement).await.unwrap().count, 1);
     assert!(session.ask("SELECT 1").await.is_err());
 }
 
 #[tokio::test]
-async fn who_still_uses_a_login_is_seen_however_short_the_sessions() {
+async fn login_activity_is_detected_even_for_short_sessions() {
     let server = MySql::mariadb(&[]).await;
     server.run(SETUP).await;
     let application = App(&server);
@@ -325,56 +328,56 @@ async fn who_still_uses_a_login_is_seen_however_short_the_sessions() {
     let long_ago = async || provider.inspector().logins_since(&old, Time(0)).await.unwrap();
     assert_eq!(long_ago().await, LoginActivity::Idle);
     let _idle = server.open("app", old.password()).await.unwrap();
-    let LoginActivity::Active(by) = long_ago().await else { panic!("it has been used since then") };
-    assert!(by.starts_with("1 session from 127.0.0.1"), "{by}");
+    let LoginActivity::Active(clients) = long_ago().await else { panic!("the login should be active") };
+    assert!(clients.starts_with("1 session from 127.0.0.1"), "{clients}");
     let now = server.run("SELECT UNIX_TIMESTAMP()").await.parse::<u64>().unwrap();
     let later = Time((now + 60) * 1_000);
     assert_eq!(
         provider.inspector().logins_since(&old, later).await.unwrap(),
         LoginActivity::Idle,
-        "it was before"
+        "the session started earlier"
     );
-    let (seen, ()) = tokio::join!(provider.inspector().logins_since(&old, later), async {
+    let (activity, ()) = tokio::join!(provider.inspector().logins_since(&old, later), async {
         for _ in 0..5 {
             server.open("app", old.password()).await.unwrap().ask("SELECT SLEEP(0.1)").await.unwrap();
         }
     });
-    assert!(matches!(seen.unwrap(), LoginActivity::Active(by) if by.contains("from 127.0.0.1")));
+    assert!(matches!(activity.unwrap(), LoginActivity::Active(clients) if clients.contains("from 127.0.0.1")));
 }
 
 #[tokio::test]
-async fn a_user_that_needs_tls_is_rotated_over_tls_alone() {
+async fn user_that_requires_tls_is_only_rotated_over_tls() {
     let (server, other) = tokio::join!(MySql::mariadb(&[]), MySql::mariadb(&[]));
     server.run(SETUP).await;
     server.run("ALTER USER app@'%' REQUIRE SSL").await;
     let application = App(&server);
-    let mut examined = examined(&server, overlapping(), &application);
-    // In the clear the server refuses the right password too, which would pass for a proof.
-    let fault = connect(&examined).preflight(Requirements::rotation(&overlapping())).await.unwrap_err();
+    let mut subject = examined(&server, overlapping(), &application);
+    // Without TLS the server also rejects the correct password, which could be mistaken for proof that it is retired.
+    let fault = connect(&subject).preflight(Requirements::rotation(&overlapping())).await.unwrap_err();
     assert!(fault.message.contains("tls: verify"), "{fault}");
 
-    examined.params.insert("ca_file", server.certificate().display().to_string());
-    let provider = connect(&examined);
+    subject.params.insert("ca_file", server.certificate().display().to_string());
+    let provider = connect(&subject);
     let new = login("app", "the new password");
     provider.preflight(Requirements::rotation(&overlapping())).await.unwrap();
     provider.install(&InstallRequest::initial(&new)).await.unwrap();
     provider.verify(&new).await.unwrap();
-    examined.params.insert("ca_file", other.certificate().display().to_string());
-    let fault = connect(&examined).preflight(Requirements::rotation(&overlapping())).await.unwrap_err();
+    subject.params.insert("ca_file", other.certificate().display().to_string());
+    let fault = connect(&subject).preflight(Requirements::rotation(&overlapping())).await.unwrap_err();
     assert_eq!(fault.class, FailureClass::Permanent, "{fault}");
-    checks::tls_modes(&examined, &SecretString::from("administrator").into(), &server.certificate()).await;
+    checks::tls_modes(&subject, &SecretString::from("administrator").into(), &server.certificate()).await;
 }
 
 #[tokio::test]
-async fn a_user_that_needs_a_certificate_is_rotated_by_showing_one() {
+async fn user_that_requires_x509_is_rotated_with_a_client_certificate() {
     let server = MySql::mariadb(&[]).await;
     server.run(SETUP).await;
     server.run("ALTER USER app@'%' REQUIRE X509").await;
     let application = App(&server);
-    let mut examined = examined(&server, overlapping(), &application);
-    examined.params.insert("ca_file", server.certificate().display().to_string());
+    let mut subject = examined(&server, overlapping(), &application);
+    subject.params.insert("ca_file", server.certificate().display().to_string());
     let strategy = overlapping();
-    let fault = connect(&examined).preflight(Requirements::rotation(&strategy)).await.unwrap_err();
+    let fault = connect(&subject).preflight(Requirements::rotation(&strategy)).await.unwrap_err();
     assert!(fault.message.contains("client_certificate"), "{fault}");
 
     let read = |name| std::fs::read_to_string(server.certificate().with_file_name(name)).unwrap();
@@ -384,7 +387,7 @@ async fn a_user_that_needs_a_certificate_is_rotated_by_showing_one() {
         ("client_key", read("server.key")),
     ];
     let access = Material::new(access.map(|(name, text)| (name.to_owned(), text.into())));
-    let provider = target::connect(&examined.target(), Some(&access), &NodeSettings::default()).unwrap();
+    let provider = target::connect(&subject.target(), Some(&access), &NodeSettings::default()).unwrap();
     let new = login("app", "the new password");
     provider.preflight(Requirements::rotation(&strategy)).await.unwrap();
     provider.install(&InstallRequest::initial(&new)).await.unwrap();
@@ -392,29 +395,29 @@ async fn a_user_that_needs_a_certificate_is_rotated_by_showing_one() {
 }
 
 #[tokio::test]
-async fn what_a_temporary_user_defined_is_listed_when_it_goes() {
+async fn removing_a_temporary_user_lists_the_objects_it_defined() {
     let server = MySql::mariadb(&[]).await;
     server.run(SETUP).await;
     let application = App(&server);
     let provider = connect(&examined(&server, overlapping(), &application));
-    let lent = login("revolve_bg_1_test", "lent for a while");
+    let temporary_login = login("revolve_bg_1_test", "lent for a while");
     let temporary =
-        TemporaryUser { login: lent.clone(), role: "orders".into(), may: None, valid_until: Time(0) };
+        TemporaryUser { login: temporary_login.clone(), role: "orders".into(), may: None, valid_until: Time(0) };
     provider.temporary_users().install_user(&temporary).await.unwrap();
-    let mut session = server.open(&lent.principal, lent.password()).await.unwrap();
+    let mut session = server.open(&temporary_login.principal, temporary_login.password()).await.unwrap();
     session.ask("CREATE VIEW shop.seen AS SELECT 1 AS one").await.unwrap();
-    let said = provider.temporary_users().remove_user(&lent.principal, "orders").await.unwrap();
-    assert!(said.contains("view shop.seen"), "{said}");
+    let note = provider.temporary_users().remove_user(&temporary_login.principal, "orders").await.unwrap();
+    assert!(note.contains("view shop.seen"), "{note}");
     assert!(provider.temporary_users().remove_user("app", "orders").await.is_err());
 }
 
 #[tokio::test]
-async fn a_role_with_every_table_of_mariadb_is_recognised_through_other_roles() {
+async fn access_to_all_tables_is_detected_through_nested_roles() {
     let server = MySql::mariadb(&[]).await;
     server.run(SETUP).await;
     let provider = connect(&examined(&server, overlapping(), &App(&server)));
     assert_eq!(provider.temporary_users().right_to_all_data("orders").await.unwrap(), None);
     server.run("CREATE ROLE wide; GRANT SELECT ON *.* TO wide; GRANT wide TO orders").await;
-    let found = provider.temporary_users().right_to_all_data("orders").await.unwrap();
-    assert_eq!(found.as_deref(), Some("SELECT on *.* for `wide`"));
+    let right = provider.temporary_users().right_to_all_data("orders").await.unwrap();
+    assert_eq!(right.as_deref(), Some("SELECT on *.* for `wide`"));
 }

@@ -1,4 +1,4 @@
-//! MySQL itself: what it does otherwise than MariaDB.
+//! Tests for the behaviour in which MySQL differs from MariaDB.
 
 use harness::MySql;
 use model::{resource::credential::Strategy, time::Time};
@@ -8,7 +8,7 @@ use provider_sdk::{
 
 use crate::mariadb::{App, connect, examined, in_turn, login, may, overlapping, second_user};
 
-/// The accounts of the examination.
+/// Creates the accounts that the conformance suite uses.
 pub const SETUP: &str = "CREATE USER revolve@'%' IDENTIFIED BY 'administrator'; \
     GRANT CREATE USER, PROCESS, CONNECTION_ADMIN, REPLICATION SLAVE ON *.* TO revolve@'%'; \
     GRANT SELECT ON mysql.* TO revolve@'%'; GRANT SELECT ON performance_schema.* TO revolve@'%'; \
@@ -26,17 +26,17 @@ async fn is_live(provider: &dyn Provider, login: &Login) -> bool {
     }
 }
 
-/// One server for all of it: it takes seconds to start.
+/// All cases share one server, because it takes seconds to start.
 #[tokio::test]
-async fn mysql_is_rotated_as_people_have_it() {
+async fn mysql_rotates_in_common_configurations() {
     let server = MySql::itself(&["--password-history=5"]).await;
     server.run(SETUP).await;
-    old_passwords_end_whatever_the_history(&server).await;
-    the_password_in_use_stays_though_it_is_the_older_one(&server).await;
-    users_without_a_password_take_turns(&server).await;
-    accounts_for_other_hosts_are_ended_too(&server).await;
-    every_right_there_is_will_do(&server).await;
-    a_limit_of_refused_logins_is_told(&server).await;
+    old_passwords_are_retired_despite_password_history(&server).await;
+    current_password_is_kept_even_if_it_is_the_secondary(&server).await;
+    users_without_a_password_can_alternate(&server).await;
+    accounts_for_other_hosts_are_retired_too(&server).await;
+    admin_with_all_privileges_passes_preflight(&server).await;
+    failed_login_limit_is_reported(&server).await;
     second_user::is_as_good_as_the_first(&server, |role, user| format!("SET DEFAULT ROLE {role} TO {user}"))
         .await;
     only_roles_and_revokes_that_have_an_effect_are_compared(&server).await;
@@ -44,7 +44,7 @@ async fn mysql_is_rotated_as_people_have_it() {
     may::holds(&server, 1).await;
 }
 
-async fn old_passwords_end_whatever_the_history(server: &MySql) {
+async fn old_passwords_are_retired_despite_password_history(server: &MySql) {
     let application = App(server);
     let provider = connect(&examined(server, overlapping(), &application));
     let [first, second, third] =
@@ -55,10 +55,10 @@ async fn old_passwords_end_whatever_the_history(server: &MySql) {
         .await
         .unwrap();
     assert!(is_live(&*provider, &first).await && is_live(&*provider, &second).await);
-    let said = provider.retire(&RetireRequest { login: &first, survivor: Some(&second) }).await.unwrap();
-    assert!(!is_live(&*provider, &first).await && is_live(&*provider, &second).await, "{said}");
+    let note = provider.retire(&RetireRequest { login: &first, survivor: Some(&second) }).await.unwrap();
+    assert!(!is_live(&*provider, &first).await && is_live(&*provider, &second).await, "{note}");
 
-    // Taken back: the survivor is the older of two, and the history knows it.
+    // Roll back: the surviving password is the older of the two, and is already in the password history.
     provider
         .install(&InstallRequest { current: Some(&second), ..InstallRequest::initial(&third) })
         .await
@@ -67,7 +67,7 @@ async fn old_passwords_end_whatever_the_history(server: &MySql) {
     assert!(!is_live(&*provider, &third).await && is_live(&*provider, &second).await);
 }
 
-async fn the_password_in_use_stays_though_it_is_the_older_one(server: &MySql) {
+async fn current_password_is_kept_even_if_it_is_the_secondary(server: &MySql) {
     server
         .run(
             "CREATE USER two@'%' IDENTIFIED BY 'in use'; GRANT SELECT ON shop.* TO two@'%'; \
@@ -86,7 +86,7 @@ async fn the_password_in_use_stays_though_it_is_the_older_one(server: &MySql) {
     }
 }
 
-async fn users_without_a_password_take_turns(server: &MySql) {
+async fn users_without_a_password_can_alternate(server: &MySql) {
     server.run("CREATE USER a@'%', b@'%'").await;
     let strategy = Strategy::AlternatingUsers { usernames: ["a".into(), "b".into()] };
     let application = App(server);
@@ -97,7 +97,7 @@ async fn users_without_a_password_take_turns(server: &MySql) {
     provider.verify(&new).await.unwrap();
 }
 
-async fn accounts_for_other_hosts_are_ended_too(server: &MySql) {
+async fn accounts_for_other_hosts_are_retired_too(server: &MySql) {
     server
         .run(
             "CREATE USER far@'%' IDENTIFIED BY 'leaked', far@'10.%' IDENTIFIED BY 'leaked', far@'10.1.%' IDENTIFIED BY 'its own'; \
@@ -107,16 +107,16 @@ async fn accounts_for_other_hosts_are_ended_too(server: &MySql) {
     let application = App(server);
     let provider = connect(&examined(server, overlapping(), &application));
     let (leaked, new) = (login("far", "leaked"), login("far", "the new one"));
-    let seen = provider.probe_everywhere(&leaked).await;
-    assert!(matches!(&seen[1..], [(name, Probe::Admitted(_))] if name == "far@10.%"), "{seen:?}");
+    let probes = provider.probe_everywhere(&leaked).await;
+    assert!(matches!(&probes[1..], [(name, Probe::Admitted(_))] if name == "far@10.%"), "{probes:?}");
     provider.retire(&RetireRequest { login: &leaked, survivor: None }).await.unwrap();
-    let seen = provider.probe_everywhere(&leaked).await;
-    assert!(seen.len() == 2 && seen.iter().all(|(_, probe)| matches!(probe, Probe::Refused(_))), "{seen:?}");
+    let probes = provider.probe_everywhere(&leaked).await;
+    assert!(probes.len() == 2 && probes.iter().all(|(_, probe)| matches!(probe, Probe::Refused(_))), "{probes:?}");
     provider.install(&InstallRequest::initial(&new)).await.unwrap();
-    let seen = provider.probe_everywhere(&new).await;
-    assert!(matches!(&seen[..], [(_, Probe::Live), (_, Probe::Admitted(_))]), "opened together: {seen:?}");
-    let own = "SELECT account_locked FROM mysql.user WHERE Host = '10.1.%'";
-    assert_eq!(server.run(own).await, "N", "it never had that password");
+    let probes = provider.probe_everywhere(&new).await;
+    assert!(matches!(&probes[..], [(_, Probe::Live), (_, Probe::Admitted(_))]), "both should be unlocked: {probes:?}");
+    let lock_query = "SELECT account_locked FROM mysql.user WHERE Host = '10.1.%'";
+    assert_eq!(server.run(lock_query).await, "N", "the account with another password should stay unlocked");
 }
 
 async fn only_roles_and_revokes_that_have_an_effect_are_compared(server: &MySql) {
@@ -124,8 +124,8 @@ async fn only_roles_and_revokes_that_have_an_effect_are_compared(server: &MySql)
     let provider = connect(&examined(server, in_turn(), &application));
     let fixes = async |change: &str| {
         server.run(change).await;
-        let found = provider.check(Requirements::rotation(&strategy)).await.unwrap();
-        found.into_iter().filter_map(|obstacle| obstacle.fix).collect::<Vec<_>>().join("; ")
+        let issues = provider.check(Requirements::rotation(&strategy)).await.unwrap();
+        issues.into_iter().filter_map(|issue| issue.fix).collect::<Vec<_>>().join("; ")
     };
     let default_role = "ALTER USER `app_b`@`%` DEFAULT ROLE `orders`@`%`";
     assert_eq!(fixes("SET DEFAULT ROLE NONE TO app_b").await, default_role);
@@ -139,25 +139,25 @@ async fn only_roles_and_revokes_that_have_an_effect_are_compared(server: &MySql)
     assert_eq!(fixes(&format!("{restore}; {default_role}")).await, "");
 }
 
-async fn every_right_there_is_will_do(server: &MySql) {
+async fn admin_with_all_privileges_passes_preflight(server: &MySql) {
     server.run("CREATE USER root2@'%' IDENTIFIED BY 'administrator'; GRANT ALL ON *.* TO root2@'%' WITH GRANT OPTION").await;
     let application = App(server);
-    let mut examined = examined(server, in_turn(), &application);
-    examined.params.insert("admin_user", "root2".to_owned());
+    let mut subject = examined(server, in_turn(), &application);
+    subject.params.insert("admin_user", "root2".to_owned());
     let (strategy, roles) = (in_turn(), ["orders".to_owned()]);
-    let wanted = Requirements { break_glass_roles: &roles, ..Requirements::rotation(&strategy) };
-    assert_eq!(connect(&examined).check(wanted).await.unwrap(), []);
+    let requirements = Requirements { break_glass_roles: &roles, ..Requirements::rotation(&strategy) };
+    assert_eq!(connect(&subject).check(requirements).await.unwrap(), []);
 }
 
-async fn a_limit_of_refused_logins_is_told(server: &MySql) {
+async fn failed_login_limit_is_reported(server: &MySql) {
     server.run("ALTER USER app@'%' FAILED_LOGIN_ATTEMPTS 2 PASSWORD_LOCK_TIME 1").await;
     let application = App(server);
     let provider = connect(&examined(server, overlapping(), &application));
     let strategy = overlapping();
-    let found = provider.check(Requirements::rotation(&strategy)).await.unwrap();
+    let issues = provider.check(Requirements::rotation(&strategy)).await.unwrap();
     let missing: Vec<&PreflightIssue> =
-        found.iter().filter(|one| one.severity == IssueSeverity::Missing).collect();
-    assert!(missing.len() == 1 && missing[0].message.contains("2 refused logins"), "{found:?}");
+        issues.iter().filter(|issue| issue.severity == IssueSeverity::Missing).collect();
+    assert!(missing.len() == 1 && missing[0].message.contains("2 refused logins"), "{issues:?}");
     server.run(missing[0].fix.as_deref().unwrap()).await;
     provider.preflight(Requirements::rotation(&strategy)).await.unwrap();
 
@@ -165,7 +165,7 @@ async fn a_limit_of_refused_logins_is_told(server: &MySql) {
     let wrong = login("app", "wrong");
     assert!(!matches!(provider.probe(&wrong).await, Probe::Live));
     let blocked = provider.probe(&wrong).await;
-    assert!(matches!(blocked, Probe::Unknown(_)), "whatever the password: {blocked:?}");
+    assert!(matches!(blocked, Probe::Unknown(_)), "a locked account rejects any password: {blocked:?}");
     let again = login("app", "opens it again");
     provider
         .install(&InstallRequest { needed_until: Time(0), ..InstallRequest::initial(&again) })

@@ -1,4 +1,4 @@
-//! PostgreSQL with two users in turn.
+//! Tests against PostgreSQL with alternating users.
 
 mod may;
 mod shop;
@@ -21,28 +21,29 @@ const SETUP: &str = "CREATE ROLE revolve LOGIN CREATEROLE PASSWORD 'administrato
     CREATE ROLE orders; CREATE ROLE orders_a LOGIN IN ROLE orders; CREATE ROLE orders_b LOGIN IN ROLE orders; \
     GRANT orders, orders_a, orders_b TO revolve WITH ADMIN OPTION";
 
-/// What connects to an address.
+/// An application that connects to the given address.
 struct App(SocketAddr);
-struct Open(Client);
+struct OpenSession(Client);
 
 #[async_trait]
 impl TestApplication for App {
     async fn open(&self, login: &Login) -> Result<Box<dyn ApplicationSession>, BoxError> {
         let client = connect(self.0, &login.principal, login.password(), "postgres").await;
         let client = client.map_err(|error| error.to_string())?;
-        // A pooler gives a session its server at the first query. Without one there is nothing to cut.
+        // A pooler assigns a server connection at the first query. Until then there is no session to terminate.
         client.batch_execute("SELECT 1").await.map_err(|error| error.to_string())?;
-        Ok(Box::new(Open(client)))
+        Ok(Box::new(OpenSession(client)))
     }
 }
 
 #[async_trait]
-impl ApplicationSession for Open {
+impl ApplicationSession for OpenSession {
     async fn is_alive(&mut self) -> bool {
         self.0.batch_execute("SELECT 1").await.is_ok()
     }
 }
 
+#[deprecated(note = "examined=>test_target")]
 fn examined<'a>(server: &Postgres, application: &'a dyn TestApplication) -> Examined<'a> {
     Examined {
         kind: "postgres",
@@ -62,25 +63,25 @@ fn examined<'a>(server: &Postgres, application: &'a dyn TestApplication) -> Exam
 }
 
 #[tokio::test]
-async fn postgres_keeps_every_promise_of_a_target() {
+async fn postgres_passes_the_conformance_suite() {
     let server = Postgres::start().await;
     server.admin().await.batch_execute(SETUP).await.unwrap();
-    let found = examined(&server, &App(server.address())).pass().await;
-    assert_covered("postgres", "PostgreSQL 13, 15, 17, 18", &found);
+    let reports = examined(&server, &App(server.address())).pass().await;
+    assert_covered("postgres", "PostgreSQL 13, 15, 17, 18", &reports);
 }
 
-/// A standby that goes away. Applications connect through a pooler, which asks the server for passwords.
+/// The suite stops and restarts a standby. Applications connect through a pooler that looks up passwords on the server.
 pub async fn with_a_standby_and_a_pooler() {
     let server = Postgres::start().await;
     server.admin().await.batch_execute(SETUP).await.unwrap();
     let (standby, pooler) = tokio::join!(server.follow(), PgBouncer::start(&server));
     let application = App(port::loopback(pooler.port()));
-    let mut examined = examined(&server, &application);
-    examined.params.insert("standbys", standby.address().to_string());
-    examined.params.insert("consumer_port", pooler.port().to_string());
+    let mut subject = examined(&server, &application);
+    subject.params.insert("standbys", standby.address().to_string());
+    subject.params.insert("consumer_port", pooler.port().to_string());
     let standby = Standby(Mutex::new(standby));
-    examined.outage = Some(&standby);
-    examined.pass().await;
+    subject.outage = Some(&standby);
+    subject.pass().await;
 }
 
 struct Standby(Mutex<Postgres>);

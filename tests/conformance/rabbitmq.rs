@@ -1,4 +1,4 @@
-//! RabbitMQ with two users in turn.
+//! Tests against RabbitMQ with alternating users.
 
 use std::time::Duration;
 
@@ -52,7 +52,7 @@ fn definitions() -> Value {
     })
 }
 
-fn examined<'a>(broker: &RabbitMq, tls: bool, application: Option<&'a dyn TestApplication>) -> Examined<'a> {
+fn test_target<'a>(broker: &RabbitMq, tls: bool, application: Option<&'a dyn TestApplication>) -> Examined<'a> {
     Examined {
         kind: "rabbitmq",
         params: [
@@ -71,30 +71,30 @@ fn examined<'a>(broker: &RabbitMq, tls: bool, application: Option<&'a dyn TestAp
     }
 }
 
-fn provider(examined: &Examined<'_>) -> Box<dyn Provider> {
+fn provider(subject: &Examined<'_>) -> Box<dyn Provider> {
     let access = SecretString::from("administrator").into();
-    target::connect(&examined.target(), Some(&access), &NodeSettings::default()).unwrap()
+    target::connect(&subject.target(), Some(&access), &NodeSettings::default()).unwrap()
 }
 
 #[tokio::test]
-async fn rabbitmq_keeps_every_promise_of_a_target() {
+async fn rabbitmq_passes_the_conformance_suite() {
     let broker = RabbitMq::start(&definitions()).await;
     let application = App(broker.amqp(false));
-    let found = examined(&broker, false, Some(&application)).pass().await;
-    assert_covered("rabbitmq", "RabbitMQ 3.10", &found);
+    let reports = test_target(&broker, false, Some(&application)).pass().await;
+    assert_covered("rabbitmq", "RabbitMQ 3.10", &reports);
     messages_are_counted_while_their_channel_is_open(&broker).await;
 
-    let server = provider(&examined(&broker, false, None));
+    let server = provider(&test_target(&broker, false, None));
     checks::admin_is_never_disabled(&*server, &Login::new("revolve", SecretString::from("administrator")))
         .await;
     let protected = Strategy::SingleUser { username: "operators".into() };
-    let found = server.check(Requirements::rotation(&protected)).await.unwrap();
-    assert!(found.len() == 1 && found[0].message.contains("`protected`"), "{found:?}");
-    assert_eq!(found[0].fix.as_deref(), Some("rabbitmqctl set_user_tags operators monitoring"));
+    let issues = server.check(Requirements::rotation(&protected)).await.unwrap();
+    assert!(issues.len() == 1 && issues[0].message.contains("`protected`"), "{issues:?}");
+    assert_eq!(issues[0].fix.as_deref(), Some("rabbitmqctl set_user_tags operators monitoring"));
 }
 
 async fn messages_are_counted_while_their_channel_is_open(broker: &RabbitMq) {
-    let server = provider(&examined(broker, false, None));
+    let server = provider(&test_target(broker, false, None));
     let granted = [
         AccessRight::new(AccessAction::Read, ".* in /"),
         AccessRight::new(AccessAction::Write, "^shop in /"),
@@ -121,96 +121,96 @@ async fn messages_are_counted_while_their_channel_is_open(broker: &RabbitMq) {
 }
 
 #[tokio::test]
-async fn users_that_differ_are_named_with_the_commands_that_mend_it_and_a_restart_is_no_refusal() {
+async fn user_differences_come_with_fixes_and_a_restart_is_no_refusal() {
     let mut broker = RabbitMq::start(&definitions()).await;
-    let mut examined = examined(&broker, false, None);
-    let server = provider(&examined);
+    let mut subject = test_target(&broker, false, None);
+    let server = provider(&subject);
 
     let shop = Strategy::AlternatingUsers { usernames: ["shop_a".into(), "shop_b".into()] };
-    let found = server
+    let issues = server
         .check(Requirements { break_glass_roles: &["revolve".into()], ..Requirements::rotation(&shop) })
         .await;
-    let mut mends: Vec<_> = found.unwrap().into_iter().map(|one| (one.severity, one.fix)).collect();
-    mends.sort();
-    let mend = |command: &str| (IssueSeverity::Refused, Some(command.to_owned()));
+    let mut fixes: Vec<_> = issues.unwrap().into_iter().map(|issue| (issue.severity, issue.fix)).collect();
+    fixes.sort();
+    let refused_with_fix = |command: &str| (IssueSeverity::Refused, Some(command.to_owned()));
     assert_eq!(
-        mends,
+        fixes,
         [
             (IssueSeverity::Refused, None),
-            mend("rabbitmqctl set_permissions -p / shop_b '.*' '.*' '.*'"),
-            mend("rabbitmqctl set_topic_permissions -p / shop_b amq.topic '^shop' ''"),
-            mend("rabbitmqctl set_user_tags shop_b"),
+            refused_with_fix("rabbitmqctl set_permissions -p / shop_b '.*' '.*' '.*'"),
+            refused_with_fix("rabbitmqctl set_topic_permissions -p / shop_b amq.topic '^shop' ''"),
+            refused_with_fix("rabbitmqctl set_user_tags shop_b"),
         ]
     );
-    examined.params.insert("admin_user", "watcher".into());
-    let lacking = provider(&examined).check(Requirements::default()).await.unwrap_err();
-    assert!(lacking.message.contains("rabbitmqctl set_user_tags watcher administrator"), "{lacking}");
-    examined.params.insert("admin_user", "revolve".into());
+    subject.params.insert("admin_user", "watcher".into());
+    let fault = provider(&subject).check(Requirements::default()).await.unwrap_err();
+    assert!(fault.message.contains("rabbitmqctl set_user_tags watcher administrator"), "{fault}");
+    subject.params.insert("admin_user", "revolve".into());
 
     let login = Login::new("orders_a", SecretString::from("a password of 24 letters"));
     server.install(&InstallRequest::initial(&login)).await.unwrap();
     assert_eq!(server.probe(&login).await, Probe::Live);
     broker.stop().await;
     assert!(matches!(server.probe(&login).await, Probe::Unknown(_)));
-    let own = Client::named("revolve");
-    broker.ask_for_certificates(&own.authority, "/broker");
+    let client_identity = Client::named("revolve");
+    broker.ask_for_certificates(&client_identity.authority, "/broker");
     broker.start_again().await;
     assert_eq!(server.probe(&login).await, Probe::Live);
 
-    examined.params.insert("path_prefix", "/broker".into());
+    subject.params.insert("path_prefix", "/broker".into());
     let _before = App(broker.amqp(false)).open(&login).await.unwrap();
     let published = Time(u64::try_from(now().as_millis()).unwrap());
-    let (server, application) = (provider(&examined), App(broker.amqp(false)));
+    let (server, application) = (provider(&subject), App(broker.amqp(false)));
     assert_eq!(
         server.inspector().logins_since(&login, published).await,
         Ok(LoginActivity::Idle),
-        "what was open before may be about to close"
+        "a connection opened earlier does not count, as it may be about to close"
     );
     let _after = application.open(&login).await.unwrap();
     let used = server.inspector().logins_since(&login, published).await;
     assert!(
-        matches!(&used, Ok(LoginActivity::Active(by)) if by.contains("1 session of") && by.contains("127.0.0.1")),
+        matches!(&used, Ok(LoginActivity::Active(clients)) if clients.contains("1 session of") && clients.contains("127.0.0.1")),
         "{used:?}"
     );
 
-    examined.params.insert("port", broker.management(true).to_string());
-    examined.params.insert("amqp_port", broker.amqp(true).to_string());
-    examined.params.insert("ca_file", broker.certificate().display().to_string());
-    let shut_out = provider(&examined);
-    assert!(shut_out.verify(&login).await.is_err() && shut_out.check(Requirements::default()).await.is_err());
-    let access = own.access("administrator");
-    let encrypted = target::connect(&examined.target(), Some(&access), &NodeSettings::default()).unwrap();
+    subject.params.insert("port", broker.management(true).to_string());
+    subject.params.insert("amqp_port", broker.amqp(true).to_string());
+    subject.params.insert("ca_file", broker.certificate().display().to_string());
+    let without_certificate = provider(&subject);
+    assert!(without_certificate.verify(&login).await.is_err() && without_certificate.check(Requirements::default()).await.is_err());
+    let access = client_identity.access("administrator");
+    let encrypted = target::connect(&subject.target(), Some(&access), &NodeSettings::default()).unwrap();
     encrypted.verify(&login).await.unwrap();
-    encrypted.preflight(Requirements::rotation(&examined.strategy)).await.unwrap();
-    checks::tls_modes(&examined, &access, &broker.certificate()).await;
+    encrypted.preflight(Requirements::rotation(&subject.strategy)).await.unwrap();
+    checks::tls_modes(&subject, &access, &broker.certificate()).await;
 }
 
-/// What consumes messages, by a client that owes nothing to ours.
+/// A consumer application. Its AMQP client shares no code with the provider's.
 struct App(u16);
 
-/// Its end is that of the connection.
-struct Open(JoinHandle<()>);
+/// An open session. The task finishes when the connection closes.
+struct OpenSession(JoinHandle<()>);
 
 #[async_trait]
 impl TestApplication for App {
     async fn open(&self, login: &Login) -> Result<Box<dyn ApplicationSession>, BoxError> {
         let stream = TcpStream::connect(("127.0.0.1", self.0)).await.map_err(|error| error.to_string())?;
         let mut stream = log_in(stream, login).await?;
-        // As every client does, it answers `close` with `close-ok`.
+        // Like any AMQP client, it responds to `close` with `close-ok`.
         let serving = tokio::spawn(async move {
-            while let Ok(method) = next(&mut stream).await {
+            while let Ok(method) = read_frame(&mut stream).await {
                 if method[..4] == [0, 10, 0, 50] {
                     drop(stream.write_all(&frame(51, &[])).await);
                     break;
                 }
             }
         });
-        Ok(Box::new(Open(serving)))
+        Ok(Box::new(OpenSession(serving)))
     }
 }
 
 #[async_trait]
-impl ApplicationSession for Open {
+impl ApplicationSession for OpenSession {
     async fn is_alive(&mut self) -> bool {
         !self.0.is_finished()
     }
@@ -223,15 +223,15 @@ async fn log_in(mut stream: TcpStream, login: &Login) -> Result<TcpStream, Strin
     let start_ok = [b"\0\0\0\0\x05PLAIN\0\0\0", &[length][..], response.as_bytes(), b"\x05en_US"].concat();
     let tune_ok = frame(31, &[7, 255, 0, 2, 0, 0, 0, 0]);
     let open = frame(40, b"\x01/\0\0");
-    let mut answer = Vec::new();
+    let mut reply = Vec::new();
     for sent in [b"AMQP\0\0\x09\x01".to_vec(), frame(11, &start_ok), [tune_ok, open].concat()] {
         stream.write_all(&sent).await.map_err(|error| error.to_string())?;
-        answer = next(&mut stream).await.map_err(|error| error.to_string())?;
+        reply = read_frame(&mut stream).await.map_err(|error| error.to_string())?;
     }
-    if answer[..4] == [0, 10, 0, 41] { Ok(stream) } else { Err(format!("{answer:?}")) }
+    if reply[..4] == [0, 10, 0, 41] { Ok(stream) } else { Err(format!("{reply:?}")) }
 }
 
-async fn next(stream: &mut TcpStream) -> std::io::Result<Vec<u8>> {
+async fn read_frame(stream: &mut TcpStream) -> std::io::Result<Vec<u8>> {
     let mut head = [0; 7];
     stream.read_exact(&mut head).await?;
     let size = u32::from_be_bytes([head[3], head[4], head[5], head[6]]);

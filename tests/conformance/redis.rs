@@ -1,4 +1,4 @@
-//! Redis with two passwords for a user, and what it tells of itself. `redis_servers` has several.
+//! Tests against a single Redis server with two passwords per user. The `servers` module covers multi-server setups.
 
 pub mod may;
 pub mod servers;
@@ -21,31 +21,32 @@ use super::{
 };
 
 pub struct App<'a>(pub &'a Redis);
-struct Open(Connection);
+struct OpenSession(Connection);
 
 #[async_trait]
 impl TestApplication for App<'_> {
     async fn open(&self, login: &Login) -> Result<Box<dyn ApplicationSession>, BoxError> {
         let connection = self.0.open(&login.principal, login.password()).await?;
-        Ok(Box::new(Open(connection)))
+        Ok(Box::new(OpenSession(connection)))
     }
 }
 
 #[async_trait]
-impl ApplicationSession for Open {
+impl ApplicationSession for OpenSession {
     async fn is_alive(&mut self) -> bool {
-        // A member of a cluster may send it to another one.
-        self.0.ask("SET app:key 1").await.map_or_else(|said| said.starts_with("-MOVED"), |_| true)
+        // A cluster member may redirect the command to another member.
+        self.0.ask("SET app:key 1").await.map_or_else(|error| error.starts_with("-MOVED"), |_| true)
     }
 }
 
-/// A server with what an application needs, and a user for Revolve that may do no more than it has to.
+/// Starts a server with the application's users and a least-privilege user for Revolve.
 async fn start() -> Redis {
     let server = Redis::start("superuser").await;
     prepare(&server).await;
     server
 }
 
+#[deprecated(note = "prepare=>create_users")]
 pub async fn prepare(server: &Redis) {
     for user in ["app", "app_a", "app_b", "operators"] {
         server.run(&format!("ACL SETUSER {user} off ~app:* -@all +@read +@write")).await;
@@ -58,6 +59,7 @@ pub async fn prepare(server: &Redis) {
         .await;
 }
 
+#[deprecated(note = "examined=>test_target")]
 pub fn examined<'a>(server: &Redis, strategy: Strategy, application: &'a App<'a>) -> Examined<'a> {
     Examined {
         kind: "redis",
@@ -76,9 +78,9 @@ pub fn examined<'a>(server: &Redis, strategy: Strategy, application: &'a App<'a>
     }
 }
 
-pub fn connect(examined: &Examined<'_>) -> Box<dyn Provider> {
+pub fn connect(subject: &Examined<'_>) -> Box<dyn Provider> {
     let access = SecretString::from("administrator").into();
-    target::connect(&examined.target(), Some(&access), &NodeSettings::default()).unwrap()
+    target::connect(&subject.target(), Some(&access), &NodeSettings::default()).unwrap()
 }
 
 pub fn overlapping() -> Strategy {
@@ -90,21 +92,21 @@ pub fn login(password: &str) -> Login {
 }
 
 #[tokio::test]
-async fn redis_keeps_every_promise_of_a_target() {
+async fn redis_passes_the_conformance_suite() {
     let server = start().await;
     let application = App(&server);
-    let found = examined(&server, overlapping(), &application).pass().await;
-    let in_turn = Strategy::AlternatingUsers { usernames: ["app_a".into(), "app_b".into()] };
-    for strategy in [in_turn, Strategy::SingleUser { username: "app".into() }] {
+    let reports = examined(&server, overlapping(), &application).pass().await;
+    let alternating = Strategy::AlternatingUsers { usernames: ["app_a".into(), "app_b".into()] };
+    for strategy in [alternating, Strategy::SingleUser { username: "app".into() }] {
         examined(&server, strategy, &application).pass().await;
     }
     let admin = Login::new("revolve", SecretString::from("administrator"));
     checks::admin_is_never_disabled(&*connect(&examined(&server, overlapping(), &application)), &admin).await;
-    assert_covered("redis", "Redis 7.0", &found);
+    assert_covered("redis", "Redis 7.0", &reports);
 }
 
 #[tokio::test]
-async fn a_rotation_outlives_a_restart_of_redis() {
+async fn rotation_survives_a_redis_restart() {
     let mut server = start().await;
     let application = App(&server);
     let provider = connect(&examined(&server, overlapping(), &application));
@@ -121,59 +123,59 @@ async fn a_rotation_outlives_a_restart_of_redis() {
 }
 
 #[tokio::test]
-async fn what_revolve_lacks_at_redis_is_named_in_one_command_and_admin_rights_are_not_lent() {
+async fn missing_permissions_get_one_fix_and_admin_roles_are_refused() {
     let server = start().await;
     server.run("ACL SETUSER revolve -client|kill -config|rewrite").await;
     server.run("ACL SETUSER operators +@admin").await;
     let application = App(&server);
     let provider = connect(&examined(&server, overlapping(), &application));
     let strategy = overlapping();
-    let wanted =
+    let requirements =
         Requirements { break_glass_roles: &["operators".to_owned()], ..Requirements::rotation(&strategy) };
-    let missing = provider.check(wanted).await.unwrap();
+    let missing = provider.check(requirements).await.unwrap();
     assert_eq!(missing.len(), 1, "{missing:?}");
     server.run(missing[0].fix.as_ref().unwrap()).await;
-    let refused = provider.check(wanted).await.unwrap();
+    let refused = provider.check(requirements).await.unwrap();
     assert_eq!(
-        refused.iter().map(|one| one.severity).collect::<Vec<_>>(),
+        refused.iter().map(|issue| issue.severity).collect::<Vec<_>>(),
         [IssueSeverity::Refused],
         "{refused:?}"
     );
     server.run(refused[0].fix.as_ref().unwrap()).await;
-    assert_eq!(provider.check(wanted).await.unwrap(), Vec::<PreflightIssue>::new());
+    assert_eq!(provider.check(requirements).await.unwrap(), Vec::<PreflightIssue>::new());
 }
 
 #[tokio::test]
-async fn redis_is_spoken_to_over_tls_when_its_certificate_is_trusted() {
+async fn tls_works_only_with_a_trusted_certificate() {
     let (server, other) = tokio::join!(start(), start());
     let application = App(&server);
-    let mut examined = examined(&server, overlapping(), &application);
-    examined.params.insert("port", server.tls_port().to_string());
-    examined.params.insert("ca_file", server.certificate().display().to_string());
+    let mut subject = examined(&server, overlapping(), &application);
+    subject.params.insert("port", server.tls_port().to_string());
+    subject.params.insert("ca_file", server.certificate().display().to_string());
     let new = login("the_new_password");
-    let provider = connect(&examined);
+    let provider = connect(&subject);
     provider.install(&InstallRequest::initial(&new)).await.unwrap();
     provider.verify(&new).await.unwrap();
-    examined.params.insert("ca_file", other.certificate().display().to_string());
-    let fault = connect(&examined).install(&InstallRequest::initial(&new)).await.unwrap_err();
+    subject.params.insert("ca_file", other.certificate().display().to_string());
+    let fault = connect(&subject).install(&InstallRequest::initial(&new)).await.unwrap_err();
     assert_eq!(fault.class, FailureClass::Permanent, "{fault}");
-    checks::tls_modes(&examined, &SecretString::from("administrator").into(), &server.certificate()).await;
+    checks::tls_modes(&subject, &SecretString::from("administrator").into(), &server.certificate()).await;
 }
 
 #[tokio::test]
-async fn the_second_user_of_redis_is_created_and_repaired_unless_it_is_in_use() {
+async fn second_user_is_created_and_repaired_unless_it_is_in_use() {
     let server = start().await;
     let (application, strategy) =
         (App(&server), Strategy::AlternatingUsers { usernames: ["app".into(), "two".into()] });
-    let mut examined = examined(&server, strategy.clone(), &application);
-    let by_hand = connect(&examined);
-    examined.params.insert("manage_second_user", "true".into());
-    let managed = connect(&examined);
+    let mut subject = examined(&server, strategy.clone(), &application);
+    let unmanaged = connect(&subject);
+    subject.params.insert("manage_second_user", "true".into());
+    let managed = connect(&subject);
     let (first, second) =
         (login("the_old_password"), Login::new("two", SecretString::from("the_new_password")));
     let in_use = |current| Requirements { current: Some(current), ..Requirements::rotation(&strategy) };
 
-    let fault = by_hand.preflight(in_use(&first)).await.unwrap_err();
+    let fault = unmanaged.preflight(in_use(&first)).await.unwrap_err();
     assert!(
         fault.message.contains("manage_second_user: true") && fault.message.contains("~app:*"),
         "{fault}"
@@ -186,17 +188,17 @@ async fn the_second_user_of_redis_is_created_and_repaired_unless_it_is_in_use() 
     let fault = managed.preflight(in_use(&second)).await.unwrap_err();
     assert!(fault.message.contains("may be in use"), "{fault}");
     managed.preflight(in_use(&first)).await.unwrap();
-    assert_eq!(by_hand.check(in_use(&first)).await.unwrap(), []);
+    assert_eq!(unmanaged.check(in_use(&first)).await.unwrap(), []);
 }
 
 #[tokio::test]
-async fn redis_that_asks_for_a_certificate_is_shown_one() {
+async fn client_certificate_is_presented_when_redis_requires_one() {
     let server = start().await;
     server.run("CONFIG SET tls-auth-clients yes").await;
     let application = App(&server);
-    let mut examined = examined(&server, overlapping(), &application);
-    examined.params.insert("port", server.tls_port().to_string());
-    examined.params.insert("ca_file", server.certificate().display().to_string());
+    let mut subject = examined(&server, overlapping(), &application);
+    subject.params.insert("port", server.tls_port().to_string());
+    subject.params.insert("ca_file", server.certificate().display().to_string());
     let read = |path: PathBuf| SecretString::from(std::fs::read_to_string(path).unwrap());
     let access = [
         ("password", SecretString::from("administrator")),
@@ -204,9 +206,9 @@ async fn redis_that_asks_for_a_certificate_is_shown_one() {
         ("client_key", read(server.certificate().with_extension("key"))),
     ];
     let access = Material::new(access.map(|(name, secret)| (name.to_owned(), secret)));
-    let provider = target::connect(&examined.target(), Some(&access), &NodeSettings::default()).unwrap();
+    let provider = target::connect(&subject.target(), Some(&access), &NodeSettings::default()).unwrap();
     assert_eq!(provider.check(Requirements::rotation(&overlapping())).await.unwrap(), []);
-    let fault = connect(&examined).check(Requirements::rotation(&overlapping())).await.unwrap_err();
+    let fault = connect(&subject).check(Requirements::rotation(&overlapping())).await.unwrap_err();
     assert!(fault.message.contains("client_certificate"), "{fault}");
 }
 
@@ -232,7 +234,7 @@ async fn every_password_in_use_stays_until_the_overlap_ends() {
 }
 
 #[tokio::test]
-async fn who_uses_a_login_of_redis_is_told() {
+async fn clients_that_use_a_login_are_reported() {
     let server = start().await;
     server.run("ACL SETUSER app on >the_old_password +client|setname").await;
     let application = App(&server);
@@ -242,8 +244,8 @@ async fn who_uses_a_login_of_redis_is_told() {
     assert_eq!(provider.inspector().logins_since(&old, a_minute_ago).await.unwrap(), LoginActivity::Idle);
     let mut open = server.open("app", old.password()).await.unwrap();
     open.ask("CLIENT SETNAME billing").await.unwrap();
-    let seen = provider.inspector().logins_since(&old, a_minute_ago).await.unwrap();
-    assert_eq!(seen, LoginActivity::Active("127.0.0.1 (`billing`): 1 connection".into()));
+    let activity = provider.inspector().logins_since(&old, a_minute_ago).await.unwrap();
+    assert_eq!(activity, LoginActivity::Active("127.0.0.1 (`billing`): 1 connection".into()));
     server.run("ACL SETUSER revolve -client|list").await;
     assert_eq!(
         provider.inspector().list_sessions().await.unwrap_err().class,
@@ -256,26 +258,26 @@ async fn who_uses_a_login_of_redis_is_told() {
 }
 
 #[tokio::test]
-async fn redis_without_its_command_for_settings_is_rotated() {
+async fn rotation_works_when_the_config_command_is_disabled() {
     let server = Redis::start_with("superuser", |_| "rename-command CONFIG \"\"\n".to_owned()).await;
     server.run("ACL SETUSER app off ~app:* -@all +@read +@write").await;
     server.run("ACL SETUSER revolve on >administrator +acl +client +info").await;
     let application = App(&server);
     let provider = connect(&examined(&server, overlapping(), &application));
-    let found = provider.check(Requirements::rotation(&overlapping())).await.unwrap();
+    let issues = provider.check(Requirements::rotation(&overlapping())).await.unwrap();
     assert_eq!(
-        found.iter().map(|one| one.severity).collect::<Vec<_>>(),
+        issues.iter().map(|issue| issue.severity).collect::<Vec<_>>(),
         [IssueSeverity::Notice],
-        "{found:?}"
+        "{issues:?}"
     );
-    assert!(found[0].message.contains("lost when it restarts"), "{found:?}");
+    assert!(issues[0].message.contains("lost when it restarts"), "{issues:?}");
     let new = login("the_new_password");
     provider.install(&InstallRequest::initial(&new)).await.unwrap();
     provider.verify(&new).await.unwrap();
 }
 
 #[tokio::test]
-async fn a_role_with_every_key_of_redis_is_recognised() {
+async fn role_with_access_to_all_keys_is_detected() {
     let server = Redis::start("superuser").await;
     prepare(&server).await;
     let provider = connect(&examined(&server, overlapping(), &App(&server)));

@@ -1,5 +1,5 @@
-//! Every kind of store, held against what all of them promise. What consumers read, and what somebody else writes, goes through
-//! clients that are not ours.
+//! Runs the store conformance suite against every kind of store. Third-party clients play the consumers that read a secret and
+//! the other writers that change it.
 
 mod exam;
 mod exec;

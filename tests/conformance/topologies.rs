@@ -1,5 +1,5 @@
-//! Every topology that a kind of target is proven with: how people run it, beyond one server. Each passes the examination, a server that
-//! goes away included. docs/reference/proven.md is written from this list.
+//! The server topologies that each target kind is tested with. Each one passes the conformance suite, including a server outage.
+//! docs/reference/proven.md is generated from this list.
 
 pub mod mysql;
 
@@ -8,14 +8,14 @@ use std::fmt::Write as _;
 /// One arrangement of servers.
 struct Topology {
     kind: &'static str,
-    /// The program with its version.
+    /// The server software and its version.
     server: &'static str,
-    what: &'static str,
+    description: &'static str,
 }
 
 macro_rules! topologies {
-    ($($name:ident: $kind:literal, $server:literal, $what:literal => $run:path;)*) => {
-        const ALL: &[Topology] = &[$(Topology { kind: $kind, server: $server, what: $what }),*];
+    ($($name:ident: $kind:literal, $server:literal, $description:literal => $run:path;)*) => {
+        const ALL: &[Topology] = &[$(Topology { kind: $kind, server: $server, description: $description }),*];
 
         $(#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
         async fn $name() {
@@ -41,19 +41,19 @@ topologies! {
 
 const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/proven.md");
 
-/// `TRYCMD=overwrite` writes the page anew.
+/// Run with `TRYCMD=overwrite` to regenerate the page.
 #[test]
-fn the_reference_names_every_topology_that_is_tested() {
+fn reference_page_lists_every_tested_topology() {
     let mut text = String::from(
         "# What each kind of target is proven with\n\n\
          Each of these passes the whole examination: a rotation, a revocation, and both while one server is away, where there are several.\n\n\
          | kind | server | topology |\n|---|---|---|\n",
     );
-    for Topology { kind, server, what } in ALL {
-        writeln!(text, "| `{kind}` | {server} | {what} |").unwrap();
+    for Topology { kind, server, description } in ALL {
+        writeln!(text, "| `{kind}` | {server} | {description} |").unwrap();
     }
     if std::env::var("TRYCMD").is_ok_and(|mode| mode == "overwrite") {
         std::fs::write(PAGE, &text).unwrap();
     }
-    assert_eq!(std::fs::read_to_string(PAGE).unwrap_or_default(), text, "run it with TRYCMD=overwrite");
+    assert_eq!(std::fs::read_to_string(PAGE).unwrap_or_default(), text, "rerun with TRYCMD=overwrite to update the page");
 }

@@ -1,20 +1,20 @@
-//! What a run is asked to do, and how much of it.
+//! Command-line options: what to measure, and at what scale.
 
 use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Parser, ValueEnum};
 
-/// One thing to measure.
+/// A part of the benchmark.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Part {
     /// Writes sent to the leader.
     Write,
     /// Writes sent to a follower.
     Follower,
-    /// That every acknowledged write was synced on a majority, from a trace of system calls.
+    /// Verifies from a system call trace that every acknowledged write was synced on a majority.
     Proof,
-    /// The gap in writing after `kill -9` of the leader.
+    /// The write downtime after `kill -9` of the leader.
     Failover,
     /// Restarting a node and the whole cluster with many records.
     Restart,
@@ -22,7 +22,7 @@ pub enum Part {
     Memory,
     /// Bytes on disk after overwriting every record.
     Disk,
-    /// Bringing an empty node up to the others.
+    /// The time for an empty node to catch up.
     Rejoin,
     /// Thousands of readers while writing.
     Readers,
@@ -32,13 +32,13 @@ pub enum Part {
 #[derive(Clone, Debug, Parser)]
 #[command(name = "cargo xtask bench raft")]
 pub struct Args {
-    /// Measure these alone, such as `write,failover`; everything when left out.
+    /// Measure only these parts, such as `write,failover`; the default is all of them.
     #[arg(long, value_delimiter = ',', value_enum)]
     pub only: Vec<Part>,
-    /// A short run of everything, for a first look.
+    /// Do a short run of everything, for a first impression.
     #[arg(long)]
     pub quick: bool,
-    /// Runs of each system per write step, in turn.
+    /// Runs of each system per write step; the systems alternate.
     #[arg(long)]
     pub pairs: Option<usize>,
     /// Measured seconds of one run.
@@ -47,26 +47,26 @@ pub struct Args {
     /// Concurrent clients of each write step.
     #[arg(long, value_delimiter = ',', default_values_t = [1, 16, 64, 256])]
     pub clients: Vec<usize>,
-    /// Different records that the write steps overwrite, taken at random; 0 makes each write a new record.
+    /// Number of records that the write steps overwrite at random; 0 makes each write create a new record.
     #[arg(long, default_value_t = 10_000)]
     pub keys: u64,
-    /// How often the leader is killed.
+    /// Number of times to kill the leader.
     #[arg(long)]
     pub kills: Option<usize>,
     /// Records loaded for restart, memory, rejoin and readers: half of them credentials, half their schedules.
     #[arg(long)]
     pub records: Option<u64>,
-    /// Records that are overwritten three times for the bytes on disk.
+    /// Number of records that are overwritten three times to measure disk usage.
     #[arg(long)]
     pub overwritten: Option<u64>,
-    /// Readers at the same time.
+    /// Number of concurrent readers.
     #[arg(long, default_value_t = 10_000)]
     pub readers: usize,
-    /// Heartbeat of both systems.
+    /// Heartbeat interval of both systems.
     #[arg(long, default_value_t = 100)]
     pub heartbeat_ms: u64,
-    /// Shortest silence of the leader after which a follower of either system stands for election. At etcd it is the
-    /// election timeout, at Revolve both election settings together.
+    /// Minimum time without a heartbeat before a follower starts an election. For etcd this is the election timeout, and for
+    /// Revolve the two election settings combined.
     #[arg(long, default_value_t = 1_000)]
     pub silence_ms: u64,
     /// The `revolve` binary.
@@ -75,7 +75,7 @@ pub struct Args {
     /// The `etcd` binary.
     #[arg(long)]
     pub etcd: PathBuf,
-    /// Where data folders, traces and logs are kept while running; decides which disk is measured.
+    /// Directory for data, traces and logs during the run; it determines which disk is measured.
     #[arg(long)]
     pub folder: PathBuf,
 }
@@ -96,17 +96,17 @@ impl Args {
         Duration::from_secs(self.seconds.unwrap_or(if self.quick { 3 } else { 8 }))
     }
 
-    /// How often the leader is killed.
+    /// The number of times to kill the leader.
     pub fn kills(&self) -> usize {
         self.kills.unwrap_or(if self.quick { 2 } else { 30 })
     }
 
-    /// Records loaded.
+    /// The number of records to load.
     pub fn records(&self) -> u64 {
         self.records.unwrap_or(if self.quick { 10_000 } else { 1_000_000 })
     }
 
-    /// Records overwritten.
+    /// The number of records to overwrite.
     pub fn overwritten(&self) -> u64 {
         self.overwritten.unwrap_or(if self.quick { 5_000 } else { 100_000 })
     }

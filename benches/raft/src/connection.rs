@@ -1,4 +1,4 @@
-//! One client's connection to one node, and the few calls that are measured, the same for both systems.
+//! A client connection to one node, with the same measured operations for both systems.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -10,9 +10,9 @@ use secrecy::SecretString;
 
 /// Bytes of payload in one record.
 pub const PAYLOAD_BYTES: usize = 256;
-/// Longest wait for an answer; far above anything that a healthy cluster takes.
+/// The request timeout, far above what a healthy cluster needs.
 const TIMEOUT: Duration = Duration::from_secs(30);
-/// Everything loaded is due after about this time, so that no rotation starts while measuring.
+/// Loaded schedules are due after about this long, so that no rotation starts during a measurement.
 const PERIOD: Duration = Duration::from_secs(365 * 24 * 3_600);
 const IDENTITY: &str = "bench-owner";
 const TARGET: &str = "bench-target";
@@ -20,16 +20,16 @@ const TARGET: &str = "bench-target";
 /// A connection to one node.
 #[derive(Clone)]
 pub enum Connection {
-    /// To a node of Revolve.
+    /// A connection to a Revolve node.
     Revolve(client::Client),
-    /// To a node of etcd.
+    /// A connection to an etcd node.
     Etcd(Box<etcd_client::Client>),
 }
 
-/// Where a node stands.
+/// The Raft status of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Standing {
-    /// Whether it leads.
+    /// Whether it is the leader.
     pub leads: bool,
     /// Whether it knows a leader.
     pub led: bool,
@@ -38,14 +38,14 @@ pub struct Standing {
 }
 
 impl Connection {
-    /// Prepares a connection to a node of Revolve; it is made by the first call.
+    /// Creates a client for a Revolve node. It connects on the first call.
     pub fn revolve(address: &str, token: &SecretString) -> Result<Self> {
         let mut options = client::Options::new([address]).token(token.clone());
         options.timeout = TIMEOUT;
         Ok(Self::Revolve(client::Client::connect(options)?))
     }
 
-    /// Prepares a connection to a node of etcd; it is made by the first call.
+    /// Creates a client for an etcd node. It connects on the first call.
     pub async fn etcd(address: &str) -> Result<Self> {
         let options = ConnectOptions::new().with_timeout(TIMEOUT);
         Ok(Self::Etcd(Box::new(etcd_client::Client::connect([address], Some(options)).await?)))
@@ -56,7 +56,7 @@ impl Connection {
         match self {
             Self::Revolve(client) => {
                 let resources = vec![identity(key, payload)];
-                // As `Put` answers, without the value before.
+                // Like etcd's `Put`, the response omits the previous value.
                 let request = v1::ApplyRequest { resources, brief: true, ..Default::default() };
                 client.apply(request).await?;
             }
@@ -85,7 +85,7 @@ impl Connection {
         }
     }
 
-    /// Makes ready for [`Self::load_pairs`].
+    /// Creates the resources that [`Self::load_pairs`] needs.
     pub async fn prepare_pairs(&mut self) -> Result<()> {
         if let Self::Revolve(client) = self {
             let params = [("host", "127.0.0.1"), ("port", "1")];
@@ -102,8 +102,8 @@ impl Connection {
         Ok(())
     }
 
-    /// Loads pairs of records with these numbers: a credential and its schedule here, two keys at etcd. Returns
-    /// the bytes of data they hold.
+    /// Loads a pair of records for each number: a credential and its schedule in Revolve, or two keys in etcd. Returns the size
+    /// of their data in bytes.
     pub async fn load_pairs(&mut self, numbers: std::ops::Range<u64>) -> Result<u64> {
         match self {
             Self::Revolve(client) => {
@@ -117,7 +117,7 @@ impl Connection {
         }
     }
 
-    /// Asks for the status; at etcd, which has none, for one key, read linearizably as well.
+    /// Reads the status from Revolve, or one key from etcd, which has no equivalent. Both reads are linearizable.
     pub async fn look(&mut self) -> Result<()> {
         match self {
             Self::Revolve(client) => {
@@ -130,7 +130,7 @@ impl Connection {
         Ok(())
     }
 
-    /// Where the node stands.
+    /// Returns the node's Raft status.
     pub async fn standing(&mut self) -> Result<Standing> {
         match self {
             Self::Revolve(client) => {
@@ -185,7 +185,7 @@ fn scheduled(number: u64, phase_ms: u64) -> [v1::Resource; 2] {
     [Kind::Credential(credential), Kind::Schedule(schedule)].map(|kind| v1::Resource { kind: Some(kind) })
 }
 
-/// An interval fires at multiples of itself since 1970: this phase puts the next fire almost a whole period ahead.
+/// An interval fires at multiples of its length since 1970. This phase puts the next run almost a whole period ahead.
 fn phase_ms() -> Result<u64> {
     let now = millis(SystemTime::now().duration_since(UNIX_EPOCH)?);
     Ok((now % millis(PERIOD)).saturating_sub(1))

@@ -1,4 +1,4 @@
-//! Waiting for the first write that is committed, as closely as can be told from outside.
+//! Measures the time until the first committed write, as precisely as a client can.
 
 use std::time::{Duration, Instant};
 
@@ -9,13 +9,13 @@ use tokio::time::MissedTickBehavior;
 use crate::connection::Connection;
 use crate::load;
 
-/// How often a write is sent to each node: the answer is as exact as this.
+/// The interval between writes to each node, which is also the resolution of the result.
 const EVERY: Duration = Duration::from_millis(20);
-/// A write that has no answer after this is given up; later ones are under way by then.
+/// A write is abandoned after this long without a response. Later writes are in flight by then.
 const GIVEN_UP_AFTER: Duration = Duration::from_secs(1);
 
-/// How long it took from `start` until a write that was sent after this call was acknowledged. Writes are sent to all
-/// of these nodes at a steady pace, without waiting for the answers: neither system gains by when it is asked.
+/// Returns the time from `start` until a write sent after this call is acknowledged. Writes go to all of these nodes at a steady
+/// rate without waiting for responses, so that the timing of requests favours neither system.
 pub async fn since(start: Instant, connections: &[Connection], within: Duration) -> Result<Duration> {
     let mut pace = tokio::time::interval(EVERY);
     pace.set_missed_tick_behavior(MissedTickBehavior::Delay);

@@ -1,4 +1,4 @@
-//! Clients that write in a loop, each on a connection of its own, and what was measured of them.
+//! Clients that write in a loop, each on its own connection, and their measurements.
 
 use std::fmt::Write as _;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use crate::stats::{count, percentile, sorted};
 /// How long clients write before they are measured.
 pub const WARM_UP: Duration = Duration::from_secs(1);
 
-/// Pause of a client whose write failed, where it goes on.
+/// The delay before a client retries a failed write.
 const AGAIN_AFTER: Duration = Duration::from_millis(20);
 
 /// Numbers every write of this process, so that no two payloads are equal.
@@ -24,32 +24,32 @@ static WRITES: AtomicU64 = AtomicU64::new(0);
 /// One acknowledged write.
 #[derive(Clone, Debug)]
 pub struct Written {
-    /// What stands at the beginning of its payload, and nowhere else.
+    /// A unique string at the start of its payload.
     pub marker: String,
     /// When it was sent.
     pub sent: Instant,
     /// When it was acknowledged.
     pub acknowledged: Instant,
-    /// The same by the clock that traces are stamped with.
+    /// The time of the acknowledgement on the wall clock, which traces use.
     pub acknowledged_at: SystemTime,
 }
 
-/// The writes of a period.
+/// The writes of a measurement period.
 #[derive(Clone, Debug)]
 pub struct Measured {
-    /// All that were acknowledged in it.
+    /// All writes that were acknowledged in the period.
     pub writes: Vec<Written>,
-    /// How long it was.
+    /// The length of the period.
     pub seconds: f64,
 }
 
 impl Measured {
-    /// Writes each second.
+    /// Returns the writes per second.
     pub fn per_second(&self) -> f64 {
         count(self.writes.len()) / self.seconds
     }
 
-    /// The latency that this share of the writes kept, in milliseconds.
+    /// Returns the latency percentiles for these shares, in milliseconds.
     pub fn latencies_ms(&self, shares: [f64; 2]) -> [f64; 2] {
         let latency = |write: &Written| (write.acknowledged - write.sent).as_secs_f64() * 1_000.0;
         let latencies = sorted(self.writes.iter().map(latency));
@@ -60,13 +60,13 @@ impl Measured {
 /// What a client does when a write fails.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OnFailure {
-    /// It ends, and with it the measurement.
+    /// The client stops, which ends the measurement.
     End,
-    /// It writes again after a short pause, as a client that is turned away would.
+    /// The client retries after a short delay, as a real client would.
     Again,
 }
 
-/// Clients that write until they are told to end.
+/// Clients that write until they are stopped.
 #[derive(Debug)]
 pub struct Writers {
     tasks: JoinSet<Result<Vec<Written>>>,
@@ -96,7 +96,7 @@ impl Writers {
         self.counts.written.load(Ordering::Relaxed)
     }
 
-    /// How many failed so far.
+    /// How many writes have failed so far.
     pub fn failed(&self) -> u64 {
         self.counts.failed.load(Ordering::Relaxed)
     }
@@ -113,7 +113,7 @@ impl Writers {
         Ok(())
     }
 
-    /// Ends all clients once their last write is answered, and returns what was acknowledged.
+    /// Stops all clients once their last write has completed, and returns the acknowledged writes.
     pub async fn end(mut self) -> Result<Vec<Written>> {
         self.ended.store(true, Ordering::Relaxed);
         let mut writes = Vec::new();
@@ -124,7 +124,7 @@ impl Writers {
     }
 }
 
-/// Writes on these connections, and measures after the warm-up. `mark` is called at both ends of the measured time.
+/// Writes on these connections and measures after the warm-up. `mark` is called at the start and end of the measurement.
 pub async fn measure<T>(
     connections: Vec<Connection>,
     keys: u64,
@@ -172,7 +172,7 @@ async fn write_on(
     Ok(writes)
 }
 
-/// A key, a marker, and a payload that begins with it.
+/// Returns a key, a marker, and a payload that starts with the marker.
 pub fn record(keys: u64) -> (String, String, String) {
     let number = WRITES.fetch_add(1, Ordering::Relaxed);
     let key =
@@ -182,7 +182,7 @@ pub fn record(keys: u64) -> (String, String, String) {
     (key, marker, payload)
 }
 
-/// A payload of the agreed length that begins with `start` and does not compress to nothing.
+/// Returns a payload of the standard length that begins with `start` and is not trivially compressible.
 pub fn payload(start: &str) -> String {
     let mut payload = String::with_capacity(PAYLOAD_BYTES + 16);
     payload.push_str(start);

@@ -1,4 +1,4 @@
-//! Where a run takes place: figures are worth nothing without it.
+//! Describes the host of a run, without which the results cannot be interpreted.
 
 use std::fmt;
 use std::fs::{self, File};
@@ -12,26 +12,26 @@ use serde::Serialize;
 use crate::connection::PAYLOAD_BYTES;
 use crate::stats::amount;
 
-/// How long the disk is asked to sync as fast as it can.
+/// The duration of the raw disk sync measurement.
 const SYNCING: Duration = Duration::from_secs(1);
 
-/// A machine, as far as the figures depend on it.
+/// The properties of the host that affect the results.
 #[derive(Debug, Default, Serialize)]
 pub struct Machine {
     /// Logical processors.
     pub cores: usize,
-    /// Their name.
+    /// The processor model.
     pub processor: String,
     /// Memory, in GiB.
     pub memory_gib: f64,
     /// The kernel's version.
     pub kernel: String,
-    /// Payloads that one process appends to a bare file and syncs, each second.
+    /// The number of payloads per second that one process can append to a plain file and sync.
     pub bare_syncs_per_second: f64,
 }
 
 impl Machine {
-    /// This machine, and the disk that `folder` lies on.
+    /// Describes this host and the disk that holds `folder`.
     pub fn here(folder: &Path) -> Result<Self> {
         let line = |path: &str, start: &str| -> Result<String> {
             let text = fs::read_to_string(path).with_context(|| format!("cannot read `{path}`"))?;

@@ -1,5 +1,5 @@
-//! Measures Revolve and etcd side by side on one machine: three nodes each, real processes, a real disk, real fsync.
-//! It refuses to judge: whatever the ratios are, a run that measured everything succeeded.
+//! Measures Revolve and etcd side by side on one machine: three nodes each, real processes, a real disk, real fsync. A run
+//! succeeds if it measured everything, regardless of the ratios.
 
 mod args;
 mod connection;
@@ -32,21 +32,21 @@ use servers::{Servers, System};
 
 /// Parts that need few records.
 const SMALL: [Part; 4] = [Part::Write, Part::Follower, Part::Proof, Part::Failover];
-/// Parts that need very many.
+/// Parts that need a large number of records.
 const LOADED: [Part; 4] = [Part::Memory, Part::Restart, Part::Readers, Part::Rejoin];
 
-/// The clients share the processor with the servers: what they spare is there for both systems.
+/// The clients share the CPU with the servers, so a faster allocator leaves more of it for both systems.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// The file with all figures, in the folder of the run.
+/// The file with all results, in the run's directory.
 const RESULT: &str = "result.json";
 
 #[tokio::main]
 async fn main() -> ExitCode {
     let mut args = Args::parse();
     let progress = Progress::new();
-    // Ending early drops the servers, which ends them.
+    // An interrupt drops the servers, which stops their processes.
     let outcome = tokio::select! {
         outcome = run(&mut args, &progress) => outcome,
         () = interrupted() => Err(anyhow::anyhow!("interrupted")),
@@ -66,7 +66,7 @@ async fn main() -> ExitCode {
     }
 }
 
-/// Returns when somebody wants the run to end.
+/// Returns when the process receives a signal to stop.
 async fn interrupted() {
     let terminated = async {
         match signal(SignalKind::terminate()) {
@@ -80,11 +80,11 @@ async fn interrupted() {
     }
 }
 
-/// Measures every part that is wanted. One that fails is noted, and the others go on.
+/// Measures every selected part. If one fails, the failure is recorded and the others still run.
 async fn run(args: &mut Args, progress: &Progress) -> Result<Report> {
     let folder = &args.folder;
     fs::create_dir_all(folder).with_context(|| format!("cannot make `{}`", folder.display()))?;
-    // Traces name files by their true paths.
+    // Traces contain canonical paths.
     args.folder = fs::canonicalize(folder).with_context(|| format!("cannot find `{}`", folder.display()))?;
     let args = &*args;
     let mut report = Report {
@@ -108,7 +108,7 @@ async fn run(args: &mut Args, progress: &Progress) -> Result<Report> {
     Ok(report)
 }
 
-/// The parts that need few records: both systems run at once and take turns.
+/// Runs the parts that need few records. Both systems are up, and are measured alternately.
 async fn small(args: &Args, progress: &Progress, report: &mut Report) -> Result<()> {
     progress.tell("starting three nodes of each");
     let [revolve, etcd] = System::BOTH;
@@ -131,7 +131,7 @@ async fn small(args: &Args, progress: &Progress, report: &mut Report) -> Result<
     Ok(())
 }
 
-/// The parts that need very many records: one system after the other, each with the whole machine.
+/// Runs the parts that need many records, one system at a time so that each has the whole machine.
 async fn large(args: &Args, progress: &Progress, report: &mut Report) -> Result<()> {
     let [ours, theirs] = System::BOTH;
     let both = async {
@@ -152,7 +152,7 @@ async fn large(args: &Args, progress: &Progress, report: &mut Report) -> Result<
     Ok(())
 }
 
-/// Prints what was measured and keeps it, or keeps why it was not.
+/// Prints a part's results and adds them to the report, or records why the part failed.
 #[expect(clippy::print_stdout, reason = "the tables are the output")]
 fn note(args: &Args, report: &mut Report, part: Part, outcome: Result<Section>) -> Result<()> {
     match outcome {
@@ -165,7 +165,7 @@ fn note(args: &Args, report: &mut Report, part: Part, outcome: Result<Section>) 
     report.save(&args.folder.join(RESULT))
 }
 
-/// What a person has typed, as far as it is known: the paths are filled in by `cargo xtask`.
+/// Reconstructs the user's command line as far as possible; `cargo xtask` adds the paths.
 fn typed() -> String {
     let paths = ["--revolve", "--etcd", "--folder"];
     let mut words = vec!["cargo xtask bench raft".to_owned()];

@@ -6,13 +6,13 @@ use std::sync::atomic::{AtomicU16, Ordering};
 
 use anyhow::{Context, Result};
 
-/// Below the range from which Linux takes the ports of outgoing connections, so that none of those takes the port of
-/// a server that is down for a moment.
+/// These ports are below Linux's ephemeral range, so that an outgoing connection cannot take the port of a server that is briefly
+/// down.
 const PORTS: Range<u16> = 20_000..32_000;
 
 static OFFSET: AtomicU16 = AtomicU16::new(0);
 
-/// A port on which nothing listens, never the same twice in one process.
+/// Returns a free port, never the same one twice in a process.
 pub fn free() -> Result<u16> {
     let size = PORTS.end - PORTS.start;
     let start = u16::try_from(std::process::id() * 97 % u32::from(size))?;

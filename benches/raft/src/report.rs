@@ -1,4 +1,4 @@
-//! What was measured, as a table on the terminal and a JSON file.
+//! The results, as tables on the terminal and as a JSON file.
 
 use std::fs;
 use std::path::Path;
@@ -15,13 +15,13 @@ use crate::machine::Machine;
 pub struct Section {
     /// What was measured.
     pub title: String,
-    /// How, and what else was seen.
+    /// Notes on the method, and other observations.
     pub notes: Vec<String>,
     /// The names of the columns.
     pub header: Vec<String>,
-    /// The figures as they are shown.
+    /// The formatted results.
     pub rows: Vec<Vec<String>>,
-    /// The figures themselves.
+    /// The raw results.
     pub data: serde_json::Value,
 }
 
@@ -30,7 +30,7 @@ pub struct Section {
 pub struct Report {
     /// When it was started, UTC.
     pub date: String,
-    /// What was typed.
+    /// The command line.
     pub command: String,
     /// Where it ran.
     pub machine: Machine,
@@ -43,7 +43,7 @@ pub struct Report {
 }
 
 impl Section {
-    /// A section without rows yet.
+    /// Creates an empty section.
     pub fn new(title: &str, header: &[&str]) -> Self {
         Self {
             title: title.to_owned(),
@@ -54,7 +54,7 @@ impl Section {
         }
     }
 
-    /// The section as text that is Markdown as well.
+    /// Formats the section as plain text that is also valid Markdown.
     pub fn text(&self) -> String {
         let mut table = Table::new();
         table.load_style(ASCII_MARKDOWN).set_header(&self.header).add_rows(&self.rows);

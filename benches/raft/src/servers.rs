@@ -1,4 +1,4 @@
-//! Three nodes of one system on loopback: real processes, real data folders, ended when this is dropped.
+//! Three nodes of one system on loopback, with real processes and data directories. They are stopped on drop.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -21,27 +21,27 @@ use crate::{port, usage};
 pub const NODES: usize = 3;
 /// Longest wait for a leader, and for a node to catch up.
 const READY_WITHIN: Duration = Duration::from_secs(300);
-/// Wait between two looks at a state that is waited for.
+/// The polling interval while waiting for a state.
 const LOOK_EVERY: Duration = Duration::from_millis(20);
-/// Longest wait for the answer to one such look.
+/// The timeout of one poll.
 const LOOK_WITHIN: Duration = Duration::from_secs(2);
-/// How long nodes may take to end when they are asked to.
+/// How long nodes may take to shut down.
 const ENDED_WITHIN: Duration = Duration::from_secs(20);
-/// Room for etcd's data: its default of 2 GiB is soon reached when nothing is compacted.
+/// etcd's storage quota. The default of 2 GiB is reached quickly without compaction.
 const ETCD_QUOTA_BYTES: u64 = 8 * 1_024 * 1_024 * 1_024;
 
-/// What is measured.
+/// A system under test.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum System {
     /// This product.
     Revolve,
-    /// What it is compared with.
+    /// The baseline.
     Etcd,
 }
 
 impl System {
-    /// Both, in the order in which they take turns.
+    /// Both systems, in the order in which they are measured.
     pub const BOTH: [Self; 2] = [Self::Revolve, Self::Etcd];
 
     /// Its name.
@@ -69,12 +69,12 @@ struct Node {
     client_port: u16,
     peer_port: u16,
     process: Option<Child>,
-    /// Whether etcd must join a cluster that is there instead of forming one.
+    /// Whether etcd must join an existing cluster instead of forming a new one.
     joins: bool,
 }
 
 impl Servers {
-    /// Starts a fresh cluster in a folder of its own and returns once it has a leader.
+    /// Starts a new cluster in its own directory, and returns once it has a leader.
     pub async fn start(system: System, name: &str, args: &Args) -> Result<Self> {
         let folder = args.folder.join(format!("{name}-{}", system.name()));
         if folder.exists() {
@@ -97,7 +97,7 @@ impl Servers {
         Ok(servers)
     }
 
-    /// Writes the root key, the token and the configurations of the nodes of Revolve.
+    /// Writes the root key, the token and the configuration files for the Revolve nodes.
     fn configure(&mut self) -> Result<()> {
         let mut init = self.command(&self.args.revolve);
         init.args(["server", "init", "--nodes", "1", "--dir"]).arg(&self.folder);
@@ -124,7 +124,7 @@ impl Servers {
         Ok(())
     }
 
-    /// Starts a node that does not run, with what its folder holds.
+    /// Starts a stopped node from its existing data directory.
     pub fn start_node(&mut self, node: usize) -> Result<()> {
         let mut command = match self.system {
             System::Revolve => self.revolve_command(node),
@@ -170,7 +170,7 @@ impl Servers {
         command
     }
 
-    /// A command without the settings of whoever runs the benchmark.
+    /// Builds a command that does not inherit the settings of the user who runs the benchmark.
     fn command(&self, program: &Path) -> Command {
         let mut command = Command::new(program);
         command.current_dir(&self.folder);
@@ -192,7 +192,7 @@ impl Servers {
         Ok(())
     }
 
-    /// Wipes the disk of a node that was killed, and lets the others know where the system asks for that.
+    /// Wipes the data of a killed node, and notifies the other members if the system requires it.
     pub async fn wipe(&mut self, node: usize) -> Result<()> {
         ensure!(self.nodes[node].process.is_none(), "node {} runs", node + 1);
         fs::remove_dir_all(self.data(node))?;
@@ -203,7 +203,7 @@ impl Servers {
         Ok(())
     }
 
-    /// Tells etcd that a member is gone and that another one comes in its place.
+    /// Removes a member from etcd and adds its replacement.
     async fn replace_member(&mut self, node: usize) -> Result<()> {
         let leader = self.leader().await?;
         let Connection::Etcd(mut client) = self.connect(leader).await? else { bail!("not etcd") };
@@ -212,7 +212,7 @@ impl Servers {
         let members = client.member_list().await?;
         let lost = members.members().iter().find(|member| member.name() == name);
         let lost = lost.context("etcd does not know the node")?.id();
-        // For some seconds after a restart etcd holds itself unhealthy, and refuses to change its members.
+        // For a few seconds after a restart, etcd considers itself unhealthy and rejects membership changes.
         while let Err(error) = client.member_remove(lost).await {
             ensure!(Instant::now() < deadline, "etcd does not remove the node: {error}");
             tokio::time::sleep(LOOK_EVERY).await;
@@ -225,22 +225,22 @@ impl Servers {
         Ok(())
     }
 
-    /// The process id of a node that runs.
+    /// The process id of a running node.
     pub fn pid(&self, node: usize) -> Result<u32> {
         Ok(self.nodes[node].process.as_ref().with_context(|| format!("node {} does not run", node + 1))?.id())
     }
 
-    /// The data folder of a node.
+    /// The data directory of a node.
     pub fn data(&self, node: usize) -> PathBuf {
         self.folder.join(format!("node-{}", node + 1))
     }
 
-    /// What a node has written about itself.
+    /// The log file of a node.
     fn log(&self, node: usize) -> PathBuf {
         self.folder.join(format!("node-{}.log", node + 1))
     }
 
-    /// The nodes that run.
+    /// The running nodes.
     pub fn running(&self) -> Vec<usize> {
         (0..NODES).filter(|node| self.nodes[*node].process.is_some()).collect()
     }
@@ -254,7 +254,7 @@ impl Servers {
         }
     }
 
-    /// As many connections of their own to one node.
+    /// Opens `count` separate connections to one node.
     pub async fn connect_many(&self, node: usize, count: usize) -> Result<Vec<Connection>> {
         let mut connections = Vec::with_capacity(count);
         for _ in 0..count {
@@ -263,7 +263,7 @@ impl Servers {
         Ok(connections)
     }
 
-    /// The leader, once one of the running nodes leads and the others know it.
+    /// Waits until a running node is the leader and the others know it, and returns that node.
     pub async fn leader(&mut self) -> Result<usize> {
         let deadline = Instant::now() + READY_WITHIN;
         loop {
@@ -296,13 +296,13 @@ impl Servers {
         }
     }
 
-    /// Where the running nodes that answer stand. A node that has ended by itself is an error.
+    /// Returns the status of each running node that responds. Fails if a node has exited unexpectedly.
     pub async fn standings(&mut self) -> Result<BTreeMap<usize, Standing>> {
         self.check_running()?;
         let mut standings = BTreeMap::new();
         for node in self.running() {
             let mut connection = self.connect(node).await?;
-            // A node that is starting answers late or not at all: the caller looks again.
+            // A starting node responds late or not at all. The caller polls again.
             if let Ok(Ok(standing)) = tokio::time::timeout(LOOK_WITHIN, connection.standing()).await {
                 standings.insert(node, standing);
             }
@@ -339,12 +339,12 @@ impl Servers {
 }
 
 impl Drop for Servers {
-    /// Asks all nodes to end, as an operator would: a build that counts what it does writes that down then.
+    /// Shuts all nodes down gracefully, as an operator would, so that an instrumented build can write its counters.
     #[expect(clippy::print_stderr, reason = "there is no one to return it to")]
     fn drop(&mut self) {
         let running = self.running();
         for pid in running.iter().filter_map(|node| i32::try_from(self.pid(*node).ok()?).ok()) {
-            // One that has ended already need not be asked.
+            // The signal fails harmlessly if the node has already exited.
             signal::kill(Pid::from_raw(pid), Signal::SIGTERM).ok();
         }
         let deadline = Instant::now() + ENDED_WITHIN;

@@ -1,6 +1,6 @@
 //! Percentiles and medians.
 
-/// The value below which `share` (0 to 1) of `sorted` lies, by the nearest rank; 0 when there is none.
+/// Returns the nearest-rank percentile of `sorted` for `share` (0 to 1), or 0 if it is empty.
 pub fn percentile(sorted: &[f64], share: f64) -> f64 {
     if sorted.is_empty() {
         return 0.0;
@@ -12,7 +12,7 @@ pub fn percentile(sorted: &[f64], share: f64) -> f64 {
     sorted[rank.clamp(1, sorted.len()) - 1]
 }
 
-/// The middle of `values`; the mean of the two in the middle when their number is even.
+/// Returns the median of `values`. For an even count, this is the mean of the two middle values.
 pub fn median(values: impl IntoIterator<Item = f64>) -> f64 {
     let sorted = sorted(values);
     let middle = sorted.len() / 2;
@@ -23,20 +23,20 @@ pub fn median(values: impl IntoIterator<Item = f64>) -> f64 {
     }
 }
 
-/// `values` from the smallest to the largest.
+/// Returns `values` in ascending order.
 pub fn sorted(values: impl IntoIterator<Item = f64>) -> Vec<f64> {
     let mut sorted: Vec<f64> = values.into_iter().collect();
     sorted.sort_unstable_by(f64::total_cmp);
     sorted
 }
 
-/// A count as a number to divide with; exact below 2^53.
+/// Converts a count to a float, which is exact below 2^53.
 #[expect(clippy::cast_precision_loss, reason = "no count here comes near 2^53")]
 pub const fn count(count: usize) -> f64 {
     count as f64
 }
 
-/// The same for bytes and records.
+/// Converts a number of bytes or records to a float.
 #[expect(clippy::cast_precision_loss, reason = "no amount here comes near 2^53")]
 pub const fn amount(amount: u64) -> f64 {
     amount as f64

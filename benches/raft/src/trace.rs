@@ -1,17 +1,17 @@
-//! Reading what `strace -f -ttt -T -y` writes: which bytes went into which file, and when each file was synced.
+//! Parses the output of `strace -f -ttt -T -y`: which bytes were written to which file, and when each file was synced.
 //!
-//! The stamps err on the safe side: a call is stamped before it begins and after it has ended.
+//! The timestamps are conservative: they are taken before a call begins and after it ends.
 
 use std::collections::BTreeMap;
 
-/// A call that has ended well, on a file.
+/// A successful system call on a file.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Call<'a> {
     /// Its name.
     pub name: &'a str,
     /// The file.
     pub path: &'a str,
-    /// Everything that was handed over, as strace shows it.
+    /// The arguments, as strace prints them.
     pub text: &'a str,
     /// When it began, in seconds since 1970.
     pub start: f64,
@@ -19,14 +19,14 @@ pub struct Call<'a> {
     pub end: f64,
 }
 
-/// The calls on files of a trace, in the order of their ends. Calls on anything else, failed ones, and those that had
-/// not ended are left out.
+/// Returns the calls on files in a trace, ordered by end time. Calls on other descriptors, failed calls and unfinished calls are
+/// omitted.
 pub fn calls(trace: &str) -> Vec<Call<'_>> {
     let mut begun = BTreeMap::new();
     trace.lines().filter_map(|line| read(line, &mut begun)).collect()
 }
 
-/// A call that another thread's line has come between.
+/// A call whose output was interrupted by a line from another thread.
 struct Begun<'a> {
     text: &'a str,
     start: f64,
@@ -48,7 +48,7 @@ fn read<'a>(line: &'a str, begun: &mut BTreeMap<&'a str, Begun<'a>>) -> Option<C
     call(text, start, start + took)
 }
 
-/// The seconds at the end of the line, when the call did not fail.
+/// Returns the duration in seconds from the end of the line, unless the call failed.
 fn took(text: &str) -> Option<f64> {
     let (rest, took) = text.strip_suffix('>')?.rsplit_once('<')?;
     let (_, result) = rest.rsplit_once(" = ")?;

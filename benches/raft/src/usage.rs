@@ -1,4 +1,4 @@
-//! What processes and folders use, read from /proc and the file system.
+//! Resource usage of processes and directories, read from /proc and the file system.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -14,7 +14,7 @@ const BLOCK: u64 = 512;
 pub fn cpu_seconds(pid: u32) -> Result<f64> {
     let path = format!("/proc/{pid}/stat");
     let text = fs::read_to_string(&path).with_context(|| format!("cannot read `{path}`"))?;
-    // The name in parentheses may hold spaces: fields are counted after it, where the third is the first.
+    // The name in parentheses may contain spaces, so fields are counted from after it, starting with the third.
     let fields = text.rsplit_once(')').map(|(_, rest)| rest).unwrap_or_default();
     let mut ticks = fields.split_whitespace().skip(11).take(2).map(str::parse::<u64>);
     let (Some(user), Some(system)) = (ticks.next(), ticks.next()) else {
@@ -33,7 +33,7 @@ pub fn resident_bytes(pid: u32) -> Result<u64> {
     Ok(kib * 1_024)
 }
 
-/// Bytes that a folder takes on disk, with everything below it. Files that vanish meanwhile are not counted.
+/// Returns the disk usage of a directory tree in bytes. Files that are removed during the scan are not counted.
 pub fn disk_bytes(folder: &Path) -> Result<u64> {
     let mut total = 0;
     for entry in fs::read_dir(folder).with_context(|| format!("cannot list `{}`", folder.display()))? {

@@ -8,12 +8,12 @@ use tokio::net::TcpListener;
 use crate::exam::Examined;
 
 #[tokio::test]
-async fn the_demo_service_keeps_every_promise_of_a_target() {
+async fn demo_service_passes_the_conformance_suite() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let port = listener.local_addr().unwrap().port().to_string();
     let admin = Login::new("admin", SecretString::from("administrator"));
     let _service = provider_demo::DemoService::start(listener, &admin).unwrap();
-    let examined = Examined {
+    let subject = Examined {
         kind: "demo",
         params: [("host", "127.0.0.1".to_owned()), ("port", port)].into(),
         password: Some("administrator"),
@@ -23,5 +23,5 @@ async fn the_demo_service_keeps_every_promise_of_a_target() {
         node: NodeSettings::default(),
         outage: None,
     };
-    examined.pass().await;
+    subject.pass().await;
 }

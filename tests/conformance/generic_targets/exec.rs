@@ -1,4 +1,4 @@
-//! Programs of one's own: those that the guide shows.
+//! The `exec` target, tested with the example program from the guide.
 
 use std::{
     fs,
@@ -13,9 +13,9 @@ use crate::exam::{Examined, assert_covered};
 const GUIDE: &str = include_str!("../../../docs/guides/programs.md");
 
 #[tokio::test]
-async fn the_program_of_the_guide_keeps_every_promise_of_a_target() {
-    let folder = tempfile::tempdir().unwrap();
-    let programs = folder.path().join("erp");
+async fn example_program_from_the_guide_passes_the_conformance_suite() {
+    let directory = tempfile::tempdir().unwrap();
+    let programs = directory.path().join("erp");
     fs::create_dir(&programs).unwrap();
     fs::set_permissions(&programs, fs::Permissions::from_mode(0o755)).unwrap();
     let (_, code) = GUIDE.split_once("```python\n").unwrap();
@@ -25,16 +25,16 @@ async fn the_program_of_the_guide_keeps_every_promise_of_a_target() {
     for verb in ["install", "retire"] {
         symlink("probe", programs.join(verb)).unwrap();
     }
-    let examined = Examined {
+    let subject = Examined {
         kind: "exec",
         params: [("programs", "erp".to_owned())].into(),
         password: None,
         strategy: Strategy::AlternatingUsers { usernames: ["orders_a".into(), "orders_b".into()] },
         role: None,
         application: None,
-        node: NodeSettings { exec_folder: Some(folder.path().to_owned()), ..NodeSettings::default() },
+        node: NodeSettings { exec_folder: Some(directory.path().to_owned()), ..NodeSettings::default() },
         outage: None,
     };
-    let found = examined.pass().await;
-    assert_covered("exec", "the program of its guide", &found);
+    let reports = subject.pass().await;
+    assert_covered("exec", "the program of its guide", &reports);
 }

@@ -1,4 +1,4 @@
-//! A web API on a bad day, reached by requests that its declaration describes, and the recipes for the APIs of others.
+//! The `http` target, tested against an unreliable web API, and the example declarations for third-party APIs.
 
 mod service;
 
@@ -19,7 +19,7 @@ use service::{ADMIN, Service};
 
 use crate::exam::{Examined, assert_covered};
 
-/// An API that makes keys, several for each account.
+/// The requests for an API that issues keys, several per account.
 const KEYS: &str = "
 headers: {Authorization: 'Bearer {access.token}'}
 check: {path: '/users/{account}'}
@@ -38,7 +38,7 @@ retire: {method: DELETE, path: '/accounts/{account}/keys/{principal}'}
 probe: {path: /me, headers: {Authorization: 'Bearer {password}'}}
 ";
 
-/// An API that takes passwords.
+/// The requests for an API that accepts passwords.
 const PASSWORDS: &str = "
 headers: {Authorization: 'Bearer {access.token}'}
 check: {path: '/users/{account}'}
@@ -51,10 +51,10 @@ remove: {method: DELETE, path: '/users/{account}'}
 ";
 
 #[tokio::test]
-async fn a_web_api_that_issues_keys_keeps_every_promise_of_a_target() {
+async fn web_api_that_issues_keys_passes_the_conformance_suite() {
     let (account, other) = ("Řízení/a b?#%", "other");
     let service = Service::start(&[account, other]).await;
-    let examined = Examined {
+    let subject = Examined {
         kind: "http",
         params: params(&service, KEYS, &[("value", "issued"), ("overlap", "many")]),
         password: None,
@@ -64,20 +64,20 @@ async fn a_web_api_that_issues_keys_keeps_every_promise_of_a_target() {
         node: NodeSettings::default(),
         outage: None,
     };
-    // Keys of somebody else fill the first pages, and are none of our business.
+    // Another account's keys fill the first pages of the list, and must be left alone.
     let provider =
-        find_target_kind("http").unwrap().connect(&examined.target(), access(), &examined.node).unwrap();
+        find_target_kind("http").unwrap().connect(&subject.target(), access(), &subject.node).unwrap();
     for _ in 0..3 {
         provider.issuer().issue_key(other, "exam").await.unwrap();
     }
-    examined.pass_with(Some(access())).await;
-    assert_eq!(service.keys(), 3, "nothing is left over, and nothing of others is touched");
+    subject.pass_with(Some(access())).await;
+    assert_eq!(service.keys(), 3, "only the other account's keys should remain");
 }
 
 #[tokio::test]
-async fn a_web_api_that_takes_passwords_keeps_every_promise_of_a_target() {
+async fn web_api_that_accepts_passwords_passes_the_conformance_suite() {
     let service = Service::start(&["orders_a", "orders_b"]).await;
-    let examined = Examined {
+    let subject = Examined {
         kind: "http",
         params: params(&service, PASSWORDS, &[]),
         password: None,
@@ -87,8 +87,8 @@ async fn a_web_api_that_takes_passwords_keeps_every_promise_of_a_target() {
         node: NodeSettings::default(),
         outage: None,
     };
-    let found = examined.pass_with(Some(access())).await;
-    assert_covered("http", "a service of the tests", &found);
+    let reports = subject.pass_with(Some(access())).await;
+    assert_covered("http", "a service of the tests", &reports);
 }
 
 #[tokio::test]
@@ -96,7 +96,7 @@ async fn a_private_ca_can_be_given_inline() {
     let service = Service::start(&["orders"]).await;
     let mut front = TlsFront::default();
     let port = front.port(service.port()).await;
-    let mut examined = Examined {
+    let mut subject = Examined {
         kind: "http",
         params: params(&service, PASSWORDS, &[]),
         password: None,
@@ -106,28 +106,28 @@ async fn a_private_ca_can_be_given_inline() {
         node: NodeSettings::default(),
         outage: None,
     };
-    examined.params.insert("url", format!("https://127.0.0.1:{port}/api"));
-    let check = async |examined: &Examined<'_>| {
+    subject.params.insert("url", format!("https://127.0.0.1:{port}/api"));
+    let check = async |subject: &Examined<'_>| {
         let provider =
-            find_target_kind("http").unwrap().connect(&examined.target(), access(), &examined.node).unwrap();
-        provider.check(Requirements::rotation(&examined.strategy)).await
+            find_target_kind("http").unwrap().connect(&subject.target(), access(), &subject.node).unwrap();
+        provider.check(Requirements::rotation(&subject.strategy)).await
     };
-    let fault = check(&examined).await.unwrap_err();
+    let fault = check(&subject).await.unwrap_err();
     assert!(fault.message.contains("`ca_cert`"), "{fault}");
-    examined.params.insert("ca_cert", fs::read_to_string(front.ca_file()).unwrap());
-    assert_eq!(check(&examined).await, Ok(Vec::new()));
+    subject.params.insert("ca_cert", fs::read_to_string(front.ca_file()).unwrap());
+    assert_eq!(check(&subject).await, Ok(Vec::new()));
 }
 
 #[test]
-fn every_recipe_is_a_complete_target() {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../examples/http");
-    let mut read = 0;
-    for file in fs::read_dir(folder).unwrap() {
+fn every_example_declares_a_valid_target() {
+    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("../examples/http");
+    let mut checked = 0;
+    for file in fs::read_dir(directory).unwrap() {
         let path = file.unwrap().path();
         let text = fs::read_to_string(&path).unwrap();
         let declared: Declaration =
             serde_saphyr::from_str(&text).unwrap_or_else(|error| panic!("{path:?}: {error}"));
-        let Spec::Target(spec) = declared.spec else { panic!("{path:?} is no target") };
+        let Spec::Target(spec) = declared.spec else { panic!("{path:?} is not a target") };
         let target = Target {
             name: declared.name.parse().unwrap(),
             provider: spec.provider,
@@ -145,9 +145,9 @@ fn every_recipe_is_a_complete_target() {
         let strategy = Strategy::Overlapping { username: "account".into() };
         assert_eq!(http.check_strategy(&target, &strategy), Ok(()), "{path:?}");
         assert!(target.params.values().all(|text| text.len() <= caps::TEXT_BYTES), "{path:?} is too long");
-        read += 1;
+        checked += 1;
     }
-    assert!(read > 0);
+    assert!(checked > 0);
 }
 
 fn params(
@@ -155,8 +155,8 @@ fn params(
     requests: &str,
     others: &[(&'static str, &str)],
 ) -> BTreeMap<&'static str, String> {
-    let own = [("url", service.url()), ("requests", requests.to_owned())];
-    own.into_iter().chain(others.iter().map(|(name, value)| (*name, (*value).to_owned()))).collect()
+    let defaults = [("url", service.url()), ("requests", requests.to_owned())];
+    defaults.into_iter().chain(others.iter().map(|(name, value)| (*name, (*value).to_owned()))).collect()
 }
 
 fn access() -> Material {

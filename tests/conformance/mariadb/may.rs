@@ -1,4 +1,4 @@
-//! Temporary users with `may`, and what they were granted and have used.
+//! Temporary users with `may` permissions: what they are granted, and what usage is reported.
 
 use harness::{MySql, eventually};
 use model::{
@@ -18,7 +18,7 @@ const TABLES: &str = "CREATE TABLE shop.orders (id INT PRIMARY KEY); INSERT INTO
 const PASSWORD: &str = "lent for a while";
 
 #[tokio::test]
-async fn a_login_at_mariadb_has_what_may_names_and_no_more() {
+async fn mariadb_login_has_exactly_the_permissions_in_may() {
     let server = MySql::mariadb(&[]).await;
     server.run(SETUP).await;
     let usage = provider(&server).inspector().access_stats("app").await.unwrap();
@@ -30,26 +30,28 @@ async fn a_login_at_mariadb_has_what_may_names_and_no_more() {
 
     server.run("GRANT SELECT ON shop.orders TO PUBLIC").await;
     let check =
-        async |table| provider(&server).temporary_users().check_permissions(&reading(table)).await.unwrap();
+        async |table| provider(&server).temporary_users().check_permissions(&read_access(table)).await.unwrap();
     assert_eq!(check("shop.orders").await, [], "the task needs it anyway");
     assert_eq!(check("shop.people").await.len(), 1);
 }
 
-/// At a server with the accounts of the examination, which gives everybody so many things.
+/// Checks `may` on a server with the suite's accounts. `defaults` is the number of grants that apply to every account.
+#[deprecated(note = "holds=>check_lease_permissions")]
 pub async fn holds(server: &MySql, defaults: usize) {
     server.run(TABLES).await;
-    what_is_in_the_way_is_mended_as_told(server, defaults).await;
+    suggested_fixes_resolve_all_issues(server, defaults).await;
     nothing_else_is_allowed(server).await;
-    what_reaches_further_is_refused(server).await;
-    the_only_table_is_named_as_used(server).await;
-    let standing = provider(server).inspector().granted_rights("app_a").await.unwrap();
+    overly_broad_permissions_are_refused(server).await;
+    only_granted_table_is_reported_as_used(server).await;
+    let permanent_rights = provider(server).inspector().granted_rights("app_a").await.unwrap();
     assert_eq!(
-        standing,
+        permanent_rights,
         [AccessAction::Read, AccessAction::Write].map(|it| AccessRight::new(it, "shop.*")).into()
     );
 }
 
-/// The login has its grants at a server that follows, and what it does there is counted.
+/// Checks that the login has its grants on a replica, and that its usage there is counted.
+#[deprecated(note = "holds_at_another=>check_lease_permissions_on_replica")]
 pub async fn holds_at_another(provider: &dyn Provider, primary: &MySql, other: &MySql) {
     primary.run(TABLES).await;
     primary.run("GRANT SELECT ON shop.orders TO revolve@'%' WITH GRANT OPTION").await;
@@ -57,11 +59,11 @@ pub async fn holds_at_another(provider: &dyn Provider, primary: &MySql, other: &
         other.run("SET GLOBAL userstat = ON").await;
     }
     let name = "revolve_bg_far";
-    provider.temporary_users().install_user(&temporary(name, reading("shop.orders"))).await.unwrap();
-    let mut session = eventually("the login there", WITHIN, async || other.open(name, PASSWORD).await).await;
+    provider.temporary_users().install_user(&temporary_user(name, read_access("shop.orders"))).await.unwrap();
+    let mut session = eventually("the login to work on the other server", WITHIN, async || other.open(name, PASSWORD).await).await;
     assert_eq!(session.ask("SELECT id FROM shop.orders").await.unwrap(), "1");
     assert!(session.ask("SELECT id FROM shop.people").await.unwrap_err().contains("denied"));
-    eventually("its use", WITHIN, async || {
+    eventually("the read to be reported", WITHIN, async || {
         let used = provider.inspector().access_stats(name).await.unwrap().used;
         used.iter().any(|(right, _)| *right == AccessRight::new(AccessAction::Read, "shop.orders"))
     })
@@ -69,20 +71,20 @@ pub async fn holds_at_another(provider: &dyn Provider, primary: &MySql, other: &
     provider.temporary_users().remove_user(name, "nightly").await.unwrap();
 }
 
-async fn what_is_in_the_way_is_mended_as_told(server: &MySql, defaults: usize) {
-    let (provider, may) = (provider(server), nightly());
+async fn suggested_fixes_resolve_all_issues(server: &MySql, defaults: usize) {
+    let (provider, may) = (provider(server), nightly_permissions());
     let fault = provider
         .temporary_users()
-        .install_user(&temporary("revolve_bg_early", may.clone()))
+        .install_user(&temporary_user("revolve_bg_early", may.clone()))
         .await
         .unwrap_err();
     assert!(fault.message.contains("every account has"), "{fault}");
     assert_eq!(server.run("SELECT User FROM mysql.user WHERE User = 'revolve_bg_early'").await, "");
     server.run("REVOKE orders FROM revolve@'%'").await;
-    let found = provider.temporary_users().check_permissions(&may).await.unwrap();
-    assert_eq!(found.len(), defaults + may.rights().len(), "{found:#?}");
-    for obstacle in found {
-        server.run(&obstacle.fix.unwrap()).await;
+    let issues = provider.temporary_users().check_permissions(&may).await.unwrap();
+    assert_eq!(issues.len(), defaults + may.rights().len(), "{issues:#?}");
+    for issue in issues {
+        server.run(&issue.fix.unwrap()).await;
     }
     assert_eq!(provider.temporary_users().check_permissions(&may).await.unwrap(), []);
     server.run("GRANT orders TO revolve@'%' WITH ADMIN OPTION").await;
@@ -90,23 +92,23 @@ async fn what_is_in_the_way_is_mended_as_told(server: &MySql, defaults: usize) {
 
 async fn nothing_else_is_allowed(server: &MySql) {
     let (provider, name) = (provider(server), "revolve_bg_nightly");
-    let lent = temporary(name, nightly());
-    provider.temporary_users().install_user(&lent).await.unwrap();
+    let user = temporary_user(name, nightly_permissions());
+    provider.temporary_users().install_user(&user).await.unwrap();
     server.run(&format!("GRANT SELECT (card) ON shop.people TO {name}@'%'")).await;
     for _ in 0..2 {
-        provider.temporary_users().install_user(&lent).await.unwrap();
+        provider.temporary_users().install_user(&user).await.unwrap();
     }
-    provider.verify(&lent.login).await.unwrap();
-    assert_eq!(provider.inspector().granted_rights(name).await.unwrap(), nightly().rights());
+    provider.verify(&user.login).await.unwrap();
+    assert_eq!(provider.inspector().granted_rights(name).await.unwrap(), nightly_permissions().rights());
     assert_eq!(
         provider.inspector().access_stats(name).await.unwrap().refused,
         [],
-        "Revolve's own probes are not its doing"
+        "Revolve's own probes should not count as refusals"
     );
-    let ask = async |statement| server.open(name, PASSWORD).await.unwrap().ask(statement).await;
+    let query = async |statement| server.open(name, PASSWORD).await.unwrap().ask(statement).await;
     let work = "SELECT id FROM shop.people; INSERT INTO shop.`da``i.ly` SELECT id FROM shop.orders; \
         DELETE FROM shop.`da``i.ly`";
-    ask(work).await.unwrap();
+    query(work).await.unwrap();
     for statement in [
         "SELECT card FROM shop.people",
         "SELECT id FROM shop.`da``i.ly`",
@@ -114,7 +116,7 @@ async fn nothing_else_is_allowed(server: &MySql) {
         "CREATE TABLE shop.mine (id INT)",
         "SELECT User FROM mysql.user",
     ] {
-        assert!(ask(statement).await.unwrap_err().contains("denied"), "{statement}");
+        assert!(query(statement).await.unwrap_err().contains("denied"), "{statement}");
     }
     let usage = provider.inspector().access_stats(name).await.unwrap();
     let rights: Vec<AccessRight> = usage.used.iter().map(|(right, _)| right.clone()).collect();
@@ -125,45 +127,45 @@ async fn nothing_else_is_allowed(server: &MySql) {
     assert_eq!((usage.coverage, &rights[..]), (UsageCoverage::Partial, &expected[..]), "{usage:?}");
     let refusals: u64 = usage.refused.iter().map(|(_, count)| count).sum();
     assert_eq!(refusals > 0, !server.run("SELECT VERSION()").await.contains("MariaDB"), "{usage:?}");
-    let said = provider.temporary_users().remove_user(name, "nightly").await.unwrap();
-    assert!(said.contains("no objects defined by it were found"), "{said}");
+    let note = provider.temporary_users().remove_user(name, "nightly").await.unwrap();
+    assert!(note.contains("no objects defined by it were found"), "{note}");
     assert!(server.open(name, PASSWORD).await.is_err());
 }
 
-async fn what_reaches_further_is_refused(server: &MySql) {
+async fn overly_broad_permissions_are_refused(server: &MySql) {
     server
         .run("GRANT SELECT ON `sh_p`.* TO revolve@'%' WITH GRANT OPTION; REVOKE orders FROM revolve@'%'")
         .await;
     let provider = provider(server);
-    let only = async |may: LeasePermissions| {
-        let [obstacle] = <[PreflightIssue; 1]>::try_from(
+    let single_issue = async |may: LeasePermissions| {
+        let [issue] = <[PreflightIssue; 1]>::try_from(
             provider.temporary_users().check_permissions(&may).await.unwrap(),
         )
         .unwrap();
-        assert!(provider.temporary_users().install_user(&temporary("revolve_bg_wide", may)).await.is_err());
-        obstacle
+        assert!(provider.temporary_users().install_user(&temporary_user("revolve_bg_wide", may)).await.is_err());
+        issue
     };
     for _ in ["harmless", "hashes"] {
-        server.run(&only(reading("shop.harmless")).await.fix.unwrap()).await;
+        server.run(&single_issue(read_access("shop.harmless")).await.fix.unwrap()).await;
     }
     for table in ["mysql.user", "shop.hashes", "shop.harmless", "shop.*"] {
-        assert_eq!(only(reading(table)).await.severity, IssueSeverity::Refused, "{table}");
+        assert_eq!(single_issue(read_access(table)).await.severity, IssueSeverity::Refused, "{table}");
     }
-    assert!(only(reading("shop.typo")).await.message.contains("there is no table"));
+    assert!(single_issue(read_access("shop.typo")).await.message.contains("there is no table"));
     let columns = [("shop.orders".to_owned(), ["typo".to_owned()].into())].into();
-    assert!(only(LeasePermissions { columns, ..reading("shop.orders") }).await.message.contains("no column"));
+    assert!(single_issue(LeasePermissions { columns, ..read_access("shop.orders") }).await.message.contains("no column"));
     let rows = [("shop.orders".to_owned(), [("id".to_owned(), "1".to_owned())].into())].into();
     assert!(
-        only(LeasePermissions { rows, ..reading("shop.orders") }).await.message.contains("create a view")
+        single_issue(LeasePermissions { rows, ..read_access("shop.orders") }).await.message.contains("create a view")
     );
     server
         .run("GRANT SHOW VIEW ON shop.first TO revolve@'%'; GRANT orders TO revolve@'%' WITH ADMIN OPTION")
         .await;
 }
 
-async fn the_only_table_is_named_as_used(server: &MySql) {
+async fn only_granted_table_is_reported_as_used(server: &MySql) {
     let (provider, name) = (provider(server), "revolve_bg_reader");
-    provider.temporary_users().install_user(&temporary(name, reading("shop.first"))).await.unwrap();
+    provider.temporary_users().install_user(&temporary_user(name, read_access("shop.first"))).await.unwrap();
     let is_read = async || {
         let used = provider.inspector().access_stats(name).await.unwrap().used;
         used.iter().any(|(right, _)| *right == AccessRight::new(AccessAction::Read, "shop.first"))
@@ -179,11 +181,11 @@ fn provider(server: &MySql) -> Box<dyn Provider> {
     connect(&examined(server, overlapping(), &App(server)))
 }
 
-fn reading(table: &str) -> LeasePermissions {
+fn read_access(table: &str) -> LeasePermissions {
     LeasePermissions { read: [table.to_owned()].into(), ..LeasePermissions::default() }
 }
 
-fn nightly() -> LeasePermissions {
+fn nightly_permissions() -> LeasePermissions {
     LeasePermissions {
         read: ["shop.orders".to_owned(), "shop.people".to_owned()].into(),
         write: ["shop.da`i.ly".to_owned()].into(),
@@ -192,7 +194,7 @@ fn nightly() -> LeasePermissions {
     }
 }
 
-fn temporary(name: &str, may: LeasePermissions) -> TemporaryUser {
+fn temporary_user(name: &str, may: LeasePermissions) -> TemporaryUser {
     TemporaryUser {
         login: login(name, PASSWORD),
         role: "nightly".into(),

@@ -1,4 +1,4 @@
-//! The second of two alternating users, at MariaDB and at MySQL.
+//! The second of two alternating users, on MariaDB and MySQL.
 
 use harness::MySql;
 use model::resource::credential::Strategy;
@@ -13,7 +13,7 @@ const FIRST_USER: &str = "CREATE DATABASE books; CREATE TABLE books.items (id IN
     GRANT SELECT (id, `a, TO b`), INSERT ON books.items TO one@'%'";
 
 #[tokio::test]
-async fn the_second_user_of_mariadb_is_as_good_as_the_first() {
+async fn second_mariadb_user_gets_the_same_privileges_as_the_first() {
     let server = MySql::mariadb(&[]).await;
     server.run(SETUP).await;
     server.run("GRANT UPDATE ON mysql.* TO revolve@'%'").await;
@@ -21,19 +21,20 @@ async fn the_second_user_of_mariadb_is_as_good_as_the_first() {
 }
 
 /// `default_role` builds the server's statement from a role and a user.
+#[deprecated(note = "is_as_good_as_the_first=>check_matches_first_user")]
 pub async fn is_as_good_as_the_first(server: &MySql, default_role: fn(&str, &str) -> String) {
     server.run(&format!("{FIRST_USER}; {}", default_role("orders", "one"))).await;
     let application = App(server);
-    let mut examined = examined(server, strategy("second"), &application);
-    let by_hand = connect(&examined);
-    examined.params.insert("manage_second_user", "true".into());
-    let managed = connect(&examined);
+    let mut subject = examined(server, strategy("second"), &application);
+    let unmanaged = connect(&subject);
+    subject.params.insert("manage_second_user", "true".into());
+    let managed = connect(&subject);
 
     // The reported statements create a missing user, with everything that the first has.
-    let found = problems(&*by_hand, "second").await;
-    assert!(found[0].message.contains("manage_second_user: true"), "{found:#?}");
-    run_fixes(server, &found).await;
-    takes_over(server, &*by_hand, "second").await;
+    let issues = blocking_issues(&*unmanaged, "second").await;
+    assert!(issues[0].message.contains("manage_second_user: true"), "{issues:#?}");
+    run_fixes(server, &issues).await;
+    assert_rotates_to(server, &*unmanaged, "second").await;
 
     for (change, reported) in [
         (default_role("NONE", "second"), "default role"),
@@ -42,20 +43,20 @@ pub async fn is_as_good_as_the_first(server: &MySql, default_role: fn(&str, &str
         ("REVOKE SELECT (id) ON books.items FROM second@'%'".to_owned(), "SELECT (`id`)"),
     ] {
         server.run(&change).await;
-        let found = problems(&*by_hand, "second").await;
-        assert!(found.len() == 1 && found[0].message.contains(reported), "{change}: {found:#?}");
-        preflight(&*by_hand, "second").await.unwrap_err();
-        run_fixes(server, &found).await;
+        let issues = blocking_issues(&*unmanaged, "second").await;
+        assert!(issues.len() == 1 && issues[0].message.contains(reported), "{change}: {issues:#?}");
+        preflight(&*unmanaged, "second").await.unwrap_err();
+        run_fixes(server, &issues).await;
     }
 
-    // Revolve does nothing unless it may do everything, and a check never changes anything.
+    // Revolve changes nothing unless it has all the privileges it needs, and a check never changes anything.
     let exists = async || server.run("SELECT COUNT(*) FROM mysql.user WHERE User = 'third'").await != "0";
     let fault = preflight(&*managed, "third").await.unwrap_err();
     assert!(fault.message.contains("lacks the right") && !exists().await, "{fault}");
     server.run("GRANT SELECT, INSERT ON books.* TO revolve@'%' WITH GRANT OPTION").await;
-    assert!(problems(&*managed, "third").await.is_empty() && !exists().await);
-    takes_over(server, &*managed, "third").await;
-    assert_eq!(problems(&*by_hand, "third").await, []);
+    assert!(blocking_issues(&*managed, "third").await.is_empty() && !exists().await);
+    assert_rotates_to(server, &*managed, "third").await;
+    assert_eq!(blocking_issues(&*unmanaged, "third").await, []);
 
     server.run("GRANT INSERT ON books.* TO third@'%'").await;
     let fault = preflight(&*managed, "third").await.unwrap_err();
@@ -63,7 +64,7 @@ pub async fn is_as_good_as_the_first(server: &MySql, default_role: fn(&str, &str
 }
 
 /// Rotates from `one` to `second`, which then works with the default role, and from the first user's other hosts.
-async fn takes_over(server: &MySql, provider: &dyn Provider, second: &str) {
+async fn assert_rotates_to(server: &MySql, provider: &dyn Provider, second: &str) {
     let (current, new) = (login("one", "in use"), login(second, "the new password"));
     preflight(provider, second).await.unwrap();
     provider
@@ -72,8 +73,8 @@ async fn takes_over(server: &MySql, provider: &dyn Provider, second: &str) {
         .unwrap();
     let mut session = server.open(second, new.password()).await.unwrap();
     session.ask("SELECT id FROM shop.sales; SELECT `a, TO b` FROM books.items").await.unwrap();
-    let seen = provider.probe_everywhere(&new).await;
-    assert!(matches!(&seen[..], [(_, Probe::Live), (_, Probe::Admitted(_))]), "{seen:?}");
+    let probes = provider.probe_everywhere(&new).await;
+    assert!(matches!(&probes[..], [(_, Probe::Live), (_, Probe::Admitted(_))]), "{probes:?}");
 }
 
 fn strategy(second: &str) -> Strategy {
@@ -85,15 +86,15 @@ async fn preflight(provider: &dyn Provider, second: &str) -> Result<(), provider
     provider.preflight(Requirements { current: Some(&current), ..Requirements::rotation(&strategy) }).await
 }
 
-async fn problems(provider: &dyn Provider, second: &str) -> Vec<PreflightIssue> {
+async fn blocking_issues(provider: &dyn Provider, second: &str) -> Vec<PreflightIssue> {
     let (strategy, current) = (strategy(second), login("one", "in use"));
-    let found =
+    let issues =
         provider.check(Requirements { current: Some(&current), ..Requirements::rotation(&strategy) }).await;
-    found.unwrap().into_iter().filter(|obstacle| obstacle.severity > IssueSeverity::Notice).collect()
+    issues.unwrap().into_iter().filter(|issue| issue.severity > IssueSeverity::Notice).collect()
 }
 
-async fn run_fixes(server: &MySql, found: &[PreflightIssue]) {
-    for obstacle in found {
-        server.run(obstacle.fix.as_deref().unwrap()).await;
+async fn run_fixes(server: &MySql, issues: &[PreflightIssue]) {
+    for issue in issues {
+        server.run(issue.fix.as_deref().unwrap()).await;
     }
 }

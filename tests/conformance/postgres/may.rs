@@ -1,4 +1,4 @@
-//! A login with `may` has exactly that, and leaves nothing behind.
+//! A login with `may` has exactly those permissions, and leaves nothing behind when it is removed.
 
 use futures::future::join_all;
 use harness::{Postgres, surroundings::other_postgres};
@@ -8,21 +8,21 @@ use provider_sdk::IssueSeverity;
 use super::shop::{Shop, TEMPLATE, assert_denied, may, number};
 
 #[tokio::test]
-async fn a_login_has_its_tables_columns_and_rows_and_nothing_else() {
+async fn login_can_access_only_its_tables_columns_and_rows() {
     let shop = Shop::open(Postgres::start().await).await;
-    tables_and_columns(&shop).await;
-    rows(&shop).await;
+    check_tables_and_columns(&shop).await;
+    check_row_limits(&shop).await;
 }
 
 #[tokio::test]
-async fn what_reaches_too_far_is_refused_and_what_everybody_has_is_named() {
+async fn overly_broad_permissions_are_refused_and_public_grants_are_reported() {
     let shop = Shop::open(Postgres::start().await).await;
-    refusals(&shop).await;
-    everybody(&shop).await;
+    check_refused_permissions(&shop).await;
+    check_public_grants(&shop).await;
 }
 
 #[tokio::test]
-async fn many_leases_on_one_table_come_and_go_at_once() {
+async fn concurrent_leases_on_one_table_are_created_and_removed() {
     let shop = Shop::open(Postgres::start().await).await;
     let may = may(&["shop.orders"], &["reports.daily"]);
     shop.mend(&may).await;
@@ -36,7 +36,7 @@ async fn many_leases_on_one_table_come_and_go_at_once() {
     assert_eq!(shop.all_rights().await, before);
 }
 
-async fn tables_and_columns(shop: &Shop) {
+async fn check_tables_and_columns(shop: &Shop) {
     const ODD: &str = "shop.\"O\"\"; drop.--'\"";
     shop.run(&format!("CREATE TABLE {ODD} (\"a\"\" b\" int, c int); REVOKE CONNECT ON DATABASE postgres FROM PUBLIC; GRANT CONNECT ON DATABASE postgres TO revolve")).await;
     let odd = "shop.O\"; drop.--'";
@@ -78,14 +78,14 @@ async fn tables_and_columns(shop: &Shop) {
     shop.provider().temporary_users().remove_user(&name, TEMPLATE).await.unwrap();
 }
 
-async fn rows(shop: &Shop) {
+async fn check_row_limits(shop: &Shop) {
     let limited = |column: &str, value: &str| LeasePermissions {
         rows: [("shop.orders".into(), [(column.into(), value.into())].into())].into(),
         ..may(&["shop.orders"], &["shop.orders"])
     };
     let may = limited("region", "o'\\");
-    let found = format!("{:?}", shop.obstacles(&may).await);
-    assert!(found.contains("ENABLE ROW LEVEL SECURITY") && found.contains("only its owner"), "{found}");
+    let issues = format!("{:?}", shop.obstacles(&may).await);
+    assert!(issues.contains("ENABLE ROW LEVEL SECURITY") && issues.contains("only its owner"), "{issues}");
     shop.mend(&may).await;
     assert_eq!(shop.obstacles(&limited("id", "one")).await[0].severity, IssueSeverity::Refused);
     assert!(shop.obstacles(&limited("lost", "1")).await[0].message.contains("no column `lost`"));
@@ -107,14 +107,14 @@ async fn rows(shop: &Shop) {
     assert_eq!(shop.all_rights().await, before);
 }
 
-async fn refusals(shop: &Shop) {
+async fn check_refused_permissions(shop: &Shop) {
     shop.run(
         "CREATE VIEW shop.hashes AS SELECT rolname, rolpassword FROM pg_authid; CREATE VIEW shop.above AS TABLE shop.hashes; \
          CREATE MATERIALIZED VIEW shop.copy AS SELECT passwd FROM pg_shadow WITH NO DATA; \
          CREATE VIEW shop.file AS SELECT pg_read_file('PG_VERSION')",
     )
     .await;
-    for (table, why) in [
+    for (table, reason) in [
         ("pg_catalog.pg_authid", "system catalogue"),
         ("information_schema.user_mapping_options", "system catalogue"),
         ("shop.above", "exposes `pg_authid`"),
@@ -123,15 +123,15 @@ async fn refusals(shop: &Shop) {
         ("shop.a\0", "NUL"),
     ] {
         let may = may(&[table], &[]);
-        let found = shop.obstacles(&may).await;
-        assert!(found[0].severity == IssueSeverity::Refused && found[0].message.contains(why), "{found:?}");
-        assert!(shop.install("revolve_bg_refused", &may).await.unwrap_err().message.contains(why));
+        let issues = shop.obstacles(&may).await;
+        assert!(issues[0].severity == IssueSeverity::Refused && issues[0].message.contains(reason), "{issues:?}");
+        assert!(shop.install("revolve_bg_refused", &may).await.unwrap_err().message.contains(reason));
     }
     assert!(shop.obstacles(&may(&["orders"], &[])).await[0].message.contains("`schema.table`"));
     assert!(!shop.server.roles().await.contains(&"revolve_bg_refused".to_owned()));
 }
 
-async fn everybody(shop: &Shop) {
+async fn check_public_grants(shop: &Shop) {
     let mut may = may(&["shop.orders"], &[]);
     may.columns.insert("shop.orders".into(), ["id".into()].into());
     shop.mend(&may).await;
@@ -154,11 +154,11 @@ async fn everybody(shop: &Shop) {
     {
         assert!(note.contains(right), "{note}");
     }
-    assert!(!note.contains("reports.daily"), "its schema is closed: {note}");
+    assert!(!note.contains("reports.daily"), "the login has no access to that schema: {note}");
     let granted = shop.provider().inspector().granted_rights("revolve_bg_1_y").await.unwrap();
     assert_eq!(granted, super::shop::may(&["shop.orders", "shop.staff"], &[]).rights());
 
-    for mend in shop
+    for statement in shop
         .provider()
         .temporary_users()
         .check_permissions(&may)
@@ -167,7 +167,7 @@ async fn everybody(shop: &Shop) {
         .into_iter()
         .filter_map(|it| it.fix)
     {
-        shop.run(&mend).await;
+        shop.run(&statement).await;
     }
     assert!(!shop.install("revolve_bg_2_y", &may).await.unwrap().contains("through `PUBLIC`"));
     let (_, session) = shop.lease(&may).await;
@@ -180,13 +180,13 @@ mod suite_topologies {
     use super::*;
 
     #[tokio::test]
-    async fn every_supported_version_grants_and_counts() {
+    async fn permissions_and_usage_work_on_every_supported_version() {
         join_all(other_postgres().iter().map(async |version| {
             let shop = Shop::open(Postgres::start_version(version).await.with_statistics().await).await;
             crate::postgres::used::tables(&shop).await;
-            tables_and_columns(&shop).await;
-            rows(&shop).await;
-            refusals(&shop).await;
+            check_tables_and_columns(&shop).await;
+            check_row_limits(&shop).await;
+            check_refused_permissions(&shop).await;
         }))
         .await;
     }

@@ -1,4 +1,4 @@
-//! A server with the tables of a shop, and an administrator that is no superuser.
+//! A server with the tables of a shop, and an admin that is not a superuser.
 
 use std::sync::atomic::{AtomicU32, Ordering};
 
@@ -13,7 +13,7 @@ use tokio_postgres::{Client, error::SqlState};
 use super::{App, examined};
 
 pub const PASSWORD: &str = "of a lease";
-/// The name of a template, and by chance of a role too.
+/// The name of a lease template, which happens to be the name of a role too.
 pub const TEMPLATE: &str = "keeper";
 
 const SETUP: &str = "CREATE ROLE revolve LOGIN CREATEROLE PASSWORD 'administrator'; \
@@ -35,7 +35,7 @@ impl Shop {
         shop
     }
 
-    /// As the superuser.
+    /// Runs the statements as the superuser.
     pub async fn run(&self, statements: &str) {
         self.server.admin().await.batch_execute(statements).await.unwrap();
     }
@@ -47,25 +47,27 @@ impl Shop {
 
     pub fn provider(&self) -> Box<dyn Provider> {
         let application = App(self.server.address());
-        let mut examined = examined(&self.server, &application);
+        let mut subject = examined(&self.server, &application);
         if let Some(standby) = &self.standby {
-            examined.params.insert("standbys", standby.address().to_string());
+            subject.params.insert("standbys", standby.address().to_string());
         }
         let access: Material = SecretString::from("administrator").into();
-        provider_sdk::target::connect(&examined.target(), Some(&access), &NodeSettings::default()).unwrap()
+        provider_sdk::target::connect(&subject.target(), Some(&access), &NodeSettings::default()).unwrap()
     }
 
-    /// What keeps a login from being made.
+    /// Returns the issues that prevent a login from being created.
+    #[deprecated(note = "obstacles=>blocking_issues")]
     pub async fn obstacles(&self, may: &LeasePermissions) -> Vec<PreflightIssue> {
-        let mut found = self.provider().temporary_users().check_permissions(may).await.unwrap();
-        found.retain(|it| it.severity > IssueSeverity::Notice);
-        found
+        let mut issues = self.provider().temporary_users().check_permissions(may).await.unwrap();
+        issues.retain(|it| it.severity > IssueSeverity::Notice);
+        issues
     }
 
-    /// Runs the statements that the check names, which must be enough.
+    /// Runs the suggested fixes, and asserts that no blocking issue remains.
+    #[deprecated(note = "mend=>apply_fixes")]
     pub async fn mend(&self, may: &LeasePermissions) {
-        for obstacle in self.obstacles(may).await {
-            self.run(obstacle.fix.as_deref().unwrap_or_else(|| panic!("{obstacle:?}"))).await;
+        for issue in self.obstacles(may).await {
+            self.run(issue.fix.as_deref().unwrap_or_else(|| panic!("{issue:?}"))).await;
         }
         assert_eq!(self.obstacles(may).await, []);
     }
@@ -77,7 +79,7 @@ impl Shop {
         self.provider().temporary_users().install_user(&temporary).await
     }
 
-    /// A new login, and a session of it.
+    /// Creates a login, and returns its name and an open session.
     pub async fn lease(&self, may: &LeasePermissions) -> (String, Client) {
         static NEXT: AtomicU32 = AtomicU32::new(0);
         let name = format!("revolve_bg_{}_x", NEXT.fetch_add(1, Ordering::Relaxed));
@@ -86,7 +88,7 @@ impl Shop {
         (name, session)
     }
 
-    /// Every grant, policy and role, as text.
+    /// Returns every grant, policy and role as text.
     pub async fn all_rights(&self) -> String {
         const QUERY: &str = "SELECT string_agg(it, ' ' ORDER BY it) FROM (SELECT relname || relacl::text FROM pg_class \
             UNION ALL SELECT attname || attacl::text FROM pg_attribute UNION ALL SELECT nspacl::text FROM pg_namespace \
@@ -96,11 +98,13 @@ impl Shop {
     }
 }
 
+#[deprecated(note = "may=>lease_permissions")]
 pub fn may(read: &[&str], write: &[&str]) -> LeasePermissions {
     let set = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect();
     LeasePermissions { read: set(read), write: set(write), ..LeasePermissions::default() }
 }
 
+#[deprecated(note = "number=>query_number")]
 pub async fn number(session: &Client, query: &str) -> i64 {
     session.query_one(query, &[]).await.unwrap().get(0)
 }

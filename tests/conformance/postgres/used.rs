@@ -1,4 +1,4 @@
-//! What a login did is found at every server, and called whole only when nothing can be missing.
+//! A login's usage is collected from every server, and is reported as complete only if nothing can be missing.
 
 use std::time::Duration;
 
@@ -7,10 +7,10 @@ use model::usage::{ForwardedRequest, GateEvidence, ObservedUsage, UsageCoverage}
 
 use super::shop::{PASSWORD, Shop, may};
 
-const WITHIN: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 #[tokio::test]
-async fn the_tables_of_a_login_are_counted_once_the_server_is_set_up_as_told() {
+async fn table_usage_is_counted_once_the_server_is_configured_as_advised() {
     let shop = Shop::open(Postgres::start().await).await;
     let usage = shop.provider().inspector().access_stats("revolve").await.unwrap();
     assert_eq!(usage.coverage, UsageCoverage::Unmeasured);
@@ -22,13 +22,13 @@ async fn the_tables_of_a_login_are_counted_once_the_server_is_set_up_as_told() {
     let shop = Shop { server: shop.server.with_statistics().await, standby: None };
     shop.run("ALTER ROLE revolve SET pg_stat_statements.track = none").await;
     tables(&shop).await;
-    hidden_uses(&shop).await;
-    standing_users(&shop).await;
-    lost_statements(&shop).await;
+    check_indirect_access(&shop).await;
+    check_permanent_users(&shop).await;
+    check_uncounted_statements(&shop).await;
 }
 
 #[tokio::test]
-async fn standbys_are_counted_and_lost_entries_are_noticed() {
+async fn usage_on_standbys_is_counted_and_lost_entries_are_detected() {
     let server = Postgres::start().await.with_statistics().await;
     let mut shop = Shop::open(server).await;
     shop.run("ALTER SYSTEM SET pg_stat_statements.max = 100").await;
@@ -40,11 +40,11 @@ async fn standbys_are_counted_and_lost_entries_are_noticed() {
     let standby = shop.server.follow().await;
     let (name, session) = shop.lease(&may).await;
     session.batch_execute("TABLE shop.orders").await.unwrap();
-    let there = eventually("the login at the standby", WITHIN, async || {
+    let standby_session = eventually("the login to work on the standby", TIMEOUT, async || {
         standby.client(&name, PASSWORD, "postgres").await
     });
-    there.await.batch_execute("TABLE shop.orders; TABLE shop.items").await.unwrap();
-    eventually("the standby to be noticed", WITHIN, async || {
+    standby_session.await.batch_execute("TABLE shop.orders; TABLE shop.items").await.unwrap();
+    eventually("the standby to be detected", TIMEOUT, async || {
         shop.provider().inspector().access_stats(&name).await.unwrap().gap.contains("add it to `standbys`")
     })
     .await;
@@ -52,7 +52,7 @@ async fn standbys_are_counted_and_lost_entries_are_noticed() {
     shop.standby = Some(standby);
     let usage = shop.provider().inspector().access_stats(&name).await.unwrap();
     assert_eq!(
-        (usage.coverage, listed(&usage).as_str()),
+        (usage.coverage, format_usage(&usage).as_str()),
         (UsageCoverage::Whole, "read shop.items 1, read shop.orders 2"),
         "{usage:?}"
     );
@@ -65,6 +65,7 @@ async fn standbys_are_counted_and_lost_entries_are_noticed() {
     assert_partial(&shop, &name, "were reset").await;
 }
 
+#[deprecated(note = "tables=>check_table_usage")]
 pub async fn tables(shop: &Shop) {
     let may = may(&["shop.orders", "shop.items", "reports.daily"], &["reports.daily"]);
     shop.mend(&may).await;
@@ -80,7 +81,7 @@ pub async fn tables(shop: &Shop) {
     }
     let (usage, version) =
         (shop.provider().inspector().access_stats(&name).await.unwrap(), shop.version().await);
-    assert_eq!(listed(&usage), "read shop.orders 3, write reports.daily 1");
+    assert_eq!(format_usage(&usage), "read shop.orders 3, write reports.daily 1");
     assert_eq!(
         usage.coverage,
         if version < 15 { UsageCoverage::Partial } else { UsageCoverage::Whole },
@@ -90,10 +91,10 @@ pub async fn tables(shop: &Shop) {
 
     session.batch_execute("SELECT count(*) FROM orders t; SELECT count(*) FROM items t").await.unwrap();
     let usage = shop.provider().inspector().access_stats(&name).await.unwrap();
-    assert!(listed(&usage).contains("shop.items") || usage.gap.contains("one alias"), "{version}: {usage:?}");
+    assert!(format_usage(&usage).contains("shop.items") || usage.gap.contains("one alias"), "{version}: {usage:?}");
 }
 
-async fn hidden_uses(shop: &Shop) {
+async fn check_indirect_access(shop: &Shop) {
     shop.run(
         "CREATE FUNCTION shop.total() RETURNS SETOF int LANGUAGE sql STABLE AS 'SELECT id FROM shop.items'; \
          CREATE VIEW shop.plain AS TABLE shop.items; CREATE VIEW shop.calling AS SELECT shop.total(); \
@@ -122,13 +123,13 @@ async fn hidden_uses(shop: &Shop) {
     session.batch_execute("TABLE shop.plain").await.unwrap();
     let usage = shop.provider().inspector().access_stats(&name).await.unwrap();
     assert_eq!(
-        (usage.coverage, listed(&usage).as_str()),
+        (usage.coverage, format_usage(&usage).as_str()),
         (UsageCoverage::Whole, "read shop.plain 1"),
         "{usage:?}"
     );
 }
 
-async fn standing_users(shop: &Shop) {
+async fn check_permanent_users(shop: &Shop) {
     shop.run(
         "CREATE ROLE reader; GRANT USAGE ON SCHEMA shop TO reader; GRANT SELECT ON shop.orders, shop.items TO reader; \
          CREATE ROLE app LOGIN PASSWORD 'app' IN ROLE reader",
@@ -142,7 +143,7 @@ async fn standing_users(shop: &Shop) {
     session.batch_execute("TABLE shop.orders").await.unwrap();
     let usage = shop.provider().inspector().access_stats("app").await.unwrap();
     assert_eq!(
-        (usage.coverage, listed(&usage).as_str()),
+        (usage.coverage, format_usage(&usage).as_str()),
         (UsageCoverage::Whole, "read shop.orders 1"),
         "{usage:?}"
     );
@@ -151,7 +152,7 @@ async fn standing_users(shop: &Shop) {
 }
 
 /// PostgreSQL counts none of these statements, although each has read `shop.items`.
-async fn lost_statements(shop: &Shop) {
+async fn check_uncounted_statements(shop: &Shop) {
     let may = may(&["shop.orders", "shop.items"], &[]);
     shop.mend(&may).await;
     shop.run("INSERT INTO shop.items VALUES (1), (0)").await;
@@ -166,7 +167,7 @@ async fn lost_statements(shop: &Shop) {
     session.query("TABLE shop.items", &[]).await.unwrap();
     assert_partial(shop, &name, "still open").await;
     drop(session);
-    eventually("the session to end", WITHIN, async || shop.server.sessions(&name).await == 0).await;
+    eventually("the session to end", TIMEOUT, async || shop.server.sessions(&name).await == 0).await;
     assert_partial(shop, &name, "has rolled back transactions, and no gate").await;
 
     let both = "read shop.items 1, read shop.orders 1";
@@ -185,7 +186,7 @@ async fn lost_statements(shop: &Shop) {
         });
         let evidence = GateEvidence { requests: requests.into(), gap: gap.map(Into::into) };
         let usage = shop.provider().inspector().access_stats_with_gate(&name, &evidence).await.unwrap();
-        assert_eq!((usage.coverage, listed(&usage).as_str()), expected, "{evidence:?}: {usage:?}");
+        assert_eq!((usage.coverage, format_usage(&usage).as_str()), expected, "{evidence:?}: {usage:?}");
     }
 
     let request = |protocol: &str, database: &str| ForwardedRequest {
@@ -205,7 +206,7 @@ async fn lost_statements(shop: &Shop) {
             usage.coverage == UsageCoverage::Partial && usage.gap.contains(gap),
             "{evidence:?}: {usage:?}"
         );
-        assert_eq!(listed(&usage), unknown);
+        assert_eq!(format_usage(&usage), unknown);
     }
 }
 
@@ -214,7 +215,7 @@ async fn assert_partial(shop: &Shop, login: &str, gap: &str) {
     assert!(usage.coverage == UsageCoverage::Partial && usage.gap.contains(gap), "{gap}: {usage:?}");
 }
 
-fn listed(usage: &ObservedUsage) -> String {
+fn format_usage(usage: &ObservedUsage) -> String {
     let used =
         usage.used.iter().map(|(right, count)| format!("{} {} {count}", right.action.as_str(), right.object));
     used.collect::<Vec<_>>().join(", ")

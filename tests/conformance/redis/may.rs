@@ -1,4 +1,4 @@
-//! Temporary users with `may`, and what they were granted and refused.
+//! Temporary users with `may` permissions: what they are granted, and which refusals are reported.
 
 use harness::Redis;
 use model::{
@@ -15,23 +15,23 @@ const NAME: &str = "revolve_bg_nightly";
 const PASSWORD: &str = "lent_for_a_while";
 
 #[tokio::test]
-async fn a_login_has_the_keys_that_may_names_and_no_more_also_after_a_restart() {
+async fn login_has_exactly_the_keys_in_may_even_after_a_restart() {
     let mut server = start().await;
     let provider = provider(&server);
-    assert_eq!(provider.temporary_users().check_permissions(&nightly()).await.unwrap(), []);
+    assert_eq!(provider.temporary_users().check_permissions(&nightly_permissions()).await.unwrap(), []);
     for _ in 0..2 {
-        provider.temporary_users().install_user(&temporary(nightly())).await.unwrap();
+        provider.temporary_users().install_user(&temporary_user(nightly_permissions())).await.unwrap();
     }
     server.restart().await;
-    assert_eq!(provider.inspector().granted_rights(NAME).await.unwrap(), nightly().rights());
+    assert_eq!(provider.inspector().granted_rights(NAME).await.unwrap(), nightly_permissions().rights());
     let mut session = server.open(NAME, PASSWORD).await.unwrap();
     for command in ["PING", "STRLEN in:1", "SET out:1 x", "INCR both:1", "EXISTS both:1", "DEL out:1"] {
         assert!(session.ask(command).await.is_ok(), "{command}");
     }
-    let beyond = "SET in:1 x,DEL in:1,GET out:1,STRLEN out:1,SET out:1 x GET,GETDEL out:1,XAUTOCLAIM out:1 g c 0 0,GET other,RENAME in:1 out:1,\
+    let forbidden = "SET in:1 x,DEL in:1,GET out:1,STRLEN out:1,SET out:1 x GET,GETDEL out:1,XAUTOCLAIM out:1 g c 0 0,GET other,RENAME in:1 out:1,\
         KEYS *,SCAN 0,RANDOMKEY,DBSIZE,FLUSHALL,FLUSHDB,SORT in:1,SORT_RO in:1,EVAL return 0,FCALL f 0,SELECT 1,MOVE both:1 1,\
         COPY both:1 out:1,PUBLISH in:1 x,SUBSCRIBE in:1,MONITOR,INFO,CLIENT LIST,CONFIG GET dir,ACL LIST";
-    for command in beyond.split(',') {
+    for command in forbidden.split(',') {
         assert!(session.ask(command).await.unwrap_err().starts_with("-NOPERM"), "{command}");
     }
     provider.temporary_users().remove_user(NAME, "nightly").await.unwrap();
@@ -40,25 +40,25 @@ async fn a_login_has_the_keys_that_may_names_and_no_more_also_after_a_restart() 
     let all = || ["*".to_owned(), "a".to_owned()].into();
     provider
         .temporary_users()
-        .install_user(&temporary(LeasePermissions { read: all(), write: all(), ..nightly() }))
+        .install_user(&temporary_user(LeasePermissions { read: all(), write: all(), ..nightly_permissions() }))
         .await
         .unwrap();
     server.restart().await;
     assert!(server.open(NAME, PASSWORD).await.unwrap().ask("INCR any").await.is_ok());
-    let standing = [AccessAction::Read, AccessAction::Write].map(|action| AccessRight::new(action, "app:*"));
-    assert_eq!(provider.inspector().granted_rights("app").await.unwrap(), standing.into());
+    let permanent_rights = [AccessAction::Read, AccessAction::Write].map(|action| AccessRight::new(action, "app:*"));
+    assert_eq!(provider.inspector().granted_rights("app").await.unwrap(), permanent_rights.into());
 }
 
 #[tokio::test]
-async fn refusals_are_told_by_user_without_data_and_commands_by_server() {
+async fn refusals_are_reported_per_user_without_data_and_commands_per_server() {
     let server = start().await;
     let provider = provider(&server);
-    let lent = temporary(nightly());
-    provider.temporary_users().install_user(&lent).await.unwrap();
-    provider.verify(&lent.login).await.unwrap();
-    let hidden = provider.inspector().access_stats(NAME).await.unwrap();
-    assert_eq!(hidden.coverage, UsageCoverage::Unmeasured);
-    server.run(hidden.gap.split_once("run: ").unwrap().1).await;
+    let user = temporary_user(nightly_permissions());
+    provider.temporary_users().install_user(&user).await.unwrap();
+    provider.verify(&user.login).await.unwrap();
+    let unmeasured = provider.inspector().access_stats(NAME).await.unwrap();
+    assert_eq!(unmeasured.coverage, UsageCoverage::Unmeasured);
+    server.run(unmeasured.gap.split_once("run: ").unwrap().1).await;
 
     let mut session = server.open(NAME, PASSWORD).await.unwrap();
     session.ask("SET out:1 x").await.unwrap();
@@ -69,7 +69,7 @@ async fn refusals_are_told_by_user_without_data_and_commands_by_server() {
     let refused = [("command keys", 1), ("key *", 1), ("key session:*", 2)];
     assert_eq!(
         usage.refused,
-        refused.map(|(what, count)| (AccessRight::new(AccessAction::Other, what), count))
+        refused.map(|(object, count)| (AccessRight::new(AccessAction::Other, object), count))
     );
     assert!(usage.coverage == UsageCoverage::Partial && usage.used.is_empty(), "{usage:?}");
     assert!(usage.gap.contains("all users together (reads: 0, writes: 1)"), "{usage:?}");
@@ -77,34 +77,35 @@ async fn refusals_are_told_by_user_without_data_and_commands_by_server() {
 }
 
 #[tokio::test]
-async fn what_redis_cannot_limit_is_refused_or_told() {
+async fn limits_that_redis_cannot_enforce_are_refused_or_reported() {
     let server = start().await;
     let provider = provider(&server);
     let columns = [("in:*".to_owned(), ["id".to_owned()].into())].into();
     let rules = ["a +@all".to_owned()].into();
-    for may in [LeasePermissions { columns, ..nightly() }, LeasePermissions { write: rules, ..nightly() }] {
+    for may in [LeasePermissions { columns, ..nightly_permissions() }, LeasePermissions { write: rules, ..nightly_permissions() }] {
         assert_eq!(
             provider.temporary_users().check_permissions(&may).await.unwrap()[0].severity,
             IssueSeverity::Refused
         );
-        provider.temporary_users().install_user(&temporary(may)).await.unwrap_err();
+        provider.temporary_users().install_user(&temporary_user(may)).await.unwrap_err();
     }
     assert!(server.open(NAME, PASSWORD).await.is_err());
     server.run("ACL SETUSER default nopass").await;
-    let found = provider.temporary_users().check_permissions(&nightly()).await.unwrap();
-    server.run(found[0].fix.as_deref().unwrap()).await;
-    assert_eq!(provider.temporary_users().check_permissions(&nightly()).await.unwrap(), []);
+    let issues = provider.temporary_users().check_permissions(&nightly_permissions()).await.unwrap();
+    server.run(issues[0].fix.as_deref().unwrap()).await;
+    assert_eq!(provider.temporary_users().check_permissions(&nightly_permissions()).await.unwrap(), []);
 }
 
-/// The login has its rules at each server, which the first one names, and the refusals of all are added up.
+/// Checks that the login has its ACL rules on every server, discovered through the first, and that refusals are summed.
+#[deprecated(note = "holds_at_each=>check_lease_permissions_on_all")]
 pub async fn holds_at_each(servers: &[&Redis]) {
     let provider = provider(servers[0]);
-    provider.temporary_users().install_user(&temporary(nightly())).await.unwrap();
+    provider.temporary_users().install_user(&temporary_user(nightly_permissions())).await.unwrap();
     for server in servers {
         server.run("ACL SETUSER revolve +acl|log").await;
         let mut session = server.open(NAME, PASSWORD).await.unwrap();
         let read = session.ask("STRLEN in:1").await;
-        assert!(read.as_ref().map_or_else(|said| said.starts_with("-MOVED"), |_| true), "{read:?}");
+        assert!(read.as_ref().map_or_else(|error| error.starts_with("-MOVED"), |_| true), "{read:?}");
         if read.is_err() {
             assert!(session.read("CLUSTER NODES").await.is_ok());
         }
@@ -125,7 +126,7 @@ fn provider(server: &Redis) -> Box<dyn Provider> {
     connect(&examined(server, overlapping(), &App(server)))
 }
 
-fn nightly() -> LeasePermissions {
+fn nightly_permissions() -> LeasePermissions {
     LeasePermissions {
         read: ["in:*".to_owned(), "both:*".to_owned()].into(),
         write: ["out:*".to_owned(), "both:*".to_owned()].into(),
@@ -133,7 +134,7 @@ fn nightly() -> LeasePermissions {
     }
 }
 
-fn temporary(may: LeasePermissions) -> TemporaryUser {
+fn temporary_user(may: LeasePermissions) -> TemporaryUser {
     let login = Login::new(NAME, SecretString::from(PASSWORD));
     TemporaryUser { login, role: "nightly".into(), may: Some(may), valid_until: Time(0) }
 }

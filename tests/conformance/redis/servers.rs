@@ -1,4 +1,4 @@
-//! Redis with several servers, each with users of its own: a replica, a cluster, Sentinel.
+//! Multi-server Redis setups, in which each server has its own users: a replica, a cluster, and Sentinel.
 
 use async_trait::async_trait;
 use harness::{Redis, eventually, port, redis::Sentinel};
@@ -8,49 +8,49 @@ use tokio::{runtime::Handle, sync::Mutex, task::block_in_place};
 
 use super::{App, connect, examined, login, may, overlapping, prepare};
 
-const WITHIN: std::time::Duration = std::time::Duration::from_secs(60);
+const TIMEOUT: std::time::Duration = std::time::Duration::from_secs(60);
 
-/// A server that is killed, and started again with what is in its files.
-struct Away<'a> {
+/// A server that the suite kills and then restarts from its files.
+struct Outage<'a> {
     server: Mutex<Redis>,
-    /// What it shares its data with.
-    other: Option<&'a Redis>,
-    /// Whether the other one takes its place.
+    /// The server's replication peer.
+    peer: Option<&'a Redis>,
+    /// Whether the peer is promoted in its place.
     is_replaced: bool,
 }
 
 #[async_trait(?Send)]
-impl ServerOutage for Away<'_> {
+impl ServerOutage for Outage<'_> {
     async fn begin(&self) -> Result<(), BoxError> {
         block_in_place(|| Handle::current().block_on(self.kill()));
         Ok(())
     }
 
     async fn end(&self) -> Result<(), BoxError> {
-        block_in_place(|| Handle::current().block_on(self.bring_back()));
+        block_in_place(|| Handle::current().block_on(self.restart()));
         Ok(())
     }
 }
 
-impl Away<'_> {
+impl Outage<'_> {
     async fn kill(&self) {
         self.server.lock().await.kill();
-        if let Some(successor) = self.other.filter(|_| self.is_replaced) {
-            eventually("another primary", WITHIN, async || {
-                let told = successor.read("INFO replication").await?;
-                if told.contains("role:master") { Ok(()) } else { Err(told) }
+        if let Some(successor) = self.peer.filter(|_| self.is_replaced) {
+            eventually("the replica to be promoted", TIMEOUT, async || {
+                let info = successor.read("INFO replication").await?;
+                if info.contains("role:master") { Ok(()) } else { Err(info) }
             })
             .await;
         }
     }
 
-    async fn bring_back(&self) {
+    async fn restart(&self) {
         let mut server = self.server.lock().await;
         server.begin().await;
-        if let Some(other) = self.other {
-            eventually("one that copies the other", WITHIN, async || {
-                let told = server.read("INFO replication").await? + &other.read("INFO replication").await?;
-                if told.contains("master_link_status:up") { Ok(()) } else { Err(told) }
+        if let Some(peer) = self.peer {
+            eventually("replication to resume", TIMEOUT, async || {
+                let info = server.read("INFO replication").await? + &peer.read("INFO replication").await?;
+                if info.contains("master_link_status:up") { Ok(()) } else { Err(info) }
             })
             .await;
         }
@@ -63,19 +63,21 @@ async fn start() -> Redis {
     server
 }
 
-/// The replica goes away and comes back.
+/// The suite stops and restarts the replica.
+#[deprecated(note = "a_replica=>with_a_replica")]
 pub async fn a_replica() {
     let (primary, replica) = tokio::join!(start(), start());
     replica.follow(&primary).await;
     may::holds_at_each(&[&primary, &replica]).await;
     let application = App(&primary);
-    let away = Away { server: Mutex::new(replica), other: Some(&primary), is_replaced: false };
-    let mut examined = examined(&primary, overlapping(), &application);
-    examined.outage = Some(&away);
-    examined.pass().await;
+    let outage = Outage { server: Mutex::new(replica), peer: Some(&primary), is_replaced: false };
+    let mut subject = examined(&primary, overlapping(), &application);
+    subject.outage = Some(&outage);
+    subject.pass().await;
 }
 
-/// Declared by one master; another one goes away and comes back.
+/// The target declares one master, and the suite stops and restarts another.
+#[deprecated(note = "a_cluster=>with_a_cluster")]
 pub async fn a_cluster() {
     let [first, second, third] = Redis::start_cluster("superuser").await;
     for server in [&first, &second, &third] {
@@ -83,52 +85,53 @@ pub async fn a_cluster() {
     }
     may::holds_at_each(&[&first, &second, &third]).await;
     let application = App(&second);
-    let away = Away { server: Mutex::new(third), other: None, is_replaced: false };
-    let mut examined = examined(&first, overlapping(), &application);
-    examined.outage = Some(&away);
-    examined.pass().await;
+    let outage = Outage { server: Mutex::new(third), peer: None, is_replaced: false };
+    let mut subject = examined(&first, overlapping(), &application);
+    subject.outage = Some(&outage);
+    subject.pass().await;
 }
 
-/// Declared by the replica, which takes the place of its primary. Sentinel knows the primary while it is away.
+/// The target declares the replica, which is promoted. Sentinel still knows the old primary while it is down.
+#[deprecated(note = "sentinel=>with_sentinel")]
 pub async fn sentinel() {
     let (primary, replica) = tokio::join!(start(), start());
     replica.follow(&primary).await;
     let sentinel = Sentinel::start(&primary, &[&replica]).await;
     let application = App(&replica);
-    let away = Away { server: Mutex::new(primary), other: Some(&replica), is_replaced: true };
-    let mut examined = examined(&replica, overlapping(), &application);
-    examined.params.insert("sentinels", format!("127.0.0.1:{}", sentinel.port()));
-    examined.outage = Some(&away);
-    examined.pass().await;
+    let outage = Outage { server: Mutex::new(primary), peer: Some(&replica), is_replaced: true };
+    let mut subject = examined(&replica, overlapping(), &application);
+    subject.params.insert("sentinels", format!("127.0.0.1:{}", sentinel.port()));
+    subject.outage = Some(&outage);
+    subject.pass().await;
 }
 
 #[tokio::test]
-async fn a_login_ends_at_every_redis_that_answers_and_later_at_the_others() {
+async fn login_is_retired_on_reachable_servers_first_and_on_others_later() {
     let (first, mut second) = tokio::join!(start(), start());
     let application = App(&first);
-    let mut examined = examined(&first, overlapping(), &application);
-    examined.params.insert("endpoints", format!("127.0.0.1:{}", second.port()));
-    let provider = connect(&examined);
+    let mut subject = examined(&first, overlapping(), &application);
+    subject.params.insert("endpoints", format!("127.0.0.1:{}", second.port()));
+    let provider = connect(&subject);
     let [old, new, newest] = ["the_old_password", "the_new_password", "the_newest_password"].map(login);
     provider.install(&InstallRequest::initial(&old)).await.unwrap();
     let mut sessions =
         [first.open("app", old.password()).await.unwrap(), second.open("app", old.password()).await.unwrap()];
     provider.install(&InstallRequest { current: Some(&old), ..InstallRequest::initial(&new) }).await.unwrap();
-    let ending = RetireRequest { login: &old, survivor: Some(&new) };
-    provider.retire(&ending).await.unwrap();
-    assert_eq!(provider.sever(&ending).await.unwrap().count, 2);
+    let retirement = RetireRequest { login: &old, survivor: Some(&new) };
+    provider.retire(&retirement).await.unwrap();
+    assert_eq!(provider.sever(&retirement).await.unwrap().count, 2);
     for session in &mut sessions {
         assert!(session.ask("SET app:key 1").await.is_err());
     }
-    let seen = provider.probe_everywhere(&old).await;
-    assert!(seen.len() == 2 && seen.iter().all(|(_, probe)| matches!(probe, Probe::Refused(_))), "{seen:?}");
+    let probes = provider.probe_everywhere(&old).await;
+    assert!(probes.len() == 2 && probes.iter().all(|(_, probe)| matches!(probe, Probe::Refused(_))), "{probes:?}");
 
-    // While one is away nothing is changed, unless nobody has a login.
+    // While a server is down, nothing is installed unless no working login is left.
     second.kill();
     let ordinary = InstallRequest { current: Some(&new), ..InstallRequest::initial(&newest) };
     provider.install(&ordinary).await.unwrap_err();
     assert_eq!(
-        connect(&examined).places().await.unwrap().iter().filter(|it| it.hindrance.is_some()).count(),
+        connect(&subject).places().await.unwrap().iter().filter(|it| it.hindrance.is_some()).count(),
         1
     );
     let leaked = RetireRequest { login: &new, survivor: None };
@@ -138,50 +141,50 @@ async fn a_login_ends_at_every_redis_that_answers_and_later_at_the_others() {
     let places = provider.verify(&newest).await.unwrap().places;
     assert!(matches!(&places[..], [(_, Probe::Live), (_, Probe::Unknown(_))]), "{places:?}");
 
-    // It comes back with what it had, and learns of both.
+    // The server restarts with its old passwords, and then receives both the retirement and the new password.
     second.begin().await;
     assert!(matches!(provider.probe(&newest).await, Probe::Refused(_)));
     provider.retire(&RetireRequest { login: &new, survivor: Some(&newest) }).await.unwrap();
     assert_eq!(provider.probe(&newest).await, Probe::Live);
-    // Whoever uses the new one elsewhere is left alone.
+    // Sessions that use the new password on other servers stay open.
     let mut session = first.open("app", newest.password()).await.unwrap();
-    let ending = RetireRequest { login: &new, survivor: Some(&newest) };
-    provider.sever_at(&ending, &[format!("127.0.0.1:{}", second.port())]).await.unwrap();
+    let retirement = RetireRequest { login: &new, survivor: Some(&newest) };
+    provider.sever_at(&retirement, &[format!("127.0.0.1:{}", second.port())]).await.unwrap();
     session.ask("SET app:key 1").await.unwrap();
-    let seen = provider.probe_everywhere(&new).await;
-    assert!(seen.len() == 2 && seen.iter().all(|(_, probe)| matches!(probe, Probe::Refused(_))), "{seen:?}");
+    let probes = provider.probe_everywhere(&new).await;
+    assert!(probes.len() == 2 && probes.iter().all(|(_, probe)| matches!(probe, Probe::Refused(_))), "{probes:?}");
 }
 
 #[tokio::test]
-async fn the_login_by_which_a_replica_follows_is_not_rotated() {
+async fn replication_login_is_not_rotated() {
     let (primary, replica) = tokio::join!(start(), start());
     replica.follow(&primary).await;
     let application = App(&primary);
     let provider = connect(&examined(&primary, overlapping(), &application));
-    let found = provider.check(Requirements::rotation(&overlapping())).await.unwrap();
+    let issues = provider.check(Requirements::rotation(&overlapping())).await.unwrap();
     assert!(
-        matches!(&found[..], [one] if one.severity == IssueSeverity::Notice && one.message.contains("endpoints")),
-        "{found:?}"
+        matches!(&issues[..], [issue] if issue.severity == IssueSeverity::Notice && issue.message.contains("endpoints")),
+        "{issues:?}"
     );
     replica.run("CONFIG SET masteruser app").await;
-    let found = provider.check(Requirements::rotation(&overlapping())).await.unwrap();
-    let shared = found.iter().find(|one| one.severity == IssueSeverity::Missing).unwrap();
-    assert!(shared.message.contains(&format!("127.0.0.1:{} replicates from", replica.port())), "{found:?}");
+    let issues = provider.check(Requirements::rotation(&overlapping())).await.unwrap();
+    let shared = issues.iter().find(|issue| issue.severity == IssueSeverity::Missing).unwrap();
+    assert!(shared.message.contains(&format!("127.0.0.1:{} replicates from", replica.port())), "{issues:?}");
 }
 
 #[tokio::test]
-async fn a_replica_that_announces_an_address_of_its_own_network_is_named_until_it_is_declared() {
+async fn replica_that_announces_an_unreachable_address_is_reported_until_declared() {
     let (primary, replica) = tokio::join!(start(), start());
     replica.run(&format!("CONFIG SET replica-announce-port {}", port::free())).await;
     replica.follow(&primary).await;
     let application = App(&primary);
-    let mut examined = examined(&primary, overlapping(), &application);
-    let places = connect(&examined).places().await.unwrap();
+    let mut subject = examined(&primary, overlapping(), &application);
+    let places = connect(&subject).places().await.unwrap();
     let advice =
-        places.iter().filter_map(|place| place.hindrance.as_ref()).filter(|why| why.contains("`endpoints`"));
+        places.iter().filter_map(|place| place.hindrance.as_ref()).filter(|reason| reason.contains("`endpoints`"));
     assert_eq!((places.len(), advice.count()), (2, 1), "{places:?}");
 
-    examined.params.insert("endpoints", format!("127.0.0.1:{}", replica.port()));
-    let places = connect(&examined).places().await.unwrap();
+    subject.params.insert("endpoints", format!("127.0.0.1:{}", replica.port()));
+    let places = connect(&subject).places().await.unwrap();
     assert!(places.len() == 2 && places.iter().all(|place| place.hindrance.is_none()), "{places:?}");
 }

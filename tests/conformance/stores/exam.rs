@@ -1,4 +1,4 @@
-//! One examination for every kind of store.
+//! The conformance suite that every kind of store must pass.
 
 use std::{collections::BTreeMap, future::Future, time::Duration};
 
@@ -6,7 +6,7 @@ use async_trait::async_trait;
 use model::{
     process::attempt::FailureClass,
     resource::{
-        store::Store as Declared,
+        store::Store as StoreResource,
         target::{SecretPolicy, Target},
     },
 };
@@ -15,26 +15,29 @@ use secrecy::{ExposeSecret as _, SecretString};
 use serde_json::{Map, Value};
 use workers::placement::{SecretOwnership, StorePlacement};
 
-/// What a secret holds, each key as text.
+/// The contents of a secret, with each value as text.
+#[deprecated(note = "Held=>SecretContents")]
 pub type Held = BTreeMap<String, String>;
 
-/// A store, and somebody else who reads and writes there.
+/// A store under test, with an independent client that reads and writes it.
 #[async_trait]
+#[deprecated(note = "Place=>StoreFixture")]
 pub trait Place: Sync {
-    /// The store, and what opens it.
+    /// Returns the store's declaration and credentials.
     fn store(&self) -> Opened;
-    /// The same for one who may not write there.
+    /// Returns the same store with credentials that may not write.
     fn refused(&self) -> Opened;
-    /// A name that is free.
+    /// Returns an unused path for this name.
     fn path(&self, name: &str) -> String;
-    /// What consumers read; nothing where there is no secret.
+    /// Reads the secret as a consumer would. The result is empty if the secret does not exist.
     async fn read(&self, path: &str) -> Held;
-    /// Somebody else writes one key.
+    /// Writes one key as another client.
     async fn write(&self, path: &str, key: &str, value: &str);
 }
 
+#[deprecated(note = "Opened=>StoreConfig")]
 pub struct Opened {
-    pub declared: Declared,
+    pub declared: StoreResource,
     pub access: Option<SecretString>,
     pub node: NodeSettings,
 }
@@ -43,12 +46,13 @@ impl Opened {
     pub fn new(kind: &str, params: &[(&str, &str)]) -> Self {
         let params = params.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
         let declared =
-            Declared { name: "examined".parse().unwrap(), kind: kind.into(), params, access: None };
+            StoreResource { name: "examined".parse().unwrap(), kind: kind.into(), params, access: None };
         assert_eq!(store::find_store_kind(kind).unwrap().check(&declared), Ok(()));
         Self { declared, access: None, node: NodeSettings::default() }
     }
 
-    /// With this secret to open it.
+    /// Sets the secret that authenticates to the store.
+    #[deprecated(note = "with=>with_secret")]
     pub fn with(self, name: &str, secret: &str) -> Self {
         let access = SecretString::from(serde_json::json!({ name: secret }).to_string());
         assert_eq!(store::find_store_kind(&self.declared.kind).unwrap().check_access(&access), Ok(()));
@@ -60,7 +64,7 @@ impl Opened {
     }
 }
 
-/// A version of a credential; each has a password of its own.
+/// Returns a version of a credential. Each version has a different password.
 pub fn bundle(version: u32) -> Bundle {
     let target = Target {
         name: "orders".parse().unwrap(),
@@ -76,14 +80,16 @@ pub fn bundle(version: u32) -> Bundle {
     Bundle::new(&"orders-db".parse().unwrap(), version, &target, &login).unwrap()
 }
 
-/// What consumers have to read of a version, beside what others keep there.
+/// Returns what consumers should read for a version, together with the keys that other clients wrote.
+#[deprecated(note = "held=>expected_contents")]
 pub fn held(version: u32, others: &[(&str, &str)]) -> Held {
     let json: Map<String, Value> = serde_json::from_str(bundle(version).to_json().expose_secret()).unwrap();
     let others = others.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned()));
     texts(json).chain(others).collect()
 }
 
-/// Each value as text.
+/// Converts each value to text.
+#[deprecated(note = "texts=>values_as_text")]
 pub fn texts(json: Map<String, Value>) -> impl Iterator<Item = (String, String)> {
     json.into_iter().map(|(key, value)| {
         let text = value.as_str().map(str::to_owned);
@@ -91,98 +97,99 @@ pub fn texts(json: Map<String, Value>) -> impl Iterator<Item = (String, String)>
     })
 }
 
-/// Holds a store against what every kind promises.
-pub async fn examine(place: &dyn Place) {
-    let store = place.store().connect().await.unwrap();
-    versions_follow_each_other(place, &*store).await;
-    nothing_is_left_of_a_first_version(place, &*store).await;
-    no_half_is_ever_read(place, &*store).await;
-    nobody_overwrites_the_other(place, &*store).await;
-    refused_access_comes_to_light_before(place).await;
-    what_others_wrote_is_seen_and_replaced_only_as_it_was_seen(place, &*store).await;
-    a_secret_belongs_to_one_credential(place).await;
-    further_keys_are_written_with_the_others(place).await;
-    an_existing_secret_keeps_its_address(place).await;
-    a_created_secret_follows_the_target(place, &*store).await;
+/// Runs the conformance suite against a store.
+#[deprecated(note = "examine=>run_store_suite")]
+pub async fn examine(fixture: &dyn Place) {
+    let store = fixture.store().connect().await.unwrap();
+    versions_are_staged_promoted_and_restored(fixture, &*store).await;
+    restoring_the_first_version_removes_its_keys(fixture, &*store).await;
+    cancelled_promotion_is_atomic(fixture, &*store).await;
+    concurrent_writes_are_not_lost(fixture, &*store).await;
+    denied_access_is_detected_before_promotion(fixture).await;
+    external_changes_are_detected_and_replaced_only_after_a_fresh_read(fixture, &*store).await;
+    a_secret_belongs_to_one_credential(fixture).await;
+    extra_keys_are_written_with_the_bundle(fixture).await;
+    an_existing_secret_keeps_its_address(fixture).await;
+    a_created_secret_follows_the_target(fixture, &*store).await;
 }
 
-async fn versions_follow_each_other(place: &dyn Place, store: &dyn Store) {
-    let path = &place.path("orders-db");
+async fn versions_are_staged_promoted_and_restored(fixture: &dyn Place, store: &dyn Store) {
+    let path = &fixture.path("orders-db");
     let (one, two, three) = (bundle(1), bundle(2), bundle(3));
     store.stage(path, &one).await.unwrap();
-    assert_eq!(place.read(path).await, Held::new(), "it is staged, and not to be seen");
-    // The first answer was lost.
+    assert_eq!(fixture.read(path).await, Held::new(), "a staged version should not be visible");
+    // Repeat the call, as if the first response was lost.
     for _ in 0..2 {
         store.promote(path, &one).await.unwrap();
-        assert_eq!(place.read(path).await, held(1, &[]));
+        assert_eq!(fixture.read(path).await, held(1, &[]));
     }
-    place.write(path, "sslmode", "verify-full").await;
-    let theirs = [("sslmode", "verify-full")];
+    fixture.write(path, "sslmode", "verify-full").await;
+    let external_keys = [("sslmode", "verify-full")];
     for _ in 0..2 {
         store.stage(path, &two).await.unwrap();
-        assert_eq!(place.read(path).await, held(1, &theirs));
+        assert_eq!(fixture.read(path).await, held(1, &external_keys));
     }
     for _ in 0..2 {
         store.promote(path, &two).await.unwrap();
-        // A late repetition of the install.
+        // Simulate a delayed retry of the install step.
         store.stage(path, &two).await.unwrap();
-        assert_eq!(place.read(path).await, held(2, &theirs));
+        assert_eq!(fixture.read(path).await, held(2, &external_keys));
     }
     store.stage(path, &three).await.unwrap();
     store.restore(path, &three, Some(&two)).await.unwrap();
-    assert_eq!(place.read(path).await, held(2, &theirs), "it never was current");
+    assert_eq!(fixture.read(path).await, held(2, &external_keys), "version 3 was never current");
     store.promote(path, &three).await.unwrap();
     for _ in 0..2 {
         store.restore(path, &three, Some(&two)).await.unwrap();
-        assert_eq!(place.read(path).await, held(2, &theirs));
+        assert_eq!(fixture.read(path).await, held(2, &external_keys));
     }
-    place.write(path, "password", "theirs").await;
+    fixture.write(path, "password", "theirs").await;
     store.restore(path, &two, Some(&one)).await.unwrap();
-    assert_eq!(place.read(path).await["password"], "theirs", "only our own value is taken back");
+    assert_eq!(fixture.read(path).await["password"], "theirs", "only Revolve's own value should be rolled back");
 }
 
-async fn nothing_is_left_of_a_first_version(place: &dyn Place, store: &dyn Store) {
-    let path = &place.path("first");
+async fn restoring_the_first_version_removes_its_keys(fixture: &dyn Place, store: &dyn Store) {
+    let path = &fixture.path("first");
     store.restore(path, &bundle(1), None).await.unwrap();
     store.promote(path, &bundle(1)).await.unwrap();
-    place.write(path, "region", "eu").await;
+    fixture.write(path, "region", "eu").await;
     for _ in 0..2 {
         store.restore(path, &bundle(1), None).await.unwrap();
-        assert_eq!(place.read(path).await, Held::from([("region".to_owned(), "eu".to_owned())]));
+        assert_eq!(fixture.read(path).await, Held::from([("region".to_owned(), "eu".to_owned())]));
     }
 }
 
-/// A verb that is cut off at any point has done all or nothing, and can be repeated.
-async fn no_half_is_ever_read(place: &dyn Place, store: &dyn Store) {
-    let path = &place.path("cut-off");
+/// An operation that is cancelled at any point is atomic, and can be retried.
+async fn cancelled_promotion_is_atomic(fixture: &dyn Place, store: &dyn Store) {
+    let path = &fixture.path("cut-off");
     store.promote(path, &bundle(1)).await.unwrap();
     for version in 2..14 {
         let wait = Duration::from_micros(300 * u64::from(version - 2));
         let next = bundle(version);
         let _ = tokio::time::timeout(wait, store.promote(path, &next)).await;
-        let now = place.read(path).await;
-        assert!(now == held(version - 1, &[]) || now == held(version, &[]), "{now:?}");
-        until_done(|| store.promote(path, &next)).await;
-        assert_eq!(place.read(path).await, held(version, &[]));
+        let contents = fixture.read(path).await;
+        assert!(contents == held(version - 1, &[]) || contents == held(version, &[]), "{contents:?}");
+        retry_until_done(|| store.promote(path, &next)).await;
+        assert_eq!(fixture.read(path).await, held(version, &[]));
     }
 }
 
-async fn nobody_overwrites_the_other(place: &dyn Place, store: &dyn Store) {
-    let path = &place.path("busy");
+async fn concurrent_writes_are_not_lost(fixture: &dyn Place, store: &dyn Store) {
+    let path = &fixture.path("busy");
     store.promote(path, &bundle(1)).await.unwrap();
     let others: Vec<_> = (2..12).map(|number| (format!("key-{number}"), number.to_string())).collect();
     for (version, (key, value)) in (2..).zip(&others) {
         let bundle = bundle(version);
-        tokio::join!(until_done(|| store.promote(path, &bundle)), place.write(path, key, value));
+        tokio::join!(retry_until_done(|| store.promote(path, &bundle)), fixture.write(path, key, value));
     }
     let others: Vec<_> = others.iter().map(|(key, value)| (key.as_str(), value.as_str())).collect();
-    assert_eq!(place.read(path).await, held(11, &others));
+    assert_eq!(fixture.read(path).await, held(11, &others));
 }
 
-async fn refused_access_comes_to_light_before(place: &dyn Place) {
-    let refused = place.refused();
+async fn denied_access_is_detected_before_promotion(fixture: &dyn Place) {
+    let refused = fixture.refused();
     let fault = match refused.connect().await {
-        Ok(store) => store.stage(&place.path("refused"), &bundle(1)).await.unwrap_err(),
+        Ok(store) => store.stage(&fixture.path("refused"), &bundle(1)).await.unwrap_err(),
         Err(fault) => fault,
     };
     let access: Map<String, Value> = refused
@@ -194,105 +201,105 @@ async fn refused_access_comes_to_light_before(place: &dyn Place) {
     assert!(matches!(fault.class, FailureClass::RejectedByTarget | FailureClass::Unreachable), "{fault:?}");
 }
 
-async fn what_others_wrote_is_seen_and_replaced_only_as_it_was_seen(place: &dyn Place, store: &dyn Store) {
-    let path = &place.path("written-back");
-    let read = async || store.read(path).await.unwrap().expect("this kind tells what it holds");
+async fn external_changes_are_detected_and_replaced_only_after_a_fresh_read(fixture: &dyn Place, store: &dyn Store) {
+    let path = &fixture.path("written-back");
+    let read = async || store.read(path).await.unwrap().expect("this kind of store supports reading");
     assert!(read().await.data.is_none(), "there is no secret yet");
     store.promote(path, &bundle(2)).await.unwrap();
     assert!(bundle(2).has_same_login(&read().await.data.unwrap()));
     let before = read().await;
-    place.write(path, "password", "theirs").await;
+    fixture.write(path, "password", "theirs").await;
     store.replace(path, &before, &bundle(2)).await.unwrap_err();
-    assert_eq!(place.read(path).await["password"], "theirs", "it was read before they wrote");
-    let seen = read().await;
-    assert!(!bundle(2).has_same_login(seen.data.as_ref().unwrap()));
-    match store.replace(path, &seen, &bundle(2)).await {
-        Ok(()) => assert_eq!(place.read(path).await, held(2, &[])),
-        // Kubernetes leaves a key to whoever wrote it last, and programs have no such verb.
+    assert_eq!(fixture.read(path).await["password"], "theirs", "a stale read should not overwrite a newer value");
+    let latest = read().await;
+    assert!(!bundle(2).has_same_login(latest.data.as_ref().unwrap()));
+    match store.replace(path, &latest, &bundle(2)).await {
+        Ok(()) => assert_eq!(fixture.read(path).await, held(2, &[])),
+        // Kubernetes assigns a key to its last writer, and `exec` stores have no such operation.
         Err(fault) => {
             assert_eq!(fault.class, FailureClass::RejectedByTarget, "{fault}");
-            assert_eq!(place.read(path).await["password"], "theirs");
+            assert_eq!(fixture.read(path).await["password"], "theirs");
         }
     }
 }
 
-/// The store as a credential has it.
-async fn placed(place: &dyn Place, path: &str, keys: &[(&str, &str)]) -> Box<dyn Store> {
-    let Opened { declared: store, access, node } = place.store();
-    let keys = keys.iter().map(|(key, holds)| ((*key).to_owned(), (*holds).to_owned())).collect();
-    let placed =
+/// Opens the store the way a worker does for a credential.
+async fn open_placement(fixture: &dyn Place, path: &str, keys: &[(&str, &str)]) -> Box<dyn Store> {
+    let Opened { declared: store, access, node } = fixture.store();
+    let keys = keys.iter().map(|(key, template)| ((*key).to_owned(), (*template).to_owned())).collect();
+    let placement =
         StorePlacement { store, access, path: path.to_owned(), keys, claims: SecretOwnership::default() };
-    workers::placement::open(&placed, &node).await.unwrap()
+    workers::placement::open(&placement, &node).await.unwrap()
 }
 
-async fn a_secret_belongs_to_one_credential(place: &dyn Place) {
-    let path = &place.path("shared");
-    let store = placed(place, path, &[]).await;
+async fn a_secret_belongs_to_one_credential(fixture: &dyn Place) {
+    let path = &fixture.path("shared");
+    let store = open_placement(fixture, path, &[]).await;
     store.stage(path, &bundle(1)).await.unwrap();
     store.promote(path, &bundle(1)).await.unwrap();
     let other = Bundle { credential: "reports-db".parse().unwrap(), ..bundle(1) };
     let fault = store.stage(path, &other).await.unwrap_err();
     assert!(fault.message.contains("the secret is that of credential `orders-db`"), "{fault}");
-    assert_eq!(place.read(path).await, held(1, &[]));
+    assert_eq!(fixture.read(path).await, held(1, &[]));
 }
 
-async fn further_keys_are_written_with_the_others(place: &dyn Place) {
-    let path = &place.path("named");
+async fn extra_keys_are_written_with_the_bundle(fixture: &dyn Place) {
+    let path = &fixture.path("named");
     let keys = [("DB_PASSWORD", "password"), ("DB_URL", "x://{{username}}:{{password|url}}@{{host}}")];
-    let store = placed(place, path, &keys).await;
+    let store = open_placement(fixture, path, &keys).await;
     for version in 1..3 {
         store.stage(path, &bundle(version)).await.unwrap();
         store.promote(path, &bundle(version)).await.unwrap();
         let (password, url) =
             (format!("password\"-{version}"), format!("x://app:password%22-{version}@db.internal"));
-        assert_eq!(place.read(path).await, held(version, &[("DB_PASSWORD", &password), ("DB_URL", &url)]));
+        assert_eq!(fixture.read(path).await, held(version, &[("DB_PASSWORD", &password), ("DB_URL", &url)]));
     }
     store.restore(path, &bundle(2), Some(&bundle(1))).await.unwrap();
-    assert_eq!(place.read(path).await["DB_PASSWORD"], "password\"-1");
+    assert_eq!(fixture.read(path).await["DB_PASSWORD"], "password\"-1");
 }
 
-async fn an_existing_secret_keeps_its_address(place: &dyn Place) {
-    let path = &place.path("taken-over");
-    let theirs = [("host", "pooler"), ("dbname", "shop")];
-    for (key, value) in theirs {
-        place.write(path, key, value).await;
+async fn an_existing_secret_keeps_its_address(fixture: &dyn Place) {
+    let path = &fixture.path("taken-over");
+    let external_keys = [("host", "pooler"), ("dbname", "shop")];
+    for (key, value) in external_keys {
+        fixture.write(path, key, value).await;
     }
-    let store = placed(place, path, &[("URL", "{{password}}@{{host}}/{{dbname}}")]).await;
+    let store = open_placement(fixture, path, &[("URL", "{{password}}@{{host}}/{{dbname}}")]).await;
     store.promote(path, &bundle(1)).await.unwrap();
     store.restore(path, &bundle(1), None).await.unwrap();
-    assert_eq!(place.read(path).await, theirs.map(|(key, value)| (key.into(), value.into())).into());
+    assert_eq!(fixture.read(path).await, external_keys.map(|(key, value)| (key.into(), value.into())).into());
 
     let assert_holds = async |version: u32, host: &str| {
-        let now = place.read(path).await;
-        assert_eq!([&now["host"], &now["dbname"]], [host, "shop"]);
-        assert_eq!(now["URL"], format!("password\"-{version}@{host}/shop"));
-        assert!(!now.contains_key("port"), "the target's port is not the pooler's");
+        let contents = fixture.read(path).await;
+        assert_eq!([&contents["host"], &contents["dbname"]], [host, "shop"]);
+        assert_eq!(contents["URL"], format!("password\"-{version}@{host}/shop"));
+        assert!(!contents.contains_key("port"), "the target's port is not the pooler's");
     };
     for version in 1..3 {
         store.stage(path, &bundle(version)).await.unwrap();
         store.promote(path, &bundle(version)).await.unwrap();
         assert_holds(version, "pooler").await;
     }
-    place.write(path, "host", "new-pooler").await;
+    fixture.write(path, "host", "new-pooler").await;
     store.restore(path, &bundle(2), Some(&bundle(1))).await.unwrap();
     assert_holds(1, "new-pooler").await;
 }
 
-async fn a_created_secret_follows_the_target(place: &dyn Place, store: &dyn Store) {
-    let (path, mut moved) = (&place.path("created"), bundle(2));
+async fn a_created_secret_follows_the_target(fixture: &dyn Place, store: &dyn Store) {
+    let (path, mut moved) = (&fixture.path("created"), bundle(2));
     moved.address.host = Some("new.internal".into());
     store.promote(path, &bundle(1)).await.unwrap();
     store.promote(path, &moved).await.unwrap();
-    assert_eq!(place.read(path).await, held(2, &[("host", "new.internal")]));
+    assert_eq!(fixture.read(path).await, held(2, &[("host", "new.internal")]));
 }
 
-/// Repeats a verb as the cluster does, while the failure may pass.
-async fn until_done<F: Future<Output = Result<(), Fault>>>(verb: impl Fn() -> F) {
+/// Retries an operation while the failure is retryable, as the cluster does.
+async fn retry_until_done<F: Future<Output = Result<(), Fault>>>(operation: impl Fn() -> F) {
     for _ in 0..100 {
-        match verb().await {
+        match operation().await {
             Ok(()) => return,
             Err(fault) => assert_eq!(fault.class, FailureClass::Retryable, "{fault}"),
         }
     }
-    panic!("it never succeeds");
+    panic!("the operation still fails after 100 attempts");
 }

@@ -1,4 +1,4 @@
-//! Programs as a store: the one that stands in the guide.
+//! The `exec` store, tested with the example program from the guide.
 
 use std::{fs, io::ErrorKind, os::unix::fs::PermissionsExt as _, path::PathBuf};
 
@@ -12,43 +12,43 @@ use super::exam::{Held, Opened, Place, examine, texts};
 const GUIDE: &str = include_str!("../../../docs/guides/programs.md");
 
 struct Files {
-    folder: TempDir,
+    directory: TempDir,
 }
 
 impl Files {
     fn new() -> Self {
-        let folder = tempfile::tempdir().unwrap();
+        let directory = tempfile::tempdir().unwrap();
         let program = GUIDE.split("```python\n").find(|part| part.contains("\"promote\"")).unwrap();
         let program = program.split("```").next().unwrap();
         for name in ["files", "half"] {
-            fs::create_dir(folder.path().join(name)).unwrap();
-            fs::set_permissions(folder.path().join(name), fs::Permissions::from_mode(0o755)).unwrap();
+            fs::create_dir(directory.path().join(name)).unwrap();
+            fs::set_permissions(directory.path().join(name), fs::Permissions::from_mode(0o755)).unwrap();
         }
         for verb in ["files/stage", "files/promote", "files/restore", "files/read", "half/stage"] {
-            let path = folder.path().join(verb);
+            let path = directory.path().join(verb);
             fs::write(&path, program).unwrap();
             fs::set_permissions(&path, fs::Permissions::from_mode(0o755)).unwrap();
         }
-        Self { folder }
+        Self { directory }
     }
 
-    fn opened(&self, programs: &str) -> Opened {
-        let opened =
+    fn config(&self, programs: &str) -> Opened {
+        let config =
             Opened::new("exec", &[("programs", programs), ("region", "eu")]).with("token", "hunter2");
         Opened {
             node: NodeSettings {
-                exec_folder: Some(self.folder.path().to_owned()),
+                exec_folder: Some(self.directory.path().to_owned()),
                 ..NodeSettings::default()
             },
-            ..opened
+            ..config
         }
     }
 
     fn file(&self, path: &str) -> PathBuf {
-        self.folder.path().join(format!("files/values/{path}.json"))
+        self.directory.path().join(format!("files/values/{path}.json"))
     }
 
-    fn held(&self, path: &str) -> Map<String, Value> {
+    fn read_json(&self, path: &str) -> Map<String, Value> {
         match fs::read(self.file(path)) {
             Ok(text) => serde_json::from_slice(&text).unwrap(),
             Err(error) if error.kind() == ErrorKind::NotFound => Map::new(),
@@ -60,12 +60,12 @@ impl Files {
 #[async_trait]
 impl Place for Files {
     fn store(&self) -> Opened {
-        self.opened("files")
+        self.config("files")
     }
 
-    /// A folder without `promote`.
+    /// Uses a directory that has no `promote` program.
     fn refused(&self) -> Opened {
-        self.opened("half")
+        self.config("half")
     }
 
     fn path(&self, name: &str) -> String {
@@ -73,19 +73,19 @@ impl Place for Files {
     }
 
     async fn read(&self, path: &str) -> Held {
-        texts(self.held(path)).collect()
+        texts(self.read_json(path)).collect()
     }
 
     async fn write(&self, path: &str, key: &str, value: &str) {
-        let lock = fs::File::create(self.folder.path().join("files/values/lock")).unwrap();
+        let lock = fs::File::create(self.directory.path().join("files/values/lock")).unwrap();
         lock.lock().unwrap();
-        let mut held = self.held(path);
-        held.insert(key.to_owned(), value.into());
-        fs::write(self.file(path), serde_json::to_vec(&held).unwrap()).unwrap();
+        let mut contents = self.read_json(path);
+        contents.insert(key.to_owned(), value.into());
+        fs::write(self.file(path), serde_json::to_vec(&contents).unwrap()).unwrap();
     }
 }
 
 #[tokio::test]
-async fn programs_keep_every_promise_of_a_store() {
+async fn exec_store_passes_the_conformance_suite() {
     examine(&Files::new()).await;
 }

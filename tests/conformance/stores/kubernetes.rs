@@ -1,4 +1,4 @@
-//! Secrets of Kubernetes.
+//! The Kubernetes Secrets store.
 
 use async_trait::async_trait;
 use base64::{Engine as _, prelude::BASE64_STANDARD};
@@ -13,7 +13,7 @@ use super::exam::{Held, Opened, Place, bundle, examine, held};
 
 struct Cluster {
     server: Kubernetes,
-    /// Sets the Secrets of each run apart, where the cluster outlives it.
+    /// Keeps the Secrets of different test runs apart when the cluster is reused.
     run: u32,
 }
 
@@ -22,10 +22,10 @@ impl Cluster {
         Self { server: Kubernetes::start().await, run: rand::random() }
     }
 
-    fn as_seen_by(&self, context: Context, params: &[(&str, &str)]) -> Opened {
+    fn config_for(&self, context: Context, params: &[(&str, &str)]) -> Opened {
         let file = self.server.kubeconfig().to_str().unwrap();
-        let own = [("kubeconfig", file), ("context", context.name())];
-        Opened::new("kubernetes-secret", &[&own, params].concat())
+        let defaults = [("kubeconfig", file), ("context", context.name())];
+        Opened::new("kubernetes-secret", &[&defaults, params].concat())
     }
 }
 
@@ -36,11 +36,11 @@ fn name(path: &str) -> &str {
 #[async_trait]
 impl Place for Cluster {
     fn store(&self) -> Opened {
-        self.as_seen_by(Context::Revolve, &[])
+        self.config_for(Context::Revolve, &[])
     }
 
     fn refused(&self) -> Opened {
-        self.as_seen_by(Context::Stranger, &[])
+        self.config_for(Context::Stranger, &[])
     }
 
     fn path(&self, name: &str) -> String {
@@ -49,9 +49,9 @@ impl Place for Cluster {
 
     async fn read(&self, path: &str) -> Held {
         let secret = self.server.secret(name(path)).await;
-        let text = |coded: &str| String::from_utf8(BASE64_STANDARD.decode(coded).unwrap()).unwrap();
+        let text = |encoded: &str| String::from_utf8(BASE64_STANDARD.decode(encoded).unwrap()).unwrap();
         let data = secret["data"].as_object().cloned().unwrap_or_default();
-        data.into_iter().map(|(key, coded)| (key, text(coded.as_str().unwrap()))).collect()
+        data.into_iter().map(|(key, encoded)| (key, text(encoded.as_str().unwrap()))).collect()
     }
 
     async fn write(&self, path: &str, key: &str, value: &str) {
@@ -60,12 +60,12 @@ impl Place for Cluster {
 }
 
 #[tokio::test]
-async fn kubernetes_keeps_every_promise_of_a_store() {
+async fn kubernetes_passes_the_store_conformance_suite() {
     examine(&Cluster::start().await).await;
 }
 
 #[tokio::test]
-async fn a_key_that_somebody_else_writes_is_named_and_taken_over_only_when_told_to() {
+async fn key_of_another_field_manager_is_taken_over_only_when_forced() {
     let cluster = Cluster::start().await;
     let path = cluster.path("theirs");
     cluster.write(&path, "password", "theirs").await;
@@ -76,18 +76,18 @@ async fn a_key_that_somebody_else_writes_is_named_and_taken_over_only_when_told_
         assert!(fault.message.contains(r#"`.data.password`: conflict with "kubectl-edit""#), "{fault}");
     }
     assert_eq!(cluster.read(&path).await, Held::from([("password".into(), "theirs".into())]));
-    let taking =
-        cluster.as_seen_by(Context::Revolve, &[("force_conflicts", "true")]).connect().await.unwrap();
-    taking.stage(&path, &bundle(1)).await.unwrap();
-    taking.promote(&path, &bundle(1)).await.unwrap();
-    taking.promote(&path, &bundle(2)).await.unwrap();
+    let forcing =
+        cluster.config_for(Context::Revolve, &[("force_conflicts", "true")]).connect().await.unwrap();
+    forcing.stage(&path, &bundle(1)).await.unwrap();
+    forcing.promote(&path, &bundle(1)).await.unwrap();
+    forcing.promote(&path, &bundle(2)).await.unwrap();
     assert_eq!(cluster.read(&path).await, held(2, &[]));
     let annotations = cluster.server.secret(name(&path)).await["metadata"]["annotations"].clone();
     assert_eq!(annotations, json!({ "revolve/credential": "orders-db", "revolve/version": "2" }));
 }
 
 #[tokio::test]
-async fn what_is_missing_is_named() {
+async fn missing_permissions_credentials_and_namespaces_are_reported() {
     let cluster = Cluster::start().await;
     let path = cluster.path("a");
     let cases = [
@@ -100,9 +100,9 @@ async fn what_is_missing_is_named() {
         (Context::Nobody, &path, FailureClass::WrongCredential, "Unauthorized"),
         (Context::Admin, "nowhere/a", FailureClass::RejectedByTarget, r#"namespaces "nowhere" not found"#),
     ];
-    for (context, path, class, said) in cases {
-        let store = cluster.as_seen_by(context, &[]).connect().await.unwrap();
+    for (context, path, class, expected) in cases {
+        let store = cluster.config_for(context, &[]).connect().await.unwrap();
         let fault = store.stage(path, &bundle(1)).await.unwrap_err();
-        assert!(fault.class == class && fault.message.contains(said), "{fault:?}");
+        assert!(fault.class == class && fault.message.contains(expected), "{fault:?}");
     }
 }

@@ -1,4 +1,4 @@
-//! The KV engine of OpenBao.
+//! The `vault-kv` store, tested against OpenBao's KV engine.
 
 use std::fs;
 
@@ -27,25 +27,25 @@ impl Vault {
         Self { server, token, reader }
     }
 
-    fn opened(&self, params: &[(&str, &str)]) -> Opened {
+    fn store_config(&self, params: &[(&str, &str)]) -> Opened {
         let url = self.server.url();
         Opened::new("vault-kv", &[&[("url", url.as_str())], params].concat())
     }
 
-    async fn newest(&self, path: &str) -> Value {
-        let found = self.server.run(&["kv", "metadata", "get", "-mount=secret", path], "").await.unwrap();
-        found["data"]["current_version"].clone()
+    async fn current_version(&self, path: &str) -> Value {
+        let response = self.server.run(&["kv", "metadata", "get", "-mount=secret", path], "").await.unwrap();
+        response["data"]["current_version"].clone()
     }
 }
 
 #[async_trait]
 impl Place for Vault {
     fn store(&self) -> Opened {
-        self.opened(&[]).with("token", &self.token)
+        self.store_config(&[]).with("token", &self.token)
     }
 
     fn refused(&self) -> Opened {
-        self.opened(&[]).with("token", &self.reader)
+        self.store_config(&[]).with("token", &self.reader)
     }
 
     fn path(&self, name: &str) -> String {
@@ -53,8 +53,8 @@ impl Place for Vault {
     }
 
     async fn read(&self, path: &str) -> Held {
-        let found = self.server.run(&["kv", "get", "-mount=secret", path], "").await;
-        let data = found.map(|found| found["data"]["data"].clone()).unwrap_or_default();
+        let response = self.server.run(&["kv", "get", "-mount=secret", path], "").await;
+        let data = response.map(|response| response["data"]["data"].clone()).unwrap_or_default();
         texts(data.as_object().cloned().unwrap_or_default()).collect()
     }
 
@@ -64,7 +64,7 @@ impl Place for Vault {
             self.server.run(&["kv", "put", "-mount=secret", path, &pair], "").await.unwrap();
             return;
         }
-        // It names the version that it has read, and reads again when that is an old one.
+        // `kv patch` uses check-and-set with the version that it read, so retry when that version is stale.
         while let Err(error) = self.server.run(&["kv", "patch", "-mount=secret", path, &pair], "").await {
             assert!(error.contains("check-and-set"), "{error}");
         }
@@ -72,12 +72,12 @@ impl Place for Vault {
 }
 
 #[tokio::test]
-async fn vault_keeps_every_promise_of_a_store() {
+async fn vault_passes_the_store_conformance_suite() {
     examine(&Vault::start().await).await;
 }
 
 #[tokio::test]
-async fn a_repeated_verb_makes_no_second_version_and_the_value_of_others_comes_back() {
+async fn retries_create_no_extra_version_and_restore_recovers_external_values() {
     let vault = Vault::start().await;
     let store = vault.store().connect().await.unwrap();
     vault
@@ -89,39 +89,39 @@ async fn a_repeated_verb_makes_no_second_version_and_the_value_of_others_comes_b
         store.stage("prod/a", &bundle(1)).await.unwrap();
         store.promote("prod/a", &bundle(1)).await.unwrap();
     }
-    assert_eq!(vault.newest("prod/a").await, json!(2));
+    assert_eq!(vault.current_version("prod/a").await, json!(2));
     vault.write("prod/a", "region", "eu").await;
     store.restore("prod/a", &bundle(1), None).await.unwrap();
-    let theirs = [("username", "theirs"), ("port", "1"), ("region", "eu")];
-    assert_eq!(vault.read("prod/a").await, theirs.map(|(key, value)| (key.into(), value.into())).into());
-    // A deleted secret begins anew, after its last version.
+    let external_keys = [("username", "theirs"), ("port", "1"), ("region", "eu")];
+    assert_eq!(vault.read("prod/a").await, external_keys.map(|(key, value)| (key.into(), value.into())).into());
+    // A deleted secret is recreated, continuing after its last version.
     vault.server.run(&["kv", "delete", "-mount=secret", "prod/a"], "").await.unwrap();
     store.promote("prod/a", &bundle(2)).await.unwrap();
     assert_eq!(vault.read("prod/a").await, held(2, &[]));
 }
 
 #[tokio::test]
-async fn what_is_missing_is_named_with_the_line_that_adds_it() {
+async fn missing_access_is_reported_with_the_policy_line_to_add() {
     let vault = Vault::start().await;
     vault.server.run(&["secrets", "enable", "-path=old", "-version=1", "kv"], "").await.unwrap();
-    let ended = vault.server.token("ended", POLICY).await;
-    vault.server.run(&["token", "revoke", &ended], "").await.unwrap();
-    let opened = |token: &str, mount: &str| vault.opened(&[("mount", mount)]).with("token", token);
+    let revoked = vault.server.token("ended", POLICY).await;
+    vault.server.run(&["token", "revoke", &revoked], "").await.unwrap();
+    let store_config = |token: &str, mount: &str| vault.store_config(&[("mount", mount)]).with("token", token);
     let cases = [
         (
-            opened(&vault.reader, "secret"),
+            store_config(&vault.reader, "secret"),
             FailureClass::RejectedByTarget,
             r#"lacks `path "secret/data/prod/a" { capabilities = ["create", "update"] }`"#,
         ),
-        (opened(&ended, "secret"), FailureClass::WrongCredential, "the token has expired or was revoked"),
-        (opened(ROOT_TOKEN, "old"), FailureClass::RejectedByTarget, "`old` is not a KV version 2 engine"),
-        (opened(ROOT_TOKEN, "none"), FailureClass::RejectedByTarget, "there is no engine at `none`"),
-        (vault.opened(&[]), FailureClass::WrongCredential, "has no `token`"),
+        (store_config(&revoked, "secret"), FailureClass::WrongCredential, "the token has expired or was revoked"),
+        (store_config(ROOT_TOKEN, "old"), FailureClass::RejectedByTarget, "`old` is not a KV version 2 engine"),
+        (store_config(ROOT_TOKEN, "none"), FailureClass::RejectedByTarget, "there is no engine at `none`"),
+        (vault.store_config(&[]), FailureClass::WrongCredential, "has no `token`"),
     ];
-    for (opened, class, said) in cases {
-        let store = opened.connect().await.unwrap();
+    for (store_config, class, expected_message) in cases {
+        let store = store_config.connect().await.unwrap();
         let fault = store.stage("prod/a", &bundle(1)).await.unwrap_err();
-        assert!(fault.class == class && fault.message.contains(said), "{fault:?}");
+        assert!(fault.class == class && fault.message.contains(expected_message), "{fault:?}");
     }
     assert_eq!(vault.read("prod/a").await, Held::new());
 }
@@ -132,8 +132,8 @@ async fn a_private_ca_is_given_inline() {
     let (_, url) = front.url(&vault.server.url()).await;
     let promote = async |trusted: &TlsFront| {
         let ca = fs::read_to_string(trusted.ca_file()).unwrap();
-        let opened = Opened::new("vault-kv", &[("url", &url), ("ca_cert", &ca)]).with("token", &vault.token);
-        opened.connect().await.unwrap().promote("prod/a", &bundle(1)).await
+        let store_config = Opened::new("vault-kv", &[("url", &url), ("ca_cert", &ca)]).with("token", &vault.token);
+        store_config.connect().await.unwrap().promote("prod/a", &bundle(1)).await
     };
     let fault = promote(&TlsFront::default()).await.unwrap_err();
     assert!(fault.message.contains("invalid peer certificate"), "{fault}");
@@ -147,16 +147,16 @@ async fn the_engine_may_be_mounted_deeper_and_in_a_namespace() {
     let run = async |arguments: &[&str]| vault.server.run(arguments, "").await.unwrap();
     run(&["namespace", "create", "team"]).await;
     run(&["secrets", "enable", "-namespace=team", "-path=apps/kv", "-version=2", "kv"]).await;
-    let opened = vault.opened(&[("namespace", "team"), ("mount", "apps/kv")]).with("token", ROOT_TOKEN);
-    let store = opened.connect().await.unwrap();
+    let store_config = vault.store_config(&[("namespace", "team"), ("mount", "apps/kv")]).with("token", ROOT_TOKEN);
+    let store = store_config.connect().await.unwrap();
     store.stage("a", &bundle(1)).await.unwrap();
     store.promote("a", &bundle(1)).await.unwrap();
-    let found = run(&["kv", "get", "-namespace=team", "-mount=apps/kv", "a"]).await;
-    assert_eq!(found["data"]["data"]["version"], json!(1));
+    let response = run(&["kv", "get", "-namespace=team", "-mount=apps/kv", "a"]).await;
+    assert_eq!(response["data"]["data"]["version"], json!(1));
 }
 
 #[tokio::test]
-async fn a_node_logs_in_by_approle() {
+async fn node_logs_in_with_approle() {
     let vault = Vault::start().await;
     let run = async |arguments: &[&str]| vault.server.run(arguments, "").await.unwrap();
     run(&["auth", "enable", "-path=machines", "approle"]).await;
@@ -164,21 +164,21 @@ async fn a_node_logs_in_by_approle() {
     let role = run(&["read", "auth/machines/role/revolve/role-id"]).await["data"]["role_id"].clone();
     let secret =
         run(&["write", "-f", "auth/machines/role/revolve/secret-id"]).await["data"]["secret_id"].clone();
-    let mut opened = vault.opened(&[("auth", "approle"), ("auth_mount", "machines")]);
-    opened.access = Some(json!({ "role_id": role, "secret_id": secret }).to_string().into());
-    // Its `secret_id` is good for one login, and each step opens the store anew.
+    let mut store_config = vault.store_config(&[("auth", "approle"), ("auth_mount", "machines")]);
+    store_config.access = Some(json!({ "role_id": role, "secret_id": secret }).to_string().into());
+    // The `secret_id` is valid for only one login, although each step reconnects to the store.
     for version in 1..3 {
-        opened.connect().await.unwrap().promote("prod/a", &bundle(version)).await.unwrap();
+        store_config.connect().await.unwrap().promote("prod/a", &bundle(version)).await.unwrap();
     }
     assert_eq!(vault.read("prod/a").await, held(2, &[]));
-    opened.access = Some(json!({ "role_id": role, "secret_id": "another" }).to_string().into());
-    let fault = opened.connect().await.unwrap().stage("prod/a", &bundle(2)).await.unwrap_err();
+    store_config.access = Some(json!({ "role_id": role, "secret_id": "another" }).to_string().into());
+    let fault = store_config.connect().await.unwrap().stage("prod/a", &bundle(2)).await.unwrap_err();
     assert_eq!(fault.class, FailureClass::WrongCredential, "{fault}");
 }
 
-/// The method `jwt` stands for `kubernetes`, which takes the same request and asks a cluster about the token.
+/// The `jwt` auth method stands in for `kubernetes`, which takes the same request but has a cluster verify the token.
 #[tokio::test]
-async fn a_node_logs_in_by_a_token_that_is_replaced_in_its_file() {
+async fn node_rereads_its_jwt_file_to_log_in() {
     let vault = Vault::start().await;
     let key = KeyPair::generate_for(&PKCS_ED25519).unwrap();
     let run = async |arguments: &[&str], input: &str| vault.server.run(arguments, input).await.unwrap();
@@ -187,17 +187,17 @@ async fn a_node_logs_in_by_a_token_that_is_replaced_in_its_file() {
     run(&config, &key.public_key_pem()).await;
     let role = ["write", "auth/pods/role/nodes", "role_type=jwt", "user_claim=sub", "bound_audiences=vault"];
     run(&[&role[..], &["token_policies=revolve"]].concat(), "").await;
-    let folder = tempfile::tempdir().unwrap();
-    let file = folder.path().join("token");
+    let directory = tempfile::tempdir().unwrap();
+    let file = directory.path().join("token");
     let params = [("auth", "kubernetes"), ("auth_mount", "pods"), ("role", "nodes")];
-    let opened = vault.opened(&[&params[..], &[("jwt_file", file.to_str().unwrap())]].concat());
-    for (end, is_live) in [(1_000, false), (4_000_000_000_u64, true)] {
+    let store_config = vault.store_config(&[&params[..], &[("jwt_file", file.to_str().unwrap())]].concat());
+    for (expiry, is_live) in [(1_000, false), (4_000_000_000_u64, true)] {
         let part = |json: Value| BASE64_URL_SAFE_NO_PAD.encode(json.to_string());
-        let claims = json!({ "sub": "node", "aud": "vault", "nbf": 1, "exp": end });
+        let claims = json!({ "sub": "node", "aud": "vault", "nbf": 1, "exp": expiry });
         let signed = format!("{}.{}", part(json!({ "alg": "EdDSA" })), part(claims));
         let signature = BASE64_URL_SAFE_NO_PAD.encode(key.sign(signed.as_bytes()).unwrap());
         fs::write(&file, format!("{signed}.{signature}\n")).unwrap();
-        let promoted = opened.connect().await.unwrap().promote("prod/a", &bundle(1)).await;
+        let promoted = store_config.connect().await.unwrap().promote("prod/a", &bundle(1)).await;
         let expected = if is_live { Ok(()) } else { Err(FailureClass::WrongCredential) };
         assert_eq!(promoted.map_err(|fault| fault.class), expected);
     }

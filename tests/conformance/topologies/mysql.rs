@@ -1,4 +1,4 @@
-//! MariaDB and MySQL with more than one server, as people run them.
+//! MariaDB and MySQL in common multi-server deployments.
 
 use async_trait::async_trait;
 use harness::{MySql, eventually};
@@ -6,14 +6,14 @@ use provider_conformance::{BoxError, ServerOutage};
 
 use crate::mariadb::{App, SETUP, WITHIN, connect, examined, may, overlapping};
 
-/// A server that goes away.
-struct Away<'a>(&'a MySql);
+/// A server that the suite kills and restarts.
+struct Outage<'a>(&'a MySql);
 
 #[async_trait(?Send)]
-impl ServerOutage for Away<'_> {
+impl ServerOutage for Outage<'_> {
     async fn begin(&self) -> Result<(), BoxError> {
-        // MariaDB does not change accounts and its replication position atomically: killed between the two, it stops following.
-        // Replication starts again with the server.
+        // MariaDB does not update accounts and its replication position atomically, so a kill between the two breaks replication.
+        // Stop replication first; it resumes when the server restarts.
         if self.0.run("SELECT @@read_only").await == "1" {
             self.0.run("STOP REPLICA").await;
         }
@@ -27,15 +27,15 @@ impl ServerOutage for Away<'_> {
     }
 }
 
-/// Declared by one of its members: the other is found.
+/// The target declares one member of the cluster, and the other is discovered.
 pub async fn galera() {
     let first = MySql::member(None).await;
     first.run(SETUP).await;
     let second = MySql::member(Some(&first)).await;
     let application = App(&second);
-    let examined = examined(&first, overlapping(), &application);
-    may::holds_at_another(&*connect(&examined), &first, &second).await;
-    crate::exam::Examined { outage: Some(&Away(&second)), ..examined }.pass().await;
+    let subject = examined(&first, overlapping(), &application);
+    may::holds_at_another(&*connect(&subject), &first, &second).await;
+    crate::exam::Examined { outage: Some(&Outage(&second)), ..subject }.pass().await;
 }
 
 pub async fn mariadb_with_a_replica() {
@@ -44,10 +44,11 @@ pub async fn mariadb_with_a_replica() {
         MySql::mariadb(&["--server-id=2", "--read-only", "--innodb-flush-log-at-trx-commit=1"]),
     );
     follow_mariadb(&replica, &primary).await;
-    pass_with_a_replica(&primary, &replica, SETUP).await;
+    run_suite_with_replica(&primary, &replica, SETUP).await;
 }
 
-/// Makes one server follow another.
+/// Configures `replica` to replicate from `primary`.
+#[deprecated(note = "follow_mariadb=>start_mariadb_replication")]
 pub async fn follow_mariadb(replica: &MySql, primary: &MySql) {
     primary
         .run("CREATE USER replica@'%' IDENTIFIED BY 'replica'; GRANT REPLICATION SLAVE ON *.* TO replica@'%'")
@@ -61,8 +62,8 @@ pub async fn follow_mariadb(replica: &MySql, primary: &MySql) {
 }
 
 pub async fn mysql_with_a_replica() {
-    const GLOBAL_IDS: [&str; 2] = ["--gtid-mode=ON", "--enforce-gtid-consistency=ON"];
-    let [one, two] = ["--server-id=1", "--server-id=2"].map(|id| [&GLOBAL_IDS[..], &[id]].concat());
+    const GTID_OPTIONS: [&str; 2] = ["--gtid-mode=ON", "--enforce-gtid-consistency=ON"];
+    let [one, two] = ["--server-id=1", "--server-id=2"].map(|id| [&GTID_OPTIONS[..], &[id]].concat());
     let (primary, replica) = tokio::join!(MySql::itself(&one), MySql::itself(&two));
     primary
         .run("CREATE USER replica@'%' IDENTIFIED BY 'replica'; GRANT REPLICATION SLAVE ON *.* TO replica@'%'")
@@ -73,18 +74,18 @@ pub async fn mysql_with_a_replica() {
         primary.port()
     );
     replica.run(&source).await;
-    pass_with_a_replica(&primary, &replica, crate::mysql::SETUP).await;
+    run_suite_with_replica(&primary, &replica, crate::mysql::SETUP).await;
 }
 
-async fn pass_with_a_replica(primary: &MySql, replica: &MySql, setup: &str) {
+async fn run_suite_with_replica(primary: &MySql, replica: &MySql, setup: &str) {
     primary.run(setup).await;
-    eventually("the accounts at the replica", WITHIN, async || {
+    eventually("the accounts to be replicated", WITHIN, async || {
         replica.run("SELECT COUNT(*) FROM mysql.user WHERE User = 'app_b'").await == "1"
     })
     .await;
     let application = App(replica);
-    let mut examined = examined(primary, overlapping(), &application);
-    examined.params.insert("endpoints", format!("127.0.0.1:{}", replica.port()));
-    may::holds_at_another(&*connect(&examined), primary, replica).await;
-    crate::exam::Examined { outage: Some(&Away(replica)), ..examined }.pass().await;
+    let mut subject = examined(primary, overlapping(), &application);
+    subject.params.insert("endpoints", format!("127.0.0.1:{}", replica.port()));
+    may::holds_at_another(&*connect(&subject), primary, replica).await;
+    crate::exam::Examined { outage: Some(&Outage(replica)), ..subject }.pass().await;
 }

@@ -1,18 +1,18 @@
-//! What `cargo xtask bench gate` runs: pgbench's one-row `SELECT` through a gate that only counts it (`passed`), through one with
-//! the default settings to which no policy applies (`recorded`), through one that a policy applies to (`judged`), and through PgBouncer.
-#![expect(clippy::print_stdout, reason = "it talks to its terminal")]
-#![expect(clippy::unwrap_used, reason = "a measurement that cannot go on ends")]
+//! `cargo xtask bench gate`: runs pgbench's one-row `SELECT` through PgBouncer and through three gate listeners. `passed` only
+//! counts it, `recorded` has the default settings and no matching policy, and `judged` has a matching policy.
+#![expect(clippy::print_stdout, reason = "the benchmark prints its results")]
+#![expect(clippy::unwrap_used, reason = "the benchmark aborts on any error")]
 
 use std::{fs, process::Command, time::Duration};
 
 use clap::Parser;
 use harness::{Cluster, Postgres, Setup, eventually, gate::Gate, pgbouncer::PgBouncer, surroundings};
 
-const WITHIN: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 const USER: &str = "old";
 const PASSWORD: &str = "the-password-in-the-code";
-/// Linux counts the processor time of a process in these.
-const TICKS_A_SECOND: f64 = 100.0;
+/// Linux reports the CPU time of a process in these ticks.
+const TICKS_PER_SECOND: f64 = 100.0;
 const ROLES: &str = "CREATE ROLE revolve LOGIN CREATEROLE PASSWORD 'the-password-in-the-code'; \
     GRANT pg_signal_backend, pg_read_all_stats TO revolve; \
     CREATE ROLE old LOGIN PASSWORD 'the-password-in-the-code'; GRANT CREATE ON SCHEMA public TO old; \
@@ -38,21 +38,21 @@ const RESOURCES: [(&str, &str); 6] = [
 
 #[derive(Parser)]
 struct Options {
-    /// Of each measurement
+    /// Duration of each measurement
     #[arg(long, default_value_t = 5)]
     seconds: u32,
-    /// Connections while the rate is measured; the latency is measured with one
+    /// Connections for the throughput measurement; latency is measured with one
     #[arg(long, default_value_t = 16)]
     clients: u32,
-    /// How pgbench sends its statement, one measurement each
+    /// pgbench's protocol modes; each is measured separately
     #[arg(long, value_delimiter = ',', default_value = "simple,prepared")]
     modes: Vec<String>,
 }
 
-struct Figures {
-    a_second: f64,
-    /// Transactions for each second of the proxy's own processor time.
-    a_core: f64,
+struct Measurement {
+    per_second: f64,
+    /// Transactions per second of the proxy's own CPU time.
+    per_core: f64,
     p50_ms: f64,
 }
 
@@ -68,19 +68,19 @@ async fn main() {
     let pid = gate.process().pid();
     println!("mode      through      a second    a core  ratio  p50 ms    more");
     for mode in &options.modes {
-        let theirs = measure(&options, mode, pooler.port(), pooler.pid());
-        show(mode, "PgBouncer", &theirs, &theirs);
+        let baseline = measure(&options, mode, pooler.port(), pooler.pid());
+        print_row(mode, "PgBouncer", &baseline, &baseline);
         for listener in ["passed", "recorded", "judged"] {
-            show(mode, listener, &measure(&options, mode, gate.address(listener).port(), pid), &theirs);
+            print_row(mode, listener, &measure(&options, mode, gate.address(listener).port(), pid), &baseline);
         }
     }
     println!("wanted: a ratio of 0.9 when passed or recorded and 0.5 when judged, and at most 0.15 ms more");
 }
 
-fn show(mode: &str, through: &str, ours: &Figures, theirs: &Figures) {
-    let Figures { a_second, a_core, p50_ms } = ours;
-    let (ratio, more) = (a_core / theirs.a_core, p50_ms - theirs.p50_ms);
-    println!("{mode:8}  {through:9}  {a_second:10.0}  {a_core:8.0}  {ratio:5.2}  {p50_ms:6.3}  {more:6.3}");
+fn print_row(mode: &str, through: &str, ours: &Measurement, baseline: &Measurement) {
+    let Measurement { per_second, per_core, p50_ms } = ours;
+    let (ratio, added_ms) = (per_core / baseline.per_core, p50_ms - baseline.p50_ms);
+    println!("{mode:8}  {through:9}  {per_second:10.0}  {per_core:8.0}  {ratio:5.2}  {p50_ms:6.3}  {added_ms:6.3}");
 }
 
 async fn start_gate(cluster: &Cluster, postgres: &Postgres) -> Gate {
@@ -109,16 +109,16 @@ async fn start_gate(cluster: &Cluster, postgres: &Postgres) -> Gate {
     run(&format!("apply -f {}", gate.folder().join("resources.yaml").display())).unwrap();
     run(&format!("token issue bench --role consumer --consumer bench --out {}", token.display())).unwrap();
     run("schedule trigger bench").unwrap();
-    eventually("a first version", WITHIN, async || run("secret get bench")).await;
+    eventually("a first version", TIMEOUT, async || run("secret get bench")).await;
     gate.start().await;
     gate
 }
 
-fn measure(options: &Options, mode: &str, port: u16, proxy: u32) -> Figures {
+fn measure(options: &Options, mode: &str, port: u16, proxy: u32) -> Measurement {
     let common = format!("--no-vacuum --select-only --protocol {mode} --time {}", options.seconds);
-    let before = processor_seconds(proxy);
+    let before = cpu_seconds(proxy);
     let report = pgbench(port, &format!("{common} --client {}", options.clients));
-    let used = processor_seconds(proxy) - before;
+    let used = cpu_seconds(proxy) - before;
     let number = |label: &str| -> f64 {
         report.split_once(label).unwrap().1.split_whitespace().next().unwrap().parse().unwrap()
     };
@@ -129,9 +129,9 @@ fn measure(options: &Options, mode: &str, port: u16, proxy: u32) -> Figures {
     let mut micros: Vec<u32> =
         log.lines().map(|line| line.split(' ').nth(2).unwrap().parse().unwrap()).collect();
     micros.sort_unstable();
-    Figures {
-        a_second: number("tps = "),
-        a_core: number("actually processed: ") / used,
+    Measurement {
+        per_second: number("tps = "),
+        per_core: number("actually processed: ") / used,
         p50_ms: f64::from(micros[micros.len() / 2]) / 1_000.0,
     }
 }
@@ -145,9 +145,9 @@ fn pgbench(port: u16, arguments: &str) -> String {
     String::from_utf8(output.stdout).unwrap()
 }
 
-/// Of all its threads, in the kernel too.
-fn processor_seconds(pid: u32) -> f64 {
+/// Returns the user and system CPU time of all threads of the process.
+fn cpu_seconds(pid: u32) -> f64 {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap();
     let fields = stat.rsplit_once(") ").unwrap().1.split(' ');
-    fields.skip(11).take(2).map(|ticks| ticks.parse::<f64>().unwrap()).sum::<f64>() / TICKS_A_SECOND
+    fields.skip(11).take(2).map(|ticks| ticks.parse::<f64>().unwrap()).sum::<f64>() / TICKS_PER_SECOND
 }

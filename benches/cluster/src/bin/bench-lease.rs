@@ -1,7 +1,7 @@
-//! What `cargo xtask bench lease` runs: PostgreSQL logins issued and ended, beside the same statements and logins in a bare loop and
-//! beside OpenBao's dynamic credentials; then decisions with many policies.
-#![expect(clippy::print_stdout, reason = "it talks to its terminal")]
-#![expect(clippy::unwrap_used, reason = "a measurement that cannot go on ends")]
+//! `cargo xtask bench lease`: issues and revokes PostgreSQL logins, compared with the same statements and logins in a bare loop
+//! and with OpenBao's dynamic credentials. It also measures policy decisions with many policies.
+#![expect(clippy::print_stdout, reason = "the benchmark prints its results")]
+#![expect(clippy::unwrap_used, reason = "the benchmark aborts on any error")]
 
 use std::{
     sync::Arc,
@@ -18,18 +18,18 @@ use provider_sdk::{Password, http::OutboundHttpClient};
 use serde_json::Value;
 
 const ADMIN: &str = "the-administrator";
-const WITHIN: Duration = Duration::from_secs(600);
-const CALL_WITHIN: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(600);
+const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Parser)]
 struct Options {
-    /// Logins that are issued and ended
+    /// Number of logins to issue and revoke
     #[arg(long, default_value_t = 300)]
     leases: usize,
-    /// Those at the same time
+    /// Number of concurrent leases
     #[arg(long, default_value_t = 12)]
     at_once: usize,
-    /// Policies that are asked for each decision
+    /// Number of policies to evaluate for each decision
     #[arg(long, default_value_t = 1_000)]
     policies: usize,
 }
@@ -38,14 +38,14 @@ struct Options {
 async fn main() {
     let options = Options::parse();
     if options.policies > 0 {
-        decisions(options.policies);
+        measure_decisions(options.policies);
     }
     if options.leases > 0 {
-        leases(&options).await;
+        measure_leases(&options).await;
     }
 }
 
-async fn leases(options: &Options) {
+async fn measure_leases(options: &Options) {
     let (cluster, postgres) = tokio::join!(Cluster::start(), Postgres::start());
     let admin = postgres.admin().await;
     let setup = "CREATE ROLE revolve LOGIN CREATEROLE PASSWORD 'the-administrator'; CREATE ROLE readonly; \
@@ -53,8 +53,8 @@ async fn leases(options: &Options) {
     admin.batch_execute(setup).await.unwrap();
     let client = cluster.admin();
     declare(&client, &postgres).await;
-    let ours = lend(&client, options).await;
-    let bare = bare(&postgres, options).await;
+    let ours = measure_revolve(&client, options).await;
+    let bare = measure_bare_loop(&postgres, options).await;
     println!(
         "{} logins, {} at a time, issued and ended until nothing is left of them",
         options.leases, options.at_once
@@ -63,45 +63,45 @@ async fn leases(options: &Options) {
     println!("the same statements and logins in a bare loop: {bare:.1} a second");
     println!("ratio {:.2} (wanted: 0.8)", ours / bare);
     if std::env::var_os("REVOLVE_TEST_OPENBAO").is_some() {
-        let theirs = dynamic(&postgres, options).await;
+        let theirs = measure_openbao(&postgres, options).await;
         println!("OpenBao, one server in memory, which proves no refusal: {theirs:.1} a second");
     }
 }
 
-fn rate(count: usize, began: Instant) -> f64 {
-    count as f64 / began.elapsed().as_secs_f64()
+fn rate(count: usize, started: Instant) -> f64 {
+    count as f64 / started.elapsed().as_secs_f64()
 }
 
-async fn lend(client: &Client, options: &Options) -> f64 {
-    let began = Instant::now();
-    let one = |at: usize| async move {
-        let wanted = v1::IssueLeaseRequest {
+async fn measure_revolve(client: &Client, options: &Options) -> f64 {
+    let started = Instant::now();
+    let run_lease = |index: usize| async move {
+        let issue_request = v1::IssueLeaseRequest {
             identity: "apps".into(),
             target: "pg".into(),
             role: "readonly".into(),
-            task: format!("task-{at}"),
+            task: format!("task-{index}"),
             ..Default::default()
         };
-        let id = client.issue_lease(wanted).await.unwrap().id;
-        let done = v1::EndLeasesRequest { id, reason: "done".into(), ..Default::default() };
-        client.end_leases(done).await.unwrap();
+        let id = client.issue_lease(issue_request).await.unwrap().id;
+        let end_request = v1::EndLeasesRequest { id, reason: "done".into(), ..Default::default() };
+        client.end_leases(end_request).await.unwrap();
     };
-    stream::iter(0..options.leases).for_each_concurrent(options.at_once, one).await;
-    eventually("every login to be gone", WITHIN, async || {
+    stream::iter(0..options.leases).for_each_concurrent(options.at_once, run_lease).await;
+    eventually("every login to be gone", TIMEOUT, async || {
         let open = v1::ListLeasesRequest { open_only: true, limit: 1, ..Default::default() };
         let open = client.list_leases(open).await.map_err(|error| error.to_string())?.leases;
         if open.is_empty() { Ok(()) } else { Err(format!("{open:?}")) }
     })
     .await;
-    rate(options.leases, began)
+    rate(options.leases, started)
 }
 
-/// What a lease consists of: the role, a login with it, one with a wrong password that must fail, its lock, the end of its sessions, another
-/// login that must fail, and its end.
-async fn bare(postgres: &Postgres, options: &Options) -> f64 {
-    let began = Instant::now();
-    let one = |at: usize| async move {
-        let (name, password) = (format!("bare_{at}"), Password::generate(&SecretPolicy::default()));
+/// Runs the steps of a lease directly: create the role, log in, fail with a wrong password, lock the role, terminate its
+/// sessions, fail to log in again, and drop the role.
+async fn measure_bare_loop(postgres: &Postgres, options: &Options) -> f64 {
+    let started = Instant::now();
+    let run_lease = |index: usize| async move {
+        let (name, password) = (format!("bare_{index}"), Password::generate(&SecretPolicy::default()));
         let admin = postgres.client("revolve", ADMIN, "postgres").await.unwrap();
         let create =
             format!("CREATE ROLE {name} LOGIN PASSWORD '{}'; GRANT readonly TO {name}", password.expose());
@@ -109,17 +109,17 @@ async fn bare(postgres: &Postgres, options: &Options) -> f64 {
         postgres.try_login(&name, password.expose()).await.unwrap();
         postgres.try_login(&name, "wrong").await.unwrap_err();
         admin.batch_execute(&format!("ALTER ROLE {name} NOLOGIN")).await.unwrap();
-        let cut = "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = $1";
-        admin.query(cut, &[&name]).await.unwrap();
+        let terminate = "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = $1";
+        admin.query(terminate, &[&name]).await.unwrap();
         postgres.try_login(&name, password.expose()).await.unwrap_err();
         admin.batch_execute(&format!("DROP ROLE {name}")).await.unwrap();
     };
-    stream::iter(0..options.leases).for_each_concurrent(options.at_once, one).await;
-    rate(options.leases, began)
+    stream::iter(0..options.leases).for_each_concurrent(options.at_once, run_lease).await;
+    rate(options.leases, started)
 }
 
-/// The same with the peer. It creates and drops the role, and tries no login.
-async fn dynamic(postgres: &Postgres, options: &Options) -> f64 {
+/// Measures OpenBao, which creates and drops the role without testing any login.
+async fn measure_openbao(postgres: &Postgres, options: &Options) -> f64 {
     let bao = Openbao::start().await;
     bao.run(&["secrets", "enable", "database"], "").await.unwrap();
     let url = format!(
@@ -141,7 +141,7 @@ async fn dynamic(postgres: &Postgres, options: &Options) -> f64 {
         GRANT readonly TO \"{{name}}\"";
     let revoke = "revocation_statements=DROP ROLE \"{{name}}\"";
     bao.run(&["write", "database/roles/readonly", "db_name=pg", create, revoke], "").await.unwrap();
-    let (http, url) = (Arc::new(OutboundHttpClient::new(None, CALL_WITHIN).unwrap()), bao.url());
+    let (http, url) = (Arc::new(OutboundHttpClient::new(None, CALL_TIMEOUT).unwrap()), bao.url());
     let call = |method: &'static str, path: &'static str, body: String| {
         let (http, url) = (Arc::clone(&http), format!("{url}/v1/{path}"));
         async move {
@@ -153,38 +153,38 @@ async fn dynamic(postgres: &Postgres, options: &Options) -> f64 {
             serde_json::from_slice::<Value>(&reply.body).unwrap_or_default()
         }
     };
-    let began = Instant::now();
-    let one = |_| async {
+    let started = Instant::now();
+    let run_lease = |_| async {
         let lease = call("GET", "database/creds/readonly", String::new()).await;
         let id = serde_json::json!({ "lease_id": lease["lease_id"], "sync": true });
         call("PUT", "sys/leases/revoke", id.to_string()).await;
     };
-    stream::iter(0..options.leases).for_each_concurrent(options.at_once, one).await;
-    rate(options.leases, began)
+    stream::iter(0..options.leases).for_each_concurrent(options.at_once, run_lease).await;
+    rate(options.leases, started)
 }
 
-/// Policies of which the last one decides.
-fn decisions(count: usize) {
+/// Measures decisions over `count` policies, of which only the last one matches.
+fn measure_decisions(count: usize) {
     let texts: Vec<(String, String)> = (0..count)
-        .map(|at| {
+        .map(|index| {
             let text = format!(
                 "forbid (principal is Identity, action == Action::\"issue\", resource)
-                 when {{ principal.owner == \"team-{at}\" && context.now.toTime() < duration(\"6h\") }};"
+                 when {{ principal.owner == \"team-{index}\" && context.now.toTime() < duration(\"6h\") }};"
             );
-            (format!("night-{at}"), text)
+            (format!("night-{index}"), text)
         })
         .collect();
     let policies =
         PolicyEngine::parse(texts.iter().map(|(name, text)| (name.as_str(), text.as_str()))).unwrap();
     let identity = PolicyEntity::new(Kind::Identity, "report").with("owner", format!("team-{}", count - 1));
-    let question =
+    let policy_request =
         PolicyRequest::new(Action::Issue, identity, PolicyEntity::new(Kind::Target, "pg"), Time(0));
     let mut times: Vec<Duration> = (0..2_000)
         .map(|_| {
-            let began = Instant::now();
-            let verdict = policies.authorize(&question);
+            let started = Instant::now();
+            let verdict = policies.authorize(&policy_request);
             assert!(matches!(verdict, model::access::decision::DecisionVerdict::Denied { .. }));
-            began.elapsed()
+            started.elapsed()
         })
         .collect();
     times.sort_unstable();
@@ -227,7 +227,7 @@ async fn declare(client: &Client, postgres: &Postgres) {
         ..Default::default()
     };
     let resources = vec![identity.into(), target.into(), template.into()];
-    eventually("the declarations", WITHIN, async || {
+    eventually("the resources to be applied", TIMEOUT, async || {
         let request = api::v1::ApplyRequest { resources: resources.clone(), ..Default::default() };
         client.apply_resources(request).await.map(drop).map_err(|error| error.to_string())
     })

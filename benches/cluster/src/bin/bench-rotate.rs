@@ -1,7 +1,7 @@
-//! What `cargo xtask bench rotate` runs: many PostgreSQL roles rotated at once, beside a bare loop that makes the same logins and
-//! statements; then many schedules that fall due at one instant while the leader dies.
-#![expect(clippy::print_stdout, reason = "it talks to its terminal")]
-#![expect(clippy::unwrap_used, reason = "a measurement that cannot go on ends")]
+//! `cargo xtask bench rotate`: rotates many PostgreSQL roles at once, compared with the same logins and statements in a bare
+//! loop. It then kills the leader while many schedules are due at the same time.
+#![expect(clippy::print_stdout, reason = "the benchmark prints its results")]
+#![expect(clippy::unwrap_used, reason = "the benchmark aborts on any error")]
 
 use std::{
     collections::BTreeMap,
@@ -18,22 +18,22 @@ use provider_sdk::{Login, Password};
 use secrecy::SecretString;
 use tokio::net::TcpListener;
 
-/// Connections at a time: those that three nodes open.
+/// The number of concurrent connections, which matches what three nodes open.
 const CONNECTIONS: usize = 12;
-const WITHIN: Duration = Duration::from_secs(900);
+const TIMEOUT: Duration = Duration::from_secs(900);
 const ADMIN: &str = "the-administrator";
 const YEAR_MS: u64 = 365 * 24 * 3_600_000;
-/// Schedules of one request.
-const PART: usize = 400;
-/// One schedule of so many belongs to a target that never answers.
-const HANGING: usize = 100;
+/// The number of resources per request.
+const BATCH_SIZE: usize = 400;
+/// One in this many schedules belongs to a target that never responds.
+const HANGING_EVERY: usize = 100;
 
 #[derive(Parser)]
 struct Options {
-    /// PostgreSQL roles that are rotated at once
+    /// Number of PostgreSQL roles to rotate at once
     #[arg(long, default_value_t = 300)]
     roles: usize,
-    /// Schedules that fall due at one instant
+    /// Number of schedules that are due at the same time
     #[arg(long, default_value_t = 10_000)]
     schedules: usize,
 }
@@ -42,22 +42,22 @@ struct Options {
 async fn main() {
     let options = Options::parse();
     if options.roles > 0 {
-        roles(options.roles).await;
+        measure_roles(options.roles).await;
     }
     if options.schedules > 0 {
-        due_at_once(options.schedules).await;
+        measure_simultaneous_schedules(options.schedules).await;
     }
 }
 
-/// Rotates every role once to have a password, and once more to be measured.
-async fn roles(count: usize) {
+/// Rotates every role twice: first to give it a password, then for the measurement.
+async fn measure_roles(count: usize) {
     let (cluster, postgres) = tokio::join!(Cluster::start(), Postgres::start());
     let admin = postgres.admin().await;
     let setup = "CREATE ROLE revolve LOGIN CREATEROLE PASSWORD 'the-administrator'; \
         GRANT pg_signal_backend, pg_read_all_stats TO revolve";
     admin.batch_execute(setup).await.unwrap();
-    let made: String = (0..count).map(|at| format!("CREATE ROLE app_{at} LOGIN; ")).collect();
-    admin.batch_execute(&made).await.unwrap();
+    let create_roles: String = (0..count).map(|index| format!("CREATE ROLE app_{index} LOGIN; ")).collect();
+    admin.batch_execute(&create_roles).await.unwrap();
     let target = target(
         "pg",
         "postgres",
@@ -65,14 +65,14 @@ async fn roles(count: usize) {
     );
     let client = cluster.admin();
     declare(&client, vec![identity(), target]).await;
-    let each = (0..count).flat_map(|at| {
+    let each = (0..count).flat_map(|index| {
         let timing = v1::Timing { every_ms: YEAR_MS, phase_ms: YEAR_MS / 2, ..Default::default() };
-        pair(at, "pg", "single-user", format!("app_{at}"), timing)
+        scheduled_credential(index, "pg", "single-user", format!("app_{index}"), timing)
     });
     declare(&client, each.collect()).await;
     rotate_all(&client, count).await;
     let took = rotate_all(&client, count).await;
-    let bare = bare(&postgres, count).await;
+    let bare = measure_bare_loop(&postgres, count).await;
     let rate = |took: Duration| count as f64 / took.as_secs_f64();
     println!("{count} roles on three nodes: {:.1} s, {:.1} a second", took.as_secs_f64(), rate(took));
     println!(
@@ -84,26 +84,26 @@ async fn roles(count: usize) {
 }
 
 async fn rotate_all(client: &Client, count: usize) -> Duration {
-    let began = Instant::now();
-    let trigger = |at| async move {
-        client.trigger_schedule(v1::TriggerScheduleRequest { name: format!("app-{at}") }).await.unwrap();
+    let started = Instant::now();
+    let trigger = |index| async move {
+        client.trigger_schedule(v1::TriggerScheduleRequest { name: format!("app-{index}") }).await.unwrap();
     };
     stream::iter(0..count).for_each_concurrent(32, trigger).await;
-    eventually("every rotation at its end", WITHIN, async || {
+    eventually("every rotation to finish", TIMEOUT, async || {
         let request = v1::ListRotationsRequest { open_only: true, limit: 1, ..Default::default() };
         let open = client.list_rotations(request).await.map_err(|error| error.to_string())?.rotations;
         if open.is_empty() { Ok(()) } else { Err(format!("{open:?}")) }
     })
     .await;
-    began.elapsed()
+    started.elapsed()
 }
 
-/// What a rotation cannot do without: the change, a login with the new password, one that must fail, the end of old sessions, and a
-/// login with the old password.
-async fn bare(postgres: &Postgres, count: usize) -> Duration {
-    let began = Instant::now();
-    let one = |at: usize| async move {
-        let name = format!("app_{at}");
+/// Runs the essential steps of a rotation directly: change the password, log in with the new one, fail with a wrong one,
+/// terminate old sessions, and try the old password.
+async fn measure_bare_loop(postgres: &Postgres, count: usize) -> Duration {
+    let started = Instant::now();
+    let rotate = |index: usize| async move {
+        let name = format!("app_{index}");
         let [new, wrong] = [(); 2].map(|()| Password::generate(&SecretPolicy::default()));
         let admin = postgres.client("revolve", ADMIN, "postgres").await.unwrap();
         let change = format!("ALTER ROLE {name} PASSWORD '{}'", new.expose());
@@ -112,62 +112,62 @@ async fn bare(postgres: &Postgres, count: usize) -> Duration {
             postgres.try_login(&name, new.expose()).await.unwrap();
         }
         postgres.try_login(&name, wrong.expose()).await.unwrap_err();
-        let cut = "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = $1";
-        admin.query(cut, &[&name]).await.unwrap();
+        let terminate = "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = $1";
+        admin.query(terminate, &[&name]).await.unwrap();
         postgres.try_login(&name, wrong.expose()).await.unwrap_err();
     };
-    stream::iter(0..count).for_each_concurrent(CONNECTIONS, one).await;
-    began.elapsed()
+    stream::iter(0..count).for_each_concurrent(CONNECTIONS, rotate).await;
+    started.elapsed()
 }
 
-/// Every schedule falls due in the same second, one target in a hundred hangs, and the leader is killed: each of the others is rotated
-/// once.
-async fn due_at_once(count: usize) {
+/// All schedules are due in the same second, one in a hundred has a target that hangs, and the leader is killed. Each of the
+/// others must rotate exactly once.
+async fn measure_simultaneous_schedules(count: usize) {
     let mut cluster = Cluster::start().await;
     let client = cluster.admin();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let port = listener.local_addr().unwrap().port().to_string();
     let login = Login::new("admin", SecretString::from(ADMIN));
     let service = Arc::new(provider_demo::DemoService::start(listener, &login).unwrap());
-    // It takes connections, and never answers.
+    // This target accepts connections but never responds.
     let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let hangs = silent.local_addr().unwrap().port().to_string();
-    let targets = [("answers", &port), ("hangs", &hangs)].map(|(name, port)| {
+    let silent_port = silent.local_addr().unwrap().port().to_string();
+    let targets = [("answers", &port), ("hangs", &silent_port)].map(|(name, port)| {
         target(name, "demo", [("host", "127.0.0.1"), ("port", port), ("admin_user", "admin")])
     });
     declare(&client, [vec![identity()], targets.to_vec()].concat()).await;
     let due = minute_after(count);
-    let each = (0..count).flat_map(|at| {
-        let name = if at % HANGING == 0 { "hangs" } else { "answers" };
+    let each = (0..count).flat_map(|index| {
+        let name = if index % HANGING_EVERY == 0 { "hangs" } else { "answers" };
         let timing = v1::Timing { cron: due.clone(), ..Default::default() };
-        pair(at, name, "overlapping", format!("app{at}"), timing)
+        scheduled_credential(index, name, "overlapping", format!("app{index}"), timing)
     });
     declare(&client, each.collect()).await;
     println!("{count} schedules are declared, due at `{due}` UTC");
-    eventually("the first rotation", WITHIN, async || match rotations(&client, 1).await?.is_empty() {
+    eventually("the first rotation", TIMEOUT, async || match rotations(&client, 1).await?.is_empty() {
         true => Err("none yet".to_owned()),
         false => Ok(()),
     })
     .await;
-    let began = Instant::now();
+    let started = Instant::now();
     let leader = cluster.leader().await;
     cluster.kill_node(leader);
     println!("node {leader}, the leader, is killed");
-    let healthy = count - count.div_ceil(HANGING);
-    let ended = eventually("every rotation at its end", WITHIN, async || {
+    let healthy = count - count.div_ceil(HANGING_EVERY);
+    let finished = eventually("every rotation to finish", TIMEOUT, async || {
         let all = rotations(&client, 2 * count).await?;
         let settled = all.iter().filter(|rotation| rotation.stage == "settled").count();
         if settled >= healthy { Ok(all) } else { Err(format!("{settled} of {healthy} have settled")) }
     })
     .await;
     let mut runs = BTreeMap::<&str, usize>::new();
-    for rotation in &ended {
+    for rotation in &finished {
         *runs.entry(&rotation.credential).or_default() += 1;
     }
     let doubled = runs.values().filter(|runs| **runs > 1).count();
     println!(
         "{healthy} settled {:.1} s after that; {} missed, {doubled} doubled",
-        began.elapsed().as_secs_f64(),
+        started.elapsed().as_secs_f64(),
         count - runs.len()
     );
     drop((service, silent));
@@ -175,10 +175,10 @@ async fn due_at_once(count: usize) {
 
 async fn rotations(client: &Client, limit: usize) -> Result<Vec<v1::Rotation>, String> {
     let request = v1::ListRotationsRequest { limit: u32::try_from(limit).unwrap(), ..Default::default() };
-    client.list_rotations(request).await.map(|found| found.rotations).map_err(|error| error.to_string())
+    client.list_rotations(request).await.map(|response| response.rotations).map_err(|error| error.to_string())
 }
 
-/// A minute that comes when everything is declared.
+/// Returns a cron expression for a minute by which all resources will have been applied.
 fn minute_after(count: usize) -> String {
     let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap().as_secs();
     let minute = (now + 90 + count as u64 / 200) / 60;
@@ -186,8 +186,8 @@ fn minute_after(count: usize) -> String {
 }
 
 async fn declare(client: &Client, resources: Vec<v1::Resource>) {
-    for part in resources.chunks(PART) {
-        let request = v1::ApplyRequest { resources: part.to_vec(), ..Default::default() };
+    for batch in resources.chunks(BATCH_SIZE) {
+        let request = v1::ApplyRequest { resources: batch.to_vec(), ..Default::default() };
         client.apply(request).await.unwrap();
     }
 }
@@ -216,9 +216,9 @@ fn target(name: &str, provider: &str, params: [(&str, &str); 3]) -> v1::Resource
     .into()
 }
 
-fn pair(at: usize, target: &str, strategy: &str, user: String, timing: v1::Timing) -> [v1::Resource; 2] {
+fn scheduled_credential(index: usize, target: &str, strategy: &str, user: String, timing: v1::Timing) -> [v1::Resource; 2] {
     let credential = v1::Credential {
-        name: format!("app-{at}"),
+        name: format!("app-{index}"),
         identity: "apps".into(),
         target: target.into(),
         strategy: strategy.into(),
@@ -226,8 +226,8 @@ fn pair(at: usize, target: &str, strategy: &str, user: String, timing: v1::Timin
         ..Default::default()
     };
     let schedule = v1::Schedule {
-        name: format!("app-{at}"),
-        credential: format!("app-{at}"),
+        name: format!("app-{index}"),
+        credential: format!("app-{index}"),
         timing: Some(timing),
         policy: Some(v1::RotationPolicy { overlap_max_ms: 1, ..Default::default() }),
         ..Default::default()

@@ -1,6 +1,6 @@
-//! What `cargo xtask bench size` runs: one cluster grows from size to size, and says at each what it takes of memory, disk and time.
-#![expect(clippy::print_stdout, reason = "it talks to its terminal")]
-#![expect(clippy::unwrap_used, reason = "a measurement that cannot go on ends")]
+//! `cargo xtask bench size`: grows one cluster through several sizes, and reports memory, disk usage and timings at each.
+#![expect(clippy::print_stdout, reason = "the benchmark prints its results")]
+#![expect(clippy::unwrap_used, reason = "the benchmark aborts on any error")]
 
 use std::{
     fs,
@@ -17,17 +17,17 @@ use harness::{Cluster, Setup, eventually, granted, hold::hold, http};
 use secrecy::ExposeSecret as _;
 use tokio::sync::mpsc;
 
-const WITHIN: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 const QUARTER_MS: u64 = 90 * 24 * 3_600_000;
 const TARGETS: usize = 100;
-const CREDENTIALS_TO_ONE_IDENTITY: usize = 10;
-const CREDENTIALS_TO_ONE_CONSUMER: usize = 100;
-/// Credentials of one request.
-const PART: usize = 500;
-/// A node refuses more.
-const FEEDS_AT_ONE_NODE: usize = 8_192;
-const PARTS_AT_ONCE: usize = 4;
-const TOKENS_AT_ONCE: usize = 64;
+const CREDENTIALS_PER_IDENTITY: usize = 10;
+const CREDENTIALS_PER_CONSUMER: usize = 100;
+/// The number of credentials per request.
+const BATCH_SIZE: usize = 500;
+/// The maximum number of feeds that a node accepts.
+const MAX_FEEDS_PER_NODE: usize = 8_192;
+const CONCURRENT_BATCHES: usize = 4;
+const CONCURRENT_TOKEN_REQUESTS: usize = 64;
 const PAGES: [&str; 10] = [
     "/ui",
     "/ui/credentials",
@@ -43,13 +43,13 @@ const PAGES: [&str; 10] = [
 
 #[derive(Parser)]
 struct Options {
-    /// The sizes, in credentials; each has a value and a schedule, ten share an identity, and every hundredth has a consumer
+    /// Sizes in credentials; each has a value and a schedule, ten share an identity, and every hundredth has a consumer
     #[arg(long, value_delimiter = ',', default_value = "100000,1000000")]
     credentials: Vec<usize>,
-    /// How many nodes
+    /// Number of nodes
     #[arg(long, default_value_t = 3)]
     nodes: u64,
-    /// No more credentials are declared this long after the start; the size that was reached is the last
+    /// Stop adding credentials after this many seconds; the size reached by then is the last one measured
     #[arg(long, default_value_t = 1_800)]
     seconds: u64,
 }
@@ -57,87 +57,87 @@ struct Options {
 #[tokio::main]
 async fn main() {
     let options = Options::parse();
-    let until = Instant::now() + Duration::from_secs(options.seconds);
+    let deadline = Instant::now() + Duration::from_secs(options.seconds);
     let environment = vec![("REVOLVE_LOG".into(), "info".into())];
     let setup = Setup { nodes: options.nodes, environment, ..Setup::default() };
     let mut cluster = Cluster::start_with(setup).await;
     let admin = cluster.admin();
     declare(&admin, (0..TARGETS).map(target).collect()).await;
     let mut size = 0;
-    for wanted in options.credentials {
-        let (before, began) = (size, Instant::now());
-        size += grow(&admin, size..wanted, until).await;
+    for target_size in options.credentials {
+        let (before, started) = (size, Instant::now());
+        size += grow(&admin, size..target_size, deadline).await;
         println!("{size} credentials, {} consumers, {} nodes", consumers(0..size).count(), options.nodes);
-        show(&format!("declare the last {}", size - before), began);
+        print_elapsed(&format!("declare the last {}", size - before), started);
         declare(&admin, consumers(before..size).map(consumer).collect()).await;
         measure(&mut cluster).await;
-        if size < wanted {
+        if size < target_size {
             break;
         }
     }
-    let began = Instant::now();
-    declare(&admin, applications(size..size + PART)).await;
-    show(&format!("declare {PART} more"), began);
-    follow(&cluster, size).await;
+    let started = Instant::now();
+    declare(&admin, applications(size..size + BATCH_SIZE)).await;
+    print_elapsed(&format!("declare {BATCH_SIZE} more"), started);
+    measure_feeds(&cluster, size).await;
 }
 
 /// Returns how many credentials were declared in time.
-async fn grow(admin: &Client, numbers: Range<usize>, until: Instant) -> usize {
+async fn grow(admin: &Client, numbers: Range<usize>, deadline: Instant) -> usize {
     let end = numbers.end;
-    let parts = numbers.step_by(PART).map(|first| first..end.min(first + PART));
-    let declared = stream::iter(parts.take_while(|_| Instant::now() < until)).map(|part| async move {
+    let parts = numbers.step_by(BATCH_SIZE).map(|first| first..end.min(first + BATCH_SIZE));
+    let declared = stream::iter(parts.take_while(|_| Instant::now() < deadline)).map(|part| async move {
         declare(admin, applications(part.clone())).await;
         part.len()
     });
-    declared.buffer_unordered(PARTS_AT_ONCE).fold(0, |sum, count| ready(sum + count)).await
+    declared.buffer_unordered(CONCURRENT_BATCHES).fold(0, |sum, count| ready(sum + count)).await
 }
 
 async fn measure(cluster: &mut Cluster) {
     let id = cluster.leader().await;
-    let (client, began) = (cluster.client_of(id), Instant::now());
-    granted("the status", WITHIN, async || client.get_status(v1::GetStatusRequest::default()).await).await;
-    show("status", began);
+    let (client, started) = (cluster.client_of(id), Instant::now());
+    granted("the status", TIMEOUT, async || client.get_status(v1::GetStatusRequest::default()).await).await;
+    print_elapsed("status", started);
     let token = cluster.admin_token();
     let lines = format!("Cookie: revolve={0}\r\nAuthorization: Bearer {0}\r\n", token.expose_secret());
     for path in PAGES {
         for visit in ["first", "again"] {
-            let began = Instant::now();
+            let started = Instant::now();
             let (code, ..) = http::visit(cluster, id, path, &lines).await;
-            show(&format!("{path}, {visit}: {code}"), began);
+            print_elapsed(&format!("{path}, {visit}: {code}"), started);
         }
     }
-    show_memory(cluster, id).await;
+    print_memory(cluster, id).await;
     let data = cluster.folder().join(format!("node-{id}"));
     for part in ["log", "snapshots", "state", "ledger"] {
         println!("  {part}/: {} MiB", bytes_in(&data.join(part)) >> 20);
     }
     cluster.kill_node(id);
-    let began = Instant::now();
+    let started = Instant::now();
     cluster.start_node(id);
     cluster.ready(id).await;
     let request = || v1::ListRotationsRequest { limit: 1, ..Default::default() };
-    granted("a current read", WITHIN, async || client.list_rotations(request()).await).await;
-    show("from a start after `kill -9` to a current read", began);
-    show_memory(cluster, id).await;
+    granted("a current read", TIMEOUT, async || client.list_rotations(request()).await).await;
+    print_elapsed("from a start after `kill -9` to a current read", started);
+    print_memory(cluster, id).await;
 }
 
-/// Every consumer that the nodes have room for opens its feed, and one of them is told of a revocation.
-async fn follow(cluster: &Cluster, size: usize) {
-    let (admin, began) = (&cluster.admin(), Instant::now());
-    let room = FEEDS_AT_ONE_NODE * cluster.ids().len();
-    let issued = stream::iter(consumers(0..size).take(room)).map(|at| async move {
+/// Opens a feed for as many consumers as the nodes accept, and times the delivery of a revocation to one of them.
+async fn measure_feeds(cluster: &Cluster, size: usize) {
+    let (admin, started) = (&cluster.admin(), Instant::now());
+    let capacity = MAX_FEEDS_PER_NODE * cluster.ids().len();
+    let issued = stream::iter(consumers(0..size).take(capacity)).map(|index| async move {
         let request = v1::IssueTokenRequest {
-            name: format!("app-{at}"),
+            name: format!("app-{index}"),
             role: "consumer".into(),
-            consumer: format!("app-{at}"),
+            consumer: format!("app-{index}"),
             ..Default::default()
         };
         admin.issue_token(request).await.unwrap().token
     });
-    let tokens: Vec<String> = issued.buffered(TOKENS_AT_ONCE).collect().await;
-    show("a token for each consumer", began);
-    let (count, began) = (tokens.len() as u64, Instant::now());
-    let (sender, mut told) = mpsc::unbounded_channel();
+    let tokens: Vec<String> = issued.buffered(CONCURRENT_TOKEN_REQUESTS).collect().await;
+    print_elapsed("a token for each consumer", started);
+    let (count, started) = (tokens.len() as u64, Instant::now());
+    let (sender, mut revocations) = mpsc::unbounded_channel();
     for token in tokens {
         let sender = sender.clone();
         let mut feed = cluster.client(token.into()).subscribe(SubscribeOptions::default());
@@ -149,7 +149,7 @@ async fn follow(cluster: &Cluster, size: usize) {
             }
         });
     }
-    eventually("every feed open", WITHIN, async || {
+    eventually("every feed to open", TIMEOUT, async || {
         let mut open = 0;
         for id in cluster.ids() {
             open += metric(cluster, id, "revolve_streams_open").await;
@@ -157,21 +157,21 @@ async fn follow(cluster: &Cluster, size: usize) {
         if open >= count { Ok(()) } else { Err(open) }
     })
     .await;
-    show(&format!("{count} consumers open their feeds"), began);
-    let began = Instant::now();
+    print_elapsed(&format!("{count} consumers open their feeds"), started);
+    let started = Instant::now();
     hold(admin, "app-0", 1).await.unwrap();
-    tokio::time::timeout(WITHIN, told.recv()).await.unwrap().unwrap();
-    show("a revocation reaches its consumer", began);
+    tokio::time::timeout(TIMEOUT, revocations.recv()).await.unwrap().unwrap();
+    print_elapsed("a revocation reaches its consumer", started);
     for id in cluster.ids() {
-        show_memory(cluster, id).await;
+        print_memory(cluster, id).await;
     }
 }
 
-fn show(what: &str, began: Instant) {
-    println!("  {what}: {:.3} s", began.elapsed().as_secs_f64());
+fn print_elapsed(what: &str, started: Instant) {
+    println!("  {what}: {:.3} s", started.elapsed().as_secs_f64());
 }
 
-async fn show_memory(cluster: &Cluster, id: u64) {
+async fn print_memory(cluster: &Cluster, id: u64) {
     let bytes = metric(cluster, id, "process_resident_memory_bytes").await;
     println!("  memory of node {id}: {} MiB", bytes >> 20);
 }
@@ -182,7 +182,7 @@ async fn metric(cluster: &Cluster, id: u64, name: &str) -> u64 {
     value.unwrap().parse::<f64>().unwrap() as u64
 }
 
-/// The node goes on working: a file that it has just removed takes no room.
+/// The node keeps running, so a file that it has just removed counts as empty.
 fn bytes_in(path: &Path) -> u64 {
     match fs::read_dir(path) {
         Ok(entries) => entries.flatten().map(|entry| bytes_in(&entry.path())).sum(),
@@ -191,28 +191,28 @@ fn bytes_in(path: &Path) -> u64 {
 }
 
 async fn declare(client: &Client, resources: Vec<v1::Resource>) {
-    for part in resources.chunks(3 * PART) {
+    for part in resources.chunks(3 * BATCH_SIZE) {
         let request = || v1::ApplyRequest { resources: part.to_vec(), dry_run: false, brief: true };
-        granted("the resources", WITHIN, async || client.apply(request()).await).await;
+        granted("the resources", TIMEOUT, async || client.apply(request()).await).await;
     }
 }
 
-fn target(at: usize) -> v1::Resource {
-    v1::Target { name: format!("target-{at}"), provider: "manual".into(), ..Default::default() }.into()
+fn target(index: usize) -> v1::Resource {
+    v1::Target { name: format!("target-{index}"), provider: "manual".into(), ..Default::default() }.into()
 }
 
 fn applications(numbers: Range<usize>) -> Vec<v1::Resource> {
     let identities =
-        numbers.start / CREDENTIALS_TO_ONE_IDENTITY..numbers.end.div_ceil(CREDENTIALS_TO_ONE_IDENTITY);
+        numbers.start / CREDENTIALS_PER_IDENTITY..numbers.end.div_ceil(CREDENTIALS_PER_IDENTITY);
     identities.map(identity).chain(numbers.flat_map(scheduled_credential)).collect()
 }
 
-fn identity(at: usize) -> v1::Resource {
+fn identity(index: usize) -> v1::Resource {
     v1::Identity {
-        name: format!("service-{at}"),
-        owner: format!("team-{}", at % 200),
+        name: format!("service-{index}"),
+        owner: format!("team-{}", index % 200),
         purpose: "is measured".into(),
-        workload: format!("service-{at}"),
+        workload: format!("service-{index}"),
         environment: "production".into(),
         review_by_ms: 4_000_000_000_000,
         ..Default::default()
@@ -220,15 +220,15 @@ fn identity(at: usize) -> v1::Resource {
     .into()
 }
 
-fn scheduled_credential(at: usize) -> [v1::Resource; 2] {
-    let name = format!("app-{at}");
+fn scheduled_credential(index: usize) -> [v1::Resource; 2] {
+    let name = format!("app-{index}");
     let credential = v1::Credential {
         name: name.clone(),
-        identity: format!("service-{}", at / CREDENTIALS_TO_ONE_IDENTITY),
-        target: format!("target-{}", at % TARGETS),
+        identity: format!("service-{}", index / CREDENTIALS_PER_IDENTITY),
+        target: format!("target-{}", index % TARGETS),
         strategy: "overlapping".into(),
         usernames: vec![name.clone()],
-        adopt_password: format!("{at:032}"),
+        adopt_password: format!("{index:032}"),
         ..Default::default()
     };
     let timing = Some(v1::Timing { every_ms: QUARTER_MS, ..Default::default() });
@@ -236,13 +236,13 @@ fn scheduled_credential(at: usize) -> [v1::Resource; 2] {
     [credential.into(), schedule.into()]
 }
 
-/// Those of these credentials that have a consumer.
+/// Returns the numbers of the credentials in this range that have a consumer.
 fn consumers(numbers: Range<usize>) -> impl Iterator<Item = usize> {
-    numbers.filter(|at| at.is_multiple_of(CREDENTIALS_TO_ONE_CONSUMER))
+    numbers.filter(|index| index.is_multiple_of(CREDENTIALS_PER_CONSUMER))
 }
 
-fn consumer(at: usize) -> v1::Resource {
-    let name = format!("app-{at}");
+fn consumer(index: usize) -> v1::Resource {
+    let name = format!("app-{index}");
     let subscription = Some(v1::Subscription { credentials: vec![name.clone()], ..Default::default() });
     v1::Consumer { name, owner: "team-0".into(), subscription, ..Default::default() }.into()
 }

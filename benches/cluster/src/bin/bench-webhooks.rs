@@ -1,7 +1,7 @@
-//! What `cargo xtask bench webhooks` runs: events for many receivers on this machine, beside a bare loop of the same HTTP client that
-//! sends the same requests. Both come from a process of their own.
-#![expect(clippy::print_stdout, reason = "it talks to its terminal")]
-#![expect(clippy::unwrap_used, reason = "a measurement that cannot go on ends")]
+//! `cargo xtask bench webhooks`: delivers events to many local receivers, compared with a bare loop that sends the same requests
+//! with the same HTTP client. In both cases the sender is a separate process.
+#![expect(clippy::print_stdout, reason = "the benchmark prints its results")]
+#![expect(clippy::unwrap_used, reason = "the benchmark aborts on any error")]
 
 use std::{
     fs,
@@ -23,29 +23,29 @@ use model::time::Time;
 use provider_sdk::http::{OutboundHttpClient, guard::AddressGuard};
 use workers::channel::webhook::{REQUEST_TIMEOUT, SigningKey, WebhookMessage, post};
 
-const WITHIN: Duration = Duration::from_secs(300);
+const TIMEOUT: Duration = Duration::from_secs(300);
 const LOOPBACK: &str = "[webhooks]\nallow = [\"127.0.0.0/8\"]\n";
 
 #[derive(Parser)]
 struct Options {
-    /// How many consumers with a webhook
+    /// Number of consumers with a webhook
     #[arg(long, default_value_t = 200)]
     receivers: usize,
-    /// How many events each is sent
+    /// Number of events sent to each consumer
     #[arg(long, default_value_t = 50)]
     events: usize,
-    /// How many nodes
+    /// Number of nodes
     #[arg(long, default_value_t = 3)]
     nodes: u64,
-    /// How often both are measured, in turn
+    /// Number of runs, alternating between Revolve and the bare loop
     #[arg(long, default_value_t = 3)]
     runs: usize,
-    /// The process of the bare loop: what it sends stands in this file
+    /// Run as the bare loop, sending the requests that this file describes
     #[arg(long, hide = true)]
     bare: Option<PathBuf>,
 }
 
-/// What the bare loop sends: the secret, the addresses, and messages as ids and bodies.
+/// The input of the bare loop: the signing secret, the URLs, and the id and body of each message.
 type Plan = (String, Vec<String>, Vec<(String, String)>);
 
 #[tokio::main]
@@ -69,7 +69,7 @@ async fn measure(options: &Options) {
     let (mut ours, mut bare) = (Vec::new(), Vec::new());
     for _ in 0..options.runs {
         let before = receivers[0].count();
-        ours.push(told(&client, options.events, &receivers).await);
+        ours.push(measure_delivery(&client, options.events, &receivers).await);
         let sent = receivers[0].requests().split_off(before);
         let messages = sent.iter().map(|it| (it.id().to_owned(), it.body.clone())).collect();
         let plan: Plan = (secret.clone(), receivers.iter().map(Receiver::url).collect(), messages);
@@ -89,20 +89,20 @@ async fn measure(options: &Options) {
     println!("ratio {:.2} (wanted: 0.7)", ours / bare);
 }
 
-/// The seconds from the first event until the last one is everywhere.
-async fn told(client: &Client, events: usize, receivers: &[Receiver]) -> f64 {
-    let wanted: Vec<usize> = receivers.iter().map(|receiver| receiver.count() + events).collect();
-    let began = Instant::now();
+/// Returns the seconds from the first event until every receiver has the last one.
+async fn measure_delivery(client: &Client, events: usize, receivers: &[Receiver]) -> f64 {
+    let expected: Vec<usize> = receivers.iter().map(|receiver| receiver.count() + events).collect();
+    let started = Instant::now();
     for _ in 0..events.div_ceil(2) {
         let id = hold(client, "orders", 1).await.unwrap();
         lift(client, id).await.unwrap();
     }
-    eventually("every event everywhere", WITHIN, async || {
-        receivers.iter().zip(&wanted).all(|(receiver, wanted)| receiver.count() >= *wanted)
+    eventually("every receiver to get every event", TIMEOUT, async || {
+        receivers.iter().zip(&expected).all(|(receiver, expected)| receiver.count() >= *expected)
     })
     .await;
     let last = receivers.iter().filter_map(|receiver| Some(receiver.requests().last()?.at)).max();
-    last.unwrap().duration_since(began).as_secs_f64()
+    last.unwrap().duration_since(started).as_secs_f64()
 }
 
 fn bare_loop(plan: &Path) -> f64 {
@@ -111,7 +111,7 @@ fn bare_loop(plan: &Path) -> f64 {
     String::from_utf8(output.stdout).unwrap().trim().parse().unwrap()
 }
 
-/// Sends every message to every receiver, one after the other to each.
+/// Sends every message to every receiver, sequentially per receiver.
 async fn send(plan: &Path) -> Duration {
     let (secret, urls, messages): Plan = serde_json::from_str(&fs::read_to_string(plan).unwrap()).unwrap();
     let http = OutboundHttpClient::guarded(AddressGuard::allow_all(), REQUEST_TIMEOUT).unwrap();
@@ -119,7 +119,7 @@ async fn send(plan: &Path) -> Duration {
         messages.into_iter().map(|(id, body)| WebhookMessage { id, body, checkpoint: None }).collect();
     let messages = Arc::new(messages);
     let keys = Arc::new([SigningKey::read(&secret).unwrap()]);
-    let began = Instant::now();
+    let started = Instant::now();
     let mut loops = tokio::task::JoinSet::new();
     for url in urls {
         let (http, messages, keys) = (http.clone(), Arc::clone(&messages), Arc::clone(&keys));
@@ -130,7 +130,7 @@ async fn send(plan: &Path) -> Duration {
         });
     }
     loops.join_all().await;
-    began.elapsed()
+    started.elapsed()
 }
 
 fn now() -> Time {
@@ -160,9 +160,9 @@ async fn declare(client: &Client, secret: &str, receivers: &[Receiver]) {
     };
     let (signs, orders) = (credential("signs", secret), credential("orders", "something"));
     let mut resources = vec![identity.into(), target.into(), signs.into(), orders.into()];
-    resources.extend(receivers.iter().enumerate().map(|(at, receiver)| {
+    resources.extend(receivers.iter().enumerate().map(|(index, receiver)| {
         let consumer = v1::Consumer {
-            name: format!("partner-{at}"),
+            name: format!("partner-{index}"),
             owner: "team".into(),
             subscription: Some(v1::Subscription { all: true, ..Default::default() }),
             webhook: Some(v1::Webhook { url: receiver.url(), sign_with: "signs".into() }),
@@ -171,5 +171,5 @@ async fn declare(client: &Client, secret: &str, receivers: &[Receiver]) {
         consumer.into()
     }));
     let request = || v1::ApplyRequest { resources: resources.clone(), ..Default::default() };
-    granted("the consumers", WITHIN, async || client.apply(request()).await).await;
+    granted("the consumers to be applied", TIMEOUT, async || client.apply(request()).await).await;
 }

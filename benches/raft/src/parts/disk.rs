@@ -16,20 +16,20 @@ use crate::servers::{NODES, Servers, System};
 use crate::stats::amount;
 
 const OVERWRITES: usize = 3;
-/// The disk has settled when it was the same for as many looks: a node gathers rows for some seconds before it stores them,
-/// and gives room back when nothing has come for another.
+/// Disk usage has settled once it is unchanged for this many polls. A node buffers rows for a few seconds before it stores them,
+/// and frees space after another idle second.
 const SETTLED_LOOKS: usize = 12;
 const LOOK_EVERY: Duration = Duration::from_secs(1);
-/// What grows without end is taken as it is then.
+/// If usage has not settled after this long, its current value is used.
 const SETTLED_WITHIN: Duration = Duration::from_secs(90);
 /// Bytes on disk for each byte of live data that the design allows.
 const GOAL: f64 = 3.0;
 
-/// What one system has come to.
+/// The result for one system.
 struct Outcome {
     live: u64,
     disk: Vec<u64>,
-    /// For etcd, which keeps every version until it is told to compact.
+    /// The usage after compaction. Only for etcd, which keeps every version until it is compacted.
     compacted: Option<Vec<u64>>,
 }
 

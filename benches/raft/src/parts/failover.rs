@@ -1,4 +1,4 @@
-//! The gap in writing when the leader is killed.
+//! The write downtime after the leader is killed.
 
 use std::time::{Duration, Instant};
 
@@ -13,14 +13,14 @@ use crate::report::Section;
 use crate::servers::Servers;
 use crate::stats::{percentile, sorted};
 
-/// Longest gap that is waited for.
+/// The maximum downtime to wait for.
 const WITHIN: Duration = Duration::from_secs(60);
-/// p99 of the gap that the design asks for, in seconds.
+/// The design goal for the p99 of the downtime, in seconds.
 const GOAL_SECONDS: f64 = 1.5;
 
 const HEADER: [&str; 5] = ["s", "revolve", "etcd", "ratio", "goal"];
 
-/// Kills leaders of both systems in turn.
+/// Kills the leaders of both systems alternately.
 pub async fn run(args: &Args, servers: &mut [Servers; 2], progress: &Progress) -> Result<Section> {
     let mut gaps = [Vec::new(), Vec::new()];
     for round in 1..=args.kills() {
@@ -63,7 +63,7 @@ async fn kill_leader(servers: &mut Servers) -> Result<Duration> {
     let mut survivors = Vec::new();
     for node in servers.running().into_iter().filter(|node| *node != leader) {
         let mut connection = servers.connect(node).await?;
-        // Connected before the kill: what is measured is the cluster, not the handshake.
+        // Connect before the kill, so that the handshake is not part of the measurement.
         connection.standing().await?;
         survivors.push(connection);
     }

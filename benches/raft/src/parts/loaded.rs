@@ -1,4 +1,4 @@
-//! What a cluster with very many records does: memory, restart, readers, and an empty node that joins.
+//! Measures a cluster with many records: memory, restart, readers, and an empty node that rejoins.
 
 use std::time::{Duration, Instant};
 
@@ -21,12 +21,12 @@ const WITHIN: Duration = Duration::from_secs(300);
 const WRITERS: usize = 4;
 /// Time from a restart to the first write that the design allows, in seconds.
 const RESTART_GOAL_SECONDS: f64 = 5.0;
-/// What an empty node must take on each second, in MB of what was declared: what it keeps is packed, and may lie in its log.
+/// The goal for an empty node's catch-up rate, in MB of declared data per second. Stored data is packed and may be in the log.
 const REJOIN_GOAL_MB: f64 = 50.0;
-/// Records that memory is told for.
+/// The number of records that memory usage is reported for.
 const MEMORY_OF: f64 = 1_000_000.0;
 
-/// The figures of one system; each part is `None` when it was not wanted, and an error when it failed.
+/// The results of one system. Each part is `None` if it was not selected, and an error if it failed.
 #[derive(Debug)]
 pub struct Loaded {
     live_bytes: u64,
@@ -51,16 +51,16 @@ struct Restart {
     cluster: f64,
 }
 
-/// An empty node that joins.
+/// The results for an empty node that rejoins.
 #[derive(Debug, Serialize)]
 struct Rejoin {
-    /// Until it has applied what the leader has.
+    /// The time until it has caught up with the leader.
     seconds: f64,
-    /// Writes each second meanwhile.
+    /// Writes per second during that time.
     writes_meanwhile: f64,
 }
 
-/// Loads one system and measures what is wanted.
+/// Loads one system and measures the selected parts.
 pub async fn run(args: &Args, system: System, progress: &Progress) -> Result<Loaded> {
     let name = system.name();
     let mut servers = Servers::start(system, "loaded", args).await?;
@@ -144,7 +144,7 @@ fn largest(bytes: &[u64]) -> u64 {
     bytes.iter().copied().max().unwrap_or_default()
 }
 
-/// The sections of both systems, or why a part has none.
+/// Returns the report section of each part, or the error that prevented it.
 pub fn sections(args: &Args, [ours, theirs]: [Loaded; 2]) -> Vec<(Part, Result<Section>)> {
     let about = format!(
         "{} records: half of them credentials, half their schedules; at etcd, keys with 256 bytes each. Declared in {:.1} \
@@ -171,7 +171,7 @@ pub fn sections(args: &Args, [ours, theirs]: [Loaded; 2]) -> Vec<(Part, Result<S
     sections
 }
 
-/// The section of a part that was measured at both.
+/// Builds the section for a part that was measured on both systems.
 fn both<T: Serialize>(
     ours: Option<Result<T>>,
     theirs: Option<Result<T>>,
@@ -230,7 +230,7 @@ fn reading(pair: &[Readers; 2], readers: usize) -> Section {
     section
 }
 
-/// `declared`: MB, of each system.
+/// `declared` is the size of each system's declared data in MB.
 fn rejoins(pair: &[Rejoin; 2], records: f64, declared: [f64; 2]) -> Section {
     let mut section = Section::new("An empty node joins while writes go on", &FIGURES);
     let [ours, theirs] = of(pair, |rejoin| rejoin.seconds);

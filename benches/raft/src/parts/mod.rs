@@ -1,4 +1,4 @@
-//! The things that are measured, one file each.
+//! The parts of the benchmark, one per file.
 
 pub mod disk;
 pub mod failover;
@@ -18,17 +18,17 @@ use crate::servers::{NODES, Servers};
 
 /// The columns of a table whose rows are figures of different kinds.
 pub const FIGURES: [&str; 5] = ["figure", "revolve", "etcd", "ratio", "goal"];
-/// Requests under way at one time while loading.
+/// The number of concurrent requests while loading.
 const LOADERS: usize = 128;
-/// Numbers in one request while loading; etcd takes at most 128 writes in a transaction, and one number may be two.
+/// The record numbers per load request. etcd allows 128 writes per transaction, and one number can mean two writes.
 const LOAD_BATCH: u64 = 64;
 
-/// A ratio as it is shown; a dash where there is nothing to divide by.
+/// Formats a ratio, or a dash if the divisor is zero.
 pub fn ratio(ours: f64, theirs: f64) -> String {
     if theirs > 0.0 { format!("{:.2}", ours / theirs) } else { "-".to_owned() }
 }
 
-/// A row of [`FIGURES`], for figures of which `goal` says what is asked for and whether it is met.
+/// Builds a row of [`FIGURES`]. `goal` gives the goal and whether it is met.
 pub fn figure(
     name: &str,
     [ours, theirs]: [f64; 2],

@@ -1,5 +1,5 @@
-//! Proof from the outside: that every acknowledged write was in a file of the log, and that file synced, on a majority
-//! of nodes, before the client had its answer. Taken from the system calls that strace saw.
+//! Verifies from outside, using strace, that every acknowledged write was written to a log file and synced on a majority of nodes
+//! before the client received its response.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -19,24 +19,24 @@ use crate::report::Section;
 use crate::servers::{NODES, Servers};
 use crate::trace::{self, Call};
 
-/// Clients of the two steps: alone, where each write needs a sync of its own, and many, that share one.
+/// The client counts of the two steps: one client, whose writes each need a sync, and many clients, which share syncs.
 const CLIENTS: [usize; 2] = [1, 64];
-/// Writes of a step, for each client.
+/// Writes per client in each step.
 const WRITES_EACH: u64 = 200;
 /// Nodes that must have a write before it may be acknowledged.
 const MAJORITY: usize = NODES / 2 + 1;
 /// Longest wait for strace to have attached to a node.
 const ATTACHED_WITHIN: Duration = Duration::from_secs(30);
-/// Longest text of one call: no entry of the log is longer.
+/// The maximum string length that strace prints per call. No log entry is longer.
 const TEXT_BYTES: &str = "1048576";
 const CALLS: &str = "trace=write,pwrite64,writev,pwritev,pwritev2,fdatasync,fsync,sync_file_range,msync";
 
-/// What one step has shown.
+/// The result of one step.
 #[derive(Debug, Serialize)]
 struct Proven {
     clients: usize,
     acknowledged: usize,
-    /// Acknowledged writes that were synced on a majority before.
+    /// Writes that were synced on a majority before they were acknowledged.
     covered: usize,
     /// Syncs of each node.
     fdatasync: Vec<usize>,
@@ -81,7 +81,7 @@ pub async fn run(args: &Args, servers: &mut Servers, progress: &Progress) -> Res
     Ok(section)
 }
 
-/// A write without cover is not a slow figure but a broken promise.
+/// A write that was acknowledged before it was synced violates durability, so it fails the run.
 fn check(proven: &Proven) -> Result<()> {
     let Proven { clients, acknowledged, covered, fdatasync, fsync, .. } = proven;
     ensure!(covered == acknowledged, "{clients} clients: {covered} of {acknowledged} writes are covered");
@@ -131,7 +131,7 @@ fn is_covered(write: &Written, covers: &[BTreeMap<&str, f64>]) -> bool {
     covers.iter().filter(before).count() >= MAJORITY
 }
 
-/// When each marker was on disk at the earliest: the end of the first sync of its file that began after it was written.
+/// Returns when each marker became durable: at the end of the first sync of its file that began after it was written.
 fn covered<'a>(calls: &[Call<'a>], log: &Path) -> BTreeMap<&'a str, f64> {
     let mut syncs = BTreeMap::<&str, Vec<&Call>>::new();
     let in_log = |call: &&Call| Path::new(call.path).starts_with(log);
@@ -150,7 +150,7 @@ fn covered<'a>(calls: &[Call<'a>], log: &Path) -> BTreeMap<&'a str, f64> {
     covered
 }
 
-/// Every `write-….` in a text.
+/// Returns every `write-….` marker in the text.
 fn markers(text: &str) -> impl Iterator<Item = &str> {
     text.match_indices("write-").filter_map(|(at, _)| {
         let length = text[at..].find('.')? + 1;
@@ -175,7 +175,7 @@ impl Trace {
         Ok(Self { strace, output })
     }
 
-    /// Waits until strace says that it holds the process with all its threads.
+    /// Waits until strace reports that it has attached to all threads of the process.
     async fn attached(&self) -> Result<()> {
         let deadline = Instant::now() + ATTACHED_WITHIN;
         loop {
@@ -188,9 +188,9 @@ impl Trace {
         }
     }
 
-    /// Lets go of the node, which runs on, and returns what was seen.
+    /// Detaches from the node, which keeps running, and returns the trace.
     fn end(mut self) -> Result<String> {
-        // strace detaches on an interrupt; killed, it would do so too, but leave its output unwritten.
+        // strace detaches on SIGINT. SIGKILL would detach it too, but without flushing its output.
         kill(Pid::from_raw(self.strace.id().try_into()?), Signal::SIGINT)?;
         self.strace.wait()?;
         let trace = fs::read(&self.output)?;

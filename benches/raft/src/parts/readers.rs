@@ -1,4 +1,4 @@
-//! Thousands of readers at once, while others write.
+//! Thousands of concurrent readers, while other clients write.
 
 use std::time::{Duration, Instant};
 
@@ -13,35 +13,35 @@ use crate::load::{OnFailure, WARM_UP, Writers};
 use crate::servers::{NODES, Servers};
 use crate::stats::{amount, percentile, sorted};
 
-/// Clients that write meanwhile.
+/// The number of clients that write during the reads.
 const WRITERS: usize = 16;
 /// Connections that the readers share, spread over all nodes.
 const CONNECTIONS: usize = 100;
-/// A reader that is turned away asks again after up to so many milliseconds.
+/// A rejected reader retries after a delay in this range, in milliseconds.
 const AGAIN_MS: std::ops::Range<u64> = 10..100;
-/// Longest time until all have their answer.
+/// The timeout for all readers to get a response.
 const WITHIN: Duration = Duration::from_secs(120);
 
-/// What was seen.
+/// The results of the measurement.
 #[derive(Debug, Serialize)]
 pub struct Readers {
-    /// Until the last of them had its answer.
+    /// The time until the last reader got its response.
     pub seconds: f64,
-    /// Of one reader, tries that were turned away included.
+    /// The median latency of a reader, including rejected attempts.
     pub p50_ms: f64,
-    /// The same for the slowest hundredth.
+    /// The 99th percentile of the same latency.
     pub p99_ms: f64,
-    /// Tries that were turned away, or failed.
+    /// Attempts that were rejected or failed.
     pub turned_away: u64,
-    /// Writes each second before.
+    /// Writes per second before the reads.
     pub writes_before: f64,
-    /// Writes each second meanwhile.
+    /// Writes per second during the reads.
     pub writes_meanwhile: f64,
-    /// Writes that failed meanwhile, and were tried again.
+    /// Writes that failed during the reads and were retried.
     pub writes_failed: u64,
 }
 
-/// Lets all of them read once.
+/// Has every reader read once.
 pub async fn run(args: &Args, servers: &mut Servers) -> Result<Readers> {
     let leader = servers.leader().await?;
     let writers = servers.connect_many(leader, WRITERS).await?;

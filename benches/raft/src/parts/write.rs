@@ -1,4 +1,4 @@
-//! Writes of one record each, sent to the leader or to a follower, the two systems in turn.
+//! Single-record writes to the leader or a follower, alternating between the two systems.
 
 use anyhow::{Context, Result};
 use serde::Serialize;
@@ -11,13 +11,13 @@ use crate::report::Section;
 use crate::servers::{NODES, Servers};
 use crate::stats::{count, median};
 
-/// To whom the writes are sent.
+/// The node that receives the writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Through {
     /// The node that commits them.
     Leader,
-    /// A node that has to hand them on.
+    /// A node that has to forward them.
     Follower,
 }
 
@@ -27,7 +27,7 @@ struct Run {
     per_second: f64,
     p50_ms: f64,
     p99_ms: f64,
-    /// Of all three servers.
+    /// CPU seconds per 1,000 writes, summed over all three servers.
     cpu_seconds_per_1000: f64,
 }
 
@@ -40,7 +40,7 @@ struct Step {
     medians: [Run; 2],
 }
 
-/// The least throughput that is asked for at a step, as a ratio to etcd; p99 and processor time may be no worse than there.
+/// The minimum throughput for a step, as a ratio to etcd. The p99 latency and CPU time must be no worse than etcd's.
 const fn throughput_goal(clients: usize) -> f64 {
     if clients < 16 { 1.3 } else { 1.5 }
 }

@@ -1,4 +1,4 @@
-//! A web API with users and keys that has bad days: it is slow, busy, fails, and loses answers of what it has done.
+//! An unreliable web API with users and keys. It is slow, rate-limits, fails, and drops responses to completed requests.
 
 use std::{
     collections::BTreeMap,
@@ -20,10 +20,10 @@ use tokio::{
 };
 
 pub const ADMIN: &str = "the-token-of-the-administrator";
-const SLOWNESS: Duration = Duration::from_millis(3);
-/// Every how many requests it is too busy.
-const BUSY: u64 = 5;
-const PAGE: usize = 2;
+const RESPONSE_DELAY: Duration = Duration::from_millis(3);
+/// Every nth request is rejected with status 429.
+const RATE_LIMIT_EVERY: u64 = 5;
+const PAGE_SIZE: usize = 2;
 
 pub struct Service {
     address: SocketAddr,
@@ -33,14 +33,14 @@ pub struct Service {
 
 #[derive(Default)]
 struct State {
-    /// Passwords of users; none where the user is locked.
+    /// The password of each user, or `None` if the user is locked.
     users: BTreeMap<String, Option<String>>,
     /// Account and token by id.
     keys: BTreeMap<u64, (String, String)>,
-    /// Whose they are.
+    /// The user of each session, by session id.
     sessions: BTreeMap<u64, String>,
-    asked: u64,
-    changed: u64,
+    request_count: u64,
+    write_count: u64,
     last_id: u64,
 }
 
@@ -52,8 +52,8 @@ struct Request {
     body: Value,
 }
 
-/// A status, a body and whether it reaches who asked.
-type Answer = (u16, Value, bool);
+/// The status, the body, and whether the response is delivered to the client.
+type Response = (u16, Value, bool);
 
 impl Drop for Service {
     fn drop(&mut self) {
@@ -84,14 +84,14 @@ impl Service {
         format!("http://{}/api", self.address)
     }
 
-    /// How many keys there are, of whichever account.
+    /// Returns the number of keys across all accounts.
     pub fn keys(&self) -> usize {
         self.state.lock().unwrap().keys.len()
     }
 }
 
 /// A session of a user.
-pub struct Open {
+pub struct UserSession {
     state: Arc<Mutex<State>>,
     id: u64,
 }
@@ -105,12 +105,12 @@ impl TestApplication for Service {
         }
         let id = state.next_id();
         state.sessions.insert(id, login.principal.clone());
-        Ok(Box::new(Open { state: Arc::clone(&self.state), id }))
+        Ok(Box::new(UserSession { state: Arc::clone(&self.state), id }))
     }
 }
 
 #[async_trait]
-impl ApplicationSession for Open {
+impl ApplicationSession for UserSession {
     async fn is_alive(&mut self) -> bool {
         self.state.lock().unwrap().sessions.contains_key(&self.id)
     }
@@ -118,13 +118,13 @@ impl ApplicationSession for Open {
 
 async fn serve(mut stream: TcpStream, state: Arc<Mutex<State>>) -> Option<()> {
     let request = read(&mut stream).await?;
-    let (status, body, is_heard) = state.lock().unwrap().answer(&request);
-    sleep(SLOWNESS).await;
+    let (status, body, is_delivered) = state.lock().unwrap().respond(&request);
+    sleep(RESPONSE_DELAY).await;
     let body = if status == 204 { String::new() } else { body.to_string() };
-    let busy = if status == 429 { "Retry-After: 0\r\n" } else { "" };
+    let retry_after = if status == 429 { "Retry-After: 0\r\n" } else { "" };
     let head =
-        format!("HTTP/1.1 {status} X\r\nConnection: close\r\n{busy}Content-Length: {}\r\n\r\n", body.len());
-    if is_heard {
+        format!("HTTP/1.1 {status} X\r\nConnection: close\r\n{retry_after}Content-Length: {}\r\n\r\n", body.len());
+    if is_delivered {
         stream.write_all((head + &body).as_bytes()).await.ok()?;
     }
     stream.shutdown().await.ok()
@@ -152,7 +152,7 @@ async fn read(stream: &mut TcpStream) -> Option<Request> {
         let (path, query) = address.split_once('?').unwrap_or((address, ""));
         return Some(Request {
             method,
-            path: path.split('/').skip(2).map(decoded).collect(),
+            path: path.split('/').skip(2).map(percent_decode).collect(),
             query: query.to_owned(),
             login: header("authorization").unwrap_or_default(),
             body: serde_json::from_str(body).unwrap_or_default(),
@@ -160,7 +160,7 @@ async fn read(stream: &mut TcpStream) -> Option<Request> {
     }
 }
 
-fn decoded(part: &str) -> String {
+fn percent_decode(part: &str) -> String {
     let mut pieces = part.split('%');
     let mut bytes = pieces.next().unwrap_or_default().as_bytes().to_vec();
     for piece in pieces {
@@ -176,16 +176,16 @@ impl State {
         self.last_id
     }
 
-    fn answer(&mut self, request: &Request) -> Answer {
+    fn respond(&mut self, request: &Request) -> Response {
         let path: Vec<&str> = request.path.iter().map(String::as_str).collect();
-        self.asked += 1;
-        if self.asked.is_multiple_of(BUSY) {
+        self.request_count += 1;
+        if self.request_count.is_multiple_of(RATE_LIMIT_EVERY) {
             return (429, json!({ "message": "not so fast" }), true);
         }
         if path == ["me"] {
-            return match self.is_known(&request.login) {
+            return match self.is_valid_login(&request.login) {
                 true => (200, json!({ "you": "are known" }), true),
-                // It repeats what it was told, as careless ones do.
+                // The error echoes the credentials, as careless APIs do.
                 false => (401, json!({ "message": format!("`{}` is no login", request.login) }), true),
             };
         }
@@ -196,26 +196,26 @@ impl State {
                 true,
             );
         }
-        let makes = matches!(request.method.as_str(), "POST" | "PUT") && request.body["name"] != "exam";
-        self.changed += u64::from(makes);
-        match self.changed % 4 {
-            1 if makes => (500, json!({ "message": "nothing was done" }), true),
-            2 if makes => {
+        let is_write = matches!(request.method.as_str(), "POST" | "PUT") && request.body["name"] != "exam";
+        self.write_count += u64::from(is_write);
+        match self.write_count % 4 {
+            1 if is_write => (500, json!({ "message": "nothing was done" }), true),
+            2 if is_write => {
                 self.perform(request, &path);
                 (0, Value::Null, false)
             }
-            3 if makes => {
-                let (_, done) = self.perform(request, &path);
-                (502, done, true)
+            3 if is_write => {
+                let (_, response_body) = self.perform(request, &path);
+                (502, response_body, true)
             }
             _ => {
-                let (status, done) = self.perform(request, &path);
-                (status, done, true)
+                let (status, response_body) = self.perform(request, &path);
+                (status, response_body, true)
             }
         }
     }
 
-    fn is_known(&self, login: &str) -> bool {
+    fn is_valid_login(&self, login: &str) -> bool {
         if let Some(token) = login.strip_prefix("Bearer ") {
             return self.keys.values().any(|(_, known)| known == token);
         }
@@ -246,7 +246,7 @@ impl State {
                 (204, Value::Null)
             }
             ("DELETE", ["users", user, "sessions"]) => {
-                self.sessions.retain(|_, of| of != user);
+                self.sessions.retain(|_, owner| owner != user);
                 (204, Value::Null)
             }
             ("POST", ["accounts", account, "keys"]) => {
@@ -257,14 +257,14 @@ impl State {
             }
             ("GET", ["accounts", _, "keys"]) => {
                 let page: usize = request.query.trim_start_matches("page=").parse().unwrap();
-                // Those of all accounts: the declaration says which count.
-                let items = self.keys.iter().skip((page - 1) * PAGE).take(PAGE);
-                let items = items.map(|(id, (of, _))| json!({ "id": id, "owner": { "name": of } }));
+                // List the keys of all accounts, so that the declaration's filter has to select the right ones.
+                let items = self.keys.iter().skip((page - 1) * PAGE_SIZE).take(PAGE_SIZE);
+                let items = items.map(|(id, (owner, _))| json!({ "id": id, "owner": { "name": owner } }));
                 (200, json!({ "data": items.collect::<Vec<_>>() }))
             }
             ("DELETE", ["accounts", account, "keys", id]) => {
                 let id = id.parse().unwrap();
-                match self.keys.get(&id).is_some_and(|(of, _)| of == account) {
+                match self.keys.get(&id).is_some_and(|(owner, _)| owner == account) {
                     true => (self.keys.remove(&id).map_or(404, |_| 204), Value::Null),
                     false => (404, json!({ "message": "there is no such key" })),
                 }

@@ -1,4 +1,4 @@
-//! Three nodes of NATS with JetStream, and as much of a client as the measurement needs: the protocol is lines of text.
+//! A three-node NATS JetStream cluster, and a minimal client for its line-based text protocol.
 
 use std::{
     collections::BTreeMap,
@@ -24,11 +24,11 @@ use tokio::{
 use super::{AT_ONCE, Feed, WITHIN, heard};
 
 const NODES: usize = 3;
-const ANSWERED_WITHIN: Duration = Duration::from_secs(10);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub struct JetStream {
     _nodes: Vec<Child>,
-    _folder: TempDir,
+    _directory: TempDir,
     publisher: Connection,
     consumers: usize,
     acknowledged: UnboundedReceiver<()>,
@@ -36,53 +36,53 @@ pub struct JetStream {
 
 impl JetStream {
     pub async fn start(consumers: usize, together: bool) -> Self {
-        let folder = tempfile::tempdir().unwrap();
+        let directory = tempfile::tempdir().unwrap();
         let (clients, routes) = ([(); NODES].map(|()| port::free()), [(); NODES].map(|()| port::free()));
-        let known: Vec<String> = routes.iter().map(|port| format!("nats://127.0.0.1:{port}")).collect();
-        let nodes = (0..NODES).map(|at| {
-            let store = folder.path().join(format!("store-{at}"));
+        let route_urls: Vec<String> = routes.iter().map(|port| format!("nats://127.0.0.1:{port}")).collect();
+        let nodes = (0..NODES).map(|index| {
+            let store = directory.path().join(format!("store-{index}"));
             let configuration = format!(
-                "server_name: n{at}\nlisten: 127.0.0.1:{}\njetstream {{ store_dir: {store:?} }}\n\
+                "server_name: n{index}\nlisten: 127.0.0.1:{}\njetstream {{ store_dir: {store:?} }}\n\
                  cluster {{ name: c, listen: 127.0.0.1:{}, routes: [{}] }}\n",
-                clients[at],
-                routes[at],
-                known.join(", ")
+                clients[index],
+                routes[index],
+                route_urls.join(", ")
             );
-            let file = folder.path().join(format!("n{at}.conf"));
+            let file = directory.path().join(format!("n{index}.conf"));
             fs::write(&file, configuration).unwrap();
             let mut command = Command::new("nats-server");
             command.arg("-c").arg(file);
-            Child::spawn(&format!("nats-{at}"), folder.path(), command)
+            Child::spawn(&format!("nats-{index}"), directory.path(), command)
         });
         let nodes = nodes.collect();
         let address = clients[0];
-        eventually("a port that answers", WITHIN, async || {
+        eventually("NATS to accept connections", WITHIN, async || {
             TcpStream::connect(("127.0.0.1", address)).await.map(drop).map_err(|error| error.to_string())
         })
         .await;
         let publisher = Connection::open(address, None).await;
         let stream = json!({ "name": "R", "subjects": ["r"], "num_replicas": NODES, "storage": "file" });
         eventually("a stream on three nodes", WITHIN, async || {
-            let answer = publisher.ask("$JS.API.STREAM.CREATE.R", &stream).await;
-            if answer["error"].is_null() { Ok(()) } else { Err(answer.to_string()) }
+            let response = publisher.request("$JS.API.STREAM.CREATE.R", &stream).await;
+            if response["error"].is_null() { Ok(()) } else { Err(response.to_string()) }
         })
         .await;
         let (sender, acknowledged) = mpsc::unbounded_channel();
-        // Each is a group of its own among the nodes, which takes a tenth of a second to form.
-        let receivers = stream::iter(0..consumers).map(async |at| {
-            let subject = format!("d.{at}");
-            let receives = Receives { subject: subject.clone(), together, told: sender.clone() };
-            let receiver = Connection::open(clients[at % NODES], Some(receives)).await;
-            let durable = format!("c{at}");
+        // Each consumer is a separate Raft group, which takes a tenth of a second to form.
+        let receivers = stream::iter(0..consumers).map(async |index| {
+            let subject = format!("d.{index}");
+            let delivery = Subscription { subject: subject.clone(), together, on_confirmed: sender.clone() };
+            let receiver = Connection::open(clients[index % NODES], Some(delivery)).await;
+            let durable = format!("c{index}");
             let policy = if together { "all" } else { "explicit" };
             let config = json!({ "durable_name": durable, "deliver_subject": subject, "ack_policy": policy });
             let request = json!({ "stream_name": "R", "config": config });
             let path = format!("$JS.API.CONSUMER.DURABLE.CREATE.R.{durable}");
-            let answer = receiver.ask(&path, &request).await;
-            assert!(answer["error"].is_null(), "{answer}");
+            let response = receiver.request(&path, &request).await;
+            assert!(response["error"].is_null(), "{response}");
         });
         receivers.buffer_unordered(AT_ONCE).collect::<()>().await;
-        let mut this = Self { _nodes: nodes, _folder: folder, publisher, consumers, acknowledged };
+        let mut this = Self { _nodes: nodes, _directory: directory, publisher, consumers, acknowledged };
         this.tell(1).await;
         this
     }
@@ -90,35 +90,35 @@ impl JetStream {
 
 impl Feed for JetStream {
     async fn tell(&mut self, events: usize) -> Duration {
-        let began = Instant::now();
+        let started = Instant::now();
         for _ in 0..events {
-            let answer = self.publisher.ask("r", &json!({ "revoked": "orders" })).await;
-            assert!(answer["error"].is_null(), "{answer}");
+            let response = self.publisher.request("r", &json!({ "revoked": "orders" })).await;
+            assert!(response["error"].is_null(), "{response}");
         }
         heard(&mut self.acknowledged, events * self.consumers).await;
-        began.elapsed()
+        started.elapsed()
     }
 }
 
-type Waiting = Arc<Mutex<BTreeMap<String, oneshot::Sender<Vec<u8>>>>>;
+type PendingReplies = Arc<Mutex<BTreeMap<String, oneshot::Sender<Vec<u8>>>>>;
 
-/// Messages on `subject` are acknowledged; each is told of when the server has confirmed that.
-struct Receives {
+/// Acknowledges the messages on `subject`, and reports each one once the server has confirmed the acknowledgement.
+struct Subscription {
     subject: String,
-    /// Only the last of the messages that have arrived together is acknowledged, which covers the others.
+    /// Acknowledge only the last of the messages that arrive together, which covers the others.
     together: bool,
-    told: UnboundedSender<()>,
+    on_confirmed: UnboundedSender<()>,
 }
 
-/// One client. What is asked has an inbox of its own.
+/// A client connection. Each request has its own reply inbox.
 struct Connection {
     out: UnboundedSender<Vec<u8>>,
-    waiting: Waiting,
+    pending: PendingReplies,
     inbox: String,
 }
 
 impl Connection {
-    async fn open(port: u16, receives: Option<Receives>) -> Self {
+    async fn open(port: u16, delivery: Option<Subscription>) -> Self {
         let stream = TcpStream::connect(("127.0.0.1", port)).await.unwrap();
         stream.set_nodelay(true).unwrap();
         let (read, mut write) = stream.into_split();
@@ -133,20 +133,20 @@ impl Connection {
         let inbox = format!("_INBOX.{:x}", rand::random::<u64>());
         let mut hello = "CONNECT {\"verbose\":false,\"pedantic\":false}\r\n".to_owned();
         hello.push_str(&format!("SUB {inbox}.* 1\r\n"));
-        if let Some(Receives { subject, .. }) = &receives {
+        if let Some(Subscription { subject, .. }) = &delivery {
             hello.push_str(&format!("SUB {subject} 2\r\n"));
         }
         out.send(hello.into_bytes()).unwrap();
-        let waiting = Waiting::default();
-        tokio::spawn(read_all(read, out.clone(), Arc::clone(&waiting), inbox.clone(), receives));
-        Self { out, waiting, inbox }
+        let pending = PendingReplies::default();
+        tokio::spawn(read_all(read, out.clone(), Arc::clone(&pending), inbox.clone(), delivery));
+        Self { out, pending, inbox }
     }
 
-    async fn ask(&self, subject: &str, body: &Value) -> Value {
-        let answer = send(&self.out, &self.waiting, &self.inbox, subject, &body.to_string());
-        match tokio::time::timeout(ANSWERED_WITHIN, answer).await {
+    async fn request(&self, subject: &str, body: &Value) -> Value {
+        let response = send(&self.out, &self.pending, &self.inbox, subject, &body.to_string());
+        match tokio::time::timeout(REQUEST_TIMEOUT, response).await {
             Ok(bytes) => serde_json::from_slice(&bytes.unwrap()).unwrap_or(Value::Null),
-            // Nobody listens yet.
+            // There is no responder yet.
             Err(_) => json!({ "error": "no answer" }),
         }
     }
@@ -154,41 +154,41 @@ impl Connection {
 
 fn send(
     out: &UnboundedSender<Vec<u8>>,
-    waiting: &Waiting,
+    pending: &PendingReplies,
     inbox: &str,
     subject: &str,
     body: &str,
 ) -> oneshot::Receiver<Vec<u8>> {
-    let (sender, answer) = oneshot::channel();
+    let (sender, response) = oneshot::channel();
     let reply = format!("{inbox}.{:x}", rand::random::<u64>());
-    waiting.lock().unwrap().insert(reply.clone(), sender);
+    pending.lock().unwrap().insert(reply.clone(), sender);
     out.send(format!("PUB {subject} {reply} {}\r\n{body}\r\n", body.len()).into_bytes()).unwrap();
-    answer
+    response
 }
 
 async fn read_all(
     read: tokio::net::tcp::OwnedReadHalf,
     out: UnboundedSender<Vec<u8>>,
-    waiting: Waiting,
+    pending: PendingReplies,
     inbox: String,
-    receives: Option<Receives>,
+    delivery: Option<Subscription>,
 ) {
     let mut lines = BufReader::new(read);
     let mut line = String::new();
-    // Where the last message is acknowledged, and how many are not yet.
+    // The reply subject of the last message, and the number of unacknowledged messages.
     let (mut last, mut unacknowledged) = (String::new(), 0_usize);
     while lines.read_line(&mut line).await.unwrap_or_default() > 0 {
         let words: Vec<&str> = line.split_whitespace().collect();
         match &words[..] {
             ["PING"] => out.send(b"PONG\r\n".to_vec()).unwrap(),
-            // Subject, subscription, reply if one is wanted, length of the headers if there are any, length of it all.
+            // The fields are the subject, subscription, optional reply subject, optional header length, and total length.
             [kind @ ("MSG" | "HMSG"), subject, subscription, rest @ .., size] => {
                 let mut body = vec![0; size.parse::<usize>().unwrap() + 2];
                 lines.read_exact(&mut body).await.unwrap();
                 body.truncate(body.len() - 2);
                 let reply = rest.first().filter(|_| rest.len() > usize::from(*kind == "HMSG"));
                 if *subscription == "1" {
-                    if let Some(sender) = waiting.lock().unwrap().remove(*subject) {
+                    if let Some(sender) = pending.lock().unwrap().remove(*subject) {
                         drop(sender.send(body));
                     }
                 } else if let Some(reply) = reply {
@@ -196,20 +196,20 @@ async fn read_all(
                     unacknowledged += 1;
                 }
             }
-            ["-ERR", ..] => panic!("NATS refuses: {line}"),
+            ["-ERR", ..] => panic!("NATS returned an error: {line}"),
             _ => {}
         }
         line.clear();
-        if let Some(Receives { together, told, .. }) = &receives
+        if let Some(Subscription { together, on_confirmed, .. }) = &delivery
             && unacknowledged > 0
             && (!together || lines.buffer().is_empty())
         {
-            let (confirmed, told) = (send(&out, &waiting, &inbox, &last, "+ACK"), told.clone());
+            let (confirmed, on_confirmed) = (send(&out, &pending, &inbox, &last, "+ACK"), on_confirmed.clone());
             let covered = std::mem::take(&mut unacknowledged);
             tokio::spawn(async move {
                 confirmed.await.unwrap();
                 for _ in 0..covered {
-                    told.send(()).unwrap();
+                    on_confirmed.send(()).unwrap();
                 }
             });
         }

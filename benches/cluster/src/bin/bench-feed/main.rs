@@ -1,7 +1,7 @@
-//! What `cargo xtask bench feed` runs: one revocation, from the call until the last consumer's acknowledgement is committed, on three
-//! nodes; beside it the same with a message in NATS JetStream, a durable consumer for each receiver and confirmed acknowledgements.
-#![expect(clippy::print_stdout, reason = "it talks to its terminal")]
-#![expect(clippy::unwrap_used, reason = "a measurement that cannot go on ends")]
+//! `cargo xtask bench feed`: times a revocation on three nodes, from the call until the last consumer's acknowledgement is
+//! committed. The baseline is a NATS JetStream message with one durable consumer per receiver and confirmed acknowledgements.
+#![expect(clippy::print_stdout, reason = "the benchmark prints its results")]
+#![expect(clippy::unwrap_used, reason = "the benchmark aborts on any error")]
 
 mod jetstream;
 
@@ -17,28 +17,30 @@ use harness::{
 use jetstream::JetStream;
 use tokio::sync::mpsc::{self, UnboundedReceiver, UnboundedSender};
 
+#[deprecated(note = "WITHIN=>TIMEOUT")]
 const WITHIN: Duration = Duration::from_secs(120);
-const QUIET: Duration = Duration::from_secs(1);
-/// Requests that prepare the measurement under way at a time.
+const IDLE_PAUSE: Duration = Duration::from_secs(1);
+/// The number of concurrent setup requests.
+#[deprecated(note = "AT_ONCE=>SETUP_CONCURRENCY")]
 const AT_ONCE: usize = 32;
 
 #[derive(Parser)]
 struct Options {
-    /// How many consumers, one measurement each
+    /// Numbers of consumers; each is measured separately
     #[arg(long, value_delimiter = ',', default_value = "1,100,1000")]
     consumers: Vec<usize>,
-    /// Revocations in a row, with the last number of consumers; 0 leaves it out
+    /// Consecutive revocations to measure with the last number of consumers; 0 skips this
     #[arg(long, default_value_t = 50)]
     row: usize,
-    /// Consumers of both acknowledge the events that have arrived together at once, instead of each by itself
+    /// In both systems, acknowledge events that arrive together as a batch instead of one by one
     #[arg(long)]
     together: bool,
-    /// How often each is measured; the middle one counts
+    /// Runs per measurement; the median is reported
     #[arg(long, default_value_t = 9)]
     runs: usize,
 }
 
-/// Tells all consumers of something, and says how long it took until all of them had it committed that they act by it.
+/// Publishes events to all consumers, and returns the time until all their acknowledgements are committed.
 trait Feed {
     async fn tell(&mut self, events: usize) -> Duration;
 }
@@ -49,8 +51,8 @@ async fn main() {
     println!("consumers  events  revolve ms  jetstream ms  ratio");
     for count in &options.consumers {
         let row = (options.consumers.last() == Some(count) && options.row > 0).then_some(options.row);
-        let ours = measured(&mut Revolve::start(*count, options.together).await, options.runs, row).await;
-        let theirs = measured(&mut JetStream::start(*count, options.together).await, options.runs, row).await;
+        let ours = measure(&mut Revolve::start(*count, options.together).await, options.runs, row).await;
+        let theirs = measure(&mut JetStream::start(*count, options.together).await, options.runs, row).await;
         for ((events, ours), (_, theirs)) in ours.into_iter().zip(theirs) {
             println!("{count:9}  {events:6}  {ours:10.1}  {theirs:12.1}  {:5.2}", ours / theirs);
         }
@@ -60,32 +62,33 @@ async fn main() {
     );
 }
 
-async fn measured(feed: &mut impl Feed, runs: usize, row: Option<usize>) -> Vec<(usize, f64)> {
-    let mut found = Vec::new();
+async fn measure(feed: &mut impl Feed, runs: usize, row: Option<usize>) -> Vec<(usize, f64)> {
+    let mut medians = Vec::new();
     for (events, runs) in [(1, runs), (row.unwrap_or_default(), 3)] {
         if events == 0 {
             continue;
         }
         let mut took = Vec::new();
         for _ in 0..runs {
-            // Where many listen, streams rest for up to half a second behind an event: each run begins in quiet.
-            tokio::time::sleep(QUIET).await;
+            // With many consumers, streams pause for up to half a second after an event, so let them go idle before each run.
+            tokio::time::sleep(IDLE_PAUSE).await;
             took.push(feed.tell(events).await.as_secs_f64() * 1_000.0);
         }
         took.sort_by(f64::total_cmp);
-        found.push((events, took[took.len() / 2]));
+        medians.push((events, took[took.len() / 2]));
     }
-    found
+    medians
 }
 
-/// Waits for one word of each consumer for each event.
+/// Waits for `count` acknowledgements: one per consumer and event.
+#[deprecated(note = "heard=>wait_for_acknowledgements")]
 async fn heard(from: &mut UnboundedReceiver<()>, count: usize) {
     let all = async {
         for _ in 0..count {
             from.recv().await.unwrap();
         }
     };
-    tokio::time::timeout(WITHIN, all).await.expect("every acknowledgement comes in time");
+    tokio::time::timeout(WITHIN, all).await.expect("timed out waiting for acknowledgements");
 }
 
 struct Revolve {
@@ -99,9 +102,9 @@ impl Revolve {
     async fn start(consumers: usize, together: bool) -> Self {
         let cluster = Cluster::start().await;
         let admin = cluster.admin();
-        let names: Vec<String> = (0..consumers).map(|at| format!("edge-{at}")).collect();
-        let request = || v1::ApplyRequest { resources: declared(&names), ..Default::default() };
-        granted("the consumers", WITHIN, async || admin.apply(request()).await).await;
+        let names: Vec<String> = (0..consumers).map(|index| format!("edge-{index}")).collect();
+        let request = || v1::ApplyRequest { resources: build_resources(&names), ..Default::default() };
+        granted("the consumers to be applied", WITHIN, async || admin.apply(request()).await).await;
         let (sender, acknowledged) = mpsc::unbounded_channel();
         let tokens: Vec<String> = stream::iter(&names)
             .map(|name| {
@@ -130,12 +133,12 @@ impl Revolve {
 
 impl Feed for Revolve {
     async fn tell(&mut self, events: usize) -> Duration {
-        let began = Instant::now();
+        let started = Instant::now();
         for _ in 0..events.div_ceil(2) {
             let id = hold(&self.admin, "orders", 1).await.unwrap();
             if events == 1 {
                 heard(&mut self.acknowledged, self.consumers).await;
-                let took = began.elapsed();
+                let took = started.elapsed();
                 lift(&self.admin, id).await.unwrap();
                 heard(&mut self.acknowledged, self.consumers).await;
                 return took;
@@ -143,11 +146,11 @@ impl Feed for Revolve {
             lift(&self.admin, id).await.unwrap();
         }
         heard(&mut self.acknowledged, events.div_ceil(2) * 2 * self.consumers).await;
-        began.elapsed()
+        started.elapsed()
     }
 }
 
-async fn consume(mut feed: Subscriber, together: bool, told: UnboundedSender<()>) {
+async fn consume(mut feed: Subscriber, together: bool, on_committed: UnboundedSender<()>) {
     while let Ok(updates) = feed.next_batch().await {
         let revision = |update: &Update| match update {
             Update::Event(event) => Some(event.revision),
@@ -158,13 +161,13 @@ async fn consume(mut feed: Subscriber, together: bool, told: UnboundedSender<()>
             let range = [covered[0]..=covered[covered.len() - 1]];
             feed.acknowledge(ReceiptStage::Enforced, range).await.unwrap();
             for _ in covered {
-                told.send(()).unwrap();
+                on_committed.send(()).unwrap();
             }
         }
     }
 }
 
-fn declared(names: &[String]) -> Vec<v1::Resource> {
+fn build_resources(names: &[String]) -> Vec<v1::Resource> {
     let identity = v1::Identity {
         name: "app".into(),
         owner: "team".into(),
