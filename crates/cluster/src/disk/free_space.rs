@@ -97,6 +97,11 @@ impl FreeSpace {
         lock(&self.peers_full).insert(node, full);
     }
 
+    /// Forgets the peers for which `is_member` is false, so that removed nodes do not count towards a majority.
+    pub(crate) fn retain_peers(&self, is_member: impl Fn(NodeId) -> bool) {
+        lock(&self.peers_full).retain(|node, _| is_member(*node));
+    }
+
     pub(crate) fn is_peer_full(&self, node: NodeId) -> bool {
         lock(&self.peers_full).get(&node).is_some_and(|full| *full)
     }
@@ -281,6 +286,18 @@ mod tests {
         space.set_peer_full(NodeId(3), true);
         assert!(space.refuses_writes() && !space.is_low());
         space.set_peer_full(NodeId(2), false);
+        assert!(!space.refuses_writes());
+    }
+
+    #[test]
+    fn full_disks_of_removed_nodes_do_not_block_writes() {
+        let dir = tempfile::tempdir().unwrap();
+        let space = FreeSpace::open(dir.path().to_path_buf()).unwrap();
+        for (node, is_full) in [(2, true), (3, true), (4, false)] {
+            space.set_peer_full(NodeId(node), is_full);
+        }
+        assert!(space.refuses_writes());
+        space.retain_peers(|node| node != NodeId(2));
         assert!(!space.refuses_writes());
     }
 }

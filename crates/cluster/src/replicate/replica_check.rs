@@ -84,6 +84,8 @@ fn record_reports(context: &NodeContext, infos: &[PeerInfo]) {
     for info in infos {
         context.space.set_peer_full(info.node, info.disk_full);
     }
+    let members = context.peers.members();
+    context.space.retain_peers(|node| members.contains(&node));
 }
 
 /// The leader sends nothing to a removed node, so the node has to learn of its removal from these reports.
