@@ -42,7 +42,8 @@ impl LogBuffer {
     }
 
     fn push(&self, line: &str) {
-        let line = redact_secrets(truncate_line(line));
+        // Redacted first, because no pattern would match a secret that the cut has split.
+        let line = truncate_line(&redact_secrets(line)).to_owned();
         let mut buffer = self.buffer.lock().unwrap_or_else(PoisonError::into_inner);
         buffer.bytes += line.len();
         buffer.lines.push_back(line);
@@ -153,6 +154,14 @@ mod tests {
         ] {
             assert_eq!(redact_secrets(plain), plain);
         }
+    }
+
+    #[test]
+    fn a_secret_at_the_end_of_a_long_line_is_redacted() {
+        let ring = LogBuffer { buffer: Mutex::new(BufferedLines { lines: VecDeque::new(), bytes: 0 }) };
+        let padding = " ".repeat(MAX_LINE_BYTES - "postgres://app:sword".len());
+        ring.push(&format!("{padding}postgres://app:swordfish@db"));
+        assert!(!ring.lines()[0].contains("sword"));
     }
 
     #[test]
