@@ -128,8 +128,11 @@ async fn interrupt_promotion(
         }
         // The learner responded too late: an isolated leader starts no change once its lease has expired. Try again.
         hosts.pause(learner);
-        eventually("the learner to be unreachable again", WITHIN, async || {
-            check_unreachable(&hosts.seen_by(leader).await?, learner, &[])
+        // Otherwise the leader would still consider it responsive, and promote it as soon as the voters are back.
+        eventually("the learner to be silent again", WITHIN, async || {
+            let seen = hosts.seen_by(leader).await?;
+            let is_learner_silent = seen.members.iter().any(|member| member.id == learner && is_silent(member));
+            if is_learner_silent { Ok(()) } else { Err(format!("{seen:?}")) }
         })
         .await;
         for other in others {
@@ -165,8 +168,6 @@ fn check_unreachable(seen: &v1::GetClusterResponse, node: u64, voters: &[u64]) -
 async fn change_has_started(hosts: &Machines, leader: u64, others: &[u64]) -> bool {
     eventually("the change to start or the lease to expire", WITHIN, async || {
         let seen = hosts.seen_by(leader).await?;
-        let is_silent =
-            |member: &v1::Member| member.silent_ms.is_some_and(|silent| silent > LEASE_EXPIRED_MS);
         let mut others = seen.members.iter().filter(|member| others.contains(&member.id));
         match (seen.changing && seen.leader == leader, others.all(is_silent)) {
             (true, _) => Ok(true),
@@ -175,4 +176,8 @@ async fn change_has_started(hosts: &Machines, leader: u64, others: &[u64]) -> bo
         }
     })
     .await
+}
+
+fn is_silent(member: &v1::Member) -> bool {
+    member.silent_ms.is_some_and(|silent| silent > LEASE_EXPIRED_MS)
 }
