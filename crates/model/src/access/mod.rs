@@ -13,4 +13,4 @@ pub mod scope;
 pub mod token;
 pub mod worker;
 
-pub use record::{EdgeRefusal, RecordRefusals, RecordSecretRead};
+pub use record::*;

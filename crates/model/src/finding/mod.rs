@@ -29,7 +29,7 @@ mod rollout;
 mod usage;
 
 pub use kind::{Kind, Severity, UnknownFindingKindError};
-pub use recorded::{CloseFinding, RecordedFinding};
+pub use recorded::*;
 
 /// Longest external text quoted in a finding, in bytes.
 const EXTERNAL_TEXT_BYTES: usize = 240;

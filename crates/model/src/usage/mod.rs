@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 pub use gate::{ForwardedRequest, GateEvidence};
 pub use measurement::UsageMeasurement;
 pub(crate) use record::format_short_list;
-pub use record::{LoginUsage, RecordUsage, UsageCounters};
+pub use record::*;
 pub use suggest::{SuggestedTemplate, UnusedThreshold};
 pub use sum::{AccessSource, RightUsage, UsageSum, UsageVerdict};
 

@@ -13,9 +13,7 @@ use crate::{
     time::Time,
 };
 
-pub use commands::{
-    AddDataKey, AnnounceKeys, DestroyDataKey, FinishRootKey, ResealValues, ResealedValue, RewrapDataKeys,
-};
+pub use commands::*;
 
 /// A one-way fingerprint of a root key, displayed in hexadecimal.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

@@ -11,7 +11,7 @@ use crate::{
     time::Time,
 };
 
-pub use commands::{AdmitNode, CreateJoinToken, Invitation, RemoveNode, RevokeJoinToken};
+pub use commands::*;
 
 /// The admission and removal of a node. A founding node has no row until it is removed. The row of a removed node is
 /// kept forever, so that its id is never reused.

@@ -14,7 +14,7 @@ use crate::{
     time::{Span, Time},
 };
 
-pub use commands::{EndJob, RenewJob, StartJob};
+pub use commands::*;
 
 /// The credential, and the name of the job.
 pub type ConsumerJobKey = (CredentialName, String);

@@ -21,7 +21,7 @@ use crate::{
     time::{Span, Time},
 };
 
-pub use commands::{ApproveGrant, DenyGrant, EndGrant, RequestGrant, RevealGrant, ReviewGrant};
+pub use commands::*;
 
 /// The timeout of one attempt. Rotations take theirs from their policy.
 const STEP_TIMEOUT: Span = Span::seconds(30);

@@ -37,7 +37,7 @@ use crate::{
     time::{Span, Time},
 };
 
-pub use commands::{AbortRotation, RetryRotation};
+pub use commands::*;
 pub use manual::ConfirmStep;
 pub use untouched::TargetChange;
 
