@@ -12,16 +12,17 @@ fn the_checklists_are_complete() {
             "**A kind of resource**",
             "(Put|Remove|Unknown|Kind::|Wire::|message )SignIn|SignInName|pub mod sign_in|SignIn = [0-9]",
         ),
-        ("**A command**", "CloseFinding"),
+        ("**A command**", "CloseFinding|Close = \"close\""),
     ];
     for (title, pattern) in examples {
         let checklist = GUIDE.split_once(title).unwrap().1.split("\n**").next().unwrap();
-        let mut listed: Vec<_> = checklist.split('`').filter(|it| root.join(it).is_file()).collect();
+        let is_product =
+            |path: &&str| !["tests", "fuzz", "released", "sign_in.rs"].iter().any(|part| path.contains(part));
+        let mut listed: Vec<_> =
+            checklist.split('`').filter(|it| root.join(it).is_file()).filter(is_product).collect();
         let found =
             Command::new("grep").args(["-rlE", pattern, "crates", "proto"]).current_dir(&root).output();
         let found = String::from_utf8(found.unwrap().stdout).unwrap();
-        let is_product =
-            |path: &&str| !["tests", "fuzz", "released", "sign_in.rs"].iter().any(|part| path.contains(part));
         let mut touched: Vec<_> = found.lines().filter(is_product).collect();
         listed.sort_unstable();
         touched.sort_unstable();
